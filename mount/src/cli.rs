@@ -195,7 +195,7 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
 ///
 /// # Errors
 ///
-/// [`EarlyExit::Answer`] for `--help` and `--version`, [`EarlyExit::Usage`] for mistakes.
+/// [`EarlyExit::Answer`] for `--help` and `--version`, [`EarlyExit::Usage`] for usage errors.
 pub fn parse(arguments: Vec<OsString>, accounts: &dyn Accounts) -> Result<Invocation, EarlyExit> {
     let called = arguments.first().map(Path::new).and_then(Path::file_name).unwrap_or_default();
     let program = match called.to_str() {

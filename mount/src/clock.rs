@@ -1,10 +1,10 @@
-//! Time as the file system sees it. The simulator has a clock of its own.
+//! The file system's source of time. The simulator provides its own.
 
 use std::time::{Duration, Instant};
 
 use crate::kernel::Waiting;
 
-/// A clock.
+/// Measures elapsed time and sleeps.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the time since some moment before the mount.
     fn now(&self) -> Duration;
@@ -13,13 +13,13 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> Waiting<()>;
 }
 
-/// The clock of this machine.
+/// The timer based on the system's monotonic clock.
 pub struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
-    /// Starts the clock.
+    /// Starts the timer.
     #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
     pub fn start() -> SystemClock {
         SystemClock { start: Instant::now() }

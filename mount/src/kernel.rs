@@ -20,10 +20,10 @@ use crate::kernel::notify::KernelNotifier;
 use crate::replay::process::ReplayError;
 use crate::replay::{ReplayCommand, ReplayHelper};
 
-/// Something that takes as long as requests under way.
+/// An operation that may wait for pending requests.
 pub type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What the kernel is to ask for again.
+/// Cached data that the kernel must request again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forget {
     /// The attributes of an inode.
@@ -36,17 +36,17 @@ pub enum Forget {
 
 /// The kernel that serves the mountpoint.
 pub trait Kernel: Send + Sync + 'static {
-    /// Has the kernel forget something at once.
+    /// Invalidates cached data at once.
     ///
     /// # Errors
-    /// `EINVAL` on a kernel that cannot forget all names at once, `ENOENT` when it knows nothing of the inode.
+    /// `EINVAL` if the kernel cannot invalidate all names at once, `ENOENT` for an unknown inode.
     fn forget(&self, what: Forget) -> io::Result<()>;
 
-    /// Has the kernel look up these names of a directory again. Waits for requests under way in it,
+    /// Makes the kernel look up these names of a directory again. Waits for pending requests in it,
     /// so no request may wait for this.
     fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()>;
 
-    /// Has the kernel forget a name and everything below it. Waits like [`Kernel::expire_names`].
+    /// Invalidates a name and everything below it. Waits like [`Kernel::expire_names`].
     fn drop_name(&self, directory: u64, name: &str) -> Waiting<()>;
 
     /// Repeats a change on the mountpoint. Waits like [`Kernel::expire_names`].
@@ -96,7 +96,7 @@ impl Kernel for MountedKernel {
     fn drop_name(&self, directory: u64, name: &str) -> Waiting<()> {
         let name = name.to_string();
         self.wait(move |notifier| {
-            // Where it knows nothing there is nothing to forget.
+            // An unknown name needs no invalidation.
             let _ = notifier.invalidate_entry(directory, &name);
             let _ = notifier.invalidate_listing(directory);
         })

@@ -125,9 +125,9 @@ mod tests {
     fn a_replacement_of_the_znode_is_not_deleted() {
         let own = doomed("/a", 5).unwrap();
         assert!(own.is(&stat(5, OURS)));
-        assert!(!own.is(&stat(6, OURS)), "made anew by us");
-        assert!(!own.is(&stat(6, SessionId(2))), "made anew by another");
-        assert!(!own.is(&stat(6, SessionId(0))), "made anew to stay");
+        assert!(!own.is(&stat(6, OURS)), "recreated by us");
+        assert!(!own.is(&stat(6, SessionId(2))), "recreated by another session");
+        assert!(!own.is(&stat(6, SessionId(0))), "recreated as persistent");
         let unknown = Doomed { czxid: None, ..own };
         assert!(unknown.is(&stat(6, OURS)) && !unknown.is(&stat(6, SessionId(2))));
     }

@@ -243,7 +243,7 @@ impl<'a> RunningMount<'a> {
                 tracing::error!("embedded replica failed: {reason}; exiting");
                 return self.leave(guard).await;
             }
-            name = signals.next() => tracing::info!("received {name}; unmounting"),
+            name = signals.next() => tracing::info!(signal = %name, "unmounting"),
         }
         self.stop(signals).await;
         ExitCode::SUCCESS
@@ -299,7 +299,10 @@ impl<'a> RunningMount<'a> {
                 () = tokio::time::sleep(limit) => {
                     tracing::warn!("the mount is still in use; its users get ENOTCONN");
                 }
-                name = signals.next() => tracing::warn!("received {name} again; exiting at once"),
+                name = signals.next() => tracing::warn!(
+                    signal = %name,
+                    "second signal; exiting at once"
+                ),
             }
         }
         self.close().await;
@@ -334,7 +337,7 @@ impl<'a> RunningMount<'a> {
                 Err(UnmountError::NotMounted) => return Unmounted::InUse,
                 Err(UnmountError::Busy) => {}
                 Err(UnmountError::Other(reason)) => {
-                    tracing::warn!("cannot unmount {}: {reason}", self.mountpoint().display());
+                    tracing::warn!(path = %self.mountpoint().display(), "cannot unmount: {reason}");
                     break;
                 }
             }
@@ -353,7 +356,7 @@ impl<'a> RunningMount<'a> {
             }
             Err(UnmountError::NotMounted) => {}
             Err(error) => {
-                tracing::error!("cannot unmount {}: {error}", self.mountpoint().display());
+                tracing::error!(path = %self.mountpoint().display(), "cannot unmount: {error}");
             }
         }
         Unmounted::InUse
@@ -456,7 +459,7 @@ fn servers_of(replica: &EmbeddedReplica) -> ConnectString {
 
 async fn within_limit<T>(what: &str, step: impl Future<Output = T>) {
     if tokio::time::timeout(STOP_STEP_LIMIT, step).await.is_err() {
-        tracing::warn!("{what} timed out after {STOP_STEP_LIMIT:?}");
+        tracing::warn!(timeout = ?STOP_STEP_LIMIT, "{what} timed out");
     }
 }
 

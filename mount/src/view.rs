@@ -313,7 +313,7 @@ impl KernelView {
             remote.zxid.is_some_and(|zxid| now.stat.czxid > zxid)
                 && self.announced.child(znode).is_none_or(|known| known.czxid != now.stat.czxid)
         });
-        // What this mount has created after the deletion exists, although the answer did not show it yet.
+        // A znode that this mount created after the deletion exists, even if the reply lacks it.
         let known = self.announced.child(znode);
         let replayed = remote.zxid.unwrap_or(remote.after);
         if now.is_none() && known.is_some_and(|known| known.czxid > replayed) {

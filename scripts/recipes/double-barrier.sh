@@ -21,7 +21,7 @@ path=$barrier/$name
 error=$(LC_ALL=C mkdir -- "$path@pid=$$" 2>&1) || fail "${error#mkdir: }"
 hold || fail "$path: lost: the session of the mount ended"
 
-# Whoever sees all members records it: fast ones may have finished before a slow one counts.
+# A member that sees all others records it: fast ones may have finished before a slow one counts.
 all_there() {
     is_same_session || fail "$path: lost while waiting for the others"
     exists "$barrier/.ready" && return

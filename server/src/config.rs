@@ -302,7 +302,7 @@ impl ServerConfig {
     pub(crate) fn remove_initialize_file(&self) {
         let Some(path) = self.initialize_file.as_ref().filter(|path| path.exists()) else { return };
         match std::fs::remove_file(path) {
-            Ok(()) => info!("removed {}: the replica has data", path.display()),
+            Ok(()) => info!(path = %path.display(), "removed marker file: the replica has data"),
             Err(error) => warn!(
                 "cannot remove {}: {error}; remove it manually, otherwise this replica votes even \
                  after losing its data",

@@ -1,5 +1,5 @@
 //! Recognises the protocol of misdirected connections by their first bytes, so that the log can
-//! explain the mistake. No I/O.
+//! explain the problem. No I/O.
 
 use crate::link::frame;
 
@@ -49,7 +49,7 @@ impl Protocol {
         })
     }
 
-    /// Describes the mistake if the protocol arrives at the client port.
+    /// Describes the problem if the protocol arrives at the client port.
     pub fn at_client_port(self) -> &'static str {
         match self {
             Protocol::Tls => {
@@ -79,7 +79,7 @@ impl Protocol {
         }
     }
 
-    /// Describes the mistake if the protocol arrives at a port for replicas.
+    /// Describes the problem if the protocol arrives at a port for replicas.
     pub fn between_replicas(self) -> &'static str {
         match self {
             Protocol::Tls => "the peer uses TLS",

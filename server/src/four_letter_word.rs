@@ -39,7 +39,7 @@ pub fn find(input: &[u8], shared: &SharedState) -> WordStart {
     }
 }
 
-/// What the first bytes of a connection contain.
+/// The meaning of the first bytes of a connection.
 pub enum WordStart {
     /// More input is needed.
     Incomplete,

@@ -56,7 +56,7 @@ pub struct ReplicaStatus {
     pub pending_syncs: usize,
     /// Since when it has had this role with this leader, milliseconds of the monotonic clock.
     pub since_ms: u64,
-    /// What a replica that does not serve all clients waits for, as a sentence.
+    /// The reason why the replica does not serve all clients, as a sentence.
     pub waiting: Option<Arc<str>>,
 }
 

@@ -21,7 +21,7 @@ const WINDOW: usize = 500;
 /// A znode's stat and children; `None` if it does not exist.
 type ZnodeState = Result<Option<(Stat, Vec<String>)>, ErrorCode>;
 
-/// What the client delivers, in the order in which the server sent it.
+/// A delivery from the client, in the order in which the server sent it.
 enum Input {
     Event(WatchedEvent),
     State(SessionState),

@@ -1,4 +1,4 @@
-//! What `znode top` shows: computes rates from successive states of the ensemble, and draws them.
+//! The screen of `znode top`: computes rates from successive ensemble states, and draws them.
 //! No I/O and no clock; [`top`](super::top) passes in states and times.
 
 use std::collections::{HashMap, VecDeque};

@@ -34,8 +34,8 @@ Examples:
   znode elect --observe --once /services/scheduler  print the leader and exit
   znode elect --observe /services/scheduler | while read -r leader; do echo \"now: $leader\"; done
 
-With --observe, prints the leader's name, or an empty line if nothing leads. With --observe --once,
-exits with 1 if nothing leads.
+With --observe, prints the leader's name, or an empty line if there is none. With --observe --once,
+exits with 1 if there is no leader.
 
 Environment of the command, as for znode lock: ZNODE_LOCK_PATH, ZNODE_LOCK_CONTENDER,
 ZNODE_LOCK_ZXID (a fencing token that increases from leader to leader), ZNODE_SERVERS.

@@ -266,7 +266,7 @@ impl HeldLock {
     }
 }
 
-/// Returns the default identifier `HOST:PID:PROGRAM`. It leaves out the arguments, since everybody
+/// Returns the default identifier `HOST:PID:PROGRAM`. It leaves out the arguments, since any client
 /// can read it and they may contain passwords.
 pub fn default_identifier(command: &[OsString]) -> String {
     let host = nix::sys::utsname::uname()

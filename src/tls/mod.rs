@@ -82,7 +82,7 @@ impl ClientTls {
     /// Performs the handshake with the server at `host`. The error describes the reason.
     pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> Result<Transport, String> {
         let name = server_name(host).ok_or_else(|| {
-            format!("'{host}' cannot be in a certificate: use another name of the server")
+            format!("invalid TLS host name '{host}': use another name of the server")
         })?;
         let session = ClientConnection::new(self.current(), name);
         let session = session.map_err(|error| error.to_string())?;

@@ -26,7 +26,7 @@ pub struct TlsError {
 pub struct StoreFile {
     /// The file.
     pub path: PathBuf,
-    /// What sets it, such as `zoo.cfg:7: ssl.quorum.keyStore.location`.
+    /// The setting that names it, such as `zoo.cfg:7: ssl.quorum.keyStore.location`.
     pub named_by: String,
     /// Its format.
     pub kind: StoreKind,

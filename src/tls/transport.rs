@@ -20,7 +20,7 @@ pub struct Transport {
     tls: Option<Box<Tls>>,
 }
 
-/// What [`Transport::read_or_writable`] has waited for.
+/// The result of [`Transport::read_or_writable`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SocketReady {
     /// This many bytes were read; 0 at the end of the connection.

@@ -9,7 +9,7 @@
 pub struct PathError {
     /// The invalid path.
     pub path: String,
-    /// What is wrong with it.
+    /// The reason why it is invalid.
     pub reason: &'static str,
 }
 

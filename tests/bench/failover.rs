@@ -57,7 +57,7 @@ impl Series {
 
 fn main() -> anyhow::Result<()> {
     let rounds = match std::env::args().nth(1) {
-        Some(text) => text.parse().with_context(|| format!("'{text}' is no number of rounds"))?,
+        Some(text) => text.parse().with_context(|| format!("invalid number of rounds '{text}'"))?,
         None => ROUNDS_DEFAULT,
     };
     let runtime = Runtime::new()?;

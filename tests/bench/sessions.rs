@@ -1,4 +1,4 @@
-//! What sessions cost a replica, with and without TLS: `scripts/bench sessions [COUNT]`.
+//! Measures the cost of sessions, with and without TLS: `scripts/bench sessions [COUNT]`.
 //!
 //! The clients run on the same machine, so the replica's processor time says more than the duration.
 

@@ -37,7 +37,7 @@ fn changes_during_an_outage_are_visible_afterwards() {
     std::thread::scope(|scope| {
         let waiting = [scope.spawn(look), scope.spawn(look)];
         pause(Duration::from_millis(500));
-        assert!(waiting.iter().all(|look| !look.is_finished()), "a look did not wait");
+        assert!(waiting.iter().all(|look| !look.is_finished()), "a read did not wait");
         proxy.mend();
         for look in waiting {
             let seen = look.join().expect("a look");

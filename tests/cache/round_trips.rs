@@ -37,7 +37,7 @@ fn changes_send_the_minimum_number_of_requests(world: &World) {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "how long a program waits is what is tested")]
+#[allow(clippy::disallowed_methods, reason = "tests how long a program waits")]
 fn accessing_every_entry_of_a_directory_waits_for_few_replies() {
     const FILES: u32 = 400;
     let server = Znoded::start();

@@ -39,7 +39,7 @@ fn repeated_reads_and_listings_send_no_requests(world: &World) {
     assert_eq!(statistic(&world.mount, "requests_sent"), before);
 }
 
-#[allow(clippy::disallowed_methods, reason = "how long something is kept is what is tested")]
+#[allow(clippy::disallowed_methods, reason = "tests how long replies are cached")]
 fn attributes_are_requested_at_most_once_a_second(world: &World) {
     prepare(world);
     fs::metadata(world.path("d/f")).unwrap();
@@ -51,7 +51,7 @@ fn attributes_are_requested_at_most_once_a_second(world: &World) {
     }
     let asked = statistic(&world.mount, "requests_sent") - before;
     let seconds = start.elapsed().as_secs();
-    assert!(asked <= seconds + 1 && looks > 100, "{asked} questions in {seconds} s, {looks} looks");
+    assert!(asked <= seconds + 1 && looks > 100, "{asked} requests in {seconds} s, {looks} reads");
 }
 
 fn changes_by_another_mount_invalidate_the_cache(world: &World) {

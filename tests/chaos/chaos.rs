@@ -24,20 +24,20 @@ use run::{Failure, run};
 
 const USAGE: &str = "\
 usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
-                     [--mistake NAME]
+                     [--mutation NAME]
 
-  --minutes N     how long faults strike; every two minutes there is peace, and what clients saw so
-                  far is judged. The first broken promise ends it
-  --seed S        where every choice comes from (default: another one each time)
-  --voters V      members that vote (default 3)
-  --observers O   members that only learn (default 0)
-  --tls           the members speak TLS with each other
-  --power-cuts    with kill -9 a member loses what it has not synchronized, as if its machine had
-                  lost its power
-  --mistake NAME  the members make a deliberate mistake, which must be found;
-                  `scripts/chaos --mistake list` names them
+  --minutes N     how long to inject faults. Every two minutes the faults pause and the history is
+                  checked; the first violation ends the run
+  --seed S        seed of all random choices (default: random)
+  --voters V      number of voters (default 3)
+  --observers O   number of observers (default 0)
+  --tls           use TLS between members
+  --power-cuts    discard a member's unsynced data on kill -9, as in a power failure
+  --mutation NAME enable a deliberate bug, which the run must detect;
+                  `scripts/chaos --mutation list` lists them
 
-Exit code: 0 every promise was kept (with --mistake: the mistake was found), 1 not so, 2 wrong usage.
+Exit status: 0 if no guarantee was violated (with --mutation: if it was detected), 1 otherwise,
+2 on usage errors.
 ";
 
 /// The maximum duration of a sync on disks that lose unsynced data.
@@ -50,7 +50,7 @@ fn plan() -> Result<Plan, String> {
         let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
         let number = |value: String| {
             let parsed = value.parse::<u64>();
-            parsed.map_err(|_| format!("{argument} {value}: a number is needed"))
+            parsed.map_err(|_| format!("invalid {argument} '{value}': expected a number"))
         };
         match argument.as_str() {
             "--minutes" => plan.time = Duration::from_secs(60 * number(value()?)?),
@@ -59,12 +59,12 @@ fn plan() -> Result<Plan, String> {
             "--observers" => plan.observers = number(value()?)?.min(100) as u8,
             "--tls" => plan.tls = true,
             "--power-cuts" => plan.forgets = Some(SYNC_MAX),
-            "--mistake" => {
+            "--mutation" => {
                 let name = value()?;
-                let found = Mutation::ALL.iter().find(|mistake| mistake.name() == name);
+                let found = Mutation::ALL.iter().find(|mutation| mutation.name() == name);
                 let names: Vec<String> = Mutation::ALL.iter().map(|one| one.name()).collect();
-                let unknown = format!("invalid mistake '{name}': expected {}", names.join(" "));
-                plan.mistake = Some(*found.ok_or(unknown)?);
+                let unknown = format!("invalid mutation '{name}': expected {}", names.join(" "));
+                plan.mutation = Some(*found.ok_or(unknown)?);
             }
             _ => return Err(format!("unknown argument {argument}")),
         }
@@ -73,7 +73,7 @@ fn plan() -> Result<Plan, String> {
         return Err("--minutes is missing".into());
     }
     if plan.voters < 2 {
-        return Err("--voters: with fewer than two there is nothing to agree on".into());
+        return Err("invalid --voters: expected at least 2".into());
     }
     Ok(plan)
 }
@@ -91,23 +91,23 @@ fn main() -> ExitCode {
         }
     };
     let result = run(&plan, &mut Progress::new(Some(plan.time)));
-    let is_good = match (&result, plan.mistake) {
+    let is_good = match (&result, plan.mutation) {
         (Ok(summary), None) => {
             println!("{summary}\nevery promise was kept");
             true
         }
-        (Ok(summary), Some(mistake)) => {
-            println!("{summary}\nthe mistake {} was not found", mistake.name());
+        (Ok(summary), Some(mutation)) => {
+            println!("{summary}\nthe mutation {} was not found", mutation.name());
             false
         }
-        (Err(failure), mistake) => {
+        (Err(failure), mutation) => {
             println!("{failure}\n");
-            match (failure, mistake) {
-                (_, Some(mistake)) => println!("the mistake {} was found", mistake.name()),
+            match (failure, mutation) {
+                (_, Some(mutation)) => println!("the mutation {} was found", mutation.name()),
                 (Failure::Promise(_), None) => println!("A PROMISE WAS BROKEN, see above"),
                 (Failure::Other(_), None) => println!("SOMETHING IS WRONG, see above"),
             }
-            mistake.is_some()
+            mutation.is_some()
         }
     };
     println!("once more: {}", plan.command());

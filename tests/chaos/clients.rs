@@ -34,11 +34,11 @@ impl Recorder {
         let options = ClientOptions { session_timeout: timeout, ..Default::default() };
         let id = record.lock().client();
         let waiting: Arc<Mutex<HashMap<u64, OperationId>>> = Arc::default();
-        let (told, open) = (record.clone(), Arc::clone(&waiting));
+        let (recorder, open) = (record.clone(), Arc::clone(&waiting));
         let mut is_first = true;
         let sink = move |delivery: Delivery<'_>| {
-            let mut history = told.lock();
-            let now = told.now();
+            let mut history = recorder.lock();
+            let now = recorder.now();
             match delivery {
                 Delivery::Reply { request_id, zxid, result, .. } => {
                     if let Some(operation) = open.lock().remove(&request_id) {

@@ -30,7 +30,7 @@ const TIME: Duration = Duration::from_secs(20);
 const SYNC_MAX: Duration = Duration::from_millis(25);
 
 /// The time within which clients must detect a deliberate bug. Usually it takes seconds.
-const MISTAKE_TIME: Duration = Duration::from_secs(300);
+const MUTATION_TIME: Duration = Duration::from_secs(300);
 
 fn seed() -> u64 {
     let given = std::env::var("ZNODEFS_SEED").ok().and_then(|seed| seed.parse().ok());
@@ -67,23 +67,23 @@ fn acknowledged_writes_survive_power_failures() {
 }
 
 /// Checks a bug that members do not notice themselves, but clients do within seconds.
-/// `scripts/chaos --mistake` tries others, which may take minutes.
+/// `scripts/chaos --mutation` tries others, which may take minutes.
 #[track_caller]
-fn assert_clients_notice(mistake: Mutation) {
+fn assert_clients_notice(mutation: Mutation) {
     if !Feature::NetworkNamespaces.is_available() || !Feature::Tmpfs.is_available() {
         return;
     }
-    let plan = Plan::new(seed(), 3, 0, MISTAKE_TIME);
-    let plan = Plan { mistake: Some(mistake), round: MISTAKE_TIME, ..plan };
+    let plan = Plan::new(seed(), 3, 0, MUTATION_TIME);
+    let plan = Plan { mutation: Some(mutation), round: MUTATION_TIME, ..plan };
     match run(&plan, &mut Progress::new(None)) {
         Err(Failure::Promise(report)) => {
             let violation = &report.violations[0];
-            println!("{}: {}: {}", mistake.name(), violation.rule, violation.description);
+            println!("{}: {}: {}", mutation.name(), violation.rule, violation.description);
         }
         Err(Failure::Other(other)) => {
-            panic!("{}: found by something else: {other}", mistake.name())
+            panic!("{}: found by something else: {other}", mutation.name())
         }
-        Ok(summary) => panic!("{} is not found: {summary}", mistake.name()),
+        Ok(summary) => panic!("{} is not found: {summary}", mutation.name()),
     }
 }
 

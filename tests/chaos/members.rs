@@ -82,7 +82,7 @@ impl Changer {
             .into_iter()
             .map(|id| (id, !ensemble.line(id).contains(":observer")))
             .collect();
-        let mut last = String::from("nobody answers");
+        let mut last = String::from("no member answers");
         let mut ids = ensemble.ids().into_iter().cycle();
         while let Some(id) = ids.next().filter(|_| !limit.has_passed()) {
             let Some(mut client) = superuser(&ensemble.address(id)) else {
@@ -105,7 +105,7 @@ impl Changer {
             last = format!("the members are {members:?}: {:?}", client.try_call(&request));
             pause(Duration::from_millis(50));
         }
-        Err(format!("the members cannot be made what they were: {last}"))
+        Err(format!("cannot restore the configuration: {last}"))
     }
 }
 

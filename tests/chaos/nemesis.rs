@@ -34,13 +34,13 @@ impl Fault {
         match self {
             Fault::Kill => "kill -9 of one",
             Fault::Blackout => "kill -9 of most at once",
-            Fault::Stop => "stop in order",
+            Fault::Stop => "clean shutdown",
             Fault::Pause => "SIGSTOP",
             Fault::Cut => "partition",
             Fault::Flap => "flapping link",
             Fault::FullDisk => "full disk",
             Fault::LostDisk => "lost disk",
-            Fault::Reconfiguration => "reconfiguration asked for",
+            Fault::Reconfiguration => "reconfiguration requested",
         }
     }
 }
@@ -67,7 +67,7 @@ pub struct Nemesis {
     /// Whether the members have a deliberate bug. A member that stops because its history is
     /// unusable then gets an empty disk, as an operator might do, so that clients can notice the
     /// bug too.
-    pub makes_mistakes: bool,
+    pub has_mutation: bool,
     /// The error of the last member that has stopped because of a bug.
     pub complaint: Option<String>,
     /// Whether members are reconfigured in this round. Otherwise disks are lost: with only two
@@ -86,7 +86,7 @@ impl Nemesis {
             disks,
             full: None,
             wiped: None,
-            makes_mistakes: false,
+            has_mutation: false,
             complaint: None,
             members_change: false,
             cuts: Vec::new(),
@@ -168,7 +168,7 @@ impl Nemesis {
             let last = last.into_iter().rev().collect::<Vec<_>>().join("\n");
             if !last.contains("No space left") && !last.contains("disk is full") {
                 let complaint = format!("member {id} ended by itself with {status}:\n{last}");
-                if !self.makes_mistakes {
+                if !self.has_mutation {
                     return Err(complaint);
                 }
                 self.complaint = Some(complaint);

@@ -24,14 +24,14 @@ pub struct Plan {
     /// ordinary disks.
     pub forgets: Option<Duration>,
     /// A deliberate bug.
-    pub mistake: Option<Mutation>,
+    pub mutation: Option<Mutation>,
 }
 
 impl Plan {
     /// Creates a plan with default settings.
     pub fn new(seed: u64, voters: u8, observers: u8, time: Duration) -> Plan {
         let round = Duration::from_secs(120);
-        Plan { seed, voters, observers, time, round, tls: false, forgets: None, mistake: None }
+        Plan { seed, voters, observers, time, round, tls: false, forgets: None, mutation: None }
     }
 
     /// Returns the IDs of all members.
@@ -52,8 +52,8 @@ impl Plan {
         if self.forgets.is_some() {
             command += " --power-cuts";
         }
-        if let Some(mistake) = self.mistake {
-            command += &format!(" --mistake {}", mistake.name());
+        if let Some(mutation) = self.mutation {
+            command += &format!(" --mutation {}", mutation.name());
         }
         command
     }

@@ -98,8 +98,8 @@ impl RawClient {
             }
             match answer {
                 Some(answer) => {
-                    let told = answer.as_ref().map_err(|error| *error);
-                    history.complete(operation, now, self.wire.last_zxid, told);
+                    let outcome = answer.as_ref().map_err(|error| *error);
+                    history.complete(operation, now, self.wire.last_zxid, outcome);
                     answers.push(answer);
                 }
                 None => {

@@ -44,7 +44,7 @@ const SETTINGS: &str = "tickTime=200\ninitLimit=20\nsyncLimit=5\nminSessionTimeo
 const ALL_EXPIRED: Duration = Duration::from_secs(90);
 
 /// The same if the deliberate bug affects it.
-const ALL_EXPIRED_BY_MISTAKE: Duration = Duration::from_secs(15);
+const ALL_EXPIRED_WITH_MUTATION: Duration = Duration::from_secs(15);
 
 /// How often the history is checked if there is a deliberate bug.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
@@ -109,12 +109,12 @@ fn start(plan: &Plan, certificates: &Directory) -> (Ensemble, Vec<SmallDisk>) {
     let settings = format!("{SETTINGS}{}", members::settings());
     let (voters, observers) = (plan.voters, plan.observers);
     let mut ensemble = Ensemble::configure_on(Some(network), voters, observers, &settings);
-    if plan.mistake.is_some() || plan.forgets.is_some() {
-        let mistake = plan.mistake.map(|mistake| ["--mistake".to_string(), mistake.name()]);
+    if plan.mutation.is_some() || plan.forgets.is_some() {
+        let mutation = plan.mutation.map(|mutation| ["--mutation".to_string(), mutation.name()]);
         let forgets = plan.forgets.map(|longest| longest.as_millis().to_string());
         let forgets = forgets.map(|longest| ["--forgets".to_string(), longest]);
-        let arguments = mistake.into_iter().flatten().chain(forgets.into_iter().flatten());
-        ensemble.set_program(example("znoded_with_mistake"), arguments.collect());
+        let arguments = mutation.into_iter().flatten().chain(forgets.into_iter().flatten());
+        ensemble.set_program(example("znoded_with_mutation"), arguments.collect());
     }
     if plan.tls {
         let authority = Authority::new("chaos");
@@ -140,7 +140,7 @@ pub fn run(plan: &Plan, progress: &mut Progress) -> Result<Summary, Failure> {
     let (mut ensemble, disks) = start(plan, &certificates);
     let members = usize::from(plan.voters + plan.observers);
     let mut nemesis = Nemesis::new(Random::from_seed(plan.seed), members, disks);
-    nemesis.makes_mistakes = plan.mistake.is_some();
+    nemesis.has_mutation = plan.mutation.is_some();
     let mut summary = Summary::default();
     let end = Deadline::after(plan.time);
     while summary.rounds == 0 || !end.has_passed() {
@@ -151,7 +151,7 @@ pub fn run(plan: &Plan, progress: &mut Progress) -> Result<Summary, Failure> {
         if let Err(failure) = ran {
             nemesis.changer.settle();
             progress.end();
-            if plan.mistake.is_none() {
+            if plan.mutation.is_none() {
                 keep_logs(plan, &ensemble, &failure);
             }
             return Err(failure);
@@ -232,12 +232,12 @@ fn run_round(
     let raged = nemesis.rage(ensemble, end, || {
         progress.show(summary, record.len());
         if clients.have_failed() {
-            return Err("a client was told what is not the protocol".into());
+            return Err("a client received an invalid reply".into());
         }
-        if plan.mistake.is_some() && next_look.has_passed() {
+        if plan.mutation.is_some() && next_look.has_passed() {
             next_look = Deadline::after(LOOK_INTERVAL);
             if !record.history().check().violations.is_empty() {
-                return Err("a promise is broken already".into());
+                return Err("a guarantee is already violated".into());
             }
         }
         Ok(())
@@ -256,14 +256,14 @@ fn run_round(
     // Without faults, pending writes become visible.
     pause(Duration::from_secs(1));
     let lost = clients.stop(&runtime)?;
-    progress.say("all is well again; waiting until lost sessions are over");
+    progress.say("recovered; waiting for abandoned sessions to expire");
     wait_for_expiry(plan, ensemble);
     summary.lost += lost.len();
     lost.into_iter().for_each(|client| record.must_be_over(client));
     let mut trees = Vec::new();
     for id in ensemble.ids() {
         let seen = runtime.block_on(look_at_everything(&record, &ensemble.address(id)));
-        trees.push((id, seen.map_err(|error| format!("member {id} shows nothing: {error}"))?));
+        trees.push((id, seen.map_err(|error| format!("cannot read from member {id}: {error}"))?));
     }
     judge(&record, trees, summary, progress)?;
     nemesis.complaint.take().map_or(Ok(()), |complaint| Err(Failure::Other(complaint)))
@@ -271,7 +271,7 @@ fn run_round(
 
 /// Waits until abandoned sessions have expired. The check finds remaining ephemeral znodes.
 fn wait_for_expiry(plan: &Plan, ensemble: &Ensemble) {
-    let limit = if plan.mistake.is_some() { ALL_EXPIRED_BY_MISTAKE } else { ALL_EXPIRED };
+    let limit = if plan.mutation.is_some() { ALL_EXPIRED_WITH_MUTATION } else { ALL_EXPIRED };
     let limit = Deadline::after(limit);
     let is_left = |id: u8| {
         let count = ensemble.monitored(id, "zk_ephemerals_count");
@@ -317,7 +317,7 @@ fn judge(
     }
     match report.answered > 100 {
         true => Ok(()),
-        false => Err(Failure::Other("the service was hardly ever there".into())),
+        false => Err(Failure::Other("the service was almost never available".into())),
     }
 }
 
@@ -334,7 +334,7 @@ fn keep_logs(plan: &Plan, ensemble: &Ensemble, failure: &Failure) {
     };
     match keep() {
         Ok(()) => eprintln!("the logs of all members are in {}", place.display()),
-        Err(error) => eprintln!("{}: the logs cannot be kept: {error}", place.display()),
+        Err(error) => eprintln!("{}: cannot save the logs: {error}", place.display()),
     }
 }
 
@@ -352,19 +352,19 @@ impl fmt::Display for Summary {
         writeln!(f, "clients")?;
         let lines = [
             (self.sessions, "sessions"),
-            (self.lost, "of them lost without a goodbye"),
+            (self.lost, "of them abandoned"),
             (self.requests, "requests"),
-            (self.answered, "of them answered, and every answer judged"),
+            (self.answered, "of them answered and checked"),
             (self.unknown, "writes of unknown outcome"),
-            (self.recognised, "of them seen to have been done"),
+            (self.recognised, "of them seen to take effect"),
             (self.events, "watch events"),
-            (self.undecided, "znodes that were not judged: too many writes of unknown outcome"),
+            (self.undecided, "znodes not checked: too many writes of unknown outcome"),
         ];
         let said = lines.into_iter().filter(|(count, _)| *count > 0);
         for (count, what) in said {
             writeln!(f, "  {count:7}  {what}")?;
         }
         let seconds = self.judging.as_secs_f64();
-        write!(f, "{} histories judged in {seconds:.1} s", self.rounds)
+        write!(f, "{} histories checked in {seconds:.1} s", self.rounds)
     }
 }

@@ -24,18 +24,18 @@ def main(servers, password, line, number):
         assert stat.version == -1, stat
         return data.decode()
 
-    anybody = KazooClient(hosts=servers)
-    anybody.start(20)
-    refused(NoAuthError, lambda: change(anybody, joining=line))
+    anonymous = KazooClient(hosts=servers)
+    anonymous.start(20)
+    refused(NoAuthError, lambda: change(anonymous, joining=line))
     seen = []
-    anybody.DataWatch("/zookeeper/config", lambda data, stat: seen.append(data))
+    anonymous.DataWatch("/zookeeper/config", lambda data, stat: seen.append(data))
 
     client = KazooClient(hosts=servers, auth_data=[("digest", "super:" + password)])
     client.start(20)
     refused(BadVersionError, lambda: change(client, joining=line, from_config=1))
     refused(BadArgumentsError, lambda: change(client, joining="server.9=nowhere"))
-    nobody = "server.99=127.0.0.1:1:2;127.0.0.1:3,server.98=127.0.0.1:4:5;127.0.0.1:6"
-    refused(NewConfigNoQuorumError, lambda: change(client, new_members=nobody))
+    unreachable = "server.99=127.0.0.1:1:2;127.0.0.1:3,server.98=127.0.0.1:4:5;127.0.0.1:6"
+    refused(NewConfigNoQuorumError, lambda: change(client, new_members=unreachable))
     before = client.get("/zookeeper/config")[0].decode()
     joined = change(client, joining=line)
     assert "server.%s=" % number in joined, joined
@@ -44,10 +44,10 @@ def main(servers, password, line, number):
     version = int(left.rsplit("version=", 1)[1], 16)
     members = ",".join(left.splitlines()[:-1] + [line])
     assert "server.%s=" % number in change(client, new_members=members, from_config=version)
-    anybody.handler.sleep_func(0.5)
-    anybody.sync("/zookeeper/config")
+    anonymous.handler.sleep_func(0.5)
+    anonymous.sync("/zookeeper/config")
     assert len(seen) >= 3, seen
-    for one in (anybody, client):
+    for one in (anonymous, client):
         one.stop()
         one.close()
 

@@ -53,7 +53,7 @@ impl Realm {
         }
         let mut command = realm("/usr/sbin/krb5kdc -n");
         let centre = Process::spawn(&mut command, &directory.join("kdc.log"));
-        wait_until("the centre listens", Duration::from_secs(20), || {
+        wait_until("the KDC listens", Duration::from_secs(20), || {
             std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()
         });
         Realm { directory, _centre: centre }

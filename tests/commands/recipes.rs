@@ -248,8 +248,8 @@ fn readers_share_a_lock_and_writers_do_not(server: &mut dyn Server) {
 
 fn the_next_candidate_leads_when_the_leader_has_ended(server: &mut dyn Server) {
     let world = Mounted::on(server, 2);
-    let _observer = world.start(1, "exec leader-election.sh observe $mount/leader > told");
-    world.shells.wait_for_line("told", "leader: none");
+    let _observer = world.start(1, "exec leader-election.sh observe $mount/leader > reported");
+    world.shells.wait_for_line("reported", "leader: none");
     world.sh("leader-election.sh leader $mount/leader").says_only(1, &["no leader"]);
     let stand = |mount, name: &str| {
         let script = format!(
@@ -259,12 +259,12 @@ fn the_next_candidate_leads_when_the_leader_has_ended(server: &mut dyn Server) {
         world.start(mount, &script)
     };
     let mut first = stand(0, "one");
-    world.shells.wait_for_line("told", "leader: one");
+    world.shells.wait_for_line("reported", "leader: one");
     let _second = stand(1, "two");
     wait_until("another stands", SOON, || world.sh("ls $mount/leader | wc -l").stdout == "2\n");
     assert_eq!(world.sh("leader-election.sh leader $mount/leader").ok(), "one\n");
     first.kill();
-    world.shells.wait_for_line("told", "leader: two");
+    world.shells.wait_for_line("reported", "leader: two");
     wait_until("it leads", SOON, || world.shells.read("led").lines().count() == 2);
     let led = world.shells.read("led");
     let terms: Vec<_> = led.lines().filter_map(|line| line.split(' ').nth(1)).collect();
@@ -273,21 +273,23 @@ fn the_next_candidate_leads_when_the_leader_has_ended(server: &mut dyn Server) {
 
 fn a_group_lists_its_running_members(server: &mut dyn Server) {
     let world = Mounted::on(server, 2);
-    let _follower = world.start(1, "exec group-membership.sh follow $mount/group > told");
+    let _follower = world.start(1, "exec group-membership.sh follow $mount/group > reported");
     let join = |mount, name: &str| {
         world.start(mount, &format!("exec group-membership.sh join $mount/group {name} sleep 1000"))
     };
     let mut ann = join(0, "ann");
-    world.shells.wait_for_line("told", "+ ann");
+    world.shells.wait_for_line("reported", "+ ann");
     let _bob = join(1, "bob");
-    world.shells.wait_for_line("told", "+ bob");
+    world.shells.wait_for_line("reported", "+ bob");
     assert_eq!(world.sh("group-membership.sh list $mount/group").ok(), "ann\nbob\n");
     // Another one with the same name waits until it is free.
     let second = join(1, "ann");
     wait_until("it waits", SOON, || second.log_text().contains("waiting until it is deleted"));
     ann.kill();
-    world.shells.wait_for_line("told", "- ann");
-    wait_until("it is there", SOON, || world.shells.read("told") == "+ ann\n+ bob\n- ann\n+ ann\n");
+    world.shells.wait_for_line("reported", "- ann");
+    wait_until("it is there", SOON, || {
+        world.shells.read("reported") == "+ ann\n+ bob\n- ann\n+ ann\n"
+    });
     world.sh("group-membership.sh join $mount/group a/b true").says_only(1, &["'a/b'", "name"]);
 }
 
@@ -316,11 +318,11 @@ fn a_rendezvous_returns_the_address_of_the_host(server: &mut dyn Server) {
     let world = Mounted::on(server, 2);
     world.sh("mkdir $mount/met").ok();
     let mut guests: Vec<_> =
-        (0..3).map(|n| world.start(n, "rendezvous.sh meet $mount/met/here >> told")).collect();
+        (0..3).map(|n| world.start(n, "rendezvous.sh meet $mount/met/here >> reported")).collect();
     wait_until("all wait", SOON, || watchers(&world, "met") == 3);
     let mut host = world.start(0, "exec rendezvous.sh host $mount/met/here 'host 1:80' sleep 1000");
     wait_for_all(&mut guests);
-    assert_eq!(world.shells.read("told"), "host 1:80\nhost 1:80\nhost 1:80\n");
+    assert_eq!(world.shells.read("reported"), "host 1:80\nhost 1:80\nhost 1:80\n");
     host.kill();
     wait_until("it is gone with its host", SOON, || world.sh("ls $mount/met").ok().is_empty());
 }
@@ -370,7 +372,7 @@ fn followers_of_a_configuration_see_only_complete_versions(server: &mut dyn Serv
             for again in {1..100}; do kill -- -$pid; done 2>/dev/null; wait $pid
         done
         find tmp -type f";
-    assert_eq!(world.sh(script).stdout, "", "something is left of what was ended");
+    assert_eq!(world.sh(script).stdout, "", "a terminated recipe left something behind");
 }
 
 fn running_services_are_listed_with_their_address(server: &mut dyn Server) {

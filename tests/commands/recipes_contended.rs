@@ -112,7 +112,7 @@ impl Arena {
         self.restart_until_all_end(command, &mut running);
         let record = self.world.shells.read("record");
         let again = record.lines().filter(|line| line.starts_with("again")).count();
-        assert_nobody_met(command, &record);
+        assert_exclusive(command, &record);
         assert_all_came(command, &record, self.rounds);
         let longest = longest_wait(&record);
         eprintln!(
@@ -132,7 +132,7 @@ impl Arena {
 
 /// Checks that no process met a writer.
 #[track_caller]
-fn assert_nobody_met(what: &str, record: &str) {
+fn assert_exclusive(what: &str, record: &str) {
     assert!(!record.contains("VIOLATION"), "{what}: {record}");
     let mut inside = None;
     for line in record.lines() {

@@ -101,9 +101,9 @@ fn members_and_services_register_again_in_the_next_session() {
     let (world, proxy) = severable();
     let member = "group-membership.sh join $mount/group ann";
     let service = "service-registration.sh run $mount/web one host:80";
-    let running =
-        world.start(0, &format!("exec {member} {service} sh -c 'echo run >> told; sleep 1000'"));
-    world.shells.wait_for_line("told", "run");
+    let running = world
+        .start(0, &format!("exec {member} {service} sh -c 'echo run >> reported; sleep 1000'"));
+    world.shells.wait_for_line("reported", "run");
     let there = world.mounts[1].to_path_buf();
     let listed = || {
         let members = std::fs::read_dir(there.join("group")).map_or(0, Iterator::count);
@@ -115,6 +115,8 @@ fn members_and_services_register_again_in_the_next_session() {
     wait_until("they are gone", SOON, || listed() == (0, String::new()));
     proxy.speak();
     wait_until("they are there again", SOON, || listed() == (1, "host:80\n".into()));
-    wait_until("it is said", SOON, || running.log_text().matches("registered again").count() == 2);
-    assert_eq!(world.shells.read("told"), "run\n");
+    wait_until("it is reported", SOON, || {
+        running.log_text().matches("registered again").count() == 2
+    });
+    assert_eq!(world.shells.read("reported"), "run\n");
 }

@@ -33,9 +33,9 @@ fn an_existing_name_is_waited_for_until_the_timeout(service: &mut Service) {
 fn the_znode_is_created_again_after_the_session_was_lost(service: &mut Service) {
     let proxy = Proxy::of(&service.server.address());
     let script =
-        "exec znode --timeout 4s register /s --data d sh -c 'echo run >> told; exec sleep 1000'";
+        "exec znode --timeout 4s register /s --data d sh -c 'echo run >> runs; exec sleep 1000'";
     let mut registered = service.start_to(proxy.address(), script);
-    service.wait_for_line("told", "run");
+    service.wait_for_line("runs", "run");
     let first = service.client().stat("/s").expect("it is there");
     proxy.fall_silent();
     service.sh("znode wait /s --gone -w 20").ok();
@@ -44,7 +44,7 @@ fn the_znode_is_created_again_after_the_session_was_lost(service: &mut Service) 
     let second = service.client().stat("/s").expect("it is there");
     assert_ne!(first.ephemeral_owner, second.ephemeral_owner);
     wait_until("it says so", SOON, || registered.log_text().contains("registered again"));
-    assert_eq!(service.read("told"), "run\n");
+    assert_eq!(service.read("runs"), "run\n");
     registered.terminate(SOON);
     assert_eq!(service.client().stat("/s"), None);
 }

@@ -9,7 +9,7 @@ use znodefs_tests::{DebianZooKeeper, Proxy, on_znoded, wait_until};
 use crate::world::{Background, SOON, Service};
 
 /// Returns the lines of a file without zxids, which vary.
-fn told(service: &Service, name: &str) -> Vec<String> {
+fn printed(service: &Service, name: &str) -> Vec<String> {
     let text = service.read(name);
     let columns = |line: &str| {
         let columns: Vec<_> = line.split('\t').collect();
@@ -21,17 +21,17 @@ fn told(service: &Service, name: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn wait_until_told(service: &Service, name: &str, expected: &[&str]) {
-    wait_until(&format!("{expected:?} in {name}, not {:?}", told(service, name)), SOON, || {
-        told(service, name) == expected
+fn wait_until_printed(service: &Service, name: &str, expected: &[&str]) {
+    wait_until(&format!("{expected:?} in {name}, not {:?}", printed(service, name)), SOON, || {
+        printed(service, name) == expected
     });
 }
 
 /// Starts to watch `/a`, and waits until the watch is set.
 fn watch(service: &Service, address: &str, arguments: &str) -> Background {
-    let script = format!("exec znode --timeout 4s watch --initial {arguments} > told");
+    let script = format!("exec znode --timeout 4s watch --initial {arguments} > reported");
     let process = service.start_to(address, &script);
-    wait_until("it watches", SOON, || service.read("told").contains("ready\t"));
+    wait_until("it watches", SOON, || service.read("reported").contains("ready\t"));
     process
 }
 
@@ -39,9 +39,9 @@ fn a_znode_is_followed_from_its_creation_to_its_deletion(service: &mut Service) 
     let _watch = watch(service, &service.server.address(), "/a");
     service.sh("znode create /a x; znode set /a y; znode create /a/b x; znode set /a/b y").ok();
     service.sh("znode rm -r /a").ok();
-    wait_until_told(
+    wait_until_printed(
         service,
-        "told",
+        "reported",
         &["ready /a", "created /a", "changed /a", "children /a", "children /a", "deleted /a"],
     );
 }
@@ -54,9 +54,9 @@ fn changes_of_a_subtree_are_printed_as_lines_or_json(service: &mut Service) {
     service
         .sh("znode create /a/d x; znode create /a/d/e x; znode set '/a/b c' y; znode rm -r /a/d")
         .ok();
-    wait_until_told(
+    wait_until_printed(
         service,
-        "told",
+        "reported",
         &[
             "present /a",
             "present /a/b c",
@@ -82,8 +82,8 @@ fn changes_during_an_outage_are_found(service: &Service, is_expired: bool) {
         .ok();
     let watch = watch(service, proxy.address(), "--recursive /a");
     service.sh("znode create /a/before x").ok();
-    wait_until("the last event", SOON, || service.read("told").contains("before"));
-    let before = told(service, "told").len();
+    wait_until("the last event", SOON, || service.read("reported").contains("before"));
+    let before = printed(service, "reported").len();
     // If the server's event contains no zxid, it is requested after the event.
     pause(Duration::from_millis(500));
     proxy.fall_silent();
@@ -102,8 +102,8 @@ fn changes_during_an_outage_are_found(service: &Service, is_expired: bool) {
     }
     proxy.speak();
     wait_until("it has compared", SOON, || !is_lost());
-    wait_until("it prints the changes", SOON, || told(service, "told").len() >= before + 6);
-    let mut found = told(service, "told").split_off(before);
+    wait_until("it prints the changes", SOON, || printed(service, "reported").len() >= before + 6);
+    let mut found = printed(service, "reported").split_off(before);
     found.sort();
     assert_eq!(
         found,
@@ -120,7 +120,7 @@ fn changes_during_an_outage_are_found(service: &Service, is_expired: bool) {
     assert!(log.contains("6 changes during the outage"), "{log}");
     assert_eq!(log.contains("new session"), is_expired, "{log}");
     service.sh("znode create /a/after x").ok();
-    wait_until("events go on", SOON, || service.read("told").contains("after"));
+    wait_until("events go on", SOON, || service.read("reported").contains("after"));
 }
 
 fn changes_during_a_short_outage_are_found(service: &mut Service) {
@@ -140,7 +140,7 @@ fn a_restart_of_the_replica_is_an_outage(service: &mut Service) {
     let watch = watch(service, &service.server.address(), "/a");
     service.server.start_again();
     service.sh("znode create /a x").ok();
-    wait_until_told(service, "told", &["ready /a", "created /a"]);
+    wait_until_printed(service, "reported", &["ready /a", "created /a"]);
     wait_until("it says so", SOON, || watch.log_text().contains("reconnected after"));
 }
 
@@ -150,19 +150,19 @@ fn watch_exits_quietly_when_its_output_is_closed(service: &mut Service) {
 }
 
 fn a_command_runs_after_each_burst_of_changes(service: &mut Service) {
-    let script = "exec znode watch --recursive --initial /a --exec sh -c 'echo run >> told; \
-                  echo \"$ZNODE_WATCH_EVENTS\" | cut -f1,2 >> told; \
-                  echo $ZNODE_WATCH_COUNT $ZNODE_WATCH_PATH >> told; \
-                  znode wait /go-on-$(grep -c run told) --exists'";
+    let script = "exec znode watch --recursive --initial /a --exec sh -c 'echo run >> reported; \
+                  echo \"$ZNODE_WATCH_EVENTS\" | cut -f1,2 >> reported; \
+                  echo $ZNODE_WATCH_COUNT $ZNODE_WATCH_PATH >> reported; \
+                  znode wait /go-on-$(grep -c run reported) --exists'";
     let mut watch = service.start(script);
-    wait_until("the first run", SOON, || service.read("told").ends_with("0 /a\n"));
+    wait_until("the first run", SOON, || service.read("reported").ends_with("0 /a\n"));
     service.sh("znode create /a x; for n in 1 2 3 4 5; do znode set /a $n; done").ok();
     service.sh("znode create /a/b x; znode create /go-on-1 x").ok();
-    wait_until("the second run", SOON, || service.read("told").ends_with("7 /a\n"));
+    wait_until("the second run", SOON, || service.read("reported").ends_with("7 /a\n"));
     service.sh("znode rm /a/b; znode create /go-on-2 x").ok();
-    wait_until("the third run", SOON, || service.read("told").ends_with("1 /a\n"));
+    wait_until("the third run", SOON, || service.read("reported").ends_with("1 /a\n"));
     let expected = "run\n\n0 /a\nrun\nchanged\t/a\ncreated\t/a/b\n7 /a\nrun\ndeleted\t/a/b\n1 /a\n";
-    assert_eq!(service.read("told"), expected);
+    assert_eq!(service.read("reported"), expected);
     // A signal ends the command and the watch.
     watch.signal(Signal::SIGTERM);
     assert!(watch.wait(SOON).is_some());
@@ -170,10 +170,10 @@ fn a_command_runs_after_each_burst_of_changes(service: &mut Service) {
 
 fn a_failed_command_is_reported_and_the_watch_continues(service: &mut Service) {
     let watch =
-        service.start("exec znode watch --initial /a --exec sh -c 'echo run >> told; exit 4'");
+        service.start("exec znode watch --initial /a --exec sh -c 'echo run >> reported; exit 4'");
     wait_until("the first run", SOON, || watch.log_text().contains("failed with exit status 4"));
     service.sh("znode create /a x").ok();
-    wait_until("the second run", SOON, || service.read("told") == "run\nrun\n");
+    wait_until("the second run", SOON, || service.read("reported") == "run\nrun\n");
     service.sh("znode watch -i /a --exec no-such-program").says_only(69, &["no-such-program"]);
 }
 

@@ -158,7 +158,7 @@ pub fn assert_nothing_is_lost(runtime: &Runtime, ensemble: &Ensemble, report: &L
         let lost: Vec<_> = report.acknowledged.difference(&names).collect();
         assert!(lost.is_empty(), "member {id} lost {lost:?}");
         let more = names.len() - report.acknowledged.len();
-        assert!(more <= report.unknown, "{more} more than asked for at member {id}");
+        assert!(more <= report.unknown, "{more} more than requested at member {id}");
         assert_eq!(shown.get_or_insert_with(|| names.clone()), &names, "member {id}");
     }
 }

@@ -84,7 +84,7 @@ pub(crate) fn call(client: &mut WireClient, request: &Request<'_>) -> Answer {
 
 /// Ends the test as inconclusive because a connection was lost.
 pub(crate) fn lost(error: &Error) -> ! {
-    inconclusive(format!("a connection was lost that the test cannot go on without: {error}"))
+    inconclusive(format!("lost a connection that the test requires: {error}"))
 }
 
 /// Lets the server catch up, and returns its zxid.

@@ -147,7 +147,7 @@ fn contents(file: &mut File) -> String {
     use std::io::{Read, Seek};
     let mut bytes = Vec::new();
     file.rewind().expect("a seekable file");
-    file.read_to_end(&mut bytes).expect("what was written");
+    file.read_to_end(&mut bytes).expect("the captured output");
     String::from_utf8_lossy(&bytes).into_owned()
 }
 

@@ -41,7 +41,7 @@ impl SmallDisk {
 
     /// Frees the space.
     pub fn free(&self) {
-        std::fs::remove_file(self.ballast()).expect("what was filled");
+        std::fs::remove_file(self.ballast()).expect("the filler file");
     }
 }
 

@@ -39,7 +39,7 @@ fn survives_kills(source: &Path, random: &mut Random) {
     copy.assert_are_there(&returned, &mut client);
     copy.assert_none_is_half(&mut client);
     eprintln!("{kills} kills, {} of {} copies returned", returned.len(), copy.len());
-    assert!(returned.len() + 3 * kills >= copy.len(), "a kill fails more than what was under way");
+    assert!(returned.len() + 3 * kills >= copy.len(), "a kill fails more than the pending copies");
 }
 
 #[test]

@@ -65,7 +65,7 @@ async fn stats_at(address: &str) -> BTreeMap<String, Stat> {
     let step = (names.len() / COMPARED).max(1);
     let mut stats = BTreeMap::new();
     for path in names.iter().step_by(step).map(|name| format!("{ROOT}/{name}")) {
-        let stat = client.exists(&path, false).await.expect("a read").expect("what was listed");
+        let stat = client.exists(&path, false).await.expect("a read").expect("a listed znode");
         stats.insert(path, stat);
     }
     let root = client.exists(ROOT, false).await.expect("a read").expect("the root");

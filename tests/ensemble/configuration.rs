@@ -73,7 +73,7 @@ fn an_unknown_host_name_is_retried() {
         ),
     );
     wait_until("it says so", SERVICE_LIMIT, || {
-        process.log_text().contains("cannot resolve own host name not-yet.invalid")
+        process.log_text().contains("retrying host=not-yet.invalid")
     });
     assert_eq!(process.exit_status(), None);
 }
@@ -135,7 +135,7 @@ fn ids_may_start_at_0() {
             client.sync("/").await.expect("a leader");
             let (children, _) = client.get_children("/", false).await.expect("readable");
             assert!(children.contains(&format!("of-{id}")), "{children:?}");
-            client.close().await.expect("an orderly end");
+            client.close().await.expect("a clean shutdown");
         });
     }
 }

@@ -21,7 +21,7 @@ fn three_voters_and_an_observer_serve_one_tree() {
             for reader in ensemble.ids() {
                 let client = client_of(&ensemble.address(reader)).await;
                 client.sync(&path).await.expect("a sync");
-                let (data, _) = client.get_data(&path, false).await.expect("what was written");
+                let (data, _) = client.get_data(&path, false).await.expect("the captured output");
                 assert_eq!(data.as_deref(), Some(&b"value"[..]), "{writer} to {reader}");
             }
         }

@@ -93,10 +93,10 @@ fn etcd_17529_and_18089_item_40_a_slow_reader_with_many_watches_misses_no_event(
         set_all(&mut writer, &Bytes::from(format!("{round}")));
     }
     reader.call(&Request::Sync { path: "/" }).expect("a sync");
-    let told = reader.events_so_far();
+    let reported = reader.events_so_far();
     let expected: Vec<(EventType, String)> =
         (0..WATCHES).map(|number| (EventType::NodeDataChanged, path(number))).collect();
-    assert!(told == expected, "{} events of {WATCHES}", told.len());
+    assert!(reported == expected, "{} events of {WATCHES}", reported.len());
 }
 
 #[test]
@@ -250,9 +250,9 @@ fn zookeeper_1818_and_1732_item_30_members_started_after_many_elections_join_the
         ensemble.start_member(id);
         ensemble.wait_until_serving(id);
         assert_ne!(ensemble.role(id).as_deref(), Some("leader"), "member {id} joins");
-        assert_eq!(ensemble.role(leader).as_deref(), Some("leader"), "behind the start of {id}");
+        assert_eq!(ensemble.role(leader).as_deref(), Some("leader"), "after the start of {id}");
     }
-    assert_eq!(elections(&ensemble), before, "nobody was elected anew");
+    assert_eq!(elections(&ensemble), before, "no new election");
     let report = load.stop(&runtime);
     assert_nothing_is_lost(&runtime, &ensemble, &report);
 }
@@ -321,7 +321,7 @@ fn zookeeper_710_item_34_a_late_revalidation_does_not_take_a_session_away() {
         let mut waiting = TcpStream::connect(ensemble.address(late)).expect("the kernel answers");
         let mut frame = BytesMut::new();
         put_frame(&mut frame, |out| again.encode(out));
-        waiting.write_all(&frame).expect("a request to whom stands still");
+        waiting.write_all(&frame).expect("a request to the suspended member");
         let waiting = stays_open.then_some(waiting);
         owner.abandon();
         let mut owner = Returning::new(&ensemble.address(next), again.clone());

@@ -16,7 +16,7 @@ const VALUE: &[u8] = b"acknowledged last";
 /// Waits until a member has recorded that transactions up to `zxid` are committed.
 fn wait_until_noted(data: &Path, zxid: Zxid) {
     let file = data.join("znodefs-1/committed");
-    wait_until("what is committed is written down", SOON, || {
+    wait_until("the last commit is recorded", SOON, || {
         let bytes = std::fs::read(&file).unwrap_or_default();
         FileHeader::decode(FileKind::Committed, None, &bytes).is_ok_and(|found| found.zxid >= zxid)
     });

@@ -24,11 +24,11 @@ fn commands_report_a_missing_quorum_with_the_servers() {
     let shell = Shell::new(&directory).variable("ZNODE_SERVERS", ensemble.connect_string());
     for arguments in [vec!["get", "/a"], vec!["set", "/a", "x"], vec!["--read-only", "get", "/a"]] {
         let ran = shell.run(Command::new(binary("znode")).args(&arguments));
-        let told = ran.fails("no quorum within 3.0 s");
+        let reported = ran.fails("no quorum within 3.0 s");
         for id in [1, 3] {
-            assert!(told.contains(&format!("{}: connection refused", ensemble.address(id))));
+            assert!(reported.contains(&format!("{}: connection refused", ensemble.address(id))));
         }
-        assert!(told.contains(&format!("{}: running, no quorum", ensemble.address(2))));
+        assert!(reported.contains(&format!("{}: running, no quorum", ensemble.address(2))));
     }
     ensemble.start_member(1);
     ensemble.wait_until_serving(2);

@@ -43,7 +43,7 @@ fn losing_the_observers_and_two_of_five_voters_does_not_stop_writes() {
     let leader = ensemble.leader();
     OBSERVERS.iter().for_each(|id| ensemble.kill(*id));
     wait_for_progress(&load);
-    assert_eq!(ensemble.leader(), leader, "nobody looked for another");
+    assert_eq!(ensemble.leader(), leader, "the leader is unchanged");
     // Three of five voters are a quorum without the observers.
     let victims: Vec<u8> = (1..=5).filter(|id| *id != leader).take(1).chain([leader]).collect();
     victims.iter().for_each(|id| ensemble.kill(*id));
@@ -62,7 +62,7 @@ fn losing_the_observers_and_two_of_five_voters_does_not_stop_writes() {
     // Two more make it three dead voters, and observers do not count.
     let voters: Vec<u8> = (1..=5).collect();
     voters[..3].iter().for_each(|id| ensemble.kill(*id));
-    wait_until("observers serve nobody", SOON, || {
+    wait_until("observers stop serving", SOON, || {
         OBSERVERS.iter().all(|id| !ensemble.is_serving(*id))
     });
 }

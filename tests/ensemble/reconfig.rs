@@ -415,7 +415,7 @@ fn a_member_with_new_ports_closes_the_old_ones_and_keeps_its_clients() {
     ensemble.set_line(id, &moved);
     ensemble.wait_until_serving(id);
     for address in &old {
-        wait_until(&format!("nobody listens on {address}"), SERVICE_LIMIT, || {
+        wait_until(&format!("{address} is closed"), SERVICE_LIMIT, || {
             std::net::TcpStream::connect(address).is_err()
         });
     }

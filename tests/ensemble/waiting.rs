@@ -58,8 +58,8 @@ fn a_member_without_service_names_the_missing_voters_and_the_reasons() {
     ensemble.start_member(2);
     let third = format!("voter 3 ({}: connection refused)", election_address(&ensemble, 3));
     wait_until_said(&ensemble, 1, admin_port, &format!("waiting for {third}; a new ensemble"));
-    let told = ensemble.word(2, "srvr").unwrap_or_default();
-    assert!(told.contains(&third) && told.contains("--initialize"), "{told}");
+    let reported = ensemble.word(2, "srvr").unwrap_or_default();
+    assert!(reported.contains(&third) && reported.contains("--initialize"), "{reported}");
 
     ensemble.start_member(3);
     (1..=3).for_each(|id| ensemble.wait_until_serving(id));

@@ -30,7 +30,7 @@ fn tree_of(client: &mut WireClient) -> Tree {
         let children = client.children(&path);
         waiting
             .extend(children.iter().map(|name| format!("{}/{name}", path.trim_end_matches('/'))));
-        let (data, stat) = client.get(&path).expect("a znode that everybody can read");
+        let (data, stat) = client.get(&path).expect("a world-readable znode");
         if path != "/zookeeper/config" {
             let acl = client.acl(&path);
             found.insert(path, (data, stat, acl));

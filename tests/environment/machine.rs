@@ -32,7 +32,7 @@ impl ReadOnly {
 
 impl Drop for ReadOnly {
     fn drop(&mut self) {
-        umount2(&self.path, MntFlags::MNT_DETACH).expect("what was mounted");
+        umount2(&self.path, MntFlags::MNT_DETACH).expect("the mount exists");
     }
 }
 
@@ -56,7 +56,7 @@ fn read_only_disks_stop_writes_until_they_are_writable_again() {
     writers.wait_for(100);
 
     let all: Vec<ReadOnly> = ensemble.ids().iter().map(|id| covered(&ensemble, *id)).collect();
-    wait_until("nobody can write", SOON, || {
+    wait_until("writes fail", SOON, || {
         ensemble.ids().iter().filter(|id| is_out(&ensemble, **id)).count() >= 2
     });
     drop(all);

@@ -80,10 +80,10 @@ fn ten_thousand_new_files_are_each_reported_once(mounts: &mut TwoMounts) {
     let paths: Vec<_> = (0..CHANGES).map(|number| format!("/d/f{number:05}")).collect();
     send_all(&mut client, &paths.iter().map(|path| create(path)).collect::<Vec<_>>());
     let long = 4 * LIMIT;
-    let told = || count(&watching.events(), "CREATE f");
-    wait_until("all creations", long, || told() >= CHANGES);
+    let reported = || count(&watching.events(), "CREATE f");
+    wait_until("all creations", long, || reported() >= CHANGES);
     let names = std::fs::read_dir(mounts.here.join("d")).expect("the directory").count();
-    assert_eq!((told(), names), (CHANGES, CHANGES));
+    assert_eq!((reported(), names), (CHANGES, CHANGES));
     let delete = |path: &String| -> Request<'static> {
         Request::Delete { path: path.clone().leak(), version: -1 }
     };

@@ -38,8 +38,9 @@ fn a_killed_helper_is_restarted_without_missing_changes(mounts: &mut TwoMounts) 
     }
     let listed = || mounts.here.sh("ls | grep -c ^f").ok();
     wait_until("every file is listed", LIMIT, || listed().trim() == "300");
-    let told = || watching.events().iter().filter(|event| event.starts_with("CREATE f")).count();
-    wait_until("all creations", LIMIT, || told() >= 300);
+    let reported =
+        || watching.events().iter().filter(|event| event.starts_with("CREATE f")).count();
+    wait_until("all creations", LIMIT, || reported() >= 300);
 }
 
 #[test]

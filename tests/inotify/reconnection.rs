@@ -82,8 +82,8 @@ fn changes_during_an_outage_are_reported_afterwards(mounts: &CutOff, outage: imp
     // The content of a new directory is not watched until inotifywait has processed its event.
     let wanted = &EXPECTED[..EXPECTED.len() - 1];
     for event in wanted {
-        let is_told = || count(&watching.events()[before..], event) > 0;
-        wait_until(&format!("{event} is announced"), LIMIT, is_told);
+        let is_reported = || count(&watching.events()[before..], event) > 0;
+        wait_until(&format!("{event} is announced"), LIMIT, is_reported);
     }
     mounts.there.sh("touch d/last").ok();
     let events = &watching.wait_for("CREATE last")[before..];
@@ -177,7 +177,7 @@ fn repeated_outages_miss_no_changes() {
         let wrong = (1..=400).map(|number| (number, announced(number))).filter(|(_, n)| *n != 1);
         wrong.collect::<Vec<_>>()
     };
-    let is_told = wait_for(LIMIT, || not_once().is_empty().then_some(()));
-    assert!(is_told.is_some(), "not announced once: {:?}", not_once());
+    let is_reported = wait_for(LIMIT, || not_once().is_empty().then_some(()));
+    assert!(is_reported.is_some(), "not announced once: {:?}", not_once());
     assert_eq!(mounts.here.sh("cat d/f* | sort -n | tail -1; ls d | wc -l").ok(), "400\n400\n");
 }

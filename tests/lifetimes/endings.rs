@@ -90,7 +90,7 @@ child = os.fork()
 if child == 0:
     os.close(f); os.close(kept)
     print(\"child\", os.getpid())
-    # What is in a socket is open too.
+    # A descriptor in transit through a socket is open too.
     _, received, _, _ = socket.recv_fds(other, 1, 1)
     other.send(b\"got\")
     time.sleep(1000)

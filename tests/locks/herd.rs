@@ -20,7 +20,7 @@ fn watchers(port: u16) -> BTreeMap<String, usize> {
             current = Some(path.to_string());
             paths.insert(path.to_string(), 0);
         } else if line.starts_with('/') {
-            assert_ne!(line, LOCK, "nobody watches the queue as a whole");
+            assert_ne!(line, LOCK, "the queue itself is not watched");
             current = None;
         } else if let Some(path) = current.as_ref().filter(|_| !line.is_empty()) {
             *paths.get_mut(path).expect("just inserted") += 1;
@@ -54,7 +54,7 @@ fn a_release_wakes_one_of_twenty_waiters() {
     contenders[0].wait_for("in");
     wait_until("all but the last are watched", LIMIT, || watchers(port).len() >= WAITERS);
     let watched = watchers(port);
-    assert_eq!(watched.len(), WAITERS, "nobody watches the last: {watched:?}");
+    assert_eq!(watched.len(), WAITERS, "the last is not watched: {watched:?}");
     // The holder's mount watches its own lock, in addition to the next contender.
     assert!(watched.values().all(|count| *count <= 2), "{watched:?}");
     assert!(watched.values().filter(|count| **count == 2).count() <= 1, "{watched:?}");

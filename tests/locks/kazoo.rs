@@ -75,7 +75,7 @@ fcntl.lockf(f, fcntl.LOCK_{kind}); print(\"in\"); time.sleep(1000)'"
             ours.wait_for("in");
             let theirs = kazoo(world, &directory, recipe);
             let mut client = world.client();
-            wait_until("kazoo stands there", LIMIT, || client.children(LOCK).len() == 2);
+            wait_until("kazoo is queued", LIMIT, || client.children(LOCK).len() == 2);
             match shares && recipe == "ReadLock" {
                 true => wait_until_in(&directory, "ReadLock\n"),
                 false => assert!(!directory.join("in").exists(), "{recipe} behind {script}"),

@@ -17,9 +17,9 @@ fn is_refused_with_the_way_out(server: &mut dyn Server, acl: &str) {
     world.sh(&format!("/usr/bin/python3 -c '{lock}'")).fails("Permission denied");
     assert_eq!(world.sh("echo y > f; cat f").ok(), "y\n", "the file itself is open");
     let log = world.mount.process().log_text();
-    let told: Vec<_> = log.lines().filter(|line| line.contains("no permission")).collect();
-    assert_eq!(told.len(), 1, "{acl}: once: {log}");
-    assert!(told[0].contains("/znodefs/locks/%2Ff") && told[0].contains("cdrwa"), "{log}");
+    let reported: Vec<_> = log.lines().filter(|line| line.contains("no permission")).collect();
+    assert_eq!(reported.len(), 1, "{acl}: once: {log}");
+    assert!(reported[0].contains("/znodefs/locks/%2Ff") && reported[0].contains("cdrwa"), "{log}");
 }
 
 fn missing_permission_to_create_locks_is_logged_with_the_fix(server: &mut dyn Server) {

@@ -38,7 +38,7 @@ fn the_data_of_a_directory_is_accessible_as_at_data(world: &World) {
     world.sh("rm d/@data").ok();
     assert_eq!(client.data("/d"), None);
     assert_eq!(world.sh("ls d").ok(), "sub\n");
-    assert_eq!(client.children("/d"), ["sub"], "@data is no znode");
+    assert_eq!(client.children("/d"), ["sub"], "@data is not a znode");
 }
 
 fn any_znode_is_accessible_as_a_directory_with_at_dir(world: &World) {

@@ -32,7 +32,7 @@ fn a_rename_before_close_publishes_the_written_data(world: &World) {
         world,
         r#"
 def show(path):
-    # The other mount hears of the change in its own time.
+    # The other mount is notified asynchronously.
     for _ in range(500):
         if os.path.exists(path) and (value := open(path).read()):
             return print(path[len(N):], value)

@@ -122,7 +122,7 @@ fn writes_beyond_the_limit_are_logged_once(server: &mut dyn Server) {
     }
     file.write_all(&chunk[..LIMIT % chunk.len()]).expect("what is left");
     drop(file);
-    assert_eq!(world.client().data("/f").unwrap().len(), LIMIT, "what had been taken is kept");
+    assert_eq!(world.client().data("/f").unwrap().len(), LIMIT, "accepted data is kept");
     let limit = LIMIT.to_string();
     let mut log = Log::of(&mut world.mount);
     log.has_one_more("many writes", &["path=/f", &limit, "jute_maxbuffer"]);

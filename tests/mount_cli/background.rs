@@ -116,8 +116,8 @@ fn systemd_is_notified_of_start_and_stop() {
 fn interrupting_the_start_removes_the_mount() {
     let place = Place::new();
     let mut command = Command::new(binary("znode-mount"));
-    let nobody = format!("127.0.0.1:{}", free_port());
-    command.args(["-o", "connect_timeout=1h", &nobody]).arg(&place.mountpoint);
+    let unreachable = format!("127.0.0.1:{}", free_port());
+    command.args(["-o", "connect_timeout=1h", &unreachable]).arg(&place.mountpoint);
     let mut starter = Process::spawn(&mut command, &place.directory.join("log"));
     let started = || crate::processes("znode-guard", &place.mountpoint).len() == 1;
     wait_until("it tries to connect", LIMIT, started);
@@ -131,8 +131,8 @@ fn interrupting_the_start_removes_the_mount() {
 fn a_signal_interrupts_waiting_for_a_server() {
     let place = Place::new();
     let mut command = Command::new(binary("znode-mount"));
-    let nobody = format!("127.0.0.1:{}", free_port());
-    command.args(["-f", "-o", "connect_timeout=1h", &nobody]).arg(&place.mountpoint);
+    let unreachable = format!("127.0.0.1:{}", free_port());
+    command.args(["-f", "-o", "connect_timeout=1h", &unreachable]).arg(&place.mountpoint);
     let mut waiting = Process::spawn(&mut command, &place.directory.join("log"));
     let started = || crate::processes("znode-guard", &place.mountpoint).len() == 1;
     wait_until("it tries to connect", LIMIT, started);

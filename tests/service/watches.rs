@@ -174,15 +174,15 @@ fn restored_watches_report_missed_events(server: &mut dyn Server) {
         ..WatchSets::default()
     };
     pair.watcher.call(&Request::SetWatches(sets)).unwrap();
-    let mut told = pair.events();
-    told.sort_by(|one, two| one.1.cmp(&two.1));
+    let mut reported = pair.events();
+    reported.sort_by(|one, two| one.1.cmp(&two.1));
     let missed = [
         event(NodeDataChanged, "/changed"),
         event(NodeCreated, "/created"),
         event(NodeDeleted, "/deleted"),
         event(NodeChildrenChanged, "/parent"),
     ];
-    assert_eq!(told, missed);
+    assert_eq!(reported, missed);
     pair.other.set("/unchanged", None);
     pair.other.create("/later", None);
     let expected = [event(NodeDataChanged, "/unchanged"), event(NodeCreated, "/later")];
@@ -199,7 +199,7 @@ fn restored_persistent_watches_continue(server: &mut dyn Server) {
         ..WatchSets::default()
     };
     pair.watcher.call(&Request::SetWatches2(sets)).unwrap();
-    assert_eq!(pair.events(), [], "nothing missed is told");
+    assert_eq!(pair.events(), [], "missed events are not reported");
     pair.other.set("/p", None);
     pair.other.create("/r", None);
     pair.other.set("/p", None);

@@ -1,5 +1,5 @@
 //! Deterministic simulation of ensembles: a fixed number of seeds, and the proof that the simulator finds
-//! mistakes. `scripts/simulate` runs any number of seeds.
+//! mutations. `scripts/simulate` runs any number of seeds.
 
 #![allow(missing_docs, reason = "a test")]
 
@@ -14,7 +14,7 @@ mod scenarios;
 
 use network::Latency;
 use replica::log::{Detail, Log};
-use replica::mistake::Mistake;
+use replica::mutation::Mutation;
 use replica::plan::{Limits, Plan};
 use replica::report::{Counts, describe, run};
 use replica::world::World;
@@ -83,7 +83,7 @@ fn one_seed_is_one_run() {
 
 /// Some mutations that are detected early. `scripts/simulate --mutation all` tries all of them.
 #[test]
-fn mistakes_are_caught() {
+fn mutations_are_caught() {
     let early = [
         "AckBeforeFsync",
         "CommitOnMinority",
@@ -94,10 +94,10 @@ fn mistakes_are_caught() {
         "ClosingSessionStillWrites",
         "ReadOnlyAcknowledgesWrites",
     ];
-    for mistake in Mistake::all().into_iter().filter(|one| early.contains(&one.name().as_str())) {
+    for mutation in Mutation::all().into_iter().filter(|one| early.contains(&one.name().as_str())) {
         let caught = (0..20)
-            .any(|seed| run(seed, Some(mistake), SHORT, Detail::Nothing).violation.is_some());
-        assert!(caught, "{} is not caught", mistake.name());
+            .any(|seed| run(seed, Some(mutation), SHORT, Detail::Nothing).violation.is_some());
+        assert!(caught, "{} is not caught", mutation.name());
     }
 }
 
@@ -126,9 +126,9 @@ fn one_seed_is_one_run_of_mounts() {
 }
 
 #[test]
-fn mistakes_between_mounts_and_kernels_are_caught() {
+fn mutations_between_mounts_and_kernels_are_caught() {
     let is_missed = mount::report::prove(&(0..MOUNT_SEEDS));
-    assert!(!is_missed, "a mistake is not caught within {MOUNT_SEEDS} seeds");
+    assert!(!is_missed, "a mutation is not caught within {MOUNT_SEEDS} seeds");
 }
 
 /// Returns the median time without writes after the leader of three replicas has ended, over

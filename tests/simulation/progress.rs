@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// The interval between lines in a log.
-const TOLD_INTERVAL: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The progress on standard error.
 pub struct Progress {
     bar: ProgressBar,
     started: Instant,
-    tell_at: Mutex<Instant>,
+    report_at: Mutex<Instant>,
 }
 
-#[allow(clippy::disallowed_methods, reason = "the time of the person who waits")]
+#[allow(clippy::disallowed_methods, reason = "shows progress in real time")]
 impl Progress {
     /// Starts with no finished seeds.
     pub fn new(seeds: u64) -> Progress {
@@ -26,7 +26,7 @@ impl Progress {
             bar.set_style(style);
         }
         let started = Instant::now();
-        Progress { bar, started, tell_at: Mutex::new(started + TOLD_INTERVAL) }
+        Progress { bar, started, report_at: Mutex::new(started + REPORT_INTERVAL) }
     }
 
     /// Counts a finished seed. `failed` is the number of failures so far.
@@ -35,12 +35,14 @@ impl Progress {
         if failed > 0 {
             self.bar.set_message(format!("{failed} failed"));
         }
-        let (Ok(mut tell_at), true) = (self.tell_at.lock(), self.bar.is_hidden()) else { return };
+        let (Ok(mut report_at), true) = (self.report_at.lock(), self.bar.is_hidden()) else {
+            return;
+        };
         let now = Instant::now();
-        if now < *tell_at {
+        if now < *report_at {
             return;
         }
-        *tell_at = now + TOLD_INTERVAL;
+        *report_at = now + REPORT_INTERVAL;
         let (done, seeds) = (self.bar.position(), self.bar.length().unwrap_or_default());
         let seconds = self.started.elapsed().as_secs_f64();
         let minutes_left = seconds * seeds.saturating_sub(done) as f64 / done as f64 / 60.0;

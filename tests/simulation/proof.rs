@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::replica::invariants::Violation;
 use crate::replica::log::Detail;
-use crate::replica::mistake::Mistake;
+use crate::replica::mutation::Mutation;
 use crate::replica::plan::Limits;
 use crate::replica::report;
 
@@ -22,8 +22,8 @@ struct Proof {
 }
 
 impl Proof {
-    fn violation(&self, seed: u64, mistake: Option<Mistake>) -> Option<Violation> {
-        report::run(seed, mistake, self.limits, Detail::Nothing).violation
+    fn violation(&self, seed: u64, mutation: Option<Mutation>) -> Option<Violation> {
+        report::run(seed, mutation, self.limits, Detail::Nothing).violation
     }
 
     /// Returns whether a seed passes without mutations.
@@ -34,7 +34,7 @@ impl Proof {
         }
         let violation = self.violation(seed, None);
         if let Some(Violation { invariant, detail }) = &violation {
-            println!("seed {seed} fails without any mistake: {invariant}: {detail}");
+            println!("seed {seed} fails without any mutation: {invariant}: {detail}");
         }
         if let Ok(mut sound) = self.sound.lock() {
             sound.insert(seed, violation.is_none());
@@ -43,9 +43,9 @@ impl Proof {
     }
 
     /// Returns the first seed that detects a mutation, and the violated property.
-    fn first_catch(&self, mistake: Mistake) -> Option<(u64, &'static str)> {
+    fn first_catch(&self, mutation: Mutation) -> Option<(u64, &'static str)> {
         self.seeds.clone().find_map(|seed| {
-            let found = self.violation(seed, Some(mistake))?;
+            let found = self.violation(seed, Some(mutation))?;
             self.is_sound(seed).then_some((seed, found.invariant))
         })
     }
@@ -53,20 +53,20 @@ impl Proof {
 
 /// Runs every mutation until it is detected, and prints the results. Returns whether a mutation was not
 /// detected, or a seed fails without any.
-#[allow(clippy::disallowed_methods, reason = "how long it took is for the person who waits")]
+#[allow(clippy::disallowed_methods, reason = "reports the elapsed real time")]
 pub fn prove(seeds: Range<u64>, limits: Limits, jobs: usize) -> bool {
-    let mistakes = Mistake::all();
+    let mutations = Mutation::all();
     let proof = Proof { seeds, limits, sound: Mutex::default() };
     let (next, missed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     println!("{:<34}{:>6}{:>10}  violates", "mutation", "seed", "seconds");
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
             scope.spawn(|| {
-                while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
+                while let Some(mutation) = mutations.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let started = Instant::now();
-                    let caught = proof.first_catch(*mistake);
+                    let caught = proof.first_catch(*mutation);
                     let seconds = started.elapsed().as_secs_f64();
-                    let name = mistake.name();
+                    let name = mutation.name();
                     if let Some((seed, invariant)) = caught {
                         println!("{name:<34}{seed:>6}{seconds:>10.1}  {invariant}");
                     } else {

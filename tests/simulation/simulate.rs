@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use progress::Progress;
 use proof::prove;
 use replica::log::Detail;
-use replica::mistake::Mistake;
+use replica::mutation::Mutation;
 use replica::plan::Limits;
 use replica::report;
 
@@ -33,24 +33,24 @@ usage: scripts/simulate --seeds A..B [--level replica|mount] [--small] [--mutati
                     with the kernels and programs that use them (default: one after the other)
   --small           replicas with two clients that send few requests, and more faults: finds bugs in
                     the protocol between replicas sooner
-  --mutation NAME   with a deliberate mistake; `--mutation list` names them. `--mutation all` makes
+  --mutation NAME   enable a deliberate bug; `--mutation list` lists them. `--mutation all` runs
                     each in turn until a seed catches it that passes without it, and prints which,
                     how long that took, and what was violated; it fails if one is not caught
   --keep-going      do not stop at the first seed that fails
   --trace           print every step (use it with one seed)
   --jobs N          threads (default: one for each core)
   --seconds N, --faults N, --clients N
-                    no longer, and with no more of these (as the report of a failure says)
+                    upper limits for a run, as printed in the report of a failure
 ";
 
 struct Options {
     seeds: Range<u64>,
-    mistake: Option<Mistake>,
+    mutation: Option<Mutation>,
     replicas: bool,
     mounts: bool,
-    /// The mistake of the mounts.
-    mount_mistake: Option<mount::mistakes::Mistake>,
-    every_mistake: bool,
+    /// The mutation of the mounts.
+    mount_mutation: Option<mount::mutations::Mutation>,
+    every_mutation: bool,
     limits: Limits,
     keep_going: bool,
     trace: bool,
@@ -61,15 +61,15 @@ fn number<T: std::str::FromStr>(flag: &str, value: &str) -> Result<T, String> {
     value.parse().map_err(|_| format!("{flag} needs a number, not {value}"))
 }
 
-fn find_mount_mistake(value: &str) -> Option<mount::mistakes::Mistake> {
-    let mut all = mount::mistakes::Mistake::ALL.into_iter();
-    all.find(|mistake| format!("{mistake:?}") == value)
+fn find_mount_mutation(value: &str) -> Option<mount::mutations::Mutation> {
+    let mut all = mount::mutations::Mutation::ALL.into_iter();
+    all.find(|mutation| format!("{mutation:?}") == value)
 }
 
-fn find_mistake(value: &str) -> Result<Mistake, String> {
-    let all = Mistake::all();
-    let mounts = mount::mistakes::Mistake::ALL.map(|mistake| format!("{mistake:?}"));
-    let names: Vec<String> = all.iter().map(|mistake| mistake.name()).chain(mounts).collect();
+fn find_mutation(value: &str) -> Result<Mutation, String> {
+    let all = Mutation::all();
+    let mounts = mount::mutations::Mutation::ALL.map(|mutation| format!("{mutation:?}"));
+    let names: Vec<String> = all.iter().map(|mutation| mutation.name()).chain(mounts).collect();
     let place = names.iter().position(|name| *name == value);
     place.map(|place| all[place]).ok_or(format!("mutations are: {}", names.join(" ")))
 }
@@ -78,11 +78,11 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let mut options = Options {
         seeds: 0..0,
-        mistake: None,
+        mutation: None,
         replicas: true,
         mounts: true,
-        mount_mistake: None,
-        every_mistake: false,
+        mount_mutation: None,
+        every_mutation: false,
         limits: Limits::NONE,
         keep_going: false,
         trace: false,
@@ -110,10 +110,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
                 options.mounts = false;
             }
             "--mutation" => match value()?.as_str() {
-                "all" => options.every_mistake = true,
-                name => match find_mount_mistake(name) {
-                    None => options.mistake = Some(find_mistake(name)?),
-                    found => options.mount_mistake = found,
+                "all" => options.every_mutation = true,
+                name => match find_mount_mutation(name) {
+                    None => options.mutation = Some(find_mutation(name)?),
+                    found => options.mount_mutation = found,
                 },
             },
             "--keep-going" => options.keep_going = true,
@@ -131,9 +131,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
     if options.seeds.is_empty() {
         return Err("--seeds A..B is needed".to_owned());
     }
-    // A mistake shows where it is made.
-    options.mounts &= options.mistake.is_none();
-    options.replicas &= options.mount_mistake.is_none();
+    // A mutation affects only its own level.
+    options.mounts &= options.mutation.is_none();
+    options.replicas &= options.mount_mutation.is_none();
     Ok(options)
 }
 
@@ -151,7 +151,7 @@ fn main() -> ExitCode {
     };
     // A panic is reported with its seed.
     std::panic::set_hook(Box::new(|_| {}));
-    if options.every_mistake {
+    if options.every_mutation {
         let Options { replicas, mounts, seeds, limits, jobs, .. } = options;
         let mut is_missed = mounts && mount::report::prove(&seeds);
         is_missed |= replicas && prove(seeds, limits, jobs);
@@ -163,22 +163,22 @@ fn main() -> ExitCode {
 }
 
 fn replica_level(options: &Options) -> bool {
-    let &Options { limits, mistake, .. } = options;
+    let &Options { limits, mutation, .. } = options;
     if options.trace {
-        let outcome = report::run(options.seeds.start, mistake, limits, Detail::All);
+        let outcome = report::run(options.seeds.start, mutation, limits, Detail::All);
         println!("{:#?}\n{:?}", outcome.counts, outcome.violation);
         return outcome.violation.is_some();
     }
     let total = Mutex::new(report::Counts::default());
     println!("replicas:");
     let failed = run_all(options, |seed| {
-        let outcome = report::run(seed, mistake, limits, Detail::Nothing);
+        let outcome = report::run(seed, mutation, limits, Detail::Nothing);
         if let Ok(mut total) = total.lock() {
             total.add(&outcome.counts);
         }
         outcome.violation.map(|violation| match options.keep_going {
             true => format!("seed {seed}: {}: {}", violation.invariant, violation.detail),
-            false => report::describe(seed, mistake, limits),
+            false => report::describe(seed, mutation, limits),
         })
     });
     println!("{:#?}", total.into_inner().unwrap_or_default());
@@ -186,22 +186,22 @@ fn replica_level(options: &Options) -> bool {
 }
 
 fn mount_level(options: &Options) -> bool {
-    let mistake = options.mount_mistake;
+    let mutation = options.mount_mutation;
     if options.trace {
-        let outcome = mount::run(options.seeds.start, mistake, Detail::All);
+        let outcome = mount::run(options.seeds.start, mutation, Detail::All);
         println!("{:#?}\n{:?}", outcome.counts, outcome.violation);
         return outcome.violation.is_some();
     }
     let total = Mutex::new(mount::Counts::default());
     println!("mounts:");
     let failed = run_all(options, |seed| {
-        let outcome = mount::run(seed, mistake, Detail::Nothing);
+        let outcome = mount::run(seed, mutation, Detail::Nothing);
         if let Ok(mut total) = total.lock() {
             total.add(&outcome.counts);
         }
         outcome.violation.map(|violation| match options.keep_going {
             true => format!("seed {seed}: {}: {}", violation.invariant, violation.detail),
-            false => mount::report::describe(seed, mistake),
+            false => mount::report::describe(seed, mutation),
         })
     });
     println!("{:#?}", total.into_inner().unwrap_or_default());

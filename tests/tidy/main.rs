@@ -74,7 +74,7 @@ fn assert_none(rule: &str, findings: Vec<String>) {
 fn every_file_has_a_header() {
     let silent = |path: &PathBuf| !read(path).starts_with("//!");
     let findings = sources(".rs").into_iter().filter(silent).map(|path| path.display().to_string());
-    assert_none("a file starts with //! and what lives there", findings.collect());
+    assert_none("every file starts with a //! header", findings.collect());
 }
 
 #[test]
@@ -240,5 +240,5 @@ fn every_known_failure_has_its_tests() {
         }
     }
     assert_eq!(listed, KNOWN_FAILURES);
-    assert_none("what broke others is tested here", findings);
+    assert_none("every known failure has a test", findings);
 }

@@ -72,5 +72,5 @@ fn exceptions_refer_to_existing_tests() {
             findings.push(format!("{}::{} has no reason", one.module, one.test));
         }
     }
-    assert_none("tests/common/restarts/exceptions.txt names what is not there", findings);
+    assert_none("tests/common/restarts/exceptions.txt names unknown tests", findings);
 }

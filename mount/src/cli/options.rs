@@ -11,7 +11,7 @@ pub const SESSION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest timeout, one day. Longer ones are probably milliseconds given as seconds.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Who may access the mount.
+/// The users who may access the mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Access {
     /// Only the mounting user (the kernel's default for FUSE).

@@ -159,7 +159,7 @@ mod tests {
     fn the_number_of_prefetched_entries_grows() {
         let (mut directory, start) = (PrefetchDirectory::default(), Duration::from_secs(100));
         let mut look = |name: &str, ms| directory.look(name, start + Duration::from_millis(ms)).1;
-        assert_eq!(look("a", 0), 0, "a single look");
+        assert_eq!(look("a", 0), 0, "a single lookup");
         assert_eq!([look("b", 1), look("c", 2), look("d", 3)], [2, 4, 8]);
         assert_eq!(look("d", 4), 0, "a program that waits for a change of one file");
         assert_eq!(look("e", 2000), 0, "another program, or another time");

@@ -319,7 +319,7 @@ impl Filesystem {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "programs ask for the time at which they ask")]
+#[allow(clippy::disallowed_methods, reason = "programs request the current time")]
 pub(super) fn now() -> SystemTime {
     SystemTime::now()
 }

@@ -206,10 +206,10 @@ impl Filesystem {
             && !self.is_unshown_logged.swap(true, Ordering::Relaxed)
         {
             tracing::warn!(
-                "{}: {} znodes not listed: names too long or invalid, such as {:.40} (logged once)",
-                directory.path,
-                unshown.len(),
-                first
+                directory = %directory.path,
+                count = unshown.len(),
+                first = %format_args!("{first:.40}"),
+                "znodes not listed: names too long or invalid (logged once)"
             );
         }
         Ok(listing)

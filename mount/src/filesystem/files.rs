@@ -41,7 +41,7 @@ pub enum WrittenNow {
     MustCommit(Arc<FileHandle>),
 }
 
-/// What to do after a release.
+/// The work that remains after a release.
 pub enum Closed {
     /// Nothing.
     Done,

@@ -136,7 +136,8 @@ async fn delete(znodes: &Znodes, doomed: &Doomed) {
             Err(Error::SessionExpired | Error::Closed) => return,
             Err(error) => {
                 tracing::error!(
-                    "{path}: cannot delete expired znode: {error}; it remains until this mount ends"
+                    %path,
+                    "cannot delete expired znode: {error}; it remains until this mount ends"
                 );
                 return;
             }

@@ -13,7 +13,7 @@ use crate::locks::table::{LockKey, Range};
 use crate::locks::{LockRequest, Obstacle};
 use crate::open_file::handle_table::FileHandle;
 
-/// What to do after a close: commit, then release the lock.
+/// The work that remains after a close: commit, then release the lock.
 pub struct Closing {
     closed: Closed,
     held: Vec<LockTicket>,

@@ -378,7 +378,7 @@ async fn truncate_by_path_and_by_descriptor() {
     assert_eq!((attributes.size, mount.tree.data("/f").as_deref()), (3, Some("123")));
     let handle = mount.open("/f", libc::O_RDWR).await.unwrap();
     let change = mount.filesystem.setattr(ROOT_USER, inode, Some(handle), to(5));
-    assert_eq!(change.await.unwrap().size, 5, "what the file will be");
+    assert_eq!(change.await.unwrap().size, 5, "the state after the commit");
     assert_eq!(mount.tree.data("/f").as_deref(), Some("123"), "committed when it is closed");
     mount.close(handle).await.unwrap();
     assert_eq!(mount.tree.data("/f").as_deref(), Some("123\0\0"));
@@ -724,7 +724,7 @@ async fn open_fails_if_the_acl_forbids_access() {
     let write_only = Acl::parse_list("world:anyone:w").unwrap();
     mount.tree.create_with("/hidden", Some("x"), CreateMode::Persistent, write_only);
     assert_eq!(mount.walk("/hidden").await, Err(Errno::EACCES));
-    assert_eq!(mount.names("/").await, ["f", "hidden"], "what cannot be looked at is still listed");
+    assert_eq!(mount.names("/").await, ["f", "hidden"], "unreadable znodes are still listed");
 }
 
 #[tokio::test]

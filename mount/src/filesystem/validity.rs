@@ -1,6 +1,6 @@
-//! How long the kernel may keep what was answered, and which values the mount's own process may use
-//! again. What events report is decided in [`crate::view`]; here are the limits of what they do not
-//! report.
+//! Decides how long the kernel may cache replies, and which values the mount process may reuse.
+//! [`crate::view`] handles changes that events report; this module sets the time limits for all
+//! others.
 
 use std::ffi::OsStr;
 use std::time::Duration;

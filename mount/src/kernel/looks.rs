@@ -26,7 +26,7 @@ pub enum Looked {
     Absent(Duration),
 }
 
-/// Answers what programs look at.
+/// Answers the requests whose replies the kernel may cache.
 pub struct Looks {
     filesystem: Arc<Filesystem>,
     lookups: RecentLookups,
@@ -36,7 +36,7 @@ pub struct Looks {
 }
 
 impl Looks {
-    /// Answers from a file system.
+    /// Creates the handler for a file system.
     pub fn new(filesystem: Arc<Filesystem>) -> Looks {
         Looks {
             filesystem,
@@ -46,10 +46,10 @@ impl Looks {
         }
     }
 
-    /// `LOOKUP`, and every request that makes an entry: `work` says what is under the name.
+    /// `LOOKUP`, and every request that creates an entry. `work` returns the entry.
     ///
     /// # Errors
-    /// Those of the work, except that there is nothing.
+    /// The errors of `work`, except `ENOENT`.
     pub async fn entry(
         &self,
         caller: Caller,
@@ -71,8 +71,8 @@ impl Looks {
         }
     }
 
-    /// `GETATTR`, if what the caller has just looked up or opened answers it. The kernel may not
-    /// keep it.
+    /// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the
+    /// reply.
     pub fn known_attributes(
         &self,
         caller: Caller,
@@ -89,10 +89,10 @@ impl Looks {
         Some(fs.seen_by(caller, handle, attributes))
     }
 
-    /// `GETATTR`, and how long the attributes may be kept.
+    /// `GETATTR`, and how long the attributes may be cached.
     ///
     /// # Errors
-    /// What the system call says.
+    /// The errors of stat(2).
     pub async fn attributes(
         &self,
         caller: Caller,
@@ -108,7 +108,7 @@ impl Looks {
     /// `OPEN`.
     ///
     /// # Errors
-    /// What the system call says; after `ESTALE` the kernel looks the name up again.
+    /// The errors of open(2). After `ESTALE` the kernel looks up the name again.
     pub async fn open(&self, caller: Caller, inode: u64, flags: i32) -> Result<Opened, Errno> {
         let (fs, thread) = (&self.filesystem, caller.thread);
         // A later fstat is independent of the lookup before this open.
@@ -128,10 +128,10 @@ impl Looks {
         Ok(opened)
     }
 
-    /// `CREATE`, and how long the name and its attributes may be kept.
+    /// `CREATE`, and how long the name and its attributes may be cached.
     ///
     /// # Errors
-    /// What the system call says.
+    /// The errors of open(2).
     pub async fn create(
         &self,
         caller: Caller,
@@ -148,10 +148,10 @@ impl Looks {
         Ok((entry, opened, kept))
     }
 
-    /// `OPENDIR`: the handle, and what the kernel may do with listings.
+    /// `OPENDIR`: the handle, and whether the kernel may cache the listing.
     ///
     /// # Errors
-    /// What the system call says.
+    /// The errors of opendir(3).
     pub async fn opendir(
         &self,
         caller: Caller,

@@ -17,7 +17,7 @@ use crate::replay::replayer;
 use crate::service::Service;
 use crate::service::events::EventStream;
 
-/// What is needed to report remote changes to local programs.
+/// The components that report remote changes to local programs.
 pub struct Watching {
     /// Receives the session's events.
     pub events: Arc<EventStream>,

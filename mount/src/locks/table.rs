@@ -22,7 +22,7 @@ pub struct LockKey {
 /// The first and last byte, inclusive.
 pub type Range = (u64, u64);
 
-/// What is needed for a requested lock.
+/// The action that a lock request requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockPlan {
     /// Nothing: the owner's locks already cover it.
@@ -35,7 +35,7 @@ pub enum LockPlan {
     Weaken(LockTicket),
 }
 
-/// What to do after an unlock.
+/// The action that an unlock requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unlocked {
     /// Nothing.

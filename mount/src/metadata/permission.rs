@@ -180,7 +180,7 @@ mod tests {
         let after = bob().with_mode(&before, 0o444).unwrap();
         assert_eq!(Acl::format_list(&after), "digest:bob:x=:ra,world:anyone:r,digest:eve:y=:rw");
         let open = acl("digest:bob:x=:cdrwa,world:anyone:cdrwa");
-        assert_eq!(bob().with_mode(&open, 0o666), None, "it already is so");
+        assert_eq!(bob().with_mode(&open, 0o666), None, "no change");
         assert_eq!(ProvedIdentities::default().with_mode(&open, 0o600), None);
     }
 

@@ -132,7 +132,9 @@ pub struct HandleTable {
 }
 
 /// The pending commit of a closed file. Dropping it marks the commit as ended.
-pub struct Releasing(#[allow(dead_code, reason = "its drop is the message")] watch::Sender<()>);
+pub struct Releasing(
+    #[allow(dead_code, reason = "dropping it notifies the receiver")] watch::Sender<()>,
+);
 
 fn take_out<T>(open: &mut HashMap<u64, Vec<Arc<T>>>, inode: u64, closed: &Arc<T>) {
     if let Some(handles) = open.get_mut(&inode) {

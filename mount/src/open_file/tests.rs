@@ -114,7 +114,7 @@ fn a_commit_after_a_read_is_conditional() {
     file.end_commit(value("2", 2));
     file.write(1, b"3", LIMIT).unwrap();
     let Some(Commit::ReadModify { base, .. }) = file.begin_commit() else { panic!() };
-    assert_eq!(base.version, 2, "its own commit is what it knows now");
+    assert_eq!(base.version, 2, "it reads its own commit");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What local programs know: for every directory that the kernel holds, its znodes with the
+//! The state known to programs: for every directory that the kernel holds, its znodes with the
 //! transactions that created and last set them. A later comparison with the servers finds changes
 //! that were not reported, and a deleted znode is reported with its former type. A state machine
 //! without I/O and with bounded memory.
@@ -292,7 +292,7 @@ impl Announced {
         directory.children.get(path::name(znode)).copied()
     }
 
-    /// Records that an event has reported the deletion of a znode, which programs are still to hear of.
+    /// Records that an event has reported a deletion of which programs were not notified yet.
     pub fn outdate(&mut self, znode: &str) {
         if let Some(directory) = self.directories.get_mut(znode) {
             directory.is_outdated = true;

@@ -41,7 +41,7 @@ impl Happening {
 pub struct ZnodeChange {
     /// The znode.
     pub path: String,
-    /// What was changed.
+    /// The kind of change.
     pub happening: Happening,
     /// The zxid, if the server sends it.
     pub zxid: Option<Zxid>,
@@ -170,7 +170,7 @@ impl EchoFilter {
         self.decide(decided);
     }
 
-    /// Something has arrived that shows a transaction. Earlier changes are not ours: the replies to their
+    /// Processes a message that shows a transaction. Earlier changes are remote: the replies to our
     /// writes would have come before it.
     fn pass(&mut self, zxid: Zxid, decided: &mut Vec<Decided>) {
         let is_earlier = |held: &&mut Held| {

@@ -23,7 +23,7 @@ pub const ROOT: u64 = 1;
 /// Lower numbers are reserved for the root and the status files.
 pub const NUMBER_MIN: u64 = 1 << 10;
 
-/// What an inode shows of a znode.
+/// The part of a znode that an inode shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum InodeView {
     /// The data, as a regular file.
@@ -119,7 +119,7 @@ pub struct Inode {
     pub parent: u64,
     /// The file name.
     pub name: Arc<str>,
-    /// What it shows of the znode.
+    /// The part of the znode that it shows.
     pub view: InodeView,
     /// The znode's path.
     pub path: Arc<str>,

@@ -285,7 +285,7 @@ mod tests {
         note(&mut changes, "/e", Happening::Deleted, 4);
         note(&mut changes, "/g", Happening::Created, 5);
         let top = changes.take(10).unwrap();
-        assert_eq!(top.changes.len(), 1, "the end of /e waits, and what came after it");
+        assert_eq!(top.changes.len(), 1, "the deletion of /e and later changes wait");
         let inside = changes.take(10).unwrap();
         assert_eq!(&*inside.changes[0].0, "/e/f");
         changes.done(&top.directory);

@@ -211,9 +211,9 @@ mod tests {
         assert_eq!(proved.len(), 1);
         assert!(settings.names_superuser(b"super:wrong"));
         assert!(!settings.names_superuser(b"bob:test"));
-        let nobody = AuthenticationSettings::default();
-        assert_eq!(nobody.authenticate("digest", b"super:test", PEER).unwrap().len(), 1);
-        assert!(!nobody.names_superuser(b"super:test"));
+        let defaults = AuthenticationSettings::default();
+        assert_eq!(defaults.authenticate("digest", b"super:test", PEER).unwrap().len(), 1);
+        assert!(!defaults.names_superuser(b"super:test"));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(super) async fn require_superuser(
 ) -> Result<(), Box<Response<Body>>> {
     let header = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
     let Some(credential) = header.and_then(|header| header.strip_prefix(b"digest ")) else {
-        let reason = "credentials are missing: send Authorization: digest USER:PASSWORD";
+        let reason = "missing credentials: send Authorization: digest USER:PASSWORD";
         let mut rejected = failure(StatusCode::UNAUTHORIZED, command, reason);
         rejected.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("digest"));
         return Err(Box::new(rejected));

@@ -46,7 +46,7 @@ const METRICS_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 type Body = BoxBody<Bytes, io::Error>;
 
-/// What a port offers.
+/// The service offered on a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
     Everything,

@@ -45,7 +45,7 @@ pub(super) async fn answer(
         return *rejected;
     }
     let Ok(permit) = Arc::clone(backups).try_acquire_owned() else {
-        let reason = "another backup is being made: try again when it is done";
+        let reason = "another backup is in progress: try again later";
         return failure(StatusCode::TOO_MANY_REQUESTS, COMMAND, reason);
     };
     let making = Arc::clone(shared);
@@ -53,14 +53,14 @@ pub(super) async fn answer(
     let (file, backup) = match made {
         Ok(Ok(made)) => made,
         Ok(Err(reason)) => {
-            warn!("no backup for {}: {reason}", peer.ip());
+            warn!(client = %peer.ip(), "cannot create backup: {reason}");
             return failure(StatusCode::INTERNAL_SERVER_ERROR, COMMAND, &reason);
         }
         Err(error) => {
             return failure(StatusCode::INTERNAL_SERVER_ERROR, COMMAND, &error.to_string());
         }
     };
-    info!("a backup as of {} goes to {}", backup.zxid, peer.ip());
+    info!(zxid = %backup.zxid, client = %peer.ip(), "sending backup");
     let length = backup.length;
     let (sender, chunks) = channel(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {

@@ -14,7 +14,7 @@ use tracing::warn;
 pub(super) fn notify(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = send(&socket, state) {
-        warn!("cannot notify the service manager at {}: {error}", socket.to_string_lossy());
+        warn!(socket = %socket.to_string_lossy(), "cannot notify the service manager: {error}");
     }
 }
 

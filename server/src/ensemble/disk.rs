@@ -162,7 +162,7 @@ impl MemberDisk {
                 let (own, leader) = (own.to_string(), ensemble_id.to_string());
                 return Err(MemberDiskError::OtherEnsemble { own, leader });
             }
-            info!("moving from ensemble {own}, which was never formed, to {ensemble_id}");
+            info!(from = %own, to = %ensemble_id, "leaving an ensemble that was never formed");
             self.change_ensemble(own, ensemble_id)?;
         }
         recovery::write_password_key(&self.disks, ensemble_id, &identity.key())?;
@@ -171,7 +171,7 @@ impl MemberDisk {
                 self.unjoined = Some(storage);
                 return Err(error.into());
             }
-            info!("joined ensemble {ensemble_id}");
+            info!(ensemble = %ensemble_id, "joined ensemble");
             self.join(storage.into_parts()?)?;
         }
         self.identity = Some(identity);

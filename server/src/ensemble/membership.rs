@@ -36,7 +36,7 @@ pub(super) fn read_configuration(entry: &LogEntry) -> Option<Ensemble> {
 fn parse_ensemble(version: Zxid, lines: &str) -> Ensemble {
     let members = parse_members(lines).unwrap_or_else(|error| {
         // Unexpected, since the request processor validated it.
-        warn!("invalid configuration {version}: {error}");
+        warn!(%version, "invalid configuration: {error}");
         Vec::new()
     });
     membership::ensemble(version, &members)

@@ -108,7 +108,8 @@ pub fn recover(
     if storage.identity().is_none() && !config.is_member() {
         let path = disks.data.path().display();
         info!(
-            "{path} is empty: starting with an empty tree (if this is unexpected, check its mount)"
+            %path,
+            "no data: starting with an empty tree (if this is unexpected, check the mount)"
         );
     }
     let hash_seed = environment.random_number()?;

@@ -103,7 +103,7 @@ pub struct ClientConnection {
     sent_bytes: u64,
 }
 
-/// What a connection must wait for.
+/// The condition that a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitReason {
     /// Send the remaining output and close the connection.

@@ -18,7 +18,7 @@ use crate::metrics::Limit;
 use crate::sasl::SaslExchange;
 use crate::shared_state::SharedState;
 
-/// What a connection has proved.
+/// The authentication state of a connection.
 pub(super) struct Login {
     identities: Identities,
     is_admitted: bool,
@@ -131,7 +131,7 @@ impl Login {
             }
             Err(Rejection::OtherEnsemble) => {
                 shared.complain(&format!(
-                    "closed connection from {}: it looks for another ensemble (ensembleAuthName)",
+                    "closed connection from {}: wrong ensemble name (ensembleAuthName)",
                     connection.peer.ip()
                 ));
                 outbox.close();

@@ -167,7 +167,7 @@ fn make_private(directory: &Path) {
             "cannot restrict the permissions of {shown}: {error}; other users may be able to read it"
         );
     } else if changed > 0 {
-        info!("removed the access of other users to {shown} (changed {changed} permissions)");
+        info!(path = %shown, %changed, "removed the access of other users");
     }
 }
 

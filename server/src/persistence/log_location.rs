@@ -115,7 +115,7 @@ pub fn record(data: &dyn Disk, log: &dyn Disk, id: EnsembleId) -> Result<(), Sto
             return Ok(());
         }
         (Some(location), _) => {
-            info!("the transaction log moved from {} to {directory}", location.directory);
+            info!(from = %location.directory, to = %directory, "transaction log moved");
             location.moves + 1
         }
         (None, moves) => moves.unwrap_or(1),

@@ -423,7 +423,7 @@ impl LogWorker {
 
     fn count(&self, txns: u64, time: Duration) {
         if time > SLOW_SYNC {
-            warn!(ms = time.as_millis() as u64, "slow disk: writing the transaction log took long");
+            warn!(ms = time.as_millis() as u64, "slow write to the transaction log");
         }
         let statistics = &self.statistics;
         statistics.syncs.fetch_add(1, Ordering::Relaxed);

@@ -35,8 +35,8 @@ pub fn purge(
         info!(
             snapshots = purged.snapshots,
             log_segments = purged.segments,
-            "purged files older than {}",
-            oldest_kept.name
+            oldest_kept = %oldest_kept.name,
+            "purged old files"
         );
     }
     Ok(purged)

@@ -110,10 +110,7 @@ impl SnapshotFiles {
         }
         shared.era += 1;
         for info in found.iter().filter(|info| info.newest > zxid) {
-            info!(
-                "removed snapshot {}, newer than the truncated log ({zxid})",
-                self.disk.path_of(&info.name).display()
-            );
+            info!(file = %info.name, %zxid, "removed snapshot newer than the truncated log");
             self.disk.remove(&info.name)?;
             self.disk.sync_dir()?;
         }
@@ -129,7 +126,7 @@ impl SnapshotFiles {
             shared.era += 1;
         }
         for info in self.list()?.iter().rev().filter(|info| info.generation < generation) {
-            info!("removed obsolete snapshot {}", self.disk.path_of(&info.name).display());
+            info!(file = %info.name, "removed obsolete snapshot");
             self.disk.remove(&info.name)?;
             self.disk.sync_dir()?;
         }

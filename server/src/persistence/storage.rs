@@ -275,10 +275,13 @@ pub fn restore<T>(
         });
         match loaded {
             Ok(state) => {
-                info!(zxid = %info.zxid, "restored snapshot {}", info.name);
+                info!(zxid = %info.zxid, file = %info.name, "restored snapshot");
                 return Ok(Some((info.zxid, state)));
             }
-            Err(error) => warn!("cannot restore {}, trying an older snapshot: {error}", info.name),
+            Err(error) => warn!(
+                file = %info.name,
+                "cannot restore snapshot, trying an older one: {error}"
+            ),
         }
     }
     if base == Zxid::ZERO && snapshots.generation() == 0 {
@@ -307,7 +310,7 @@ pub fn replay_after(
 fn remove_temporary_files(disk: &dyn Disk) -> Result<(), DiskError> {
     for name in disk.list()? {
         if name.ends_with(".tmp") {
-            info!("removed incomplete file {}", disk.path_of(&name).display());
+            info!(path = %disk.path_of(&name).display(), "removed incomplete file");
             disk.remove(&name)?;
         }
     }
@@ -328,7 +331,7 @@ fn remove_previous_ensemble(data: &dyn Disk, log_disk: &dyn Disk) -> Result<(), 
             let count = disk.open_read(&name)?.read_at(0, &mut head)?;
             if FileHeader::decode_ensemble_id(&head[..count]) == Some(left) {
                 let path = disk.path_of(&name);
-                info!("removed {} of an ensemble that was never formed", path.display());
+                info!(path = %path.display(), "removed file of an ensemble that never formed");
                 disk.remove(&name)?;
             }
         }
@@ -415,7 +418,11 @@ fn check_consistency(
                 });
             }
             // Without forceSync, a crash may lose transactions that a snapshot already contains.
-            warn!(last = %log.last_zxid(), "cleared the log, which ended before {}", newest.name);
+            warn!(
+                last = %log.last_zxid(),
+                snapshot = %newest.name,
+                "cleared the log, which ended before the snapshot"
+            );
             log.reset(generation, newest.zxid)?;
             return Ok(());
         }

@@ -115,7 +115,7 @@ impl Replica {
         if !self.config.local_session_upgrades || !creates_ephemeral(request) {
             return true;
         }
-        debug!(client = %connection.peer, session = %session_id, "local session joins the ensemble");
+        debug!(client = %connection.peer, session = %session_id, "upgrading local session");
         let timeout_ms = connection.outbox().timeout_ms;
         self.local.open.remove(session_id);
         self.local.upgrading.insert(session_id, timeout_ms);

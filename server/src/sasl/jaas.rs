@@ -174,7 +174,7 @@ impl Parser<'_> {
                 self.take();
                 loop {
                     match self.take() {
-                        None => return Err(format!("line {begin}: comment without an end")),
+                        None => return Err(format!("line {begin}: unterminated comment")),
                         Some('/') if last == '*' => return Ok(()),
                         Some(c) => last = c,
                     }
@@ -269,7 +269,7 @@ mod tests {
                 "Server { A required a=/secret; };",
                 "line 1: unexpected '/': put the value in quotes",
             ),
-            ("/* secret", "line 1: comment without an end"),
+            ("/* secret", "line 1: unterminated comment"),
             ("# secret", "line 1: expected the name of a section, found '#'"),
         ] {
             let error = parse(text).unwrap_err();

@@ -25,7 +25,7 @@ pub struct TxnRun {
     pub end: u64,
 }
 
-/// What follows the last valid record of a segment.
+/// The contents of a segment after its last valid record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SegmentEnd {
     /// The marker of a clean shutdown.
@@ -60,7 +60,7 @@ pub struct ScannedSegment {
     pub runs: Vec<TxnRun>,
     /// End of the records that a replica reads, in bytes.
     pub end: u64,
-    /// What follows at `end`.
+    /// The contents after `end`.
     pub ending: SegmentEnd,
 }
 

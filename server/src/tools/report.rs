@@ -1,5 +1,5 @@
 //! Output of the tools on standard output, with `say!`. Errors are reported by [`end`], so that a
-//! tool that is changing files finishes even if nobody can read its output.
+//! tool that is changing files finishes even if its output is closed.
 
 use std::fmt::Display;
 use std::io;

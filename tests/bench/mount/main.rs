@@ -6,7 +6,7 @@
 
 mod chart;
 mod memory_fs;
-mod works;
+mod workloads;
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
 
-use works::{Sizes, WORKS, Work};
+use workloads::{Sizes, WORKLOADS, Workload};
 
 const USAGE: &str = "usage: scripts/bench mount [--full] [ZNODE-MOUNT...]
   --full        50,000 files and 3,000 levels of directories, where costs that grow show
@@ -64,9 +64,9 @@ fn main() -> Result<()> {
     let programs = std::iter::once(binary("znode-mount")).chain(others);
     let server = Znoded::start();
     let mut subjects = subjects(&server.address(), programs)?;
-    let source = works::source_files()?;
+    let source = workloads::source_files()?;
     for round in 1..=sizes.rounds {
-        for (index, work) in WORKS.iter().enumerate() {
+        for (index, work) in WORKLOADS.iter().enumerate() {
             for subject in &mut subjects {
                 if let Some(sample) = subject.measure(work, &sizes, source.path())? {
                     subject.samples[index].push(sample);
@@ -110,11 +110,11 @@ fn subjects(address: &str, programs: impl Iterator<Item = PathBuf>) -> Result<Ve
 
 impl Subject {
     fn new(name: &str, place: Place) -> Subject {
-        Subject { name: name.into(), place, samples: vec![Vec::new(); WORKS.len()] }
+        Subject { name: name.into(), place, samples: vec![Vec::new(); WORKLOADS.len()] }
     }
 
     /// Returns `None` for a work that is not done here.
-    fn measure(&mut self, work: &Work, sizes: &Sizes, source: &Path) -> Result<Option<Sample>> {
+    fn measure(&mut self, work: &Workload, sizes: &Sizes, source: &Path) -> Result<Option<Sample>> {
         let count = (work.count)(sizes);
         let root = match &mut self.place {
             Place::Client(client) => {
@@ -168,7 +168,7 @@ fn table(subjects: &[Subject], sizes: &Sizes) -> String {
     for subject in subjects {
         let _ = write!(text, "{:>1$}", subject.name, width(subject));
     }
-    for (index, work) in WORKS.iter().enumerate() {
+    for (index, work) in WORKLOADS.iter().enumerate() {
         let _ = write!(text, "\n{:<26}", format!("{} {}", (work.count)(sizes), work.name));
         let floors = [1, 2].map(|floor: usize| subjects[floor].median(index));
         for subject in subjects {
@@ -202,7 +202,7 @@ impl Subject {
 
 fn csv(subjects: &[Subject]) -> String {
     let mut text = String::from("work,subject,round,microseconds,requests\n");
-    for (index, work) in WORKS.iter().enumerate() {
+    for (index, work) in WORKLOADS.iter().enumerate() {
         for subject in subjects {
             for (round, sample) in (1..).zip(&subject.samples[index]) {
                 let requests = sample.requests.map(|requests| format!("{requests:.2}"));

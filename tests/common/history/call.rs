@@ -141,7 +141,7 @@ pub enum Reply {
     Done,
 }
 
-/// What a reply contains about one write.
+/// The result of one write in a reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     /// The path of a created znode.

@@ -99,10 +99,10 @@ fn check_time(
     }
     let rule = match is_write {
         true => "writes are linearizable",
-        false => "a read behind a sync is linearizable",
+        false => "a read after a sync is linearizable",
     };
     let description = format!(
-        "#{} is at {zxid}, but {} had been told to a client before it was asked for",
+        "#{} is at {zxid}, but a client had seen {} before the request",
         id.0, operation.frontier
     );
     report.add(history, rule, description, Subject::Operations(operation.frontier_at, id));

@@ -40,7 +40,7 @@ pub struct Report {
     pub events: usize,
 }
 
-/// What an excerpt shows.
+/// The scope of an excerpt.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Subject<'a> {
     /// A znode, around a zxid.
@@ -97,7 +97,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} requests answered, {} writes of unknown outcome ({} of them seen to have been done), \
+            "{} requests answered, {} writes of unknown outcome ({} of them seen to take effect), \
              {} watch events",
             self.answered, self.unknown, self.recognised, self.events
         )?;

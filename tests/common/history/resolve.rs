@@ -417,7 +417,7 @@ impl<'a> Unanswered<'a> {
             _ => "no client asked for it".into(),
         };
         let description = format!("{path} {what} at {zxid}{value}, but {why}");
-        let rule = "every change was asked for, and made at most once";
+        let rule = "every change was requested and applied at most once";
         report.add(history, rule, description, Subject::Znode(path, zxid));
     }
 }
@@ -492,8 +492,8 @@ fn check_recognised(
     let subject = Subject::Operations(operation.frontier_at, OperationId(number));
     if zxid <= operation.frontier {
         let description = format!(
-            "#{number}, without a reply, took effect at {zxid}, but {} had been told to a client \
-             before it was asked for",
+            "#{number}, without a reply, took effect at {zxid}, but a client had seen {} \
+             before the request",
             operation.frontier
         );
         report.add(history, "writes are linearizable", description, subject);

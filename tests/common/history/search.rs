@@ -290,11 +290,11 @@ impl Search<'_> {
     fn describe(&self, path: &str, point: &Point) -> (&'static str, String) {
         let (state, why) = &self.obstacle;
         let rule = match &point.what {
-            What::Act(_) => "an acknowledged write is done once its condition holds, and stays",
+            What::Act(_) => "an acknowledged write meets its condition and persists",
             What::Sight(Sight::Shown(..) | Sight::Absent | Sight::Present) => {
-                "replies show what the writes before them have made"
+                "replies reflect all earlier writes"
             }
-            What::Sight(Sight::OtherVersion(_)) => "a refusal has a reason",
+            What::Sight(Sight::OtherVersion(_)) => "every rejection is justified",
         };
         let operation = point.operation.map_or(String::new(), |id| format!(" (#{})", id.0));
         let what = match &point.what {
@@ -404,7 +404,7 @@ fn next_version(version: i32) -> i32 {
     }
 }
 
-/// Compares what was shown with what should be; a zxid that was not known is from then on.
+/// Compares an observation with the expected state, and records a zxid that was unknown.
 fn compare(sight: &Sight, state: &mut State, zxid: Zxid) -> Result<(), String> {
     match (sight, state.as_mut()) {
         (Sight::Absent, None) | (Sight::Present, Some(_)) => Ok(()),

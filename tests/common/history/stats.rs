@@ -11,7 +11,7 @@ use super::report::Subject;
 use super::timeline::{Act, REPLY, Sight, Timelines, What};
 use super::{History, Report};
 
-const RULE: &str = "stats of one znode fit together";
+const RULE: &str = "stats of one znode are consistent";
 
 pub(super) fn check(history: &History, timelines: &Timelines, report: &mut Report) {
     let children = changes_of_children(timelines);

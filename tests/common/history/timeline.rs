@@ -26,7 +26,7 @@ pub(super) enum Act {
     End { client: ClientId },
 }
 
-/// What a client observed of a znode.
+/// A client's observation of a znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Sight {
     Absent,
@@ -199,8 +199,8 @@ impl Builder<'_> {
                 let optional: Vec<Optional> =
                     possible.map(|(optional, _)| optional.clone()).collect();
                 if optional.is_empty() {
-                    let description = format!("{child} is listed at {zxid}, and nobody created it");
-                    let rule = "every change was asked for, and made at most once";
+                    let description = format!("{child} is listed at {zxid}, but was never created");
+                    let rule = "every change was requested and applied at most once";
                     report.add(history, rule, description, Subject::Znode(&child, *zxid));
                 }
                 self.timeline(&child).optional = optional;

@@ -12,7 +12,7 @@ use super::report::Subject;
 use super::search::{Change, Changes};
 use super::{Call, ClientId, History, Operation, Outcome, Report, Step};
 
-const MISSED: &str = "a watch tells before a reply shows the change";
+const MISSED: &str = "a watch fires before a reply shows the change";
 const ONCE: &str = "a watch fires once, and for a reason";
 const ORDER: &str = "events come in the order of changes, before later replies";
 
@@ -43,7 +43,7 @@ struct Watcher {
     /// Whether it has received no reply since it set its watches again.
     is_returning: bool,
     /// Deletions reported since then. Each list of restored watches reports them separately.
-    told_at_return: HashSet<String>,
+    reported_at_reconnect: HashSet<String>,
 }
 
 /// The certain changes for each kind of watch.
@@ -106,7 +106,7 @@ pub(super) fn check(history: &History, changes: &HashMap<String, Changes>, repor
         let watcher = &mut watchers[noted.client.0];
         let findings = match &noted.step {
             Step::Completed(id) => watcher.answered(&sources, &history.operations[id.0]),
-            Step::Event(event) => watcher.told(&sources, event),
+            Step::Event(event) => watcher.on_event(&sources, event),
             Step::Reconnected { watches_kept } => watcher.returned(*watches_kept),
             Step::Over { .. } => {
                 *watcher = Watcher::default();
@@ -217,7 +217,7 @@ impl Watcher {
         }
     }
 
-    fn told(&mut self, sources: &Sources<'_>, event: &WatchedEvent) -> Vec<Finding> {
+    fn on_event(&mut self, sources: &Sources<'_>, event: &WatchedEvent) -> Vec<Finding> {
         let tables: &[Table] = match event.event_type {
             EventType::NodeCreated | EventType::NodeDataChanged => &[Table::Data],
             EventType::NodeDeleted => &[Table::Data, Table::Children],
@@ -236,11 +236,11 @@ impl Watcher {
         let is_persistent = self.persistent.iter().any(|(path, recursive)| {
             *path == event.path || *recursive && is_within(&event.path, path)
         });
-        let is_told_twice = event.zxid.is_none()
+        let is_reported_twice = event.zxid.is_none()
             && self.is_returning
             && event.event_type == EventType::NodeDeleted
-            && !self.told_at_return.insert(event.path.clone());
-        if used.is_empty() && !is_persistent && !is_told_twice {
+            && !self.reported_at_reconnect.insert(event.path.clone());
+        if used.is_empty() && !is_persistent && !is_reported_twice {
             find(ONCE, format!("{:?} {} without a watch", event.event_type, event.path));
         }
         match event.zxid {
@@ -257,14 +257,14 @@ impl Watcher {
                     let skips = armed.due.is_some_and(|due| due < zxid);
                     if skips && !(armed.on_absent && self.is_returning) {
                         let due = armed.due.unwrap_or_default();
-                        find(MISSED, format!("{} is told at {zxid}, not at {due}", event.path));
+                        find(MISSED, format!("{} is reported at {zxid}, not at {due}", event.path));
                     }
                 }
             }
             None => {
                 for (table, armed) in &used {
                     if armed.due.is_none() && !sources.is_uncertain(*table, &event.path) {
-                        find(ONCE, format!("{} is told, and has not changed", event.path));
+                        find(ONCE, format!("{} is reported, but has not changed", event.path));
                     }
                 }
             }
@@ -278,7 +278,7 @@ impl Watcher {
             self.persistent.clear();
         }
         self.is_returning = watches_kept;
-        self.told_at_return.clear();
+        self.reported_at_reconnect.clear();
         self.last_event = Zxid::ZERO;
         Vec::new()
     }

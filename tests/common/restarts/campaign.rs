@@ -121,7 +121,7 @@ impl Figures {
             }
             if untouched == UNTOUCHED_MAX || inconclusive == INCONCLUSIVE_MAX {
                 self.failures.push(format!(
-                    "{}: {untouched} rounds met no restart, {inconclusive} came to nothing",
+                    "{}: {untouched} rounds met no restart, {inconclusive} were inconclusive",
                     case.name
                 ));
                 return;

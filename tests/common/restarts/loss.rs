@@ -46,7 +46,8 @@ pub(super) fn judge(panic: &(dyn Any + Send)) -> Result<String, String> {
         return Ok(reason.clone());
     }
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without words");
+    let text =
+        text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
     hear(text);
     HEARD.with_borrow(Clone::clone).ok_or_else(|| text.to_string())
 }

@@ -3,9 +3,9 @@
 //!
 //! `fuzz_targets` connects them with libFuzzer.
 
-mod ask;
 mod budget;
 mod client;
+mod client_request;
 mod files;
 mod mounted;
 mod peers;
@@ -52,7 +52,7 @@ pub const REPLIES: Target = Target { name: "replies", run: replies::run, heap_ma
 /// Replies of a malicious server to the mount.
 pub const MOUNTED: Target = Target { name: "mounted", run: mounted::run, heap_max: 32 << 20 };
 
-/// What `znoded import` finds in the directory of an Apache ZooKeeper server.
+/// The files of an Apache ZooKeeper server, as read by `znoded import`.
 pub const ZOOKEEPER: Target = Target { name: "zookeeper", run: zookeeper::run, heap_max: 32 << 20 };
 
 impl Target {

@@ -23,8 +23,8 @@ use znodefs_server::harness::{
     SharedState, SnapshotTask, SnapshotTransfer, Workers, ensemble,
 };
 
-use crate::ask::Ask;
 use crate::client::Client;
+use crate::client_request::ClientRequest;
 use crate::steps::{note, steps};
 
 /// A step of the test.
@@ -71,10 +71,10 @@ enum Step<'a> {
         member: u8,
     },
     /// A member's client sends a request.
-    Ask {
+    Request {
         member: u8,
         #[serde(borrow)]
-        ask: Ask<'a>,
+        ask: ClientRequest<'a>,
     },
 }
 
@@ -332,7 +332,7 @@ impl World {
                 self.stop(member);
                 self.start(member);
             }
-            Step::Ask { member, ask } => {
+            Step::Request { member, ask } => {
                 let member = usize::from(member) % MEMBERS;
                 let Some(process) = &mut self.processes[member] else { return };
                 if !process.client.is_connected() {

@@ -14,14 +14,14 @@ use znodefs::wire::{
 };
 use znodefs::{SessionId, Zxid};
 
-use crate::ask::Ask;
+use crate::client_request::ClientRequest;
 use crate::steps::steps;
 
 /// A step of the test.
 #[derive(Debug, Deserialize)]
 enum Step<'a> {
     /// The program sends a request.
-    Ask(#[serde(borrow)] Ask<'a>),
+    Request(#[serde(borrow)] ClientRequest<'a>),
     /// The server answers the oldest request with a repeated record.
     Reply { zxid: i64, error: i32, record: &'a [u8], times: u16 },
     /// The server accepts the session.
@@ -121,7 +121,7 @@ impl World {
 
     fn take(&mut self, step: Step<'_>) {
         match step {
-            Step::Ask(ask) => ask.with(|request| drop(self.client.submit(request))),
+            Step::Request(ask) => ask.with(|request| drop(self.client.submit(request))),
             Step::Reply { zxid, error, record, times } => {
                 let Some(xid) = self.asked.pop_front() else { return };
                 put_frame(&mut self.input, |out| {

@@ -16,18 +16,18 @@ use znodefs_server::harness::{
     Clock, CoreEvent, Database, Effects, ManualClock, Now, Replica, ReplicaParts, SharedState,
 };
 
-use crate::ask::Ask;
 use crate::client::Client;
+use crate::client_request::ClientRequest;
 use crate::steps::steps;
 
 /// A step of the test.
 #[derive(Debug, Deserialize)]
 enum Step<'a> {
     /// A client sends a request.
-    Ask {
+    Request {
         client: u8,
         #[serde(borrow)]
-        ask: Ask<'a>,
+        ask: ClientRequest<'a>,
     },
     /// A client connects, and requests another client's session or a new one.
     Connect { client: u8, session_of: Option<u8>, timeout_ms: i32, seen: i64 },
@@ -133,7 +133,7 @@ impl World {
             Step::Connect { client, session_of, timeout_ms, seen } => {
                 self.connect(place(client), session_of.map(place), timeout_ms, seen);
             }
-            Step::Ask { client, ask } => {
+            Step::Request { client, ask } => {
                 let (op_code, record) = ask.encode();
                 self.clients[place(client)].send(op_code as i32, &record);
             }

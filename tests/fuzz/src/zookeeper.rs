@@ -6,7 +6,7 @@ use std::path::Path;
 
 use znodefs_server::harness::zookeeper::read_zookeeper_directory;
 
-/// What a new server writes.
+/// The snapshot of a new server.
 const EMPTY: &[u8] = include_bytes!("zookeeper.snapshot");
 
 /// The name of the snapshot, by the first byte. The last one is `EMPTY`.

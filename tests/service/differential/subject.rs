@@ -29,7 +29,7 @@ const CONFIG: &str = "/zookeeper/config";
 /// Changes a reply, to prove that the comparison detects it.
 pub type Defect = fn(&mut Response);
 
-/// What a client observes in a step.
+/// A client's observations in a step.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
     /// The result of connecting, if the client connected.

@@ -20,7 +20,7 @@ pub struct VirtualClock {
 struct Timers {
     now_us: u64,
     last: u64,
-    /// By time and in the order in which they were set.
+    /// Ordered by deadline, then by creation.
     waiting: BTreeMap<(u64, u64), oneshot::Sender<()>>,
 }
 
@@ -37,7 +37,7 @@ impl VirtualClock {
         let key = (timers.now_us + duration_us, timers.last);
         timers.waiting.insert(key, sender);
         async move {
-            // The clock outlives whoever waits for it.
+            // The clock outlives the tasks that wait for it.
             let _ = receiver.await;
         }
     }
@@ -66,7 +66,7 @@ impl Clock for VirtualClock {
     }
 }
 
-/// Tells when every task waits for a timer or for nothing.
+/// Signals that every task is blocked.
 #[derive(Clone, Default)]
 pub struct Idle(Arc<Mutex<Option<Waker>>>);
 

@@ -1,5 +1,5 @@
-//! The servers: one order of transactions, applied by each server in its own time. The tree and the
-//! request processor are the product's; replication is simulated at the other levels.
+//! The servers: one order of transactions, which each server applies with its own delay. The tree
+//! and the request processor are production code; the replica level simulates replication.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::Txn;
 
-use super::chance::Chance;
 use super::clock::VirtualClock;
 use super::history::History;
-use super::mistakes::Mistake;
+use super::mutations::Mutation;
+use super::shared_random::SharedRandom;
 
-/// How many servers there are.
+/// The number of servers.
 const SERVERS: usize = 3;
 
 const OWNER: SessionOwner = SessionOwner(1);
@@ -30,14 +30,14 @@ const OWNER: SessionOwner = SessionOwner(1);
 /// The session of clients that use the protocol directly.
 pub const DIRECT: SessionId = SessionId(0x1000);
 
-/// A request on its way.
+/// A request in flight.
 pub struct Sent {
     pub id: u64,
     pub op_code: OpCode,
     pub body: Bytes,
 }
 
-/// What a server sends.
+/// A message from a server.
 pub enum Packet {
     Event(WatchedEvent),
     Reply { id: u64, op_code: OpCode, zxid: Zxid, result: Result<Response, ErrorCode> },
@@ -45,7 +45,7 @@ pub enum Packet {
 
 struct Proposal {
     txn: Txn,
-    /// The connection and the request that asked for it.
+    /// The connection and the request that caused it.
     origin: Option<(u64, u64, OpCode)>,
 }
 
@@ -59,7 +59,7 @@ struct Connection {
     down: mpsc::UnboundedSender<Packet>,
     /// The write that the server works on.
     writing: Option<oneshot::Sender<()>>,
-    /// How many events it did not get, for a mistake.
+    /// Counts events, so that a mutation can drop one.
     events: u64,
 }
 
@@ -76,21 +76,21 @@ struct State {
 pub struct Ensemble {
     state: Mutex<State>,
     clock: Arc<VirtualClock>,
-    chance: Arc<Chance>,
+    random: Arc<SharedRandom>,
     pub history: Arc<History>,
-    mistake: Option<Mistake>,
-    /// For each server, that there is something to apply or that something was applied.
+    mutation: Option<Mutation>,
+    /// For each server, signals that a transaction is pending or was applied.
     proposed: Vec<Notify>,
     applied: Notify,
 }
 
 impl Ensemble {
-    /// Servers with these sessions; call it within a runtime.
+    /// Starts the servers with these sessions. Must be called within a runtime.
     pub fn start(
         clock: Arc<VirtualClock>,
-        chance: Arc<Chance>,
+        random: Arc<SharedRandom>,
         sessions: &[SessionId],
-        mistake: Option<Mistake>,
+        mutation: Option<Mutation>,
     ) -> Arc<Ensemble> {
         let options =
             RequestProcessorOptions { extended_types_enabled: true, ..Default::default() };
@@ -106,9 +106,9 @@ impl Ensemble {
         let ensemble = Arc::new(Ensemble {
             state: Mutex::new(state),
             clock,
-            chance,
+            random,
             history: Arc::default(),
-            mistake,
+            mutation,
             proposed: (0..SERVERS).map(|_| Notify::new()).collect(),
             applied: Notify::new(),
         });
@@ -148,7 +148,7 @@ impl Ensemble {
         self.commit(state, prepared.expect("a write"), origin);
     }
 
-    /// Does a write of a client without a mount.
+    /// Executes a write of a client without a mount.
     pub fn write(&self, request: &Request<'_>) {
         self.propose(DIRECT, (request.op_code(), &encode(request)), None);
     }
@@ -164,8 +164,8 @@ impl Ensemble {
                 self.proposed[server].notified().await;
                 continue;
             }
-            let lag = if self.chance.one_in(40) { 100_000 } else { 300 };
-            self.clock.sleep_us(self.chance.around(lag)).await;
+            let lag = if self.random.one_in(40) { 100_000 } else { 300 };
+            self.clock.sleep_us(self.random.around(lag)).await;
             self.apply_next(server);
             self.applied.notify_waiters();
         }
@@ -189,7 +189,7 @@ impl Ensemble {
                 path: event.path.to_string(),
             }));
         });
-        if self.mistake == Some(Mistake::ReportFirstOfTransaction) {
+        if self.mutation == Some(Mutation::ReportFirstOfTransaction) {
             events.truncate(1);
         }
         let here = connections.iter_mut().filter(|(_, connection)| connection.server == server);
@@ -204,15 +204,16 @@ impl Ensemble {
                 reply = Some(Packet::Reply { id, op_code, zxid: txn.zxid, result });
                 connection.writing = None;
             }
-            // A closed connection takes nothing any more.
-            if self.mistake == Some(Mistake::ReplyBeforeEvents)
+            // Sending to a closed connection fails.
+            if self.mutation == Some(Mutation::ReplyBeforeEvents)
                 && let Some(reply) = reply.take()
             {
                 let _ = connection.down.send(reply);
             }
             for event in &events {
                 connection.events += 1;
-                let is_lost = self.mistake == Some(Mistake::LoseAnEvent) && connection.events == 20;
+                let is_lost =
+                    self.mutation == Some(Mutation::LoseAnEvent) && connection.events == 20;
                 if !is_lost {
                     let _ = connection.down.send(Packet::Event(event.clone()));
                 }
@@ -230,7 +231,7 @@ impl Ensemble {
         session: SessionId,
         seen: Zxid,
     ) -> Option<(u64, mpsc::UnboundedSender<Sent>, mpsc::UnboundedReceiver<Packet>)> {
-        let server = self.chance.below(SERVERS);
+        let server = self.random.below(SERVERS);
         let mut state = self.state.lock();
         if state.servers[server].tree.last_applied() < seen {
             return None;
@@ -246,7 +247,7 @@ impl Ensemble {
         Some((number, up, packets))
     }
 
-    /// A session expires and its client opens another.
+    /// Expires a session and opens another for its client.
     pub fn renew(&self, session: SessionId, new: SessionId) {
         let state = &mut *self.state.lock();
         let time_ms = 1_000_000 + (self.clock.now_us() / 1000) as i64;
@@ -256,7 +257,7 @@ impl Ensemble {
         self.commit(state, created.expect("an epoch with room"), None);
     }
 
-    /// The server notices that a connection is lost.
+    /// Notifies the server that a connection is lost.
     pub fn disconnect(&self, connection: u64) {
         self.state.lock().connections.remove(&connection);
     }
@@ -270,8 +271,8 @@ impl Ensemble {
         mut requests: mpsc::UnboundedReceiver<Sent>,
     ) {
         while let Some(Sent { id, op_code, body }) = requests.recv().await {
-            if self.chance.one_in(3) {
-                self.clock.sleep_us(self.chance.around(100)).await;
+            if self.random.one_in(3) {
+                self.clock.sleep_us(self.random.around(100)).await;
             }
             if is_write(op_code) {
                 let (written, wait) = oneshot::channel();
@@ -316,7 +317,7 @@ fn decode(op_code: OpCode, record: Bytes) -> Response {
     Response::decode(op_code, &mut Decoder::new(&record)).expect("a server's own record")
 }
 
-/// The error that a client makes of a server's.
+/// Converts a server's error code to the client's error.
 pub fn service_error(code: ErrorCode, operation: OpCode, path: &str) -> Error {
     Error::Service { code, operation, path: path.to_string() }
 }

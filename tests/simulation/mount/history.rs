@@ -1,4 +1,4 @@
-//! What the tree was when, and whether what programs saw of it agrees with that.
+//! Records the states of the tree, and checks the observations of programs against them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use znodefs::{Zxid, path};
 use znodefs_core::tree::DataTree;
 
-/// What a program can see of a name.
+/// The state of a name as a program can observe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Node {
     Absent,
@@ -14,7 +14,7 @@ pub enum Node {
     File(String),
     /// The names in it.
     Directory(BTreeSet<String>),
-    /// The content of what was a directory before: a kernel that holds it goes on with a directory.
+    /// The content of a former directory. A kernel that holds its inode still shows a directory.
     Former(String),
 }
 
@@ -32,7 +32,7 @@ impl Node {
     }
 }
 
-/// The states of every path, each with the transaction that brought it.
+/// The states of every path, each with the transaction that caused it.
 #[derive(Default)]
 pub struct History(Mutex<BTreeMap<String, Vec<(Zxid, Node)>>>);
 
@@ -47,7 +47,7 @@ fn state(tree: &DataTree, path: &str) -> Node {
 }
 
 impl History {
-    /// A transaction has touched these paths.
+    /// Records that a transaction has changed these paths.
     pub fn record(&self, tree: &DataTree, zxid: Zxid, touched: Vec<String>) {
         let mut states = self.0.lock();
         let parents: Vec<String> =
@@ -73,7 +73,7 @@ impl History {
         last.max().unwrap_or(Zxid::ZERO)
     }
 
-    /// What there is in the end.
+    /// Returns the final state.
     pub fn last(&self, path: &str) -> Node {
         let states = self.0.lock();
         states
@@ -82,11 +82,11 @@ impl History {
             .map_or(Node::Absent, |last| last.1.clone())
     }
 
-    /// Judges what a program saw that had seen everything up to a transaction when it began to
-    /// look. Returns up to which transaction it has seen everything now.
+    /// Checks an observation by a program that had seen all changes up to a transaction before.
+    /// Returns the transaction up to which it has seen all changes now.
     ///
     /// # Errors
-    /// The violated invariant, and what was seen.
+    /// The violated invariant and the observation.
     pub fn judge(
         &self,
         path: &str,
@@ -108,9 +108,12 @@ impl History {
         Err(match is_old {
             Some(until) => (
                 "no reader goes back in time",
-                format!("what it was until {until}, after a look at {seen}"),
+                format!("its state until {until}, after observing {seen}"),
             ),
-            None => ("no reader sees a mixture", format!("what never was; it was {all:?}")),
+            None => (
+                "no reader sees a mixture",
+                format!("a state that never existed; its states were {all:?}"),
+            ),
         })
     }
 

@@ -1,13 +1,13 @@
-//! The kernel of one machine: system calls of programs, and what Linux keeps of the mount's
-//! answers. The rules are those of `fs/fuse`, Linux 6.18:
+//! The kernel of one machine: the system calls of programs, and Linux's caches of the mount's
+//! replies. The rules are those of `fs/fuse`, Linux 6.18:
 //!
-//! - A name is kept until its time is over or a new epoch begins; one that was asked for before the
-//!   epoch is not kept. To make a name invalid waits for the lock of its directory, which lookups
-//!   share and creations and removals have alone.
-//! - Attributes are kept for a time. Those that were asked for before they were made invalid are
-//!   not.
-//! - A listing is kept if the mount permits it and nothing made it invalid while it was read.
-//! - Contents are not kept.
+//! - A name is cached until it times out or a new epoch begins; one that was requested before the
+//!   epoch is not cached. Invalidating a name waits for the lock of its directory, which is shared
+//!   for lookups and exclusive for creations and removals.
+//! - Attributes are cached until they time out, unless they were requested before their last
+//!   invalidation.
+//! - A listing is cached if the mount permits it and it was not invalidated while being read.
+//! - Contents are not cached.
 
 mod changes;
 mod files;
@@ -25,17 +25,17 @@ use znodefs_mount::harness::{
     Caller, Filesystem, ListingValidity, Looked, Looks, LookupReply, ROOT, Validity,
 };
 
-use super::chance::Chance;
 use super::clock::VirtualClock;
-use super::mistakes::Mistake;
+use super::mutations::Mutation;
+use super::shared_random::SharedRandom;
 
 pub use files::ReadFile;
 pub use notified::Notified;
 
-/// Until when something is kept that was never made valid.
+/// The expiry time of an entry that was never valid.
 const NEVER: u64 = 0;
 
-/// A name that the kernel keeps; without an inode there is nothing under it.
+/// A cached name; a negative entry if it has no inode.
 #[derive(Clone, Copy)]
 struct Name {
     inode: Option<u64>,
@@ -45,15 +45,15 @@ struct Name {
 
 struct Inode {
     generation: u64,
-    /// How often the mount has given it.
+    /// The lookup count.
     lookups: u64,
     attributes: FileAttr,
     until_us: u64,
     version: u64,
     listing: Option<Vec<String>>,
-    /// How often its listing was made invalid.
+    /// The number of invalidations of its listing.
     changes: u64,
-    /// Who holds it: open files, watches, calls under way.
+    /// The number of references: open files, watches and pending calls.
     users: usize,
 }
 
@@ -78,11 +78,11 @@ pub struct Machine {
     mounted: OnceLock<Mounted>,
     caches: Mutex<Caches>,
     clock: Arc<VirtualClock>,
-    chance: Arc<Chance>,
-    mistake: Option<Mistake>,
+    random: Arc<SharedRandom>,
+    mutation: Option<Mutation>,
 }
 
-/// Holds inodes for as long as a call is under way.
+/// Holds inodes for the duration of a call.
 struct Held<'a> {
     machine: &'a Machine,
     inodes: Vec<u64>,
@@ -108,11 +108,11 @@ impl Drop for Held<'_> {
     }
 }
 
-/// Who looks a name up.
+/// The origin of a lookup.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+enum Origin {
     Program(Caller),
-    /// The process that repeats changes.
+    /// The replay helper.
     Helper,
 }
 
@@ -123,11 +123,11 @@ fn split(path: &str) -> (&str, &str) {
 impl Machine {
     pub fn new(
         clock: Arc<VirtualClock>,
-        chance: Arc<Chance>,
-        mistake: Option<Mistake>,
+        random: Arc<SharedRandom>,
+        mutation: Option<Mutation>,
     ) -> Arc<Machine> {
         let (mounted, caches) = (OnceLock::new(), Mutex::default());
-        Arc::new(Machine { mounted, caches, clock, chance, mistake })
+        Arc::new(Machine { mounted, caches, clock, random, mutation })
     }
 
     /// Mounts a file system.
@@ -163,7 +163,7 @@ impl Machine {
         self.caches.lock().locks.entry(directory).or_default().clone()
     }
 
-    /// The mount has given an inode, whose attributes were asked for at a version.
+    /// Records an inode from the mount, whose attributes were requested at a version.
     fn add_inode(&self, entry: LookupReply, kept: Duration, version: u64) -> u64 {
         let number = entry.attributes.ino.0;
         let caches = &mut *self.caches.lock();
@@ -196,16 +196,16 @@ impl Machine {
         self.caches.lock().names.remove(&(parent, name.to_string()));
     }
 
-    /// Asks the mount what is under a name.
-    async fn request_lookup(&self, by: By, parent: u64, name: &str) -> Result<Looked, Errno> {
+    /// Sends a lookup to the mount.
+    async fn request_lookup(&self, by: Origin, parent: u64, name: &str) -> Result<Looked, Errno> {
         let fs = self.filesystem();
         match by {
-            By::Helper => match fs.replayed_lookup(parent, OsStr::new(name)) {
+            Origin::Helper => match fs.replayed_lookup(parent, OsStr::new(name)) {
                 Ok(entry) => Ok(Looked::Found(entry, Validity::default())),
                 Err(Errno::ENOENT) => Ok(Looked::Absent(Duration::ZERO)),
                 Err(error) => Err(error),
             },
-            By::Program(caller) => {
+            Origin::Program(caller) => {
                 let name = OsStr::new(name);
                 let looked = fs.lookup(caller, parent, name);
                 let looked = self.looks().entry(caller, (parent, name), looked).await;
@@ -216,13 +216,13 @@ impl Machine {
     }
 
     fn before_answer(&self) {
-        if self.mistake != Some(Mistake::AnswerBeforeForgetting) {
+        if self.mutation != Some(Mutation::AnswerBeforeForgetting) {
             self.filesystem().before_answer();
         }
     }
 
-    /// What is known under a name; `Err` says that the mount has to be asked, about this inode or
-    /// at all.
+    /// Returns the cached entry of a name. `Err` means that a lookup is needed, and contains the
+    /// inode to revalidate, if any.
     fn known_name(&self, parent: u64, name: &str) -> Result<Option<u64>, Option<u64>> {
         let mut caches = self.caches.lock();
         let key = (parent, name.to_string());
@@ -234,11 +234,11 @@ impl Machine {
         if known.until_us > self.clock.now_us() { Ok(known.inode) } else { Err(known.inode) }
     }
 
-    /// Looks a name up. With `is_locked` the caller has the directory's lock; with `is_asked`
-    /// nothing that is kept counts, as before a creation.
+    /// Looks up a name. With `is_locked` the caller holds the directory's lock; with `is_asked`
+    /// the cache is bypassed, as before a creation.
     async fn look_up(
         &self,
-        by: By,
+        by: Origin,
         parent: u64,
         name: &str,
         is_locked: bool,
@@ -286,8 +286,8 @@ impl Machine {
         }
     }
 
-    /// Walks to a path, holding what it goes through.
-    async fn walk(&self, by: By, path: &str, held: &mut Held<'_>) -> Result<u64, Errno> {
+    /// Resolves a path and holds the inodes of its components.
+    async fn walk(&self, by: Origin, path: &str, held: &mut Held<'_>) -> Result<u64, Errno> {
         let mut inode = ROOT;
         for name in path.split('/').filter(|name| !name.is_empty()) {
             inode = self.look_up(by, inode, name, false, false).await?.ok_or(Errno::ENOENT)?;
@@ -296,7 +296,7 @@ impl Machine {
         Ok(inode)
     }
 
-    /// Programs that watch a directory hear of a name.
+    /// Notifies the programs that watch a directory of a change of a name.
     fn announce(&self, directory: u64, name: &str) {
         if let Some(watchers) = self.caches.lock().watchers.get(&directory) {
             for watcher in watchers {
@@ -306,7 +306,7 @@ impl Machine {
         }
     }
 
-    /// A program has changed a directory: the kernel asks for its attributes and its listing again.
+    /// Invalidates the attributes and the listing of a directory that a program has changed.
     fn directory_changed(&self, directory: u64) {
         if let Some(inode) = self.caches.lock().inodes.get_mut(&directory) {
             inode.listing = None;
@@ -322,7 +322,7 @@ impl Machine {
         path: &str,
     ) -> Result<mpsc::UnboundedReceiver<String>, Errno> {
         let mut held = self.held();
-        let inode = self.walk(By::Program(caller), path, &mut held).await?;
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let (sender, receiver) = mpsc::unbounded_channel();
         self.caches.lock().watchers.entry(inode).or_default().push(sender);
         // The watch keeps the inode.
@@ -333,7 +333,7 @@ impl Machine {
     /// stat(2).
     pub async fn stat(&self, caller: Caller, path: &str) -> Result<FileAttr, Errno> {
         let mut held = self.held();
-        let inode = self.walk(By::Program(caller), path, &mut held).await?;
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         self.attributes(caller, inode).await
     }
 
@@ -367,12 +367,12 @@ impl Machine {
     /// The names in a directory, as ls(1) lists them.
     pub async fn list(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {
         let mut held = self.held();
-        let inode = self.walk(By::Program(caller), path, &mut held).await?;
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let opened = self.looks().opendir(caller, inode).await;
         self.before_answer();
         let (handle, validity) = opened?;
         if validity != ListingValidity::Kept
-            && self.mistake != Some(Mistake::KeepListings)
+            && self.mutation != Some(Mutation::KeepListings)
             && let Some(known) = self.caches.lock().inodes.get_mut(&inode)
         {
             known.listing = None;
@@ -411,7 +411,7 @@ impl Machine {
             let read = read.await;
             self.before_answer();
             if let Some(directory) = read? {
-                let (fs, pause) = (fs.clone(), self.clock.sleep_us(self.chance.around(50)));
+                let (fs, pause) = (fs.clone(), self.clock.sleep_us(self.random.around(50)));
                 tokio::spawn(async move {
                     pause.await;
                     fs.forget_listing(directory);
@@ -445,13 +445,13 @@ impl Machine {
         }
     }
 
-    /// The machine needs memory: names go, and inodes that nothing refers to.
+    /// Simulates memory pressure: evicts names and unreferenced inodes.
     pub fn shrink(&self) {
         let mut forgotten = Vec::new();
         {
             let caches = &mut *self.caches.lock();
-            let chance = &self.chance;
-            caches.names.retain(|_, _| !chance.one_in(2));
+            let random = &self.random;
+            caches.names.retain(|_, _| !random.one_in(2));
             let is_used = |number: &u64, names: &BTreeMap<(u64, String), Name>| {
                 names
                     .iter()

@@ -1,18 +1,18 @@
 //! Mounts of one tree under simulated kernels, with programs that use them, servers that lag and
-//! connections that break. The file system, its state machine and the replayer are the product's.
+//! connections that break. The file system, its state machine and the replayer are production code.
 //!
 //! Each run is one seed: everything is a task of one executor, and time passes only while all of
 //! them wait.
 
-mod chance;
 mod clock;
 mod ensemble;
 mod history;
 mod kernel;
-pub mod mistakes;
+pub mod mutations;
 mod programs;
 pub mod report;
 mod session;
+mod shared_random;
 mod writes;
 
 use std::pin::Pin;
@@ -28,22 +28,22 @@ use znodefs_mount::{EventStream, MountOptions};
 
 use crate::replica::invariants::Violation;
 use crate::replica::log::{Detail, Log};
-use chance::Chance;
 use clock::{Idle, VirtualClock};
 use ensemble::Ensemble;
 use kernel::{Machine, Notified};
-use mistakes::Mistake;
+use mutations::Mutation;
 use programs::{DIRECTORIES, Mount};
 use session::{Client, Session};
+use shared_random::SharedRandom;
 
-/// How many mounts there are.
+/// The number of mounts.
 const MOUNTS: usize = 2;
 
-/// How many programs use each mount, beside those that watch, and how many calls each makes.
+/// The number of programs per mount, excluding watchers, and the number of calls of each.
 const PROGRAMS: usize = 3;
 const CALLS: usize = 40;
 
-/// What a run did.
+/// The statistics of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Counts {
     pub looks: u64,
@@ -76,10 +76,10 @@ pub struct Outcome {
     pub lines: Vec<String>,
 }
 
-/// What the tasks of a run share.
+/// The state shared by the tasks of a run.
 pub struct World {
     clock: Arc<VirtualClock>,
-    chance: Arc<Chance>,
+    random: Arc<SharedRandom>,
     ensemble: Arc<Ensemble>,
     counts: Mutex<Counts>,
     violation: Mutex<Option<Violation>>,
@@ -87,24 +87,24 @@ pub struct World {
     log: Option<Mutex<Log>>,
 }
 
-/// What a program does.
+/// The task of a program.
 type Program = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs a seed.
-pub fn run(seed: u64, mistake: Option<Mistake>, detail: Detail) -> Outcome {
+pub fn run(seed: u64, mutation: Option<Mutation>, detail: Detail) -> Outcome {
     let idle = Idle::default();
     let noted = idle.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .on_thread_park(move || noted.note())
         .build()
         .expect("an executor");
-    runtime.block_on(simulate(seed, mistake, detail, idle))
+    runtime.block_on(simulate(seed, mutation, detail, idle))
 }
 
 /// The longest run, in simulated time.
 const DURATION_MAX_US: u64 = 300_000_000;
 
-/// Lets time pass until something is so; false when everything waits for ever.
+/// Advances the time until a condition holds. Returns false on a deadlock.
 async fn pass(clock: &VirtualClock, idle: &Idle, is_so: impl Fn() -> bool) -> bool {
     loop {
         idle.wait().await;
@@ -117,17 +117,17 @@ async fn pass(clock: &VirtualClock, idle: &Idle, is_so: impl Fn() -> bool) -> bo
     }
 }
 
-async fn simulate(seed: u64, mistake: Option<Mistake>, detail: Detail, idle: Idle) -> Outcome {
-    let (clock, chance) = (Arc::<VirtualClock>::default(), Arc::new(Chance::new(seed)));
+async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: Idle) -> Outcome {
+    let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
-    let ensemble = Ensemble::start(clock.clone(), chance.clone(), &sessions, mistake);
+    let ensemble = Ensemble::start(clock.clone(), random.clone(), &sessions, mutation);
     for path in DIRECTORIES {
         let new = CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0);
         ensemble.write(&Request::Create(new));
     }
     let world = Arc::new(World {
         clock: clock.clone(),
-        chance: chance.clone(),
+        random: random.clone(),
         ensemble: ensemble.clone(),
         counts: Mutex::default(),
         violation: Mutex::default(),
@@ -138,7 +138,7 @@ async fn simulate(seed: u64, mistake: Option<Mistake>, detail: Detail, idle: Idl
     pass(&clock, &idle, || false).await;
     let mut mounts = Vec::new();
     for (number, session) in sessions.into_iter().enumerate() {
-        let starting = tokio::spawn(start(world.clone(), number, session, mistake));
+        let starting = tokio::spawn(start(world.clone(), number, session, mutation));
         pass(&clock, &idle, || starting.is_finished()).await;
         mounts.push(starting.await.expect("a mount"));
     }
@@ -154,11 +154,11 @@ async fn simulate(seed: u64, mistake: Option<Mistake>, detail: Detail, idle: Idl
         let thread = 10 * mount.number + program;
         programs.push(Box::pin(world.clone().work(mount.clone(), thread, CALLS)));
     }
-    if chance.percent(70) {
+    if random.percent(70) {
         programs.push(Box::pin(cut_connections(world.clone(), mounts.clone())));
     }
     finish(&world, &idle, programs).await;
-    // What is still to be announced is.
+    // Lets pending changes be announced.
     pass(&clock, &idle, || false).await;
     stop.notify_waiters();
     pass(&clock, &idle, || watchers.iter().all(|(_, _, task)| task.is_finished())).await;
@@ -194,16 +194,16 @@ async fn start(
     world: Arc<World>,
     number: usize,
     id: SessionId,
-    mistake: Option<Mistake>,
+    mutation: Option<Mutation>,
 ) -> Arc<Mount> {
-    let (clock, chance) = (world.clock.clone(), world.chance.clone());
+    let (clock, random) = (world.clock.clone(), world.random.clone());
     let events = Arc::new(EventStream::default());
-    let shared = (clock.clone(), chance.clone());
-    let session = Session::start(id, events.clone(), &world.ensemble, shared, mistake);
+    let shared = (clock.clone(), random.clone());
+    let session = Session::start(id, events.clone(), &world.ensemble, shared, mutation);
     let options = MountOptions { uid: Some(0), gid: Some(0), ..MountOptions::default() };
     let service = Arc::new(Client(session.clone()));
     let filesystem = Arc::new(Filesystem::with_clock(service, &options, clock.clone()));
-    let machine = Machine::new(clock, chance, mistake);
+    let machine = Machine::new(clock, random, mutation);
     filesystem.attach(Arc::new(Notified(machine.clone())));
     events.attach(&filesystem);
     machine.mount(filesystem.clone()).await;
@@ -213,9 +213,9 @@ async fn start(
 }
 
 async fn cut_connections(world: Arc<World>, mounts: Vec<Arc<Mount>>) {
-    for _ in 0..world.chance.below(6) {
-        world.clock.sleep_us(world.chance.around(100_000)).await;
-        let mount = &mounts[world.chance.below(MOUNTS)];
+    for _ in 0..world.random.below(6) {
+        world.clock.sleep_us(world.random.around(100_000)).await;
+        let mount = &mounts[world.random.below(MOUNTS)];
         world.note(mount.number, || "the connection breaks".into());
         mount.session.cut();
     }

@@ -1,4 +1,4 @@
-//! What programs do on the mounts, and whether what they see agrees with the history of the tree.
+//! The programs that use the mounts. Checks their observations against the history of the tree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use super::writes::Writes;
 use super::{Counts, World};
 use crate::replica::invariants::Violation;
 
-/// The directories that programs work in. They stay.
+/// The directories that programs work in. They are never removed.
 pub const DIRECTORIES: [&str; 2] = ["/d", "/e"];
 
 const PATHS: [&str; 8] = ["/d/a", "/d/b", "/d/c", "/d/s", "/d/s/x", "/e/a", "/e/b", "/e/s"];
 
-/// Threads have numbers here that Linux gives to none.
+/// Simulated thread IDs are outside the range that Linux uses.
 const FIRST_THREAD: u32 = 1 << 30;
 
 /// A mount and what its programs have seen.
@@ -38,7 +38,7 @@ pub struct Mount {
     renames: Mutex<Writes>,
 }
 
-/// The moment at which a program begins to look.
+/// The start of an observation.
 #[derive(Clone, Copy)]
 struct Began {
     seen: Zxid,
@@ -73,7 +73,7 @@ fn caller(thread: usize) -> Caller {
 }
 
 impl World {
-    /// A program has seen this under a path.
+    /// Checks a program's observation of a path.
     fn judge(
         &self,
         mount: &Mount,
@@ -89,7 +89,7 @@ impl World {
                 let mut known = mount.seen.lock();
                 *known = known.max(seen);
             }
-            // While no server answers, `stat` shows what was last known.
+            // While no server answers, `stat` shows the last known state.
             Err(_) if mount.session.outages() != began.outages || !mount.session.is_connected() => {
             }
             Err((invariant, wrong)) => {
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// A program's change has succeeded. What others did to it since is not known.
+    /// Records that a program's change has succeeded. Others may have overwritten it since.
     fn changed(&self, mount: &Mount, began: Began, path: &str, fits: &dyn Fn(&Node) -> bool) {
         self.count(|counts| counts.changes += 1);
         if let Ok(seen) = self.ensemble.history.judge(path, began.seen, fits) {
@@ -191,7 +191,7 @@ impl World {
                 let history = &self.ensemble.history;
                 let names: Vec<_> = names.into_iter().filter(|name| name != "@data").collect();
                 self.judge(mount, began, path, &format!("{names:?}"), &|node| match node {
-                    // What has gone since the names were taken is left out.
+                    // Entries that were deleted since the names were listed are omitted.
                     Node::Directory(all) => {
                         names.iter().all(|name| all.contains(name))
                             && all.iter().all(|name| {
@@ -240,21 +240,21 @@ impl World {
         }
     }
 
-    /// A program that does this and that.
+    /// Runs a program that performs random operations.
     pub async fn work(self: Arc<World>, mount: Arc<Mount>, thread: usize, calls: usize) {
-        let (caller, chance) = (caller(thread), self.chance.clone());
+        let (caller, random) = (caller(thread), self.random.clone());
         for _ in 0..calls {
-            let pause = chance.pick(&[50, 500, 20_000]);
-            self.clock.sleep_us(chance.around(pause)).await;
-            let path = chance.pick(&PATHS);
+            let pause = random.pick(&[50, 500, 20_000]);
+            self.clock.sleep_us(random.around(pause)).await;
+            let path = random.pick(&PATHS);
             let began = mount.begin();
-            match chance.below(19) {
+            match random.below(19) {
                 0..5 => self.stat(&mount, caller, path).await,
                 5..9 => self.read(&mount, caller, path).await,
-                9..11 => self.list(&mount, caller, chance.pick(&DIRECTORIES)).await,
+                9..11 => self.list(&mount, caller, random.pick(&DIRECTORIES)).await,
                 11..13 => self.write(&mount, caller, path, "").await,
                 16 => self.write(&mount, caller, path, "@eph").await,
-                17 => self.rename(&mount, caller, path, chance.pick(&PATHS)).await,
+                17 => self.rename(&mount, caller, path, random.pick(&PATHS)).await,
                 13 => {
                     let made = mount.machine.mkdir(caller, path).await;
                     self.note(mount.number, || format!("mkdir {path}: {made:?}"));
@@ -277,9 +277,9 @@ impl World {
     /// A client that uses the protocol directly.
     pub async fn change_directly(self: Arc<World>, changes: usize) {
         for _ in 0..changes {
-            let pause = self.chance.pick(&[50, 500, 20_000]);
-            self.clock.sleep_us(self.chance.around(pause)).await;
-            let path = self.chance.pick(&PATHS);
+            let pause = self.random.pick(&[50, 500, 20_000]);
+            self.clock.sleep_us(self.random.around(pause)).await;
+            let path = self.random.pick(&PATHS);
             let parent = znodefs::path::parent(path).unwrap_or("/");
             let history = &self.ensemble.history;
             if !matches!(history.last(parent), Node::Directory(_)) {
@@ -290,7 +290,7 @@ impl World {
             let data = Some(content.into());
             let create =
                 |data| CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
-            let request = match (history.last(path), self.chance.one_in(3)) {
+            let request = match (history.last(path), self.random.one_in(3)) {
                 (Node::Absent, true) => Request::Create(create(None)),
                 (Node::Absent, false) => Request::Create(create(data)),
                 (Node::File(_) | Node::Former(_), false) => {
@@ -345,7 +345,7 @@ impl World {
         known
     }
 
-    /// What is under a path. Directories are shown without their names.
+    /// Returns the state of a path, without the entries of a directory.
     async fn look(&self, mount: &Mount, caller: Caller, path: &str) -> Node {
         loop {
             match mount.machine.read(caller, path).await {
@@ -357,7 +357,7 @@ impl World {
         }
     }
 
-    /// Once nothing changes any more, everything is shown as it is.
+    /// Checks that the mount shows the final state once all changes have ended.
     pub async fn inspect(self: Arc<World>, mount: Arc<Mount>) {
         let caller = caller(1000 + mount.number);
         *mount.seen.lock() = self.ensemble.history.newest();
@@ -370,7 +370,7 @@ impl World {
         }
     }
 
-    /// What a watcher knows must be what there is.
+    /// Checks that a watcher knows the final state.
     pub fn compare(&self, mount: &Mount, directory: &str, known: &BTreeMap<String, Node>) {
         let history = &self.ensemble.history;
         let Node::Directory(names) = history.last(directory) else { return };
@@ -381,8 +381,8 @@ impl World {
                 Some(Node::Directory(_)) => last.is_directory(),
                 Some(known) => known.content() == last.content(),
             };
-            // A program may be in a directory that came while there was no connection: it is not
-            // taken away to be announced.
+            // A program may be using a directory that was created during an outage, so it is not
+            // removed only to announce it.
             is_same || last.is_directory() && mount.session.outages() > 0
         };
         if let Some(name) = names.iter().chain(known.keys()).find(|name| !is_known(name)) {
@@ -405,7 +405,7 @@ impl World {
         add(&mut self.counts.lock());
     }
 
-    /// A content that was never written before, nor one of its length.
+    /// Returns a content whose bytes and length are both unique.
     fn new_content(&self) -> String {
         let mut last = self.last_content.lock();
         *last += 1;

@@ -1,8 +1,8 @@
-//! Reports: the end of a failing run, and the first seed that catches each mistake.
+//! Reports: the end of a failing run, and the first seed that catches each mutation.
 
 use std::ops::Range;
 
-use super::mistakes::Mistake;
+use super::mutations::Mutation;
 use super::{Outcome, run};
 use crate::replica::log::Detail;
 
@@ -10,13 +10,13 @@ use crate::replica::log::Detail;
 const LINES: usize = 60;
 
 /// Describes a seed that fails, with the end of its trace.
-pub fn describe(seed: u64, mistake: Option<Mistake>) -> String {
-    let Outcome { violation, lines, .. } = run(seed, mistake, Detail::Last);
+pub fn describe(seed: u64, mutation: Option<Mutation>) -> String {
+    let Outcome { violation, lines, .. } = run(seed, mutation, Detail::Last);
     let Some(violation) = violation else {
         return format!("seed {seed} failed once and not again: the run is not deterministic");
     };
     let shown = lines[lines.len().saturating_sub(LINES)..].join("\n");
-    let mutation = mistake.map_or(String::new(), |mistake| format!(" --mutation {mistake:?}"));
+    let mutation = mutation.map_or(String::new(), |mutation| format!(" --mutation {mutation:?}"));
     format!(
         "seed {seed}: {}: {}\n{shown}\nagain: scripts/simulate --level mount --seeds {seed}..{}{mutation} --trace",
         violation.invariant,
@@ -25,17 +25,17 @@ pub fn describe(seed: u64, mistake: Option<Mistake>) -> String {
     )
 }
 
-/// Makes every mistake until a seed catches it that passes without it; whether one was not caught.
+/// Runs each mutation until an otherwise passing seed catches it. Returns whether one was missed.
 pub fn prove(seeds: &Range<u64>) -> bool {
     println!("{:<34}{:<9}{:>6}  violates", "mutation", "level", "seed");
     let mut is_missed = false;
-    for mistake in Mistake::ALL {
+    for mutation in Mutation::ALL {
         let caught = seeds.clone().find_map(|seed| {
-            let violation = run(seed, Some(mistake), Detail::Nothing).violation?;
+            let violation = run(seed, Some(mutation), Detail::Nothing).violation?;
             let is_sound = run(seed, None, Detail::Nothing).violation.is_none();
             is_sound.then_some((seed, violation.invariant))
         });
-        let name = format!("{mistake:?}");
+        let name = format!("{mutation:?}");
         match caught {
             Some((seed, invariant)) => println!("{name:<34}{:<9}{seed:>6}  {invariant}", "mount"),
             None => println!("{name:<34}{:<9}{:>6}  NOT caught by seeds {seeds:?}", "mount", "-"),

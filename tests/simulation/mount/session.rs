@@ -1,4 +1,4 @@
-//! A mount's session: what the client of the product promises to the mount, over connections that
+//! A mount's session: provides the guarantees of the real client over simulated connections that
 //! break.
 
 use std::collections::VecDeque;
@@ -16,10 +16,10 @@ use znodefs::{OpCode, SessionId, Zxid};
 use znodefs_mount::harness::PendingReply;
 use znodefs_mount::{EventStream, Service};
 
-use super::chance::Chance;
 use super::clock::VirtualClock;
 use super::ensemble::{Ensemble, Packet, Sent, encode, is_write, service_error};
-use super::mistakes::Mistake;
+use super::mutations::Mutation;
+use super::shared_random::SharedRandom;
 
 struct Asked {
     id: u64,
@@ -51,8 +51,8 @@ pub struct Session {
     /// The connection breaks.
     cut: Notify,
     clock: Arc<VirtualClock>,
-    chance: Arc<Chance>,
-    mistake: Option<Mistake>,
+    random: Arc<SharedRandom>,
+    mutation: Option<Mutation>,
 }
 
 impl Session {
@@ -60,8 +60,8 @@ impl Session {
         id: SessionId,
         events: Arc<EventStream>,
         ensemble: &Arc<Ensemble>,
-        (clock, chance): (Arc<VirtualClock>, Arc<Chance>),
-        mistake: Option<Mistake>,
+        (clock, random): (Arc<VirtualClock>, Arc<SharedRandom>),
+        mutation: Option<Mutation>,
     ) -> Arc<Session> {
         let line = Line {
             id,
@@ -76,7 +76,7 @@ impl Session {
         };
         let (submitted, cut) = (Notify::new(), Notify::new());
         let (waiters, line) = (EventHub::new(), Mutex::new(line));
-        let session = Session { events, waiters, line, submitted, cut, clock, chance, mistake };
+        let session = Session { events, waiters, line, submitted, cut, clock, random, mutation };
         let session = Arc::new(session);
         tokio::spawn(session.clone().run(ensemble.clone()));
         session
@@ -107,7 +107,7 @@ impl Session {
             line.state = state;
             line.outages += u64::from(state == SessionState::Suspended);
         }
-        if self.mistake != Some(Mistake::IgnoreDisconnections) {
+        if self.mutation != Some(Mutation::IgnoreDisconnections) {
             self.events.deliver(Delivery::State(state));
         }
     }
@@ -119,7 +119,7 @@ impl Session {
                 (line.id, line.replied.max(line.reported))
             };
             let Some((number, up, mut down)) = ensemble.connect(id, seen) else {
-                self.clock.sleep_us(1000 + self.chance.around(1000)).await;
+                self.clock.sleep_us(1000 + self.random.around(1000)).await;
                 continue;
             };
             self.enter(SessionState::Connected);
@@ -130,8 +130,8 @@ impl Session {
                     () = self.cut.notified() => break,
                     packet = down.recv() => {
                         let Some(packet) = packet else { break };
-                        if self.chance.one_in(3) {
-                            self.clock.sleep_us(self.chance.around(100)).await;
+                        if self.random.one_in(3) {
+                            self.clock.sleep_us(self.random.around(100)).await;
                         }
                         self.receive(packet);
                     }
@@ -141,12 +141,12 @@ impl Session {
             self.enter(SessionState::Suspended);
             self.requeue();
             // The server may go on with what it has received.
-            let notices = self.chance.around(1000);
+            let notices = self.random.around(1000);
             self.clock.sleep_us(notices).await;
             ensemble.disconnect(number);
-            let outage = self.chance.pick(&[100, 10_000, 10_000, 900_000]);
-            self.clock.sleep_us(self.chance.around(outage)).await;
-            if self.chance.one_in(4) {
+            let outage = self.random.pick(&[100, 10_000, 10_000, 900_000]);
+            self.clock.sleep_us(self.random.around(outage)).await;
+            if self.random.one_in(4) {
                 self.expire(&ensemble);
             }
         }
@@ -212,7 +212,7 @@ impl Session {
         }
     }
 
-    /// Reads are sent again; what became of writes is unknown.
+    /// Reads are sent again; the outcome of writes is unknown.
     fn requeue(&self) {
         let mut lost = Vec::new();
         {

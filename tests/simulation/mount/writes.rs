@@ -19,7 +19,7 @@ impl Writes {
         (!is_written).then(|| self.begun.get(path).copied().unwrap_or_default())
     }
 
-    /// A program begins to write a file. Pass the result to [`Writes::end`].
+    /// Records that a program begins to write a file. Pass the result to [`Writes::end`].
     pub fn begin(&mut self, path: &str) -> usize {
         self.last += 1;
         self.current.insert(self.last, BTreeSet::from([path.to_string()]));
@@ -31,7 +31,7 @@ impl Writes {
         self.current.remove(&write);
     }
 
-    /// A program renames a file or directory.
+    /// Records that a program renames a file or directory.
     pub fn renamed(&mut self, from: &str, to: &str) {
         for paths in self.current.values_mut() {
             let moved: Vec<String> = paths

@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Encode, put_frame, xid};
 use znodefs::{SessionId, Zxid};
 
-use super::ask::{Ask, Asked};
 use super::invariants::watches::Watches;
 use super::read_only::{Alone, Offer};
+use super::request::{ClientRequest, PendingRequest};
 use super::world::{Happening, Phase, World};
 use crate::network::{Side, Wire};
 
@@ -46,7 +46,7 @@ pub struct Link {
     /// When data was last received and sent.
     pub heard: u64,
     pub sent: u64,
-    pub asked: VecDeque<Asked>,
+    pub asked: VecDeque<PendingRequest>,
 }
 
 /// A client.
@@ -113,13 +113,13 @@ impl World {
     }
 
     /// Sends a request.
-    pub fn ask(&mut self, client: usize, ask: Ask) {
+    pub fn ask(&mut self, client: usize, ask: ClientRequest) {
         let participant = self.participant(client);
         let (now, floor) = (self.agenda.now(), self.invariants.requests.observed);
         let state = &mut self.clients[client];
         let Some(link) = &mut state.link else { return };
         let number = match ask {
-            Ask::Ping => xid::PING,
+            ClientRequest::Ping => xid::PING,
             _ => {
                 state.next_xid += 1;
                 state.next_xid
@@ -130,10 +130,10 @@ impl World {
         if let Some(alone) = &link.alone
             && ask.is_write()
         {
-            let reason = "what is asked for without a quorum has no effect";
+            let reason = "requests without a quorum have no effect";
             self.invariants.requests.forbid(alone.session_id, number, reason);
         }
-        link.asked.push_back(Asked { xid: number, ask, floor });
+        link.asked.push_back(PendingRequest { xid: number, ask, floor });
         link.sent = now;
         self.counts.requests += 1;
         self.transmit(participant, connection, Wire::Message(bytes));
@@ -164,23 +164,24 @@ impl World {
             12..=13 => {
                 self.ask(
                     client,
-                    Ask::Create {
+                    ClientRequest::Create {
                         path: "/r0/e0".to_owned(),
                         data: "last".to_owned(),
                         mode: znodefs::CreateMode::Ephemeral,
                     },
                 );
-                self.ask(client, Ask::Close);
+                self.ask(client, ClientRequest::Close);
                 // Requests after the end of a session must not take effect.
-                let ask = self.some_ask(client);
+                let ask = self.some_request(client);
                 return self.ask(client, ask);
             }
             _ => {}
         }
         let count = if self.client_random.one_in(4) { self.client_random.between(2, 5) } else { 1 };
         for _ in 0..count {
-            let ask = self.some_ask(client);
-            let read = (ask == Ask::Sync).then(|| Ask::Get { path: "/r0".into(), watch: false });
+            let ask = self.some_request(client);
+            let read = (ask == ClientRequest::Sync)
+                .then(|| ClientRequest::Get { path: "/r0".into(), watch: false });
             self.ask(client, ask);
             if let Some(read) = read {
                 self.ask(client, read);
@@ -212,7 +213,7 @@ impl World {
         } else if now - link.heard > timeout_us * 2 / 3 {
             self.drop_link(client);
         } else if now - link.sent > timeout_us / 4 {
-            self.ask(client, Ask::Ping);
+            self.ask(client, ClientRequest::Ping);
         }
         if self.is_alone(client) {
             self.looks_for_quorum(client);
@@ -326,7 +327,8 @@ impl World {
         let moved = server.is_some_and(|node| Some(self.nodes[node].adopted) == newest);
         state.next_xid += 1;
         let number = state.next_xid;
-        let ask = Ask::Set { path: "/r0".to_owned(), data: "moved".to_owned(), version: -1 };
+        let ask =
+            ClientRequest::Set { path: "/r0".to_owned(), data: "moved".to_owned(), version: -1 };
         if moved {
             let reason = "nothing takes effect through a connection that lost its session";
             self.invariants.requests.forbid(session_id, number, reason);
@@ -340,7 +342,7 @@ impl World {
     pub fn clients_leave(&mut self) {
         for client in 0..self.clients.len() {
             if client % 2 == 0 && self.clients[client].is_established() {
-                self.ask(client, Ask::Close);
+                self.ask(client, ClientRequest::Close);
             } else {
                 self.drop_link(client);
             }

@@ -20,9 +20,8 @@ impl World {
             &state.data
         };
         disk.cut_power_after(count);
-        self.log.fault(self.agenda.now(), || {
-            format!("node {node}: the power goes after {count} changes")
-        });
+        self.log
+            .fault(self.agenda.now(), || format!("node {node}: power fails after {count} changes"));
     }
 
     /// Makes the next sync of a log or of any file fail.
@@ -98,7 +97,7 @@ impl World {
         self.nodes[node].damaged = true;
         self.counts.rotten_bits += 1;
         self.log
-            .fault(self.agenda.now(), || format!("node {node}: a bit of {name} at {offset} rots"));
+            .fault(self.agenda.now(), || format!("node {node}: a bit of {name} at {offset} flips"));
     }
 
     /// Misdirects the next write to a log.
@@ -109,8 +108,7 @@ impl World {
         self.nodes[node].log_disk.misdirect("log.");
         self.nodes[node].damaged = true;
         self.counts.misdirected_writes += 1;
-        self.log.fault(self.agenda.now(), || {
-            format!("node {node}: the next write of its log goes astray")
-        });
+        self.log
+            .fault(self.agenda.now(), || format!("node {node}: its next log write is misdirected"));
     }
 }

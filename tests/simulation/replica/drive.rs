@@ -10,8 +10,8 @@ use znodefs_server::harness::{
 };
 
 use super::invariants::violation;
+use super::member_io::{Action, Seen};
 use super::node::Stream;
-use super::outside::{Action, Seen};
 use super::plan::Plan;
 use super::world::{Happening, World};
 use crate::network::Wire;
@@ -23,11 +23,11 @@ impl World {
     /// Executes the effects of a turn or start.
     pub fn after_turn(&mut self, node: usize, result: Result<(), String>) {
         let Some(process) = &self.nodes[node].process else { return };
-        let (outside, retired) = (process.outside.clone(), process.driver.is_retired());
-        for seen in outside.take_seen() {
+        let (member_io, retired) = (process.member_io.clone(), process.driver.is_retired());
+        for seen in member_io.take_seen() {
             self.see(node, seen);
         }
-        for action in outside.take_actions() {
+        for action in member_io.take_actions() {
             if self.nodes[node].crash_point.is_reached() {
                 return self.crash(node, true);
             }
@@ -56,8 +56,8 @@ impl World {
         match action {
             Action::Notify { to, payload } => self.notify(node, Plan::node(to), payload),
             Action::BreakLink(peer) => {
-                let detail = format!("node {node} did not understand {peer}");
-                self.check(violation("members understand each other", detail));
+                let detail = format!("node {node} rejected a message from {peer}");
+                self.check(violation("members send valid messages", detail));
             }
             Action::SetPeers(peers) => {
                 self.set_peers(node, peers.into_iter().map(Plan::node).collect());
@@ -110,7 +110,7 @@ impl World {
             Seen::Appended(entries) => self.appended(node, &entries),
             Seen::Truncated(zxid) => {
                 self.counts.truncations += 1;
-                self.nodes[node].told.cut(zxid);
+                self.nodes[node].promises.cut(zxid);
                 let votes = self.knows_that_it_votes(node);
                 self.invariants.order.truncated(node, zxid, votes)
             }
@@ -131,18 +131,18 @@ impl World {
             Seen::Promised => {
                 let epoch =
                     self.nodes[node].process.as_ref().map(|p| p.driver.zab().accepted_epoch());
-                let told = &mut self.nodes[node].told;
-                told.promised = told.promised.max(epoch.unwrap_or(told.promised));
+                let promises = &mut self.nodes[node].promises;
+                promises.promised = promises.promised.max(epoch.unwrap_or(promises.promised));
                 Ok(())
             }
             Seen::Acknowledged(zxid) => {
                 let check = self.check_promise(node, zxid);
-                self.nodes[node].told.acknowledge(zxid);
+                self.nodes[node].promises.acknowledge(zxid);
                 check
             }
             Seen::ChangedOver => {
                 // It had no data, and its promises to the old ensemble do not apply.
-                self.nodes[node].told.promised = znodefs::Epoch(0);
+                self.nodes[node].promises.promised = znodefs::Epoch(0);
                 Ok(())
             }
             Seen::Leads => {
@@ -169,7 +169,7 @@ impl World {
 
     /// Checks that a voter that acknowledges NEWLEADER (counter 0) has not promised a later epoch.
     fn check_promise(&self, node: usize, zxid: Zxid) -> super::invariants::Check {
-        let (promised, epoch) = (self.nodes[node].told.promised, zxid.epoch());
+        let (promised, epoch) = (self.nodes[node].promises.promised, zxid.epoch());
         // Promises of members without a vote have no effect.
         if zxid.counter() > 0 || promised <= epoch || !self.knows_that_it_votes(node) {
             return Ok(());
@@ -195,7 +195,7 @@ impl World {
         }
         process.exact_from = newest.max(zxid);
         self.counts.snapshots_installed += 1;
-        self.nodes[node].told.cut(zxid);
+        self.nodes[node].promises.cut(zxid);
         self.invariants.order.installed(node, zxid);
     }
 
@@ -232,7 +232,7 @@ impl World {
         if exact_from > delivered && exact_from != Zxid(i64::MAX) {
             let detail =
                 format!("node {node} serves at {delivered}, its tree may show {exact_from}");
-            return violation("nobody is served before a fuzzy snapshot is whole", detail);
+            return violation("no client sees an incomplete fuzzy snapshot", detail);
         }
         match leader == node {
             true => self.invariants.order.leads(node, epoch),

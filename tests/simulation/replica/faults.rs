@@ -7,7 +7,7 @@ use znodefs_server::harness::Driver;
 
 use super::invariants::recovered::{check_adopted, check_found, holds_acknowledged};
 use super::invariants::violation;
-use super::node::Told;
+use super::node::Promises;
 use super::plan::Plan;
 use super::world::{Happening, World};
 use crate::crash_point::CrashPoint;
@@ -210,17 +210,17 @@ impl World {
         });
         if (went_astray || self.nodes[node].damaged) && found.incomplete {
             // The replica has detected the loss, and does not vote until it has caught up.
-            self.nodes[node].told.forget_history();
+            self.nodes[node].promises.forget_history();
         }
-        let told = self.nodes[node].told;
+        let promises = self.nodes[node].promises;
         let committed = self.invariants.order.last_before(found.current_epoch);
         let holds_all =
-            holds_acknowledged(&found, &told) && check_adopted(node, &found, committed).is_ok();
+            holds_acknowledged(&found, &promises) && check_adopted(node, &found, committed).is_ok();
         if went_astray && !holds_all {
             // No replica can distinguish this from a write interrupted by a power failure.
-            return self.cannot_start(node, "its last write went astray");
+            return self.cannot_start(node, "its last write was misdirected");
         }
-        let check = check_found(node, &found, &told)
+        let check = check_found(node, &found, &promises)
             .and_then(|()| check_adopted(node, &found, committed))
             .and_then(|()| self.invariants.order.found(node, found.snapshot, &found.entries));
         self.check(check);
@@ -243,7 +243,7 @@ impl World {
             self.empty(node);
         } else if !state.disk_fails {
             let detail = format!("node {node}: {reason}");
-            self.check(violation("a node starts on what its disk has kept", detail));
+            self.check(violation("a node recovers from its disk", detail));
         }
         let delay = self.disturbed_time();
         self.agenda.schedule_in(delay, Happening::Start { node });
@@ -291,7 +291,7 @@ impl World {
         let time = self.disturbed_time();
         self.nodes[node].paused_until = self.agenda.now() + time;
         self.log.fault(self.agenda.now(), || {
-            format!("node {node} stands still for {} ms", time / 1_000)
+            format!("node {node} is suspended for {} ms", time / 1_000)
         });
     }
 
@@ -353,7 +353,7 @@ impl World {
             true => znodefs_server::harness::MemoryDisk::at("/log", log),
             false => state.data.clone(),
         };
-        state.told = Told::default();
+        state.promises = Promises::default();
         state.configured = Zxid::ZERO;
         state.adopted = znodefs::Epoch(0);
         state.damaged = false;

@@ -58,7 +58,7 @@ impl World {
                         if self.agenda.now() > at + GOING_ON_US + self.plan.recovery_us() =>
                     {
                         self.check(violation(
-                            "everything becomes well after the last fault",
+                            "the ensemble recovers after the last fault",
                             ailment,
                         ));
                     }
@@ -70,7 +70,7 @@ impl World {
                 Some(what) => {
                     let patience = 2 * self.plan.session_us_max() + 5_000_000;
                     if self.agenda.now() > at + patience {
-                        self.check(violation("nothing is left of clients that are gone", what));
+                        self.check(violation("departed clients leave no state", what));
                     }
                 }
             },
@@ -110,7 +110,7 @@ impl World {
                 ("ephemerals", tree.ephemerals_count()),
                 ("watches", service.database.watches.lock().watch_count()),
                 ("connections", service.connections.len()),
-                ("requests under way", service.metrics.outstanding() as usize),
+                ("pending requests", service.metrics.outstanding() as usize),
             ];
             if let Some((what, count)) = left.iter().find(|(_, count)| *count > 0) {
                 return Some(format!("node {node} has {count} {what}"));

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use znodefs::Zxid;
 use znodefs::wire::WatchedEvent;
 
-use super::ask::{Ask, Asked};
 use super::invariants::Violation;
 use super::invariants::requests::Answer;
-use super::outside::Seen;
+use super::member_io::Seen;
+use super::request::{ClientRequest, PendingRequest};
 
 /// The maximum number of lines in the report of a failure.
 const LINES: usize = 60;
@@ -77,7 +77,7 @@ impl Log {
                 Seen::ChangedOver => "changes over to another ensemble".to_owned(),
                 Seen::Leads => "is elected".to_owned(),
                 Seen::Serves { leader, epoch } => format!("serves; {leader} leads epoch {epoch}"),
-                Seen::ServesNoMore => "serves no more".to_owned(),
+                Seen::ServesNoMore => "stops serving".to_owned(),
                 Seen::Halts(reason) => format!("halts: {reason}"),
             };
             format!("node {node} {what}")
@@ -85,9 +85,9 @@ impl Log {
     }
 
     /// Records a request.
-    pub fn asked(&mut self, now: u64, client: usize, xid: i32, ask: &Ask) {
-        if *ask != Ask::Ping {
-            self.add(now, false, || format!("client {client} asks {xid}: {ask:?}"));
+    pub fn asked(&mut self, now: u64, client: usize, xid: i32, ask: &ClientRequest) {
+        if *ask != ClientRequest::Ping {
+            self.add(now, false, || format!("client {client} sends {xid}: {ask:?}"));
         }
     }
 
@@ -96,11 +96,11 @@ impl Log {
         &mut self,
         now: u64,
         client: usize,
-        asked: &Asked,
+        asked: &PendingRequest,
         zxid: Zxid,
         answer: &Answer,
     ) {
-        if asked.ask != Ask::Ping {
+        if asked.ask != ClientRequest::Ping {
             let xid = asked.xid;
             let path = asked.ask.path().unwrap_or_default().to_owned();
             self.add(now, false, || {
@@ -113,7 +113,7 @@ impl Log {
     pub fn heard_event(&mut self, now: u64, client: usize, event: &WatchedEvent) {
         self.add(now, false, || {
             let zxid = event.zxid.map_or("again".to_owned(), |zxid| zxid.to_string());
-            format!("client {client} hears {:?} of {} ({zxid})", event.event_type, event.path)
+            format!("client {client} receives {:?} of {} ({zxid})", event.event_type, event.path)
         });
     }
 

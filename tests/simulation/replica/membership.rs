@@ -7,9 +7,9 @@ use znodefs_core::membership::{Member, MemberRole, member_lines};
 use znodefs_core::zab::ServerId;
 use znodefs_server::harness::LinkEvent;
 
-use super::ask::Ask;
 use super::invariants::membership::Configuration;
 use super::plan::Plan;
+use super::request::ClientRequest;
 use super::world::World;
 
 impl World {
@@ -55,12 +55,12 @@ impl World {
         let ask = self.ask_for(&new.members, at_once, version);
         self.invariants.membership.wants(new.members);
         let client = asking[self.fault_random.below(asking.len())];
-        self.log.fault(self.agenda.now(), || format!("client {client} asks for other members"));
+        self.log.fault(self.agenda.now(), || format!("client {client} requests a reconfiguration"));
         self.ask(client, ask);
     }
 
     /// Returns the request for this configuration.
-    fn ask_for(&self, new: &[Member], at_once: bool, version: Zxid) -> Ask {
+    fn ask_for(&self, new: &[Member], at_once: bool, version: Zxid) -> ClientRequest {
         let current = &self.invariants.membership.newest().members;
         let differ = |one: &[Member], other: &[Member]| -> Vec<Member> {
             one.iter().filter(|member| !other.contains(member)).cloned().collect()
@@ -68,7 +68,7 @@ impl World {
         let stays = |id: ServerId| new.iter().any(|member| member.server_id == id);
         let leaving = current.iter().map(|member| member.server_id).filter(|id| !stays(*id));
         let leaving: Vec<String> = leaving.map(|id| id.to_string()).collect();
-        Ask::Reconfigure {
+        ClientRequest::Reconfigure {
             joining: member_lines(&differ(new, current)).trim_end().replace('\n', ","),
             leaving: leaving.join(","),
             members: member_lines(new),
@@ -138,7 +138,7 @@ impl World {
             for (one, other) in [(node, *gone), (*gone, node)] {
                 let Some(process) = &mut self.nodes[one].process else { continue };
                 if std::mem::take(&mut process.links[other]) {
-                    let (peer, reason) = (Plan::id(other), "no member anymore".into());
+                    let (peer, reason) = (Plan::id(other), "no longer a member".into());
                     self.tell_of_link(one, LinkEvent::Lost { peer, reason });
                 }
             }

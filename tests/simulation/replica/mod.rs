@@ -5,22 +5,22 @@
 //!
 //! The simulation replaces `ensemble::member_io::MemberIo`, the clock, the disk and the sockets.
 
-pub mod ask;
 pub mod client;
 pub mod clock;
 pub mod damage;
 pub mod drive;
 pub mod faults;
 pub mod healing;
-pub mod hear;
 pub mod invariants;
 pub mod log;
+pub mod member_io;
 pub mod membership;
-pub mod mistake;
+pub mod mutation;
 pub mod node;
-pub mod outside;
 pub mod plan;
 pub mod read_only;
+pub mod replies;
 pub mod report;
+pub mod request;
 pub mod traffic;
 pub mod world;

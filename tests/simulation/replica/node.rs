@@ -13,7 +13,7 @@ use znodefs_server::harness::{
 
 use super::clock::NodeClock;
 use super::invariants::recovered::{Found, look_at};
-use super::outside::SimulatedOutside;
+use super::member_io::SimulatedIo;
 use super::plan::Plan;
 use crate::crash_point::CrashPoint;
 use crate::random::Random;
@@ -25,7 +25,7 @@ pub struct Served {
     pub is_new: bool,
     /// Whether processing it is scheduled.
     pub planned: bool,
-    /// Requests that a deliberate mistake holds back.
+    /// Requests that a mutation holds back.
     pub held: Vec<u8>,
 }
 
@@ -39,7 +39,7 @@ pub struct Stream {
 pub struct Process {
     pub service: Arc<SharedState>,
     pub driver: Driver,
-    pub outside: Arc<SimulatedOutside>,
+    pub member_io: Arc<SimulatedIo>,
     pub log: Option<LogWorker>,
     /// Whether work of the log is scheduled.
     pub log_planned: bool,
@@ -64,18 +64,18 @@ pub struct Process {
     pub peers: BTreeSet<usize>,
 }
 
-/// What a node has promised to others, and its disk must contain after any crash.
+/// A node's promises to others, which its disk must contain after any crash.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Told {
+pub struct Promises {
     pub acknowledged: Zxid,
     pub promised: Epoch,
     pub adopted: Epoch,
 }
 
-impl Told {
+impl Promises {
     /// Drops the promises about its history, but not those about epochs.
     pub fn forget_history(&mut self) {
-        *self = Told { promised: self.promised, ..Told::default() };
+        *self = Promises { promised: self.promised, ..Promises::default() };
     }
 
     /// Records that its log was truncated after this transaction or starts there.
@@ -103,7 +103,7 @@ pub struct Node {
     pub lines: Vec<Member>,
     /// The number of the process.
     pub incarnation: u32,
-    pub told: Told,
+    pub promises: Promises,
     /// The last transaction that was durable here, including on replaced disks.
     pub durable: Zxid,
     /// The newest configuration that it knows to be committed.
@@ -140,7 +140,7 @@ impl Node {
             process: None,
             lines: plan.founders(),
             incarnation: 0,
-            told: Told::default(),
+            promises: Promises::default(),
             durable: Zxid::ZERO,
             configured: Zxid::ZERO,
             adopted: Epoch(0),
@@ -174,8 +174,8 @@ impl Node {
                 Ok(())
             }),
         };
-        if let Some(mistake) = plan.mistake {
-            mistake.change_disks(&self.data, &self.log_disk);
+        if let Some(mutation) = plan.mutation {
+            mutation.change_disks(&self.data, &self.log_disk);
         }
         let data: Arc<dyn Disk> = Arc::new(self.data.clone());
         let log: Arc<dyn Disk> = match plan.log_apart {
@@ -189,15 +189,15 @@ impl Node {
         let database = Arc::clone(&recovered.database);
         let service = SharedState::new(config, database, clock);
         let service = Arc::new(service);
-        let outside = Arc::new(SimulatedOutside::default());
-        outside.found_ensemble_id(recovered.ensemble_id(), recovered.joined());
-        let driver = ensemble::assemble(&service, recovered, &environment, outside.clone())
+        let member_io = Arc::new(SimulatedIo::default());
+        member_io.found_ensemble_id(recovered.ensemble_id(), recovered.joined());
+        let driver = ensemble::assemble(&service, recovered, &environment, member_io.clone())
             .map_err(|error| error.to_string())?;
         self.adopted = found.current_epoch;
         self.process = Some(Process {
             service,
             driver,
-            outside,
+            member_io,
             log: None,
             log_planned: false,
             snapshot: None,

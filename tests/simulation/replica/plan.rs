@@ -7,7 +7,7 @@ use znodefs_core::membership::{Member, MemberRole};
 use znodefs_core::zab::{self, GroupVote};
 use znodefs_server::ServerConfig;
 
-use super::mistake::Mistake;
+use super::mutation::Mutation;
 use crate::network::Latency;
 use crate::random::Random;
 
@@ -92,14 +92,14 @@ pub struct Plan {
     /// Whether the log has its own disk.
     pub log_apart: bool,
     /// A deliberate bug.
-    pub mistake: Option<Mistake>,
+    pub mutation: Option<Mutation>,
     /// The limits.
     pub limits: Limits,
 }
 
 impl Plan {
     /// Creates the plan for a seed.
-    pub fn new(seed: u64, mistake: Option<Mistake>, limits: Limits) -> Plan {
+    pub fn new(seed: u64, mutation: Option<Mutation>, limits: Limits) -> Plan {
         let mut random = Random::new(seed ^ 0x7265_706c_6963_6173);
         let latency = random.pick(&[
             Latency { min_us: 50, max_us: 500, spike_one_in: 0 },
@@ -137,7 +137,7 @@ impl Plan {
             block_length: random.pick(&[100, 400, 2_000, 64 << 10]),
             log_preallocation: random.pick(&[2 << 10, 8 << 10, 32 << 10]),
             log_apart: random.one_in(4),
-            mistake,
+            mutation,
             limits,
         };
         if limits.small { plan.with_small_clients() } else { plan }

@@ -5,12 +5,12 @@ use znodefs::wire::{ConnectResponse, WatchedEvent};
 use znodefs::{SessionId, Zxid};
 use znodefs_server::harness::Phase;
 
-use super::ask::{Ask, Asked};
 use super::client::Session;
-use super::hear::watch_of;
 use super::invariants::read_only::{check_refused, check_state, needs_quorum};
 use super::invariants::requests::Answer;
 use super::invariants::{Check, violation};
+use super::replies::watch_of;
+use super::request::{ClientRequest, PendingRequest};
 use super::world::World;
 
 /// How long a client tries to keep its session before it accepts a new one, in microseconds.
@@ -84,21 +84,21 @@ impl World {
         let session_id = response.session_id;
         let what = || format!("client {client} is given {session_id} by node {}", link.node);
         if link.read_only != Some(true) {
-            return violation("who wants to write is not served without a quorum", what());
+            return violation("only read-only clients are served without a quorum", what());
         }
         if !self.plan.reads_without_quorum_at(link.node) {
-            return violation("only members that were told to serve without a quorum", what());
+            return violation("serving without a quorum requires read-only mode", what());
         }
         let is_known = self.invariants.sessions.life(session_id).is_some();
         if link.offer == Offer::Session || is_known {
-            let invariant = "sessions of the ensemble are not taken up without a quorum";
+            let invariant = "global sessions are not resumed without a quorum";
             return violation(invariant, what());
         }
         if let Some(local) = state.local.as_ref().filter(|_| link.offer == Offer::Local)
             && local.id != session_id
         {
             let detail = format!("{}, it had {}", what(), local.id);
-            return violation("a session goes on as itself", detail);
+            return violation("a resumed session keeps its ID", detail);
         }
         if link.offer == Offer::Local {
             self.counts.read_only_resumed += 1;
@@ -130,13 +130,15 @@ impl World {
                 self.clients[client].silent_until = self.agenda.now() + time;
                 return;
             }
-            6..=9 => return self.ask(client, Ask::Close),
-            10..=19 => return self.ask(client, Ask::Check { path: "/r0".into(), version: -1 }),
+            6..=9 => return self.ask(client, ClientRequest::Close),
+            10..=19 => {
+                return self.ask(client, ClientRequest::Check { path: "/r0".into(), version: -1 });
+            }
             _ => {}
         }
         for _ in 0..self.client_random.between(1, 3) {
             let ask = match self.client_random.percent(30) {
-                true => self.some_ask(client),
+                true => self.some_request(client),
                 false => self.some_read_of(client),
             };
             self.ask(client, ask);
@@ -162,8 +164,8 @@ impl World {
         let alone = state.link.as_ref().and_then(|link| link.alone.as_ref());
         let keeps_watches = alone.is_some_and(|alone| alone.keeps_watches);
         if event.zxid.is_some() || !keeps_watches {
-            let detail = format!("client {client} hears {event:?}");
-            return violation("nothing happens where there is no quorum", detail);
+            let detail = format!("client {client} receives {event:?}");
+            return violation("nothing changes without a quorum", detail);
         }
         state.watches.event(&self.invariants.states, event)
     }
@@ -172,7 +174,7 @@ impl World {
     pub fn answered_alone(
         &mut self,
         client: usize,
-        asked: &Asked,
+        asked: &PendingRequest,
         zxid: Zxid,
         answer: &Answer,
     ) -> Check {
@@ -194,23 +196,28 @@ impl World {
                 self.counts.read_only_refusals += 1;
                 check_refused(alone, asked, answer)
             }
-            Ask::Ping | Ask::WatchAll | Ask::Close | Ask::SetWatches { .. } if answer.is_err() => {
+            ClientRequest::Ping
+            | ClientRequest::WatchAll
+            | ClientRequest::Close
+            | ClientRequest::SetWatches { .. }
+                if answer.is_err() =>
+            {
                 let detail = format!("{}: {asked:?} answered with {answer:?}", alone.session_id);
-                violation("what needs no quorum is done without one", detail)
+                violation("local requests succeed without a quorum", detail)
             }
-            Ask::SetWatches { seen, watches, .. } => {
+            ClientRequest::SetWatches { seen, watches, .. } => {
                 state.watches.restored(states, (*seen, zxid), watches)
             }
-            Ask::WatchAll => {
+            ClientRequest::WatchAll => {
                 state.watches.arm_recursive(states, zxid);
                 Ok(())
             }
-            Ask::Close => {
+            ClientRequest::Close => {
                 state.local = None;
                 self.drop_link(client);
                 Ok(())
             }
-            Ask::Ping => Ok(()),
+            ClientRequest::Ping => Ok(()),
             read => {
                 self.counts.read_only_answers += 1;
                 requests.check_read(states, asked, zxid, answer)?;
@@ -238,13 +245,13 @@ impl World {
         let detail = || format!("node {node} at {applied}, before {before:?}");
         let check = match before {
             _ if serves && !is_wanted => {
-                violation("only members that were told to serve without a quorum", detail())
+                violation("serving without a quorum requires read-only mode", detail())
             }
             Some(before) if serves && before != applied => {
                 violation("reads without a quorum end before the tree changes", detail())
             }
             _ if serves && (process.serving || process.driver.zab().is_serving()) => {
-                violation("reads without a quorum end where there is a leader", detail())
+                violation("read-only mode ends once a leader exists", detail())
             }
             None if serves => {
                 self.counts.read_only_services += 1;
@@ -263,7 +270,7 @@ impl World {
         });
         if still_served && !serves {
             let detail = format!("node {node} at {applied}");
-            self.check(violation("whoever reads without a quorum comes again", detail));
+            self.check(violation("read-only clients reconnect with a quorum", detail));
         }
     }
 }

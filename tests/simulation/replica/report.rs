@@ -6,7 +6,7 @@ use znodefs_core::mutation;
 
 use super::invariants::Violation;
 use super::log::{Detail, Log};
-use super::mistake::Mistake;
+use super::mutation::Mutation;
 use super::plan::{Limits, Plan};
 use super::world::World;
 
@@ -98,15 +98,15 @@ pub struct Outcome {
 }
 
 /// Runs a seed.
-pub fn run(seed: u64, mistake: Option<Mistake>, limits: Limits, detail: Detail) -> Outcome {
-    mutation::choose(mistake.and_then(Mistake::mutation));
-    let mut world = World::new(Plan::new(seed, mistake, limits), Log::new(detail));
+pub fn run(seed: u64, mutation: Option<Mutation>, limits: Limits, detail: Detail) -> Outcome {
+    mutation::choose(mutation.and_then(Mutation::in_core));
+    let mut world = World::new(Plan::new(seed, mutation, limits), Log::new(detail));
     let ran = catch_unwind(AssertUnwindSafe(|| world.run()));
     mutation::choose(None);
     if let Err(panic) = ran {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let detail = text.unwrap_or_else(|| "without a word".to_owned());
+        let detail = text.unwrap_or_else(|| "no message".to_owned());
         world.violation = Some(Violation { invariant: "nothing panics", detail });
     }
     let mut counts = world.counts;
@@ -133,13 +133,13 @@ pub fn run(seed: u64, mistake: Option<Mistake>, limits: Limits, detail: Detail) 
 }
 
 /// Reduces a failing run while it has the same violation.
-pub fn shrink(seed: u64, mistake: Option<Mistake>, limits: Limits, invariant: &str) -> Limits {
+pub fn shrink(seed: u64, mutation: Option<Mutation>, limits: Limits, invariant: &str) -> Limits {
     let mut best = limits;
     let mut runs = 0;
     let mut fails = |limits: Limits| {
         runs += 1;
         runs <= SHRINKING_RUNS
-            && run(seed, mistake, limits, Detail::Nothing)
+            && run(seed, mutation, limits, Detail::Nothing)
                 .violation
                 .is_some_and(|violation| violation.invariant == invariant)
     };
@@ -168,19 +168,20 @@ pub fn shrink(seed: u64, mistake: Option<Mistake>, limits: Limits, invariant: &s
 }
 
 /// Describes a failed seed: the violation, its history, and the command to repeat it.
-pub fn describe(seed: u64, mistake: Option<Mistake>, limits: Limits) -> String {
-    let Some(violation) = run(seed, mistake, limits, Detail::Nothing).violation else {
+pub fn describe(seed: u64, mutation: Option<Mutation>, limits: Limits) -> String {
+    let Some(violation) = run(seed, mutation, limits, Detail::Nothing).violation else {
         return format!("seed {seed} does not fail");
     };
     let limits = match limits == Limits::NONE || limits == Limits::SMALL {
-        true => shrink(seed, mistake, limits, violation.invariant),
+        true => shrink(seed, mutation, limits, violation.invariant),
         false => limits,
     };
-    let outcome = run(seed, mistake, limits, Detail::Last);
+    let outcome = run(seed, mutation, limits, Detail::Last);
     let Some(violation) = &outcome.violation else {
-        return format!("seed {seed} does not fail a second time: it is no deterministic run");
+        return format!("seed {seed} does not fail a second time: the run is not deterministic");
     };
-    let flag = mistake.map(|mistake| format!(" --mutation {}", mistake.name())).unwrap_or_default();
+    let flag =
+        mutation.map(|mutation| format!(" --mutation {}", mutation.name())).unwrap_or_default();
     format!(
         "{}\nseed {seed} violates \"{}\": {}\nagain, with every step: scripts/simulate --seeds \
          {seed}..{}{flag}{} --trace\n",

@@ -32,14 +32,14 @@ impl World {
     }
 
     fn node_hears(&mut self, node: usize, connection: usize, mut payload: Vec<u8>) {
-        let (life, mistake) = (self.nodes[node].incarnation, self.plan.mistake);
+        let (life, mutation) = (self.nodes[node].incarnation, self.plan.mutation);
         let Some(process) = self.process(node, life) else { return };
         if let Some(served) = process.clients.get_mut(&connection) {
-            if let Some(mistake) = mistake {
+            if let Some(mutation) = mutation {
                 let read_only = process.service.status.borrow().read_only;
                 match served.is_new {
-                    true => mistake.change_connect_request(&mut payload, read_only),
-                    false => mistake.change_request(&mut payload, &mut served.held),
+                    true => mutation.change_connect_request(&mut payload, read_only),
+                    false => mutation.change_request(&mut payload, &mut served.held),
                 }
             }
             served.client.input().extend_from_slice(&payload);
@@ -58,8 +58,8 @@ impl World {
     pub fn connect(&mut self, from: usize, life: u32, to: usize) {
         let delay = self.network.delay(&mut self.random);
         let Some(process) = self.process(from, life) else { return };
-        let own = process.outside.ensemble_id();
-        let other = self.nodes[to].process.as_ref().map(|process| process.outside.ensemble_id());
+        let own = process.member_io.ensemble_id();
+        let other = self.nodes[to].process.as_ref().map(|process| process.member_io.ensemble_id());
         let unknown = !self.knows(from, to);
         let strangers = matches!((own, other), (Some(own), Some(Some(other))) if own != other);
         if other.is_none() || unknown || strangers || !self.network.is_connected(from, to) {
@@ -145,8 +145,8 @@ impl World {
         if over && let Some(served) = process.clients.remove(&connection) {
             client_connection::forget(&process.service, served.client.connection());
         }
-        if let Some(mistake) = self.plan.mistake {
-            mistake.change_replies(&mut output);
+        if let Some(mutation) = self.plan.mutation {
+            mutation.change_replies(&mut output);
         }
         if !output.is_empty() {
             self.transmit(node, connection, Wire::Message(output));
@@ -166,7 +166,7 @@ impl World {
 
     pub fn hear(&mut self, end: End, connection: usize, payload: Vec<u8>) {
         match self.client_number(end.node) {
-            Some(client) => self.client_hears(client, connection, &payload),
+            Some(client) => self.client_receives(client, connection, &payload),
             None => self.node_hears(end.node, connection, payload),
         }
     }
@@ -215,7 +215,7 @@ impl World {
         self.disturb(self.agenda.now());
         self.log.fault(self.agenda.now(), || {
             let what = if blocked { "is blocked" } else { "is free" };
-            format!("the way from {from} to {to} {what}")
+            format!("the route from {from} to {to} {what}")
         });
     }
 

@@ -292,7 +292,7 @@ impl RequestProcessor {
             if since_warning >= QUOTA_WARNING_INTERVAL_MS {
                 self.quota_warned_ms = context.time_ms;
                 let used = used + added;
-                tracing::warn!(path = %quota.path, "quota exceeded: {used} {unit}, limit {limit}");
+                tracing::warn!(path = %quota.path, %used, %limit, %unit, "quota exceeded");
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::txn::{Txn, TxnBody, TxnChange};
 /// A change that may trigger watches. Events are raised in ZooKeeper's order.
 #[derive(Clone, Copy, Debug)]
 pub struct TreeEvent<'a> {
-    /// What happened.
+    /// The kind of change.
     pub event_type: EventType,
     /// The znode.
     pub path: &'a str,

@@ -19,7 +19,7 @@ use super::data_tree::{CONFIG_PATH, DataTree};
 use super::node_store::{NewNode, NodeNumber, ROOT};
 use crate::txn::{Txn, TxnBody, TxnChange};
 
-/// What all changes of a transaction share.
+/// The context shared by all changes of a transaction.
 struct ApplyContext<'a, F> {
     zxid: Zxid,
     time_ms: i64,

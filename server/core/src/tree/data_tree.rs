@@ -28,11 +28,11 @@ pub fn is_built_in(path: &str) -> bool {
     matches!(path, "/" | ZOOKEEPER_PATH | QUOTA_PATH | CONFIG_PATH)
 }
 
-/// What deleting a znode costs beside its path, for each of the znodes above it that have to be visited.
+/// The cost of deleting a znode, in addition to its path, for each ancestor that is visited.
 const LEVEL_LENGTH: usize = 64;
 
-/// What a path takes in the list of a closing session's ephemeral znodes, encoded or decoded, and what
-/// its deletion costs, in bytes that could be copied meanwhile.
+/// Returns the size of a path in the list of a closing session's ephemeral znodes, encoded or
+/// decoded, plus the cost of its deletion, in bytes that could be copied in the same time.
 pub fn ephemeral_length(path: &str) -> usize {
     let levels = path.bytes().filter(|&byte| byte == b'/').count();
     path.len() + levels * LEVEL_LENGTH + 32

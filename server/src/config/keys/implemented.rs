@@ -339,8 +339,7 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "requireClientAuthScheme",
         "a scheme",
         authentication::required_alone,
-        "Scheme that clients must use before they send requests. ZooKeeper ignores this key of many \
-         guides",
+        "Scheme that clients must use before they send requests. ZooKeeper ignores this key",
     ),
     text(
         "java.security.auth.login.config",
@@ -401,8 +400,8 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "session.zookeeperPasswords",
         |d, on| d.config.zookeeper_passwords = on,
         "Whether clients get session passwords that Apache ZooKeeper accepts, before a return to \
-         ZooKeeper with `znoded export`. Whoever knows a session's ID can then take it over. Default: \
-         false",
+         ZooKeeper with `znoded export`. Anyone with a session's ID can then take it over. \
+         Default: false",
     ),
     boolean(
         "localSessionsEnabled",

@@ -88,7 +88,7 @@ impl Driver {
             };
             self.listening.retain(|name| !name.ends_with(&format!(":{port}")));
             if ended {
-                info!("closed port {port}, which is no longer in this replica's server line");
+                info!(%port, "closed port: no longer in this replica's server line");
             }
         }
     }
@@ -139,9 +139,7 @@ impl Driver {
             // Another name for the same address.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_open => {}
             Err(error) => {
-                warn!(
-                    "cannot listen on {name}, which is in this replica's new server line: {error}"
-                );
+                warn!(address = %name, "cannot listen on this replica's new address: {error}");
                 return;
             }
         }

@@ -281,7 +281,7 @@ impl Model {
         self.check_history(found);
         let parts = storage.into_parts()?;
         let epochs = (parts.epochs.accepted(), parts.epochs.current());
-        assert!(self.epochs.contains(&epochs), "{epochs:?} is none of {:?}", self.epochs);
+        assert!(self.epochs.contains(&epochs), "{epochs:?} is not in {:?}", self.epochs);
         self.epochs = [epochs; 2];
         self.parts = Some(parts);
         self.new_epoch = !self.unique.is_multiple_of(3);

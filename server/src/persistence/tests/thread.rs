@@ -126,7 +126,7 @@ fn after_a_full_disk_requests_are_dropped_until_it_is_acknowledged() {
         })
     };
     // An epoch must not be adopted before its history is in the log.
-    running.handle.barrier(work("behind what was dropped"));
+    running.handle.barrier(work("after the dropped transactions"));
     running.disk.set_capacity(None);
     running.append([6]);
     running.handle.truncate(zxid(5));
@@ -136,11 +136,11 @@ fn after_a_full_disk_requests_are_dropped_until_it_is_acknowledged() {
     running.append([3]);
     running.expect_durable(3);
     running.append([4]);
-    running.handle.barrier(work("behind what is durable"));
+    running.handle.barrier(work("after the durable transactions"));
     running.expect_durable(4);
     running.thread.shutdown();
     running.disk.crash();
-    assert_eq!(*done.lock(), ["behind what is durable"]);
+    assert_eq!(*done.lock(), ["after the durable transactions"]);
     assert_eq!(running.reader.read_after(Zxid::ZERO).unwrap().count(), 4);
 }
 

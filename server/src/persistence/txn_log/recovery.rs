@@ -53,9 +53,9 @@ pub(super) fn recover(disk: &dyn Disk, options: &TxnLogOptions) -> Result<Recove
         warn!(
             last = %tail.last,
             offset = tail.end,
-            "removed {} bytes of an interrupted write from {}",
-            tail.garbage,
-            disk.path_of(&newest.name).display()
+            bytes = tail.garbage,
+            path = %disk.path_of(&newest.name).display(),
+            "removed an interrupted write"
         );
     }
     make_durable(&mut *file, &tail)?;
@@ -131,7 +131,7 @@ fn read_header(
 /// Removes segments that an installed snapshot replaced, after a crash during `TxnLog::reset`.
 fn remove_obsolete(disk: &dyn Disk, obsolete: &[String]) -> Result<(), LogError> {
     for name in obsolete {
-        info!("removed obsolete log file {}", disk.path_of(name).display());
+        info!(path = %disk.path_of(name).display(), "removed obsolete log file");
         disk.remove(name)?;
     }
     if !obsolete.is_empty() {
@@ -158,7 +158,7 @@ fn remove_headless(
         if has_records || newest.is_some_and(|newest| newest > first) {
             return Err(damaged(disk, &name, 0, "invalid header".to_owned()));
         }
-        info!("removed incomplete log file {}", disk.path_of(&name).display());
+        info!(path = %disk.path_of(&name).display(), "removed incomplete log file");
         disk.remove(&name)?;
         disk.sync_dir()?;
     }

@@ -73,7 +73,7 @@ fn times_to_live_continue_after_a_restart_with_different_clocks() {
         core.now.wall_ms = wall_ms;
     }
     core.pass(61);
-    assert!(!core.has("/t"), "frequent restarts would keep it for ever");
+    assert!(!core.has("/t"), "frequent restarts would keep it forever");
 }
 
 #[test]

@@ -119,7 +119,7 @@ async fn authentication_adds_identities() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_authentication_closes_the_connection() {
     let server = TestServer::start().await;
-    for scheme in ["sasl", "nobody-knows-this"] {
+    for scheme in ["sasl", "unknown-scheme"] {
         let mut client = server.client().await;
         let auth = Request::Auth { scheme, credential: Bytes::from_static(b"x") };
         let mut out = bytes::BytesMut::new();

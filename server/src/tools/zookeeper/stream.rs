@@ -137,7 +137,7 @@ impl RecordStream {
         let mut chunk = Vec::new();
         let read = self.source.by_ref().take(wanted as u64).read_to_end(&mut chunk);
         if let Err(source) = read {
-            // What decompressors report.
+            // Errors of the decompressors.
             if matches!(source.kind(), io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput)
                 || source.kind() == io::ErrorKind::UnexpectedEof
             {

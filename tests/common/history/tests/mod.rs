@@ -82,8 +82,8 @@ fn an_unknown_write_has_at_most_one_effect() {
     done(&mut history, other, &GET, 7, &data("2", stat(5, 7, 1, 1)));
     assert_rules(&history, &[]);
     done(&mut history, other, &GET, 9, &data("2", stat(5, 9, 2, 1)));
-    let twice = "every change was asked for, and made at most once";
-    let shown = "replies show what the writes before them have made";
+    let twice = "every change was requested and applied at most once";
+    let shown = "replies reflect all earlier writes";
     assert_rules(&history, &[twice, shown]);
 }
 
@@ -127,7 +127,7 @@ fn a_failed_multi_has_no_effect_and_a_partial_one_is_detected() {
     let exists = Request::Exists { path: "/b", watch: false };
     let operation = history.invoke(other, NOW, &exists);
     history.complete(operation, NOW, Zxid(6), Err(ErrorCode::NoNode));
-    assert_rules(&history, &["replies show what the writes before them have made"]);
+    assert_rules(&history, &["replies reflect all earlier writes"]);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn an_ephemeral_znode_of_an_expired_session_is_detected() {
     assert_rules(&history, &[]);
     done(&mut history, other, &Request::Sync { path: "/" }, 9, &Response::Path("/".into()));
     done(&mut history, other, &exists, 10, &Response::Stat(owned));
-    assert_rules(&history, &["replies show what the writes before them have made"]);
+    assert_rules(&history, &["replies reflect all earlier writes"]);
 }
 
 #[test]
@@ -195,9 +195,7 @@ fn an_outage_with_many_unknown_writes_is_decided() {
 
 #[test]
 fn more_changes_than_requested_are_detected_among_unknown_writes() {
-    for (version, rules) in
-        [(26, vec![]), (27, vec!["replies show what the writes before them have made"])]
-    {
+    for (version, rules) in [(26, vec![]), (27, vec!["replies reflect all earlier writes"])] {
         let (mut history, one, _) = two_clients();
         for _ in 0..25 {
             let writer = history.client();

@@ -4,10 +4,10 @@ use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
 
-const SHOWN: &str = "replies show what the writes before them have made";
-const DONE: &str = "an acknowledged write is done once its condition holds, and stays";
+const SHOWN: &str = "replies reflect all earlier writes";
+const DONE: &str = "an acknowledged write meets its condition and persists";
 const BACK: &str = "a session's zxids never go back";
-const MISSED: &str = "a watch tells before a reply shows the change";
+const MISSED: &str = "a watch fires before a reply shows the change";
 const ONCE: &str = "a watch fires once, and for a reason";
 const ORDER: &str = "events come in the order of changes, before later replies";
 
@@ -96,7 +96,7 @@ fn one_place_in_the_order_belongs_to_one_write() {
 /// A deposed leader answers a sync without transactions that others have seen.
 #[test]
 fn a_stale_sync_is_detected() {
-    for (zxid, rules) in [(8, vec![]), (7, vec!["a read behind a sync is linearizable"])] {
+    for (zxid, rules) in [(8, vec![]), (7, vec!["a read after a sync is linearizable"])] {
         let (mut history, one, other) = two_clients();
         done(&mut history, one, &set("2"), 8, &Response::Stat(stat(5, 8, 1, 1)));
         done(&mut history, other, &SYNC, zxid, &synced());
@@ -227,13 +227,13 @@ fn a_watch_tells_once() {
 /// The change was made while the client was disconnected, and the watch was set again.
 #[test]
 fn a_watch_set_again_tells_what_was_missed() {
-    for (is_told, rules) in [(true, vec![]), (false, vec![MISSED])] {
+    for (is_reported, rules) in [(true, vec![]), (false, vec![MISSED])] {
         let (mut history, one, other) = two_clients();
         done(&mut history, other, &WATCH, 5, &data("1", stat(5, 5, 0, 1)));
         history.disconnected(other, NOW);
         done(&mut history, one, &set("2"), 8, &Response::Stat(stat(5, 8, 1, 1)));
         history.reconnected(other, NOW, true);
-        if is_told {
+        if is_reported {
             history.event(other, NOW, &WatchedEvent { zxid: None, ..changed(8) });
         }
         done(&mut history, other, &GET, 9, &data("2", stat(5, 8, 1, 1)));

@@ -5,12 +5,12 @@ use std::ffi::OsStr;
 use fuser::{Errno, FileType};
 use znodefs_mount::harness::{Caller, Looked, RenameKind};
 
-use super::{By, Machine, NEVER, Name, split};
+use super::{Machine, NEVER, Name, Origin, split};
 
 impl Machine {
     /// mkdir(2).
     pub async fn mkdir(&self, caller: Caller, path: &str) -> Result<(), Errno> {
-        let (mut held, by) = (self.held(), By::Program(caller));
+        let (mut held, by) = (self.held(), Origin::Program(caller));
         let (directory, name) = split(path);
         let parent = self.walk(by, directory, &mut held).await?;
         let lock = self.lock_of(parent);
@@ -36,7 +36,7 @@ impl Machine {
 
     /// unlink(2), or rmdir(2) for a directory.
     pub async fn remove(&self, caller: Caller, path: &str) -> Result<(), Errno> {
-        let (mut held, by) = (self.held(), By::Program(caller));
+        let (mut held, by) = (self.held(), Origin::Program(caller));
         let (directory, name) = split(path);
         let parent = self.walk(by, directory, &mut held).await?;
         let lock = self.lock_of(parent);
@@ -61,7 +61,7 @@ impl Machine {
 
     /// rename(2).
     pub async fn rename(&self, caller: Caller, from: &str, to: &str) -> Result<(), Errno> {
-        let (mut held, by) = (self.held(), By::Program(caller));
+        let (mut held, by) = (self.held(), Origin::Program(caller));
         let ((directory, name), (new_directory, new_name)) = (split(from), split(to));
         let parent = self.walk(by, directory, &mut held).await?;
         let new_parent = self.walk(by, new_directory, &mut held).await?;

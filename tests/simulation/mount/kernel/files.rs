@@ -1,14 +1,14 @@
-//! Open files: their system calls, and what the kernel keeps for them.
+//! Open files: their system calls and their state in the kernel.
 
 use std::ffi::OsStr;
 
 use fuser::{Errno, FileType};
 use znodefs_mount::harness::Caller;
 
-use super::{By, Held, Machine, split};
-use crate::mount::mistakes::Mistake;
+use super::{Held, Machine, Origin, split};
+use crate::mount::mutations::Mutation;
 
-/// What a program has read through one descriptor.
+/// The result of reading a file through one descriptor.
 pub struct ReadFile {
     pub content: String,
     /// The size that fstat(2) reported before.
@@ -30,7 +30,7 @@ impl Machine {
         let file = self.open(caller, path, libc::O_RDONLY).await?;
         let mut content = Vec::new();
         let size = self.attributes(caller, file.inode).await.map(|attributes| attributes.size);
-        let pause = self.chance.pick(&[200, 200, 20_000]);
+        let pause = self.random.pick(&[200, 200, 20_000]);
         let result = loop {
             let (offset, length) =
                 (content.len() as u64, if content.is_empty() { 5 } else { 4096 });
@@ -39,7 +39,7 @@ impl Machine {
                 Ok(data) => content.extend_from_slice(&data),
                 Err(error) => break Err(error),
             }
-            self.clock.sleep_us(self.chance.around(pause)).await;
+            self.clock.sleep_us(self.random.around(pause)).await;
         };
         let after = self.attributes(caller, file.inode).await;
         self.close(caller, file).await;
@@ -58,7 +58,7 @@ impl Machine {
         offset: u64,
         length: usize,
     ) -> Result<bytes::Bytes, Errno> {
-        if self.mistake != Some(Mistake::ReopenForEachRead) {
+        if self.mutation != Some(Mutation::ReopenForEachRead) {
             return self.read_at(file.handle, offset, length).await;
         }
         let again = self.open(caller, path, libc::O_RDONLY).await?;
@@ -90,8 +90,8 @@ impl Machine {
         // After ESTALE the kernel looks up the whole path once more.
         for is_last in [false, true] {
             let (directory, name) = split(path);
-            let parent = self.walk(By::Program(caller), directory, &mut held).await?;
-            let by = By::Program(caller);
+            let parent = self.walk(Origin::Program(caller), directory, &mut held).await?;
+            let by = Origin::Program(caller);
             let found = self.look_up(by, parent, name, false, is_last).await?;
             let inode = match found {
                 Some(inode) => inode,
@@ -169,8 +169,8 @@ impl Machine {
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
         let file = self.open(caller, path, flags).await?;
         let fs = self.filesystem();
-        if self.chance.one_in(2) {
-            self.clock.sleep_us(self.chance.around(300)).await;
+        if self.random.one_in(2) {
+            self.clock.sleep_us(self.random.around(300)).await;
         }
         let written = match fs.write(file.handle, 0, content.as_bytes()) {
             Ok(WrittenNow::Taken) => Ok(()),
@@ -185,7 +185,7 @@ impl Machine {
         self.close(caller, file).await;
         let (directory, name) = split(path);
         let mut held = self.held();
-        if let Ok(parent) = self.walk(By::Program(caller), directory, &mut held).await {
+        if let Ok(parent) = self.walk(Origin::Program(caller), directory, &mut held).await {
             self.announce(parent, name);
         }
         written.and(flushed)

@@ -1,4 +1,4 @@
-//! What the mount does to the kernel: it has the kernel forget, and repeats remote changes on the
+//! The mount's calls to the kernel: cache invalidations, and the replay of remote changes on the
 //! mountpoint.
 
 use std::ffi::OsStr;
@@ -9,13 +9,13 @@ use std::time::Duration;
 use fuser::{Errno, FileType};
 use znodefs_mount::harness::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting};
 
-use super::{By, Machine, NEVER};
-use crate::mount::mistakes::Mistake;
+use super::{Machine, NEVER, Origin};
+use crate::mount::mutations::Mutation;
 
 impl Machine {
-    /// What the helper process does on the mountpoint.
+    /// Executes a command of the replay helper on the mountpoint.
     async fn repeat(&self, command: ReplayCommand) -> Result<(), Errno> {
-        let (mut held, by, fs) = (self.held(), By::Helper, self.filesystem());
+        let (mut held, by, fs) = (self.held(), Origin::Helper, self.filesystem());
         let parent = self.walk(by, &command.directory, &mut held).await?;
         let (name, os_name) = (command.name.as_str(), OsStr::new(&command.name));
         if let ReplayAction::Modify = command.action {
@@ -77,7 +77,7 @@ impl Kernel for Notified {
         let machine = &self.0;
         let (number, is_listing) = match what {
             Forget::Names => {
-                if machine.mistake != Some(Mistake::KeepNames) {
+                if machine.mutation != Some(Mutation::KeepNames) {
                     machine.caches.lock().epoch += 1;
                 }
                 return Ok(());
@@ -85,11 +85,11 @@ impl Kernel for Notified {
             Forget::Attributes(number) => (number, false),
             Forget::Listing(number) => (number, true),
         };
-        if machine.mistake != Some(Mistake::KeepAttributes) {
+        if machine.mutation != Some(Mutation::KeepAttributes) {
             machine.forget_attributes(number);
         }
         if is_listing
-            && machine.mistake != Some(Mistake::KeepListings)
+            && machine.mutation != Some(Mutation::KeepListings)
             && let Some(known) = machine.caches.lock().inodes.get_mut(&number)
         {
             known.listing = None;
@@ -101,8 +101,8 @@ impl Kernel for Notified {
     fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
         let machine = self.0.clone();
         Box::pin(async move {
-            machine.clock.sleep_us(machine.chance.around(50)).await;
-            if machine.mistake == Some(Mistake::KeepNames) {
+            machine.clock.sleep_us(machine.random.around(50)).await;
+            if machine.mutation == Some(Mutation::KeepNames) {
                 return;
             }
             for name in names {
@@ -128,8 +128,8 @@ impl Kernel for Notified {
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
         let machine = self.0.clone();
         Box::pin(async move {
-            machine.clock.sleep_us(machine.chance.around(200)).await;
-            if machine.mistake == Some(Mistake::SkipReplays) && machine.chance.one_in(10) {
+            machine.clock.sleep_us(machine.random.around(200)).await;
+            if machine.mutation == Some(Mutation::SkipReplays) && machine.random.one_in(10) {
                 return Ok(());
             }
             let repeated = machine.repeat(command).await;

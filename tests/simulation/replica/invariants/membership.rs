@@ -125,7 +125,7 @@ impl Membership {
                 configuration.voters().filter(|node| durable(*node) >= zxid).collect();
             let voters: Vec<usize> = configuration.voters().collect();
             let detail = format!("{zxid} is committed, and durable at {holders:?} of {voters:?}");
-            violation("what is committed is durable at a quorum", detail)
+            violation("commits are durable at a quorum", detail)
         };
         let pairs = self.committed.windows(2).rev();
         for pair in pairs.take_while(|pair| pair[1].version > before) {
@@ -141,14 +141,14 @@ impl Membership {
         let place = self.committed.partition_point(|one| one.version <= delivered);
         let due = self.committed[place - 1].version;
         if known < due {
-            let detail = format!("node {node} at {delivered} goes by {known}, not {due}");
-            return violation("a member goes by the configuration it has delivered", detail);
+            let detail = format!("node {node} at {delivered} uses {known}, not {due}");
+            return violation("a member uses the configuration it has delivered", detail);
         }
         match self.committed.binary_search_by_key(&known, |one| one.version) {
             Ok(_) => Ok(()),
             Err(_) if known > last => Ok(()),
             Err(_) => {
-                let detail = format!("node {node} takes configuration {known} for committed");
+                let detail = format!("node {node} treats configuration {known} as committed");
                 violation("a configuration in force is committed", detail)
             }
         }

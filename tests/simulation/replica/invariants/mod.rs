@@ -26,7 +26,7 @@ use states::States;
 pub struct Violation {
     /// The property.
     pub invariant: &'static str,
-    /// What contradicts it.
+    /// The evidence of the violation.
     pub detail: String,
 }
 

@@ -158,7 +158,7 @@ impl Order {
             let first = known.before;
             return violation(
                 "histories have no gaps",
-                format!("node {node} has {zxid} behind {before}; it was proposed behind {first}"),
+                format!("node {node} has {zxid} after {before}; it was proposed after {first}"),
             );
         }
         Ok(())
@@ -169,12 +169,12 @@ impl Order {
         let mut before = from;
         for (zxid, payload) in entries {
             let Some(known) = self.proposed.get(zxid) else {
-                let detail = format!("node {node} finds {zxid}, which nobody proposed");
-                return violation("what is found was proposed", detail);
+                let detail = format!("node {node} recovers {zxid}, which was never proposed");
+                return violation("recovered transactions were proposed", detail);
             };
             if known.payload != *payload || (known.before != before && before != from) {
-                let detail = format!("node {node} finds {zxid} behind {before} or changed");
-                return violation("a log is found as it was written", detail);
+                let detail = format!("node {node} recovers {zxid} after {before} or changed");
+                return violation("a log is recovered as it was written", detail);
             }
             before = *zxid;
         }
@@ -194,7 +194,7 @@ impl Order {
             Err(_) => {
                 let detail =
                     format!("node {node} has a snapshot of {zxid}, which is not committed");
-                Err(Violation { invariant: "snapshots hold what is committed", detail })
+                Err(Violation { invariant: "snapshots contain only committed state", detail })
             }
         }
     }
@@ -293,14 +293,14 @@ impl Order {
             return Err(Violation { invariant: "total order", detail });
         }
         let Some(proposed) = self.proposed.get(&zxid) else {
-            let detail = format!("node {node} delivers {zxid}, which nobody proposed");
+            let detail = format!("node {node} delivers {zxid}, which was never proposed");
             return Err(Violation { invariant: "integrity", detail });
         };
         match codec::decode::<Txn>(&proposed.payload) {
             Ok(txn) => Ok(Some(Arc::new(txn))),
             Err(error) => {
-                let detail = format!("{zxid} cannot be understood: {error}");
-                Err(Violation { invariant: "what is delivered is a transaction", detail })
+                let detail = format!("cannot decode {zxid}: {error}");
+                Err(Violation { invariant: "delivered entries are transactions", detail })
             }
         }
     }
@@ -318,7 +318,7 @@ impl Order {
         let delivered = self.delivered_at(node);
         if applied != delivered {
             let detail = format!("node {node} has applied {applied} and delivered {delivered}");
-            return violation("what is delivered is applied", detail);
+            return violation("delivered transactions are applied", detail);
         }
         match self.committed(applied) {
             Some(committed) if committed.digest != digest => {

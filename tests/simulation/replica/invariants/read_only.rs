@@ -10,8 +10,8 @@ use znodefs_core::txn::Txn;
 use super::order::Order;
 use super::requests::Answer;
 use super::{Check, violation};
-use crate::replica::ask::{Ask, Asked};
 use crate::replica::read_only::Alone;
+use crate::replica::request::{ClientRequest, PendingRequest};
 
 /// The pseudo error code of a successful reply with unexpected content.
 const NOT_UNDERSTOOD: i32 = i32::MIN;
@@ -38,7 +38,7 @@ impl ReadOnly {
         match self.sessions.contains(&txn.session_id) {
             false => Ok(()),
             true => violation(
-                "a session of one member is none of the ensemble",
+                "local and global sessions are distinct",
                 format!("{} at {}: {:?}", txn.session_id, txn.zxid, txn.body),
             ),
         }
@@ -46,9 +46,9 @@ impl ReadOnly {
 }
 
 /// Returns whether a request must be rejected without a quorum.
-pub fn needs_quorum(ask: &Ask) -> bool {
-    let writes = ask.is_write() && *ask != Ask::Close;
-    writes || matches!(ask, Ask::Sync | Ask::Check { .. })
+pub fn needs_quorum(ask: &ClientRequest) -> bool {
+    let writes = ask.is_write() && *ask != ClientRequest::Close;
+    writes || matches!(ask, ClientRequest::Sync | ClientRequest::Check { .. })
 }
 
 /// Checks the zxid of a reply: constant for a connection, committed, and not lower than `seen`.
@@ -64,21 +64,21 @@ pub fn check_state(order: &Order, alone: &Alone, seen: Zxid, zxid: Zxid) -> Chec
     }
     if zxid < seen {
         let detail = format!("{}, its client has seen {seen}", what());
-        return violation("nobody goes back in time where there is no quorum", detail);
+        return violation("no client goes back in time without a quorum", detail);
     }
     match zxid == Zxid::ZERO || order.committed(zxid).is_some() {
         true => Ok(()),
-        false => violation("what is shown without a quorum is committed", what()),
+        false => violation("reads without a quorum show committed state", what()),
     }
 }
 
 /// Checks that a request was rejected.
-pub fn check_refused(alone: &Alone, asked: &Asked, answer: &Answer) -> Check {
+pub fn check_refused(alone: &Alone, asked: &PendingRequest, answer: &Answer) -> Check {
     let session_id = alone.session_id;
     match answer {
         Err(code) if *code == ErrorCode::NotReadOnly.code() => Ok(()),
         Err(code) if *code != NOT_UNDERSTOOD => violation(
-            "what needs a quorum is refused for that reason",
+            "requests that need a quorum fail as read-only",
             format!("{session_id} {asked:?} answered with error {code}"),
         ),
         _ => violation(

@@ -6,7 +6,7 @@ use znodefs::{Epoch, Zxid};
 use znodefs_server::harness::RecoveredMember;
 
 use super::{Check, violation};
-use crate::replica::node::Told;
+use crate::replica::node::Promises;
 
 /// The recovered state.
 pub struct Found {
@@ -39,8 +39,8 @@ pub fn look_at(recovered: &RecoveredMember) -> Result<Found, String> {
 }
 
 /// Returns whether all acknowledged transactions were recovered.
-pub fn holds_acknowledged(found: &Found, told: &Told) -> bool {
-    holds(found, told.acknowledged)
+pub fn holds_acknowledged(found: &Found, promises: &Promises) -> bool {
+    holds(found, promises.acknowledged)
 }
 
 /// Returns whether a transaction was recovered.
@@ -56,7 +56,7 @@ pub fn check_adopted(node: usize, found: &Found, committed: Zxid) -> Check {
     }
     let (epoch, last) = (found.current_epoch, found.last_logged);
     violation(
-        "currentEpoch stands for the history before it",
+        "currentEpoch implies all earlier history",
         format!(
             "node {node} has adopted epoch {epoch} without {committed}; its log ends at {last}"
         ),
@@ -64,23 +64,23 @@ pub fn check_adopted(node: usize, found: &Found, committed: Zxid) -> Check {
 }
 
 /// Checks that everything acknowledged was recovered.
-pub fn check_found(node: usize, found: &Found, told: &Told) -> Check {
-    if found.accepted_epoch < told.promised {
-        let (promised, accepted) = (told.promised, found.accepted_epoch);
+pub fn check_found(node: usize, found: &Found, promises: &Promises) -> Check {
+    if found.accepted_epoch < promises.promised {
+        let (promised, accepted) = (promises.promised, found.accepted_epoch);
         return violation(
             "a promise is backed by synced bytes",
             format!("node {node} promised {promised} and finds acceptedEpoch {accepted}"),
         );
     }
-    if found.current_epoch < told.adopted {
-        let (adopted, current) = (told.adopted, found.current_epoch);
+    if found.current_epoch < promises.adopted {
+        let (adopted, current) = (promises.adopted, found.current_epoch);
         return violation(
             "an adopted epoch is backed by synced bytes",
             format!("node {node} acknowledged epoch {adopted} and finds currentEpoch {current}"),
         );
     }
-    if !holds_acknowledged(found, told) {
-        let (acknowledged, last) = (told.acknowledged, found.last_logged);
+    if !holds_acknowledged(found, promises) {
+        let (acknowledged, last) = (promises.acknowledged, found.last_logged);
         return violation(
             "an acknowledgement is backed by synced bytes",
             format!("node {node} acknowledged {acknowledged} and finds a log up to {last}"),

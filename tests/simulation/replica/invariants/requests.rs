@@ -12,7 +12,7 @@ use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 use super::order::Order;
 use super::states::States;
 use super::{Check, violation};
-use crate::replica::ask::{Ask, Asked};
+use crate::replica::request::{ClientRequest, PendingRequest};
 
 /// The reply to a request: its content or error code.
 pub type Answer = Result<Response, i32>;
@@ -68,7 +68,7 @@ impl Requests {
             let last = self.last_effects.insert(txn.session_id, txn.xid).unwrap_or(0);
             if last > txn.xid {
                 let (session_id, xid, zxid) = (txn.session_id, txn.xid, txn.zxid);
-                let detail = format!("request {xid} of {session_id} at {zxid}, behind {last}");
+                let detail = format!("request {xid} of {session_id} at {zxid}, after {last}");
                 return violation("a session's requests take effect in their order", detail);
             }
         }
@@ -86,7 +86,7 @@ impl Requests {
         &mut self,
         (order, states): (&Order, &States),
         session_id: SessionId,
-        asked: &Asked,
+        asked: &PendingRequest,
         zxid: Zxid,
         answer: &Answer,
     ) -> Check {
@@ -132,7 +132,7 @@ impl Requests {
         match fits {
             true => Ok(()),
             false => {
-                violation("an answer tells what was done", format!("{}: {:?}", what(), txn.body))
+                violation("a reply matches its transaction", format!("{}: {:?}", what(), txn.body))
             }
         }
     }
@@ -141,7 +141,7 @@ impl Requests {
     pub fn check_read(
         &mut self,
         states: &States,
-        asked: &Asked,
+        asked: &PendingRequest,
         zxid: Zxid,
         answer: &Answer,
     ) -> Check {
@@ -170,36 +170,38 @@ impl Requests {
 }
 
 /// Returns whether the previous state justifies an error.
-fn explains(code: i32, ask: &Ask, states: &States, before: Zxid) -> bool {
+fn explains(code: i32, ask: &ClientRequest, states: &States, before: Zxid) -> bool {
     let at = |path: &str| states.at(path, before);
     match (ErrorCode::from_code(code), ask) {
         (Some(ErrorCode::SessionExpired | ErrorCode::SessionMoved), _) => true,
-        (Some(ErrorCode::NodeExists), Ask::Create { path, .. }) => at(path).is_some(),
-        (Some(ErrorCode::NoNode), Ask::Create { path, .. }) => {
+        (Some(ErrorCode::NodeExists), ClientRequest::Create { path, .. }) => at(path).is_some(),
+        (Some(ErrorCode::NoNode), ClientRequest::Create { path, .. }) => {
             path::parent(path).is_some_and(|parent| parent != "/" && at(parent).is_none())
         }
-        (Some(ErrorCode::NoChildrenForEphemerals), Ask::Create { path, .. }) => {
+        (Some(ErrorCode::NoChildrenForEphemerals), ClientRequest::Create { path, .. }) => {
             let parent = path::parent(path).and_then(at);
             parent.is_some_and(|parent| parent.stat.ephemeral_owner != SessionId(0))
         }
         (
             Some(ErrorCode::NoNode),
-            Ask::Delete { path, .. } | Ask::Set { path, .. } | Ask::Check { path, .. },
+            ClientRequest::Delete { path, .. }
+            | ClientRequest::Set { path, .. }
+            | ClientRequest::Check { path, .. },
         ) => at(path).is_none(),
         (
             Some(ErrorCode::BadVersion),
-            Ask::Delete { path, version }
-            | Ask::Set { path, version, .. }
-            | Ask::Check { path, version },
+            ClientRequest::Delete { path, version }
+            | ClientRequest::Set { path, version, .. }
+            | ClientRequest::Check { path, version },
         ) => at(path).is_some_and(|znode| znode.stat.version != *version),
-        (Some(ErrorCode::BadVersion), Ask::Reconfigure { version, .. }) => {
+        (Some(ErrorCode::BadVersion), ClientRequest::Reconfigure { version, .. }) => {
             states.configuration_at(before) != *version
         }
         (
             Some(ErrorCode::ReconfigInProgress | ErrorCode::NewConfigNoQuorum),
-            Ask::Reconfigure { .. },
+            ClientRequest::Reconfigure { .. },
         ) => true,
-        (Some(ErrorCode::NotEmpty), Ask::Delete { path, .. }) => {
+        (Some(ErrorCode::NotEmpty), ClientRequest::Delete { path, .. }) => {
             at(path).is_some_and(|znode| znode.stat.num_children > 0)
         }
         _ => false,
@@ -207,17 +209,23 @@ fn explains(code: i32, ask: &Ask, states: &States, before: Zxid) -> bool {
 }
 
 /// Returns the same for a multi, as far as possible without simulating its own changes.
-fn multi_explains(codes: &[i32], ask: &Ask, states: &States, before: Zxid) -> bool {
-    let Ask::Multi(operations) = ask else { return false };
+fn multi_explains(codes: &[i32], ask: &ClientRequest, states: &States, before: Zxid) -> bool {
+    let ClientRequest::Multi(operations) = ask else { return false };
     let Some(failed) = codes.iter().position(|code| *code != 0) else { return false };
     failed > 0 || operations.first().is_some_and(|first| explains(codes[0], first, states, before))
 }
 
 /// Returns whether a successful reply matches the transaction and the request.
-fn succeeds(response: &Response, body: &TxnBody, ask: &Ask, states: &States, zxid: Zxid) -> bool {
+fn succeeds(
+    response: &Response,
+    body: &TxnBody,
+    ask: &ClientRequest,
+    states: &States,
+    zxid: Zxid,
+) -> bool {
     match (ask, body, response) {
-        (Ask::Close, TxnBody::CloseSession { .. }, Response::Empty) => true,
-        (Ask::Multi(operations), TxnBody::Multi(changes), Response::Multi(results)) => {
+        (ClientRequest::Close, TxnBody::CloseSession { .. }, Response::Empty) => true,
+        (ClientRequest::Multi(operations), TxnBody::Multi(changes), Response::Multi(results)) => {
             operations.len() == changes.len()
                 && results.len() == changes.len()
                 && results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
@@ -227,12 +235,12 @@ fn succeeds(response: &Response, body: &TxnBody, ask: &Ask, states: &States, zxi
                     .all(|(ask, change)| is_what_was_asked(ask, change))
         }
         (
-            Ask::Reconfigure { members: wanted, version, .. },
+            ClientRequest::Reconfigure { members: wanted, version, .. },
             TxnBody::Reconfig { members, data },
-            Response::Data { data: told, stat },
+            Response::Data { data: reported, stat },
         ) => {
             members == wanted
-                && told.as_ref() == Some(data)
+                && reported.as_ref() == Some(data)
                 && states.configuration_at(Zxid(zxid.0 - 1)) == *version
                 && states.at(CONFIG_PATH, zxid).is_some_and(|znode| znode.stat == *stat)
         }
@@ -241,8 +249,9 @@ fn succeeds(response: &Response, body: &TxnBody, ask: &Ask, states: &States, zxi
                 return false;
             }
             match (change, response) {
-                (TxnChange::Create { path, .. }, Response::Created { path: told, stat }) => {
-                    told == path && states.at(path, zxid).is_some_and(|znode| znode.stat == *stat)
+                (TxnChange::Create { path, .. }, Response::Created { path: reported, stat }) => {
+                    reported == path
+                        && states.at(path, zxid).is_some_and(|znode| znode.stat == *stat)
                 }
                 (TxnChange::SetData { path, .. }, Response::Stat(stat)) => {
                     states.at(path, zxid).is_some_and(|znode| znode.stat == *stat)
@@ -255,25 +264,28 @@ fn succeeds(response: &Response, body: &TxnBody, ask: &Ask, states: &States, zxi
     }
 }
 
-fn is_what_was_asked(ask: &Ask, change: &TxnChange) -> bool {
+fn is_what_was_asked(ask: &ClientRequest, change: &TxnChange) -> bool {
     match (ask, change) {
-        (Ask::Create { path, data, mode }, TxnChange::Create { path: made, data: put, .. }) => {
+        (
+            ClientRequest::Create { path, data, mode },
+            TxnChange::Create { path: made, data: put, .. },
+        ) => {
             let named = match mode.is_sequential() {
                 true => made.strip_prefix(path.as_str()).is_some_and(|number| number.len() == 10),
                 false => made == path,
             };
             named && put.as_deref() == Some(data.as_bytes())
         }
-        (Ask::Delete { path, .. }, TxnChange::Delete { path: gone }) => path == gone,
+        (ClientRequest::Delete { path, .. }, TxnChange::Delete { path: gone }) => path == gone,
         (
-            Ask::Set { path, data, version },
+            ClientRequest::Set { path, data, version },
             TxnChange::SetData { path: set, data: put, version: after },
         ) => {
             path == set
                 && put.as_deref() == Some(data.as_bytes())
                 && (*version == -1 || version + 1 == *after)
         }
-        (Ask::Check { .. }, TxnChange::Check) => true,
+        (ClientRequest::Check { .. }, TxnChange::Check) => true,
         _ => false,
     }
 }

@@ -101,7 +101,7 @@ impl Sessions {
                 let touches = self.touches.remove(&txn.session_id).unwrap_or_default();
                 let Some(life) = self.lives.get_mut(&txn.session_id) else {
                     let detail = format!("{} ends and never began", txn.session_id);
-                    return violation("what ends has begun", detail);
+                    return violation("only created sessions end", detail);
                 };
                 if life.closed.is_some() {
                     // The client has closed the session while it expired.
@@ -133,9 +133,9 @@ impl Sessions {
         match life.touches.iter().find(|touch| (from..to).contains(touch)) {
             None => Ok(()),
             Some(touch) => violation(
-                "a session that is heard lives on",
+                "an active session does not expire",
                 format!(
-                    "{} expires {} ms after it was heard; its timeout is {} ms",
+                    "{} expires {} ms after its last packet; its timeout is {} ms",
                     txn.session_id,
                     (at - touch) / 1_000,
                     life.timeout_ms

@@ -92,7 +92,7 @@ impl States {
                 let owned: Vec<String> = self.tree.ephemerals(txn.session_id).collect();
                 if let Some(left) = owned.iter().find(|path| !listed.contains(path.as_str())) {
                     let detail = format!("{} ends at {} without {left}", txn.session_id, txn.zxid);
-                    return violation("a session takes its ephemerals along", detail);
+                    return violation("ephemerals are deleted with their session", detail);
                 }
             }
         }
@@ -153,7 +153,7 @@ impl States {
                 "nothing of a session takes effect after its end",
                 format!("{zxid}: {change:?} of {}", txn.session_id),
             ),
-            _ => violation("a change fits the state it meets", format!("{zxid}: {change:?}")),
+            _ => violation("a change is valid in the current state", format!("{zxid}: {change:?}")),
         }
     }
 

@@ -39,7 +39,7 @@ pub struct Watches {
     /// Whether the client has reconnected but not set its watches again.
     suspended: bool,
     /// The events received while watches are being set again.
-    told_again: Vec<(EventType, String)>,
+    reported_again: Vec<(EventType, String)>,
     pub events: u64,
     pub restored: u64,
 }
@@ -49,7 +49,7 @@ impl Watches {
     pub fn reconnected(&mut self) {
         self.last_event = Zxid::ZERO;
         self.last_reply = Zxid::ZERO;
-        self.told_again.clear();
+        self.reported_again.clear();
         self.suspended = !self.is_empty();
     }
 
@@ -85,30 +85,30 @@ impl Watches {
         self.events += 1;
         let (event_type, path) = (event.event_type, &event.path);
         let Some(zxid) = event.zxid else {
-            self.told_again.push((event_type, path.clone()));
+            self.reported_again.push((event_type, path.clone()));
             return Ok(());
         };
         let what = || format!("{event_type:?} of {path} at {zxid}");
         if zxid < self.last_event {
-            let detail = format!("{} comes behind one at {}", what(), self.last_event);
+            let detail = format!("{} comes after one at {}", what(), self.last_event);
             return violation("events come in order", detail);
         }
         self.last_event = zxid;
         if zxid <= self.last_reply {
-            let detail = format!("{} comes behind an answer at {}", what(), self.last_reply);
+            let detail = format!("{} comes after an answer at {}", what(), self.last_reply);
             return violation("an event comes before any answer beyond it", detail);
         }
-        if let Some(told) =
+        if let Some(reported) =
             self.recursive.as_mut().filter(|_| event_type != EventType::NodeChildrenChanged)
         {
-            let expected = states.all_events().get(*told);
-            *told += 1;
+            let expected = states.all_events().get(*reported);
+            *reported += 1;
             return match expected {
                 Some((at, kind, where_)) if (*at, *kind, where_) == (zxid, event_type, path) => {
                     Ok(())
                 }
                 _ => violation(
-                    "a recursive watch tells everything once",
+                    "a recursive watch reports every change once",
                     format!("{}; it should be {expected:?}", what()),
                 ),
             };
@@ -131,7 +131,7 @@ impl Watches {
         }
         match matched {
             true => Ok(()),
-            false => violation("a watch fires once, for what it waits for", what()),
+            false => violation("a watch fires once, for a matching change", what()),
         }
     }
 
@@ -151,12 +151,12 @@ impl Watches {
                 );
             }
         }
-        if let Some(told) = self.recursive
-            && let Some((at, event, path)) = states.all_events().get(told)
+        if let Some(reported) = self.recursive
+            && let Some((at, event, path)) = states.all_events().get(reported)
             && *at <= zxid
         {
-            let detail = format!("{event:?} of {path} at {at} was not told before {zxid}");
-            return violation("a recursive watch tells everything once", detail);
+            let detail = format!("{event:?} of {path} at {at} was not reported before {zxid}");
+            return violation("a recursive watch reports every change once", detail);
         }
         Ok(())
     }
@@ -199,15 +199,16 @@ impl Watches {
             list.sort_by(|a, b| (a.0.code(), &a.1).cmp(&(b.0.code(), &b.1)));
             list
         };
-        let (expected, told) = (sorted(expected), sorted(std::mem::take(&mut self.told_again)));
+        let (expected, reported) =
+            (sorted(expected), sorted(std::mem::take(&mut self.reported_again)));
         if self.recursive.is_some() {
             self.arm_recursive(states, zxid);
         }
-        match expected == told {
+        match expected == reported {
             true => Ok(()),
             false => violation(
-                "after a reconnection what was missed is told",
-                format!("seen {seen}, at {zxid}: expected {expected:?}, told {told:?}"),
+                "missed changes are reported after a reconnection",
+                format!("seen {seen}, at {zxid}: expected {expected:?}, reported {reported:?}"),
             ),
         }
     }

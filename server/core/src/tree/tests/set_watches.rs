@@ -88,6 +88,6 @@ fn a_child_created_and_deleted_in_between_triggers_a_child_watch() {
     assert_eq!(set(&replica, &mut watches, &sets), []);
     replica.make("/p/x");
     replica.write(&delete("/p/x")).unwrap();
-    let told = set(&replica, &mut watches, &sets);
-    assert_eq!(told, [(NodeChildrenChanged, "/p".to_string())]);
+    let reported = set(&replica, &mut watches, &sets);
+    assert_eq!(reported, [(NodeChildrenChanged, "/p".to_string())]);
 }

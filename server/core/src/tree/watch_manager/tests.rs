@@ -19,10 +19,10 @@ fn manager(watches: &[(&str, WatcherId, WatchKind)]) -> WatchManager {
 }
 
 fn notified(manager: &mut WatchManager, event: EventType, path: &str) -> Vec<WatcherId> {
-    let mut told = Vec::new();
-    manager.trigger(event, path, &mut |watcher| told.push(watcher));
-    told.sort();
-    told
+    let mut reported = Vec::new();
+    manager.trigger(event, path, &mut |watcher| reported.push(watcher));
+    reported.sort();
+    reported
 }
 
 #[test]

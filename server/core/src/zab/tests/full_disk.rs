@@ -61,11 +61,11 @@ fn lost_writes_are_neither_acknowledged_nor_part_of_a_vote() {
     let effects = follower.step(on_disk(2, zxid(2, 1), last));
     assert_eq!(follower.zab.role(), RoleKind::Looking);
     assert_eq!((follower.zab.last_logged(), follower.zab.delivered()), (zxid(2, 1), last));
-    let told = effects.iter().find_map(|effect| match effect {
+    let reported = effects.iter().find_map(|effect| match effect {
         Effect::Notify { notification, .. } => Some(notification.vote),
         _ => None,
     });
-    assert_eq!(told, Some(Vote { epoch: Epoch(2), zxid: zxid(2, 1), leader: server(1) }));
+    assert_eq!(reported, Some(Vote { epoch: Epoch(2), zxid: zxid(2, 1), leader: server(1) }));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn the_only_voter_without_room_refuses_writes_and_then_serves_the_same_clients()
     let effects = replica.step(Event::DiskFull);
     assert!(effects.iter().any(|effect| matches!(effect, Effect::RefuseWrites)));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::StopServing)));
-    // What was refused is not on disk.
+    // The rejected write is not on disk.
     let last = replica.zab.delivered();
     let effects = replica.step_and_sync(on_disk(2, last, last));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::StopServing)));

@@ -215,10 +215,10 @@ fn a_replica_without_a_vote_repeats_the_best_vote() {
     let round = replica.zab.election.round();
     let vote =
         |epoch, leader| Vote { epoch: Epoch(epoch), zxid: zxid(1, 3), leader: server(leader) };
-    for (from, heard, told) in [(1, vote(1, 1), 1), (3, vote(2, 3), 3), (2, vote(1, 2), 3)] {
+    for (from, heard, expected) in [(1, vote(1, 1), 1), (3, vote(2, 3), 3), (2, vote(1, 2), 3)] {
         let effects = replica.hear(from, looking(round, heard));
-        let told_last = notified(&effects).pop().map(|(_, notification)| notification.vote.leader);
-        assert_eq!(told_last, Some(server(told)), "after {from}");
+        let last_vote = notified(&effects).pop().map(|(_, notification)| notification.vote.leader);
+        assert_eq!(last_vote, Some(server(expected)), "after {from}");
     }
     assert_eq!(replica.zab.role(), RoleKind::Looking, "it decides nothing");
 }
@@ -229,23 +229,23 @@ fn a_replica_learns_the_committed_configuration_from_notifications() {
     replica.step(Event::Start);
     let newer = made(7, &[1, 2, 3], &[]).described("server.1=…");
     let vote = Vote { epoch: Epoch(2), zxid: zxid(2, 9), leader: server(3) };
-    let told = |state, standing| Notification {
+    let peer_in = |state, standing| Notification {
         state,
         standing,
         configuration: newer.clone(),
         ..looking(9, vote)
     };
-    replica.hear(2, told(PeerState::Following, EMPTY));
+    replica.hear(2, peer_in(PeerState::Following, EMPTY));
     assert_eq!(
         replica.zab.quorum().committed().version,
         Zxid::ZERO,
         "of another ensemble, perhaps"
     );
-    let effects = replica.hear(2, told(PeerState::Following, INITIALIZED));
+    let effects = replica.hear(2, peer_in(PeerState::Following, INITIALIZED));
     let learned = QuorumVerifier::Single(newer.clone());
     assert!(effects.iter().any(|e| matches!(e, Effect::Configure(quorum) if *quorum == learned)));
-    replica.hear(3, told(PeerState::Leading, INITIALIZED));
-    assert_eq!(replica.zab.role(), RoleKind::Observing(server(3)), "it is no member");
+    replica.hear(3, peer_in(PeerState::Leading, INITIALIZED));
+    assert_eq!(replica.zab.role(), RoleKind::Observing(server(3)), "it is not a member");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn a_former_leader_discards_its_uncommitted_reconfiguration() {
     leader.step_and_sync(Event::Propose(vec![reconfiguration(2, 1, &[1, 2, 3, 4], &[])]));
     let effects = leader.step(Event::Disconnected(PeerConnectionId(1)));
     assert_eq!(looked(&effects), Some("lost quorum of followers"));
-    assert!(leader.zab.quorum().is_joint(), "it is in the log, whoever leads");
+    assert!(leader.zab.quorum().is_joint(), "it is in the log under any leader");
     let vote = Vote { epoch: Epoch(1), zxid: zxid(3, 1), leader: server(2) };
     leader.hear(2, Notification { state: PeerState::Leading, ..looking(7, vote) });
     leader.hear(1, Notification { state: PeerState::Following, ..looking(7, vote) });

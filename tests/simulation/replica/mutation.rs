@@ -1,20 +1,20 @@
-//! Deliberate mistakes, which show that the simulator finds them. Those of the state machines are
-//! [`Mutation`]s. The others are made here, where the simulator stands for the surroundings of a
+//! Mutations: deliberate bugs that the simulator must detect. Those of the state machines are
+//! [`CoreMutation`]s. The others are injected here, where the simulator is the environment of a
 //! replica: its disks, and the code between a client's connection and the replica.
 
 use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Decoder, Encode, OpCode, put_frame, take_frame, xid};
 use znodefs::{ErrorCode, SessionId, Zxid};
-use znodefs_core::mutation::Mutation;
+use znodefs_core::mutation::Mutation as CoreMutation;
 use znodefs_server::harness::MemoryDisk;
 
 const FRAME_LENGTH_MAX: usize = 4 << 20;
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub enum Mutation {
     /// One of a state machine.
-    Of(Mutation),
+    Core(CoreMutation),
     /// The log is written but not synced.
     LogNotSynced,
     /// Epochs are written but not synced.
@@ -33,19 +33,20 @@ pub enum Mistake {
     ReadOnlyTakesSessionsUp,
 }
 
-impl Mistake {
+impl Mutation {
     /// Returns all of them.
-    pub fn all() -> Vec<Mistake> {
-        let mut all: Vec<Mistake> = Mutation::ALL.iter().copied().map(Mistake::Of).collect();
+    pub fn all() -> Vec<Mutation> {
+        let mut all: Vec<Mutation> =
+            CoreMutation::ALL.iter().copied().map(Mutation::Core).collect();
         all.extend([
-            Mistake::LogNotSynced,
-            Mistake::EpochNotSynced,
-            Mistake::WatchAfterReply,
-            Mistake::ReadOvertakesWrite,
-            Mistake::ClientMayGoBack,
-            Mistake::ReadOnlyAcknowledgesWrites,
-            Mistake::ReadOnlyServesWriters,
-            Mistake::ReadOnlyTakesSessionsUp,
+            Mutation::LogNotSynced,
+            Mutation::EpochNotSynced,
+            Mutation::WatchAfterReply,
+            Mutation::ReadOvertakesWrite,
+            Mutation::ClientMayGoBack,
+            Mutation::ReadOnlyAcknowledgesWrites,
+            Mutation::ReadOnlyServesWriters,
+            Mutation::ReadOnlyTakesSessionsUp,
         ]);
         all
     }
@@ -53,15 +54,15 @@ impl Mistake {
     /// Returns its name on the command line.
     pub fn name(self) -> String {
         match self {
-            Mistake::Of(mutation) => mutation.name(),
+            Mutation::Core(mutation) => mutation.name(),
             other => format!("{other:?}"),
         }
     }
 
     /// Returns the bug to enable in the state machines.
-    pub fn mutation(self) -> Option<Mutation> {
+    pub fn in_core(self) -> Option<CoreMutation> {
         match self {
-            Mistake::Of(mutation) => Some(mutation),
+            Mutation::Core(mutation) => Some(mutation),
             _ => None,
         }
     }
@@ -69,8 +70,8 @@ impl Mistake {
     /// Changes the disks of a replica that starts.
     pub fn change_disks(self, data: &MemoryDisk, log: &MemoryDisk) {
         match self {
-            Mistake::LogNotSynced => log.ignore_syncs("log."),
-            Mistake::EpochNotSynced => data.ignore_syncs("currentEpoch"),
+            Mutation::LogNotSynced => log.ignore_syncs("log."),
+            Mutation::EpochNotSynced => data.ignore_syncs("currentEpoch"),
             _ => {}
         }
     }
@@ -81,9 +82,9 @@ impl Mistake {
         let decoded = ConnectRequest::decode(&mut Decoder::new(&Bytes::copy_from_slice(frame)));
         let Ok(mut request) = decoded else { return };
         match self {
-            Mistake::ClientMayGoBack => request.last_zxid_seen = Zxid::ZERO,
-            Mistake::ReadOnlyServesWriters if read_only => request.read_only = Some(true),
-            Mistake::ReadOnlyTakesSessionsUp if read_only => request.session_id = SessionId(0),
+            Mutation::ClientMayGoBack => request.last_zxid_seen = Zxid::ZERO,
+            Mutation::ReadOnlyServesWriters if read_only => request.read_only = Some(true),
+            Mutation::ReadOnlyTakesSessionsUp if read_only => request.session_id = SessionId(0),
             _ => return,
         }
         let mut changed = BytesMut::new();
@@ -93,7 +94,7 @@ impl Mistake {
 
     /// Changes a request of a client. `held` is kept for the connection.
     pub fn change_request(self, bytes: &mut Vec<u8>, held: &mut Vec<u8>) {
-        if self != Mistake::ReadOvertakesWrite {
+        if self != Mutation::ReadOvertakesWrite {
             return;
         }
         let op_code = bytes.get(8..12).map(|code| code == (OpCode::SetData as i32).to_be_bytes());
@@ -106,20 +107,20 @@ impl Mistake {
 
     /// Changes what a replica sends to a client.
     pub fn change_replies(self, bytes: &mut Vec<u8>) {
-        if !matches!(self, Mistake::WatchAfterReply | Mistake::ReadOnlyAcknowledgesWrites) {
+        if !matches!(self, Mutation::WatchAfterReply | Mutation::ReadOnlyAcknowledgesWrites) {
             return;
         }
         let (mut input, mut replies, mut events) =
             (BytesMut::from(&bytes[..]), Vec::new(), Vec::new());
         while let Ok(Some(frame)) = take_frame(&mut input, FRAME_LENGTH_MAX) {
             let is_event = frame.starts_with(&xid::NOTIFICATION.to_be_bytes());
-            let later = is_event && self == Mistake::WatchAfterReply;
+            let later = is_event && self == Mutation::WatchAfterReply;
             let out = if later { &mut events } else { &mut replies };
             let start = out.len();
             out.extend_from_slice(&(frame.len() as u32).to_be_bytes());
             out.extend_from_slice(&frame);
             let refused = ErrorCode::NotReadOnly.code().to_be_bytes();
-            if self == Mistake::ReadOnlyAcknowledgesWrites && frame.get(12..16) == Some(&refused) {
+            if self == Mutation::ReadOnlyAcknowledgesWrites && frame.get(12..16) == Some(&refused) {
                 out[start + 16..start + 20].fill(0);
             }
         }

@@ -8,7 +8,7 @@ use znodefs::{Acl, OpCode, Zxid};
 
 /// A request.
 #[derive(Debug, Deserialize)]
-pub enum Ask<'a> {
+pub enum ClientRequest<'a> {
     #[serde(borrow)]
     One(Operation<'a>),
     #[serde(borrow)]
@@ -65,7 +65,7 @@ const ACLS: [&str; 6] = [
     "digest:nonsense:a",
 ];
 
-impl Ask<'_> {
+impl ClientRequest<'_> {
     /// Returns the opcode and the record.
     pub fn encode(&self) -> (OpCode, Bytes) {
         self.with(|request| {
@@ -78,17 +78,17 @@ impl Ask<'_> {
     /// Passes the request to a function.
     pub fn with<R>(&self, take: impl FnOnce(&Request<'_>) -> R) -> R {
         match self {
-            Ask::One(operation) => take(&operation.request()),
-            Ask::Large { operation, times } => {
+            ClientRequest::One(operation) => take(&operation.request()),
+            ClientRequest::Large { operation, times } => {
                 let data = operation.data.unwrap_or_default();
                 let times = usize::from(*times).min(DATA_LENGTH_MAX / data.len().max(1));
                 let data = data.repeat(times);
                 take(&Operation { data: Some(&data), ..*operation }.request())
             }
-            Ask::Multi(operations) => {
+            ClientRequest::Multi(operations) => {
                 take(&Request::Multi(operations.iter().map(Operation::request).collect()))
             }
-            Ask::MultiRead(operations) => {
+            ClientRequest::MultiRead(operations) => {
                 take(&Request::MultiRead(operations.iter().map(Operation::request).collect()))
             }
         }

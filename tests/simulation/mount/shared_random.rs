@@ -4,11 +4,11 @@ use parking_lot::Mutex;
 
 use crate::random::Random;
 
-pub struct Chance(Mutex<Random>);
+pub struct SharedRandom(Mutex<Random>);
 
-impl Chance {
-    pub fn new(seed: u64) -> Chance {
-        Chance(Mutex::new(Random::new(seed)))
+impl SharedRandom {
+    pub fn new(seed: u64) -> SharedRandom {
+        SharedRandom(Mutex::new(Random::new(seed)))
     }
 
     pub fn below(&self, bound: usize) -> usize {

@@ -1,14 +1,14 @@
-//! Mistakes to be found. They are made where the mount meets the servers and the kernel: what the
-//! product says or hears is lost or comes in another order, as if it had been forgotten.
+//! Mutations: deliberate bugs that the simulator must detect. They drop or reorder messages between
+//! the mount and the servers or the kernel.
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mistake {
+pub enum Mutation {
     /// The reply to a write comes before the events of its changes.
     ReplyBeforeEvents,
     /// One event of each connection is not passed on.
     LoseAnEvent,
-    /// The mount does not hear that its connection is lost.
+    /// The mount is not notified that its connection is lost.
     IgnoreDisconnections,
     /// The kernel keeps attributes that a change has made invalid.
     KeepAttributes,
@@ -18,7 +18,7 @@ pub enum Mistake {
     KeepNames,
     /// Answers do not wait until the kernel has forgotten the names that changed before.
     AnswerBeforeForgetting,
-    /// One change in ten is not repeated on the mountpoint.
+    /// One change in ten is not replayed on the mountpoint.
     SkipReplays,
     /// A transaction of several changes, such as a rename, reports only the first.
     ReportFirstOfTransaction,
@@ -26,17 +26,17 @@ pub enum Mistake {
     ReopenForEachRead,
 }
 
-impl Mistake {
-    pub const ALL: [Mistake; 10] = [
-        Mistake::ReplyBeforeEvents,
-        Mistake::LoseAnEvent,
-        Mistake::IgnoreDisconnections,
-        Mistake::KeepAttributes,
-        Mistake::KeepListings,
-        Mistake::KeepNames,
-        Mistake::AnswerBeforeForgetting,
-        Mistake::SkipReplays,
-        Mistake::ReportFirstOfTransaction,
-        Mistake::ReopenForEachRead,
+impl Mutation {
+    pub const ALL: [Mutation; 10] = [
+        Mutation::ReplyBeforeEvents,
+        Mutation::LoseAnEvent,
+        Mutation::IgnoreDisconnections,
+        Mutation::KeepAttributes,
+        Mutation::KeepListings,
+        Mutation::KeepNames,
+        Mutation::AnswerBeforeForgetting,
+        Mutation::SkipReplays,
+        Mutation::ReportFirstOfTransaction,
+        Mutation::ReopenForEachRead,
     ];
 }

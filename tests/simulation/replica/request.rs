@@ -14,7 +14,7 @@ const REGISTERS: usize = 5;
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ask {
+pub enum ClientRequest {
     Create {
         path: String,
         data: String,
@@ -33,7 +33,7 @@ pub enum Ask {
         path: String,
         version: i32,
     },
-    Multi(Vec<Ask>),
+    Multi(Vec<ClientRequest>),
     Exists {
         path: String,
         watch: bool,
@@ -67,37 +67,37 @@ pub enum Ask {
 
 /// A pending request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct PendingRequest {
     pub xid: i32,
-    pub ask: Ask,
+    pub ask: ClientRequest,
     /// The newest state that any client had seen when it was sent.
     pub floor: Zxid,
 }
 
-impl Ask {
+impl ClientRequest {
     /// Returns whether the request is a transaction.
     pub fn is_write(&self) -> bool {
         matches!(
             self,
-            Ask::Create { .. }
-                | Ask::Delete { .. }
-                | Ask::Set { .. }
-                | Ask::Multi(_)
-                | Ask::Reconfigure { .. }
-                | Ask::Close
+            ClientRequest::Create { .. }
+                | ClientRequest::Delete { .. }
+                | ClientRequest::Set { .. }
+                | ClientRequest::Multi(_)
+                | ClientRequest::Reconfigure { .. }
+                | ClientRequest::Close
         )
     }
 
     /// Returns the affected znode.
     pub fn path(&self) -> Option<&str> {
         match self {
-            Ask::Create { path, .. }
-            | Ask::Delete { path, .. }
-            | Ask::Set { path, .. }
-            | Ask::Check { path, .. }
-            | Ask::Exists { path, .. }
-            | Ask::Get { path, .. }
-            | Ask::Children { path, .. } => Some(path),
+            ClientRequest::Create { path, .. }
+            | ClientRequest::Delete { path, .. }
+            | ClientRequest::Set { path, .. }
+            | ClientRequest::Check { path, .. }
+            | ClientRequest::Exists { path, .. }
+            | ClientRequest::Get { path, .. }
+            | ClientRequest::Children { path, .. } => Some(path),
             _ => None,
         }
     }
@@ -116,11 +116,11 @@ impl Ask {
 
     fn with_request<T>(&self, take: impl FnOnce(&Request<'_>) -> T) -> T {
         match self {
-            Ask::Multi(operations) => {
-                let operations = operations.iter().map(Ask::simple).collect();
+            ClientRequest::Multi(operations) => {
+                let operations = operations.iter().map(ClientRequest::simple).collect();
                 take(&Request::Multi(operations))
             }
-            Ask::SetWatches { seen, watches, recursive } => {
+            ClientRequest::SetWatches { seen, watches, recursive } => {
                 let of = |wanted: Kind| {
                     let found = watches.iter().filter(move |(kind, _)| *kind == wanted);
                     found.map(|(_, path)| path.as_str()).collect()
@@ -142,35 +142,41 @@ impl Ask {
 
     fn simple(&self) -> Request<'_> {
         match self {
-            Ask::Create { path, data, mode } => {
+            ClientRequest::Create { path, data, mode } => {
                 let data = Some(Bytes::copy_from_slice(data.as_bytes()));
                 let mut create = CreateRequest::new(path, data, Acl::open(), *mode, 0);
                 create.op_code = OpCode::Create2;
                 Request::Create(create)
             }
-            Ask::Delete { path, version } => Request::Delete { path, version: *version },
-            Ask::Set { path, data, version } => Request::SetData {
+            ClientRequest::Delete { path, version } => Request::Delete { path, version: *version },
+            ClientRequest::Set { path, data, version } => Request::SetData {
                 path,
                 data: Some(Bytes::copy_from_slice(data.as_bytes())),
                 version: *version,
             },
-            Ask::Check { path, version } => Request::Check { path, version: *version },
-            Ask::Exists { path, watch } => Request::Exists { path, watch: *watch },
-            Ask::Get { path, watch } => Request::GetData { path, watch: *watch },
-            Ask::Children { path, watch } => Request::GetChildren2 { path, watch: *watch },
-            Ask::Sync => Request::Sync { path: "/" },
-            Ask::WatchAll => {
+            ClientRequest::Check { path, version } => Request::Check { path, version: *version },
+            ClientRequest::Exists { path, watch } => Request::Exists { path, watch: *watch },
+            ClientRequest::Get { path, watch } => Request::GetData { path, watch: *watch },
+            ClientRequest::Children { path, watch } => {
+                Request::GetChildren2 { path, watch: *watch }
+            }
+            ClientRequest::Sync => Request::Sync { path: "/" },
+            ClientRequest::WatchAll => {
                 let mode = AddWatchMode::PersistentRecursive.code();
                 Request::AddWatch { path: "/", mode }
             }
-            Ask::Reconfigure { joining, leaving, members, at_once, version } => Request::Reconfig {
-                joining: Some(joining.as_str()).filter(|_| !at_once),
-                leaving: Some(leaving.as_str()).filter(|_| !at_once),
-                new_members: Some(members.as_str()).filter(|_| *at_once),
-                current_config_id: version.0,
-            },
-            Ask::Ping | Ask::Multi(_) | Ask::SetWatches { .. } => Request::Ping,
-            Ask::Close => Request::CloseSession,
+            ClientRequest::Reconfigure { joining, leaving, members, at_once, version } => {
+                Request::Reconfig {
+                    joining: Some(joining.as_str()).filter(|_| !at_once),
+                    leaving: Some(leaving.as_str()).filter(|_| !at_once),
+                    new_members: Some(members.as_str()).filter(|_| *at_once),
+                    current_config_id: version.0,
+                }
+            }
+            ClientRequest::Ping | ClientRequest::Multi(_) | ClientRequest::SetWatches { .. } => {
+                Request::Ping
+            }
+            ClientRequest::Close => Request::CloseSession,
         }
     }
 }
@@ -196,54 +202,56 @@ fn some_version(random: &mut Random) -> i32 {
     }
 }
 
-fn some_write(random: &mut Random, data: &str) -> Ask {
+fn some_write(random: &mut Random, data: &str) -> ClientRequest {
     let data = data.to_owned();
     match random.below(20) {
-        0..=1 => Ask::Create { path: register(random), data, mode: CreateMode::Persistent },
+        0..=1 => {
+            ClientRequest::Create { path: register(random), data, mode: CreateMode::Persistent }
+        }
         2..=4 => {
             let path = format!("{}/c{}", register(random), random.below(3));
-            Ask::Create { path, data, mode: CreateMode::Persistent }
+            ClientRequest::Create { path, data, mode: CreateMode::Persistent }
         }
         5..=7 => {
             let path = format!("{}/e{}", register(random), random.below(3));
-            Ask::Create { path, data, mode: CreateMode::Ephemeral }
+            ClientRequest::Create { path, data, mode: CreateMode::Ephemeral }
         }
         8 => {
             let path = format!("{}/s-", register(random));
-            Ask::Create { path, data, mode: CreateMode::EphemeralSequential }
+            ClientRequest::Create { path, data, mode: CreateMode::EphemeralSequential }
         }
         9 => {
             let path = format!("{}/e{}/below", register(random), random.below(3));
-            Ask::Create { path, data, mode: CreateMode::Persistent }
+            ClientRequest::Create { path, data, mode: CreateMode::Persistent }
         }
         10..=12 => {
             let path = some_path(random);
-            Ask::Delete { path, version: some_version(random) }
+            ClientRequest::Delete { path, version: some_version(random) }
         }
         _ => {
             let path = some_path(random);
-            Ask::Set { path, data, version: some_version(random) }
+            ClientRequest::Set { path, data, version: some_version(random) }
         }
     }
 }
 
-fn some_read(random: &mut Random, watch: bool) -> Ask {
+fn some_read(random: &mut Random, watch: bool) -> ClientRequest {
     let path = some_path(random);
     match random.below(3) {
-        0 => Ask::Exists { path, watch },
-        1 => Ask::Get { path, watch },
-        _ => Ask::Children { path: register(random), watch },
+        0 => ClientRequest::Exists { path, watch },
+        1 => ClientRequest::Get { path, watch },
+        _ => ClientRequest::Children { path: register(random), watch },
     }
 }
 
 impl World {
     /// Returns a random request.
-    pub fn some_ask(&mut self, client: usize) -> Ask {
+    pub fn some_request(&mut self, client: usize) -> ClientRequest {
         if self.plan.limits.small && client % 2 == 1 {
             // An isolated leader steps down once a write is not acknowledged. Without writes, only the
             // confirmation of a sync prevents stale reads.
             return match self.client_random.percent(50) {
-                true => Ask::Sync,
+                true => ClientRequest::Sync,
                 false => self.some_read_of(client),
             };
         }
@@ -255,19 +263,22 @@ impl World {
             45..=54 => {
                 let count = random.between(2, 4);
                 let operation = |random: &mut Random| match random.below(4) {
-                    0 => Ask::Check { path: register(random), version: some_version(random) },
+                    0 => ClientRequest::Check {
+                        path: register(random),
+                        version: some_version(random),
+                    },
                     _ => some_write(random, &data),
                 };
-                Ask::Multi((0..count).map(|_| operation(random)).collect())
+                ClientRequest::Multi((0..count).map(|_| operation(random)).collect())
             }
-            55..=64 => Ask::Sync,
+            55..=64 => ClientRequest::Sync,
             65..=79 => some_read(random, watches),
             _ => some_read(random, false),
         }
     }
 
     /// Returns a random read, with or without a watch.
-    pub fn some_read_of(&mut self, client: usize) -> Ask {
+    pub fn some_read_of(&mut self, client: usize) -> ClientRequest {
         let watches = !self.clients[client].watches_all && self.client_random.percent(30);
         some_read(&mut self.client_random, watches)
     }

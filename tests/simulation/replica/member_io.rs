@@ -63,11 +63,11 @@ struct State {
 
 /// The environment of a member.
 #[derive(Default)]
-pub struct SimulatedOutside {
+pub struct SimulatedIo {
     state: Mutex<State>,
 }
 
-impl SimulatedOutside {
+impl SimulatedIo {
     /// Returns the recorded effects in order.
     pub fn take_actions(&self) -> Vec<Action> {
         std::mem::take(&mut self.state.lock().actions)
@@ -95,7 +95,7 @@ impl SimulatedOutside {
     }
 }
 
-impl Workers for SimulatedOutside {
+impl Workers for SimulatedIo {
     fn start_log(&self, worker: LogWorker) -> io::Result<Option<LogThread>> {
         self.act(Action::StartLog(worker));
         Ok(None)
@@ -107,7 +107,7 @@ impl Workers for SimulatedOutside {
     }
 }
 
-impl MemberIo for SimulatedOutside {
+impl MemberIo for SimulatedIo {
     fn notify(&self, to: ServerId, payload: &[u8]) {
         self.act(Action::Notify { to, payload: payload.to_vec() });
     }

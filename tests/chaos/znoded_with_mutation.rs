@@ -19,29 +19,28 @@ use znodefs_server::{Server, ServerConfig};
 use forgetful_disk::ForgetfulDisk;
 
 const USAGE: &str = "\
-usage: znoded_with_mistake [--mistake NAME] [--forgets MILLISECONDS] zoo.cfg
+usage: znoded_with_mutation [--mutation NAME] [--forgets MILLISECONDS] zoo.cfg
 
-  --mistake NAME          `scripts/chaos --mistake list` names them
-  --forgets MILLISECONDS  a sync takes so long at most, and what was not synchronized goes with the
-                          process
+  --mutation NAME         `scripts/chaos --mutation list` lists them
+  --forgets MILLISECONDS  maximum duration of a sync; unsynced data is lost with the process
 ";
 
 struct Arguments {
-    mistake: Option<Mutation>,
+    mutation: Option<Mutation>,
     forgets: Option<Duration>,
     file: PathBuf,
 }
 
 fn arguments() -> Result<Arguments, String> {
     let mut given = std::env::args().skip(1);
-    let (mut mistake, mut forgets, mut file) = (None, None, None);
+    let (mut mutation, mut forgets, mut file) = (None, None, None);
     while let Some(argument) = given.next() {
-        let mut value = || given.next().ok_or(format!("{argument}: its value is missing"));
+        let mut value = || given.next().ok_or(format!("{argument} requires a value"));
         match argument.as_str() {
-            "--mistake" => {
+            "--mutation" => {
                 let name = value()?;
-                let found = Mutation::ALL.iter().find(|mistake| mistake.name() == name);
-                mistake = Some(*found.ok_or(format!("--mistake {name}: there is none"))?);
+                let found = Mutation::ALL.iter().find(|mutation| mutation.name() == name);
+                mutation = Some(*found.ok_or(format!("unknown mutation '{name}'"))?);
             }
             "--forgets" => {
                 let milliseconds = value()?.parse().map_err(|_| "--forgets: not a number")?;
@@ -50,14 +49,14 @@ fn arguments() -> Result<Arguments, String> {
             path => file = Some(PathBuf::from(path)),
         }
     }
-    Ok(Arguments { mistake, forgets, file: file.ok_or("a zoo.cfg is missing")? })
+    Ok(Arguments { mutation, forgets, file: file.ok_or("a zoo.cfg is missing")? })
 }
 
 fn main() -> ExitCode {
     let arguments = match arguments() {
         Ok(arguments) => arguments,
         Err(reason) => {
-            eprintln!("znoded_with_mistake: {reason}\n{USAGE}");
+            eprintln!("znoded_with_mutation: {reason}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
@@ -67,9 +66,9 @@ fn main() -> ExitCode {
         .with_ansi(false)
         .with_target(false)
         .init();
-    if let Some(mistake) = arguments.mistake {
-        mutation::choose_for_process(mistake);
-        tracing::warn!("this replica makes a mistake on purpose: {}", mistake.name());
+    if let Some(mutation) = arguments.mutation {
+        mutation::choose_for_process(mutation);
+        tracing::warn!("mutation enabled: {}", mutation.name());
     }
     let runtime = tokio::runtime::Runtime::new().expect("threads of the machine");
     match runtime.block_on(serve(&arguments)) {

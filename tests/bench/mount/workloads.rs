@@ -1,4 +1,4 @@
-//! What is measured: the system calls and commands that programs spend their time with.
+//! The workloads: the system calls and commands on which programs spend their time.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -29,7 +29,7 @@ pub struct Sizes {
 }
 
 /// Something to be measured. Later works use the files of earlier ones.
-pub struct Work {
+pub struct Workload {
     /// Follows the number of operations in the table.
     pub name: &'static str,
     /// The number of operations of a round.
@@ -44,8 +44,8 @@ pub struct Work {
 
 const COPIED: usize = 1000;
 
-pub const WORKS: &[Work] = &[
-    Work {
+pub const WORKLOADS: &[Workload] = &[
+    Workload {
         name: "open, read, close",
         count: |_| 3000,
         prepare: |root, _| Ok(fs::write(root.join("read"), DATA)?),
@@ -58,7 +58,7 @@ pub const WORKS: &[Work] = &[
         },
         by_client: None,
     },
-    Work {
+    Workload {
         name: "rewrites of a file",
         count: |_| 500,
         prepare: |root, _| Ok(fs::write(root.join("rewritten"), DATA)?),
@@ -72,7 +72,7 @@ pub const WORKS: &[Work] = &[
             }
         }),
     },
-    Work {
+    Workload {
         name: "mkdir and rmdir",
         count: |_| 500,
         prepare: nothing,
@@ -90,7 +90,7 @@ pub const WORKS: &[Work] = &[
             }
         }),
     },
-    Work {
+    Workload {
         name: "files by cp -r",
         count: |_| COPIED,
         prepare: |root, _| run("rm", &["-rf"], &root.join("copy")),
@@ -98,7 +98,7 @@ pub const WORKS: &[Work] = &[
         // A znode gets its content when it is created.
         by_client: Some(create_many),
     },
-    Work {
+    Workload {
         name: "files created",
         count: |sizes| sizes.files,
         prepare: |root, _| Ok(fs::create_dir(root.join("many"))?),
@@ -109,7 +109,7 @@ pub const WORKS: &[Work] = &[
         },
         by_client: Some(create_many),
     },
-    Work {
+    Workload {
         name: "files by ls -l",
         count: |sizes| sizes.files,
         prepare: |_, _| {
@@ -119,21 +119,21 @@ pub const WORKS: &[Work] = &[
         act: |root, _, _| run("ls", &["-l"], &root.join("many")),
         by_client: None,
     },
-    Work {
+    Workload {
         name: "files by rm -rf",
         count: |sizes| sizes.files,
         prepare: nothing,
         act: |root, _, _| run("rm", &["-rf"], &root.join("many")),
         by_client: None,
     },
-    Work {
+    Workload {
         name: "nested directories made",
         count: |sizes| sizes.levels,
         prepare: nothing,
         act: |root, count, _| nest(root, count),
         by_client: None,
     },
-    Work {
+    Workload {
         name: "of them by rm -rf",
         count: |sizes| sizes.levels,
         prepare: nothing,

@@ -6,19 +6,19 @@ use znodefs::wire::{
 };
 use znodefs::{SessionId, Zxid};
 
-use super::ask::{Ask, Asked};
 use super::client::Session;
 use super::invariants::requests::Answer;
 use super::invariants::watches::Kind;
 use super::invariants::{Check, violation};
 use super::read_only::Offer;
+use super::request::{ClientRequest, PendingRequest};
 use super::world::World;
 
 const FRAME_LENGTH_MAX: usize = 4 << 20;
 
 impl World {
     /// Receives data on a client's connection.
-    pub fn client_hears(&mut self, client: usize, connection: usize, bytes: &[u8]) {
+    pub fn client_receives(&mut self, client: usize, connection: usize, bytes: &[u8]) {
         let now = self.agenda.now();
         let state = &mut self.clients[client];
         // Ignore data on a connection that the client has abandoned.
@@ -38,8 +38,8 @@ impl World {
                 }
             };
             let check = match link.established {
-                false => self.hear_of_session(client, &frame),
-                true => self.hear_frame(client, &frame),
+                false => self.on_connect_response(client, &frame),
+                true => self.on_frame(client, &frame),
             };
             self.check(check);
             if self.violation.is_some() {
@@ -48,7 +48,7 @@ impl World {
         }
     }
 
-    fn hear_of_session(&mut self, client: usize, frame: &Bytes) -> Check {
+    fn on_connect_response(&mut self, client: usize, frame: &Bytes) -> Check {
         let response = match ConnectResponse::decode(&mut Decoder::new(frame)) {
             Ok(response) => response,
             Err(error) => return violation("replicas send records", error.to_string()),
@@ -58,13 +58,13 @@ impl World {
         let former = state.offered(offer).map(|session| session.id);
         self.log.note(self.agenda.now(), || {
             let had = former.map_or("none".to_owned(), |former| former.to_string());
-            format!("client {client} hears of session {}, had {had}", response.session_id)
+            format!("client {client} receives session {}, had {had}", response.session_id)
         });
         match (response.session_id, former, response.read_only) {
             (SessionId(0), Some(former), _) => self.is_refused(client, former, offer, &response),
             (SessionId(0), None, _) => {
                 let detail = format!("client {client} asked for a new one");
-                violation("a new session is not refused", detail)
+                violation("a new session is not rejected", detail)
             }
             (_, _, Some(true)) => self.begins_alone(client, &response),
             _ => self.has_session(client, offer, &response),
@@ -93,13 +93,13 @@ impl World {
         self.counts.sessions_lost += 1;
         if response.read_only == Some(true) {
             let detail = format!("client {client} had {former}");
-            return violation("who has no quorum does not judge sessions", detail);
+            return violation("no session is rejected without a quorum", detail);
         }
         let closed = self.invariants.sessions.life(former).is_none_or(|life| life.closed.is_some())
             || self.invariants.order.is_being_closed(former);
         match closed {
             true => Ok(()),
-            false => violation("a session that lives is not refused", format!("{former}")),
+            false => violation("a live session is not rejected", format!("{former}")),
         }
     }
 
@@ -108,7 +108,7 @@ impl World {
         let state = &mut self.clients[client];
         if offer == Offer::Local {
             let detail = format!("client {client}: {}", response.session_id);
-            return violation("a session of one member is none of the ensemble", detail);
+            return violation("local and global sessions are distinct", detail);
         }
         let Some(link) = &mut state.link else { return Ok(()) };
         link.established = true;
@@ -127,7 +127,10 @@ impl World {
             Some(session) => {
                 if session.id != response.session_id {
                     let (had, got) = (session.id, response.session_id);
-                    return violation("a session goes on as itself", format!("{had} became {got}"));
+                    return violation(
+                        "a resumed session keeps its ID",
+                        format!("{had} became {got}"),
+                    );
                 }
                 session.timeout_us = timeout_ms * 1_000;
                 moved = true;
@@ -142,7 +145,7 @@ impl World {
             }
         }
         let Some(life) = self.invariants.sessions.life(response.session_id) else {
-            let detail = format!("{} was never made", response.session_id);
+            let detail = format!("{} was never created", response.session_id);
             return violation("a session is answered once it is committed", detail);
         };
         if let Some(closed) = life.closed
@@ -150,7 +153,7 @@ impl World {
             && self.quiet_for(1_000_000)
         {
             let detail = format!("{} ended at {closed}", response.session_id);
-            return violation("a session that ended does not go on", detail);
+            return violation("a closed session cannot be resumed", detail);
         }
         self.invariants.sessions.negotiated(response.session_id, timeout_ms);
         if moved {
@@ -173,13 +176,13 @@ impl World {
         if !state.watches.is_empty() {
             let recursive = state.watches.recursive.is_some();
             let watches = state.watches.list();
-            self.ask(client, Ask::SetWatches { seen, watches, recursive });
+            self.ask(client, ClientRequest::SetWatches { seen, watches, recursive });
         } else if state.watches_all {
-            self.ask(client, Ask::WatchAll);
+            self.ask(client, ClientRequest::WatchAll);
         }
     }
 
-    fn hear_frame(&mut self, client: usize, frame: &Bytes) -> Check {
+    fn on_frame(&mut self, client: usize, frame: &Bytes) -> Check {
         let mut decoder = Decoder::new(frame);
         let header = match ReplyHeader::decode(&mut decoder) {
             Ok(header) => header,
@@ -215,7 +218,13 @@ impl World {
         }
     }
 
-    fn answered(&mut self, client: usize, asked: &Asked, zxid: Zxid, answer: &Answer) -> Check {
+    fn answered(
+        &mut self,
+        client: usize,
+        asked: &PendingRequest,
+        zxid: Zxid,
+        answer: &Answer,
+    ) -> Check {
         self.counts.answers += 1;
         let state = &mut self.clients[client];
         let Some(session) = &mut state.session else { return Ok(()) };
@@ -229,7 +238,7 @@ impl World {
         let invariants = &mut self.invariants;
         if zxid > invariants.order.last() {
             let detail = format!("client {client}: {asked:?} answered at {zxid}");
-            return violation("what is answered is committed", detail);
+            return violation("replies show committed state", detail);
         }
         state.watches.reply(&invariants.states, zxid)?;
         let requests = &mut invariants.requests;
@@ -238,13 +247,13 @@ impl World {
         match &asked.ask {
             ask if ask.is_write() => {
                 requests.check_write((order, states), session_id, asked, zxid, answer)?;
-                if *ask == Ask::Close && answer.is_ok() {
+                if *ask == ClientRequest::Close && answer.is_ok() {
                     state.session = None;
                     state.watches.forget();
                 }
                 Ok(())
             }
-            Ask::Sync => {
+            ClientRequest::Sync => {
                 requests.syncs += 1;
                 if answer.is_ok() && zxid < asked.floor {
                     let detail = format!("client {client}: {asked:?} answered at {zxid}");
@@ -252,15 +261,15 @@ impl World {
                 }
                 Ok(())
             }
-            Ask::SetWatches { seen, watches, .. } => match answer {
+            ClientRequest::SetWatches { seen, watches, .. } => match answer {
                 Ok(_) => state.watches.restored(states, (*seen, zxid), watches),
                 Err(code) => violation("watches are set again", format!("error {code}")),
             },
-            Ask::WatchAll => {
+            ClientRequest::WatchAll => {
                 state.watches.arm_recursive(states, zxid);
                 Ok(())
             }
-            Ask::Ping => Ok(()),
+            ClientRequest::Ping => Ok(()),
             read => {
                 requests.check_read(states, asked, zxid, answer)?;
                 if let Some((kind, path)) = watch_of(read, answer) {
@@ -273,12 +282,12 @@ impl World {
 }
 
 /// Returns the watch set by a read.
-pub fn watch_of<'a>(read: &'a Ask, answer: &Answer) -> Option<(Kind, &'a str)> {
+pub fn watch_of<'a>(read: &'a ClientRequest, answer: &Answer) -> Option<(Kind, &'a str)> {
     match (read, answer) {
-        (Ask::Exists { path, watch: true }, Ok(_)) => Some((Kind::Data, path)),
-        (Ask::Exists { path, watch: true }, Err(_)) => Some((Kind::Exists, path)),
-        (Ask::Get { path, watch: true }, Ok(_)) => Some((Kind::Data, path)),
-        (Ask::Children { path, watch: true }, Ok(_)) => Some((Kind::Children, path)),
+        (ClientRequest::Exists { path, watch: true }, Ok(_)) => Some((Kind::Data, path)),
+        (ClientRequest::Exists { path, watch: true }, Err(_)) => Some((Kind::Exists, path)),
+        (ClientRequest::Get { path, watch: true }, Ok(_)) => Some((Kind::Data, path)),
+        (ClientRequest::Children { path, watch: true }, Ok(_)) => Some((Kind::Children, path)),
         _ => None,
     }
 }
