@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::kernel::Waiting;
 
 /// Measures elapsed time and sleeps.
-pub trait Clock: Send + Sync + 'static {
+pub trait Timer: Send + Sync + 'static {
     /// Returns the time since some moment before the mount.
     fn now(&self) -> Duration;
 
@@ -14,19 +14,19 @@ pub trait Clock: Send + Sync + 'static {
 }
 
 /// The timer based on the system's monotonic clock.
-pub struct SystemClock {
+pub struct SystemTimer {
     start: Instant,
 }
 
-impl SystemClock {
+impl SystemTimer {
     /// Starts the timer.
     #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
-    pub fn start() -> SystemClock {
-        SystemClock { start: Instant::now() }
+    pub fn start() -> SystemTimer {
+        SystemTimer { start: Instant::now() }
     }
 }
 
-impl Clock for SystemClock {
+impl Timer for SystemTimer {
     fn now(&self) -> Duration {
         self.start.elapsed()
     }

@@ -44,7 +44,7 @@ use parking_lot::Mutex;
 use znodefs::client::{Error, Operations};
 use znodefs::{Acl, ErrorCode, SessionId, Stat, path};
 
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{SystemTimer, Timer};
 use crate::kernel::caller::Caller;
 use crate::kernel::recent_lookups::RecentLookups;
 use crate::locks::Locks;
@@ -124,8 +124,8 @@ pub struct Filesystem {
     znodes: Znodes,
     settings: DisplaySettings,
     view: Mutex<KernelView>,
-    listeners: remote::Listeners,
-    clock: Arc<dyn Clock>,
+    listeners: remote::ChangeReceivers,
+    clock: Arc<dyn Timer>,
     handles: Arc<HandleTable>,
     locks: Locks,
     lifetimes: SharedLifetimes,
@@ -157,14 +157,14 @@ impl Directory {
 impl Filesystem {
     /// Creates the file system of a session.
     pub fn new(service: Arc<dyn Service>, options: &MountOptions) -> Filesystem {
-        Filesystem::with_clock(service, options, Arc::new(SystemClock::start()))
+        Filesystem::with_clock(service, options, Arc::new(SystemTimer::start()))
     }
 
     /// The same with another clock.
     pub fn with_clock(
         service: Arc<dyn Service>,
         options: &MountOptions,
-        clock: Arc<dyn Clock>,
+        clock: Arc<dyn Timer>,
     ) -> Filesystem {
         let mounter = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let settings = DisplaySettings {
@@ -195,7 +195,7 @@ impl Filesystem {
             znodes,
             settings,
             view: Mutex::new(KernelView::new(root, view_options)),
-            listeners: remote::Listeners::default(),
+            listeners: remote::ChangeReceivers::default(),
             clock,
             handles,
             locks,

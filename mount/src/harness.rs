@@ -1,14 +1,14 @@
 //! The parts of a mount that the simulator and the fuzz targets run on their own, with a simulated
 //! kernel, clock and session. Built only with the feature `harness`.
 
-pub use crate::clock::Clock;
+pub use crate::clock::Timer;
 pub use crate::filesystem::listing::DirectoryEntry;
 pub use crate::filesystem::{
     AttributeChange, Filesystem, ListingValidity, LookupReply, Opened, ReadNow, RenameKind,
     Validity, WrittenNow,
 };
+pub use crate::kernel::cacheable::{CacheableRequests, LookupOutcome};
 pub use crate::kernel::caller::Caller;
-pub use crate::kernel::looks::{Looked, Looks};
 pub use crate::kernel::{Forget, Kernel, Waiting};
 pub use crate::naming::NAME_LENGTH_MAX;
 pub use crate::replay::process::ReplayError;

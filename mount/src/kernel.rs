@@ -3,10 +3,10 @@
 //! to repeat remote changes on the mountpoint for their inotify events. The simulator implements it
 //! too.
 
+pub mod cacheable;
 pub mod caller;
 pub mod fuse;
 pub mod interruption;
-pub mod looks;
 pub mod mounted;
 pub mod notify;
 pub mod recent_lookups;

@@ -28,7 +28,7 @@ pub use filesystem::{CACHED_BYTES_MAX_DEFAULT, MountOptions};
 pub use kernel::mounted::{Served, Watching, serve};
 pub use replay::ReplayHelper;
 pub use service::Service;
-pub use service::client::{ClientService, Outside};
+pub use service::client::{ClientService, RootEvents};
 pub use service::events::EventStream;
 
 /// The entry point of the replay helper: `znode-mount` starts itself as one.

@@ -71,7 +71,7 @@ pub struct AuditEntry<'a> {
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct AuditLine<'a> {
     number: u64,
     time: String,
     #[serde(flatten)]
@@ -108,7 +108,7 @@ impl AuditLog {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let time = timestamp::readable(self.clock.wall_ms());
         // No field can fail to be encoded.
-        if let Ok(mut line) = serde_json::to_vec(&Line { number, time, entry }) {
+        if let Ok(mut line) = serde_json::to_vec(&AuditLine { number, time, entry }) {
             line.push(b'\n');
             self.lines.push(line);
         }

@@ -117,8 +117,8 @@ async fn answer_uncounted(
         "dirs" => directories(shared),
         "dump" => return long::dump(shared, out).await,
         "wchs" => watch_summary(shared),
-        "wchp" => return long::watches(shared, Group::Path, out).await,
-        "wchc" => return long::watches(shared, Group::Session, out).await,
+        "wchp" => return long::watches(shared, WatchGrouping::Path, out).await,
+        "wchc" => return long::watches(shared, WatchGrouping::Session, out).await,
         _ => String::new(),
     };
     out.text.push_str(&text);
@@ -137,7 +137,7 @@ mod monitor;
 
 pub use long::{Gone, StreamedAnswer};
 pub(crate) use long::{
-    Group, expiring_sessions, memory_for_list, memory_for_watches, watches_text,
+    WatchGrouping, expiring_sessions, memory_for_list, memory_for_watches, watches_text,
 };
 pub(crate) use monitor::{monitor, prometheus};
 

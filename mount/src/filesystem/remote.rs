@@ -22,7 +22,7 @@ use crate::view::{ViewEffect, ViewInput};
 
 /// Receivers of changes.
 #[derive(Default)]
-pub struct Listeners {
+pub struct ChangeReceivers {
     kernel: OnceLock<Arc<dyn Kernel>>,
     /// The replayer has something to do, or room for it.
     noted: Notify,

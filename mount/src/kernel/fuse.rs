@@ -25,9 +25,9 @@ use crate::filesystem::{
     AttributeChange, Filesystem, ListingValidity, LookupReply, Opened, ReadNow, RenameKind, Space,
     WrittenNow,
 };
+use crate::kernel::cacheable::CacheableRequests;
 use crate::kernel::caller::Caller;
 use crate::kernel::interruption::killed;
-use crate::kernel::looks::Looks;
 use crate::locks::table::LockKey;
 use crate::locks::{LockRequest, Obstacle};
 use crate::naming::NAME_LENGTH_MAX;
@@ -44,7 +44,7 @@ const WRITE_LENGTH_MAX: u32 = 1 << 20;
 /// Connects a [`Filesystem`] with the kernel.
 pub struct Adapter {
     filesystem: Arc<Filesystem>,
-    looks: Arc<Looks>,
+    cacheable: Arc<CacheableRequests>,
     /// The process that repeats remote changes on the mountpoint.
     helper: Option<Arc<ReplayHelper>>,
     runtime: Handle,
@@ -57,8 +57,8 @@ impl Adapter {
         runtime: Handle,
         helper: Option<Arc<ReplayHelper>>,
     ) -> Adapter {
-        let looks = Arc::new(Looks::new(filesystem.clone()));
-        Adapter { filesystem, looks, helper, runtime }
+        let cacheable = Arc::new(CacheableRequests::new(filesystem.clone()));
+        Adapter { filesystem, cacheable, helper, runtime }
     }
 
     /// Returns whether a request is from the replay helper, which is answered from memory.
@@ -123,11 +123,11 @@ impl fuser::Filesystem for Adapter {
         }
         let caller = Caller::of(request);
         let handle = handle.map(|handle| handle.0);
-        if let Some(attributes) = self.looks.known_attributes(caller, inode.0, handle) {
+        if let Some(attributes) = self.cacheable.known_attributes(caller, inode.0, handle) {
             return reply.attr(&NOT_KEPT, &attributes);
         }
-        let looks = self.looks.clone();
-        let work = move |_| async move { looks.attributes(caller, inode.0, handle).await };
+        let cacheable = self.cacheable.clone();
+        let work = move |_| async move { cacheable.attributes(caller, inode.0, handle).await };
         self.answer(request, reply, work, respond_attributes);
     }
 
@@ -277,8 +277,8 @@ impl fuser::Filesystem for Adapter {
             return reply.opened(FileHandle(HELPER_HANDLE), FopenFlags::FOPEN_DIRECT_IO);
         }
         let caller = Caller::of(request);
-        let looks = self.looks.clone();
-        let work = move |_| async move { looks.open(caller, inode.0, flags.0).await };
+        let cacheable = self.cacheable.clone();
+        let work = move |_| async move { cacheable.open(caller, inode.0, flags.0).await };
         let respond = |reply: ReplyOpen, result: Result<Opened, Errno>| match result {
             Ok(opened) => reply.opened(FileHandle(opened.handle), open_flags(opened)),
             Err(error) => reply.error(error),
@@ -312,9 +312,9 @@ impl fuser::Filesystem for Adapter {
         let flags = creation_flags(flags, mode, umask);
         let mode = mode & !umask;
         let (caller, name) = (Caller::of(request), name.to_os_string());
-        let looks = self.looks.clone();
+        let cacheable = self.cacheable.clone();
         let work =
-            move |_| async move { looks.create(caller, (parent.0, &name), mode, flags).await };
+            move |_| async move { cacheable.create(caller, (parent.0, &name), mode, flags).await };
         let respond = |reply: ReplyCreate, result: Result<(_, Opened, _), Errno>| match result {
             Ok((LookupReply { attributes, generation, .. }, opened, kept)) => reply.created(
                 &kept,
@@ -438,9 +438,9 @@ impl fuser::Filesystem for Adapter {
 
     fn opendir(&self, request: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let caller = Caller::of(request);
-        let looks = self.looks.clone();
+        let cacheable = self.cacheable.clone();
         let work = move |_| async move {
-            let (handle, validity) = looks.opendir(caller, inode.0).await?;
+            let (handle, validity) = cacheable.opendir(caller, inode.0).await?;
             let flags = match validity {
                 ListingValidity::None => FopenFlags::empty(),
                 ListingValidity::New => FopenFlags::FOPEN_CACHE_DIR,

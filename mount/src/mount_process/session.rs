@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use znodefs::Credential;
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
 use znodefs::wire::AddWatchMode;
-use znodefs_mount::{ClientService, EventStream, Outside};
+use znodefs_mount::{ClientService, EventStream, RootEvents};
 
 use crate::cli::plan::MountPlan;
 
@@ -38,7 +38,7 @@ pub async fn open(
         read_only: options.read_only,
         ..defaults
     };
-    let outside = Outside::new(servers.chroot.as_deref().unwrap_or_default());
+    let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
     let (outside_sink, events_sink) = (outside.clone(), events.clone());
     let sink = move |delivery: Delivery<'_>| {
         outside_sink.take(delivery);

@@ -15,21 +15,21 @@ use crate::service::{PendingReply, Service};
 /// Implements [`Service`] for a client.
 pub struct ClientService {
     client: Client,
-    outside: Outside,
+    outside: RootEvents,
     changes: Arc<EventStream>,
 }
 
 /// Events by paths from the real root, including those outside the mount.
 #[derive(Clone)]
-pub struct Outside {
+pub struct RootEvents {
     chroot: Arc<str>,
     events: EventHub,
 }
 
-impl Outside {
+impl RootEvents {
     /// Creates the source for a client with this chroot, or an empty string.
-    pub fn new(chroot: &str) -> Outside {
-        Outside { chroot: chroot.into(), events: EventHub::new() }
+    pub fn new(chroot: &str) -> RootEvents {
+        RootEvents { chroot: chroot.into(), events: EventHub::new() }
     }
 
     /// Processes a delivery of the client. Call it for each one.
@@ -50,7 +50,7 @@ impl Outside {
 
 impl ClientService {
     /// Creates the service of a client whose sink passes everything to `outside` and `changes`.
-    pub fn new(client: Client, outside: Outside, changes: Arc<EventStream>) -> ClientService {
+    pub fn new(client: Client, outside: RootEvents, changes: Arc<EventStream>) -> ClientService {
         ClientService { client, outside, changes }
     }
 

@@ -144,10 +144,13 @@ async fn watches(command: &str, shared: &SharedState) -> Result<Map<String, Valu
     let _memory = words::memory_for_watches(shared, WATCH_LENGTH)?;
     Ok(match command {
         "watches" => {
-            let text = words::watches_text(shared, words::Group::Session).await;
+            let text = words::watches_text(shared, words::WatchGrouping::Session).await;
             grouped("session_id_to_watched_paths", &text)
         }
-        _ => grouped("path_to_session_ids", &words::watches_text(shared, words::Group::Path).await),
+        _ => grouped(
+            "path_to_session_ids",
+            &words::watches_text(shared, words::WatchGrouping::Path).await,
+        ),
     })
 }
 

@@ -173,7 +173,7 @@ async fn known_sessions(shared: &SharedState, out: &mut StreamedAnswer) -> Resul
 
 /// How to group watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Group {
+pub(crate) enum WatchGrouping {
     /// `wchp`.
     Path,
     /// `wchc`.
@@ -204,7 +204,7 @@ pub(crate) fn memory_for_list(
 /// Answers `wchp` or `wchc`.
 pub(super) async fn watches(
     shared: &SharedState,
-    by: Group,
+    by: WatchGrouping,
     out: &mut StreamedAnswer,
 ) -> Result<(), Gone> {
     match memory_for_watches(shared, size_of::<DataWatch>()) {
@@ -219,7 +219,7 @@ pub(super) async fn watches(
 /// Lists the data watches, which may change in the meantime.
 async fn list_watches(
     shared: &SharedState,
-    by: Group,
+    by: WatchGrouping,
     out: &mut StreamedAnswer,
 ) -> Result<(), Gone> {
     let mut all: Vec<DataWatch> = Vec::new();
@@ -229,8 +229,8 @@ async fn list_watches(
         all.extend(part);
     }
     match by {
-        Group::Path => all.sort_unstable_by_key(|watch| (watch.path, watch.connection)),
-        Group::Session => all.sort_unstable_by_key(|watch| (watch.connection, watch.path)),
+        WatchGrouping::Path => all.sort_unstable_by_key(|watch| (watch.path, watch.connection)),
+        WatchGrouping::Session => all.sort_unstable_by_key(|watch| (watch.connection, watch.path)),
     }
     let connections = shared.connections.all();
     let session = connections.iter().map(|one| (one.id.0, one.outbox().session_id));
@@ -247,7 +247,7 @@ async fn list_watches(
 /// Appends some watches, at most one part. `last` is the group of the preceding watch.
 fn put_watches(
     shared: &SharedState,
-    by: Group,
+    by: WatchGrouping,
     sessions: &HashMap<u64, SessionId>,
     last: &mut Option<u64>,
     rest: &mut std::slice::Iter<'_, DataWatch>,
@@ -258,15 +258,15 @@ fn put_watches(
         let Some(path) = watches.path_of(watch) else { continue };
         let Some(session_id) = sessions.get(&watch.connection) else { continue };
         let group = match by {
-            Group::Path => u64::from(watch.path),
-            Group::Session => watch.connection,
+            WatchGrouping::Path => u64::from(watch.path),
+            WatchGrouping::Session => watch.connection,
         };
         let is_new = last.replace(group) != Some(group);
         match by {
-            Group::Path if is_new => line!(out, "{path}\n\t{session_id}"),
-            Group::Path => line!(out, "\t{session_id}"),
-            Group::Session if is_new => line!(out, "{session_id}\n\t{path}"),
-            Group::Session => line!(out, "\t{path}"),
+            WatchGrouping::Path if is_new => line!(out, "{path}\n\t{session_id}"),
+            WatchGrouping::Path => line!(out, "\t{session_id}"),
+            WatchGrouping::Session if is_new => line!(out, "{session_id}\n\t{path}"),
+            WatchGrouping::Session => line!(out, "\t{path}"),
         }
         // Paths can be long.
         if out.len() >= PART_LENGTH {
@@ -276,7 +276,7 @@ fn put_watches(
 }
 
 /// Returns the whole list. The caller must have reserved the memory.
-pub(crate) async fn watches_text(shared: &SharedState, by: Group) -> String {
+pub(crate) async fn watches_text(shared: &SharedState, by: WatchGrouping) -> String {
     let (mut out, mut parts) = StreamedAnswer::begin();
     let write = async move {
         if list_watches(shared, by, &mut out).await.is_ok() {

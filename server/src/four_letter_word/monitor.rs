@@ -18,10 +18,10 @@ struct Metric {
     /// ZooKeeper's name where one exists, without the prefix `zk_` of `mntr`.
     name: String,
     about: &'static str,
-    value: Value,
+    value: MetricValue,
 }
 
-enum Value {
+enum MetricValue {
     /// Grows until `srst` resets it.
     Counter(u64),
     Gauge(String),
@@ -31,23 +31,23 @@ enum Value {
 }
 
 #[derive(Default)]
-struct Metrics(Vec<Metric>);
+struct MetricList(Vec<Metric>);
 
-impl Metrics {
-    fn add(&mut self, name: impl Into<String>, value: Value, about: &'static str) {
+impl MetricList {
+    fn add(&mut self, name: impl Into<String>, value: MetricValue, about: &'static str) {
         self.0.push(Metric { name: name.into(), about, value });
     }
 
     fn gauge(&mut self, name: &str, value: impl Display, about: &'static str) {
-        self.add(name, Value::Gauge(value.to_string()), about);
+        self.add(name, MetricValue::Gauge(value.to_string()), about);
     }
 
     fn counter(&mut self, name: &str, value: u64, about: &'static str) {
-        self.add(name, Value::Counter(value), about);
+        self.add(name, MetricValue::Counter(value), about);
     }
 
     fn text(&mut self, name: &str, value: impl Display, about: &'static str) {
-        self.add(name, Value::Text(value.to_string()), about);
+        self.add(name, MetricValue::Text(value.to_string()), about);
     }
 }
 
@@ -56,10 +56,12 @@ pub(crate) fn monitor(shared: &SharedState) -> String {
     let mut out = String::new();
     for Metric { name, value, .. } in collect(shared).0 {
         match value {
-            Value::Counter(value) => line!(out, "zk_{name}\t{value}"),
-            Value::Gauge(value) | Value::Text(value) => line!(out, "zk_{name}\t{value}"),
-            Value::Zxid(zxid) => line!(out, "zk_{name}\t{zxid}"),
-            Value::Times(summary, _) => put_statistics(&mut out, &name, &summary),
+            MetricValue::Counter(value) => line!(out, "zk_{name}\t{value}"),
+            MetricValue::Gauge(value) | MetricValue::Text(value) => {
+                line!(out, "zk_{name}\t{value}")
+            }
+            MetricValue::Zxid(zxid) => line!(out, "zk_{name}\t{zxid}"),
+            MetricValue::Times(summary, _) => put_statistics(&mut out, &name, &summary),
         }
     }
     out
@@ -70,17 +72,17 @@ pub(crate) fn prometheus(shared: &SharedState) -> String {
     let mut out = String::new();
     for Metric { name, about, value } in collect(shared).0 {
         let kind = match value {
-            Value::Counter(_) => "counter",
-            Value::Times(..) => "summary",
+            MetricValue::Counter(_) => "counter",
+            MetricValue::Times(..) => "summary",
             _ => "gauge",
         };
         line!(out, "# HELP {name} {about}\n# TYPE {name} {kind}");
         match value {
-            Value::Counter(value) => line!(out, "{name} {value}"),
-            Value::Gauge(value) => line!(out, "{name} {value}"),
-            Value::Text(value) => line!(out, "{name}{{value=\"{}\"}} 1", escaped(&value)),
-            Value::Zxid(zxid) => line!(out, "{name} {}", zxid.0),
-            Value::Times(summary, histogram) => {
+            MetricValue::Counter(value) => line!(out, "{name} {value}"),
+            MetricValue::Gauge(value) => line!(out, "{name} {value}"),
+            MetricValue::Text(value) => line!(out, "{name}{{value=\"{}\"}} 1", escaped(&value)),
+            MetricValue::Zxid(zxid) => line!(out, "{name} {}", zxid.0),
+            MetricValue::Times(summary, histogram) => {
                 put_summary(&mut out, &name, &summary);
                 line!(out, "# HELP {name}_seconds {about}\n# TYPE {name}_seconds histogram");
                 put_histogram(&mut out, &name, &histogram, summary.sum_ms);
@@ -126,8 +128,8 @@ fn escaped(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-fn collect(shared: &SharedState) -> Metrics {
-    let mut all = Metrics::default();
+fn collect(shared: &SharedState) -> MetricList {
+    let mut all = MetricList::default();
     let status = shared.status.borrow().clone();
     all.text("version", version(), "Version of the server");
     all.text("server_state", status.name(), "Role of the replica");
@@ -148,10 +150,10 @@ fn collect(shared: &SharedState) -> Metrics {
     add_traffic(shared, &mut all);
     let now_ms = shared.clock.monotonic_ms();
     shared.metrics.each_distribution(|name, about, times| {
-        all.add(name, Value::Times(times.summary(now_ms), times.histogram()), about);
+        all.add(name, MetricValue::Times(times.summary(now_ms), times.histogram()), about);
     });
     if status.role != ReplicaRole::Standalone {
-        all.add("last_zxid", Value::Zxid(last_applied), "Last applied transaction");
+        all.add("last_zxid", MetricValue::Zxid(last_applied), "Last applied transaction");
         add_member(shared, &status, &mut all);
     }
     if status.role == ReplicaRole::Leader {
@@ -160,7 +162,7 @@ fn collect(shared: &SharedState) -> Metrics {
     all
 }
 
-fn add_load(shared: &SharedState, uptime_ms: u64, all: &mut Metrics) {
+fn add_load(shared: &SharedState, uptime_ms: u64, all: &mut MetricList) {
     let (metrics, latency) = (&shared.metrics, shared.metrics.latency());
     let (open, most) = file_descriptors();
     all.gauge("avg_latency", latency.average(), "Mean latency of requests in milliseconds");
@@ -176,7 +178,7 @@ fn add_load(shared: &SharedState, uptime_ms: u64, all: &mut Metrics) {
     all.gauge("uptime", uptime_ms, "Milliseconds in this role");
 }
 
-fn add_traffic(shared: &SharedState, all: &mut Metrics) {
+fn add_traffic(shared: &SharedState, all: &mut MetricList) {
     let metrics = &shared.metrics;
     let [last, min, max] = metrics.response_sizes().values();
     all.gauge("last_client_response_size", last, "Bytes of the last response, or -1");
@@ -212,7 +214,7 @@ fn add_traffic(shared: &SharedState, all: &mut Metrics) {
     let used = shared.limits.buffers.used_bytes();
     all.gauge("client_buffer_bytes", used, "Bytes in the buffers of clients");
     for limit in Limit::ALL {
-        let count = Value::Counter(metrics.limited(limit));
+        let count = MetricValue::Counter(metrics.limited(limit));
         all.add(
             format!("limited_{}", limit.name()),
             count,
@@ -222,7 +224,7 @@ fn add_traffic(shared: &SharedState, all: &mut Metrics) {
 }
 
 /// Adds the values that only members of an ensemble have.
-fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut Metrics) {
+fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList) {
     let state = match status.role {
         ReplicaRole::Standalone | ReplicaRole::Looking => "looking",
         ReplicaRole::Leader => "leading - broadcast",
@@ -247,7 +249,7 @@ fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut Metrics) {
     }
 }
 
-fn add_leader(shared: &SharedState, status: &ReplicaStatus, uptime_ms: u64, all: &mut Metrics) {
+fn add_leader(shared: &SharedState, status: &ReplicaStatus, uptime_ms: u64, all: &mut MetricList) {
     let metrics = &shared.metrics;
     let followers = status.learners.saturating_sub(status.synced_observers.len());
     let [last, min, max] = metrics.proposal_sizes().values();

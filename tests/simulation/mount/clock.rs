@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use znodefs_mount::harness::{Clock, Waiting};
+use znodefs_mount::harness::{Timer, Waiting};
 
 /// The clock of a run.
 #[derive(Default)]
@@ -56,7 +56,7 @@ impl VirtualClock {
     }
 }
 
-impl Clock for VirtualClock {
+impl Timer for VirtualClock {
     fn now(&self) -> Duration {
         Duration::from_micros(self.now_us())
     }

@@ -22,7 +22,8 @@ use fuser::{Errno, FileAttr, FileType};
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, mpsc};
 use znodefs_mount::harness::{
-    Caller, Filesystem, ListingValidity, Looked, Looks, LookupReply, ROOT, Validity,
+    CacheableRequests, Caller, Filesystem, ListingValidity, LookupOutcome, LookupReply, ROOT,
+    Validity,
 };
 
 use super::clock::VirtualClock;
@@ -70,7 +71,7 @@ struct Caches {
 /// The file system that the kernel talks to.
 struct Mounted {
     filesystem: Arc<Filesystem>,
-    looks: Looks,
+    cacheable: CacheableRequests,
 }
 
 /// A machine's kernel.
@@ -132,9 +133,9 @@ impl Machine {
 
     /// Mounts a file system.
     pub async fn mount(&self, filesystem: Arc<Filesystem>) {
-        let looks = Looks::new(filesystem.clone());
+        let cacheable = CacheableRequests::new(filesystem.clone());
         let root = filesystem.getattr(ROOT).await.expect("the root's attributes");
-        let _ = self.mounted.set(Mounted { filesystem, looks });
+        let _ = self.mounted.set(Mounted { filesystem, cacheable });
         self.add_inode(
             LookupReply { attributes: root, generation: 0, as_of: None },
             Duration::ZERO,
@@ -147,8 +148,8 @@ impl Machine {
         &self.mounted.get().expect("mounted").filesystem
     }
 
-    fn looks(&self) -> &Looks {
-        &self.mounted.get().expect("mounted").looks
+    fn cacheable(&self) -> &CacheableRequests {
+        &self.mounted.get().expect("mounted").cacheable
     }
 
     fn until(&self, kept: Duration) -> u64 {
@@ -197,18 +198,23 @@ impl Machine {
     }
 
     /// Sends a lookup to the mount.
-    async fn request_lookup(&self, by: Origin, parent: u64, name: &str) -> Result<Looked, Errno> {
+    async fn request_lookup(
+        &self,
+        by: Origin,
+        parent: u64,
+        name: &str,
+    ) -> Result<LookupOutcome, Errno> {
         let fs = self.filesystem();
         match by {
             Origin::Helper => match fs.replayed_lookup(parent, OsStr::new(name)) {
-                Ok(entry) => Ok(Looked::Found(entry, Validity::default())),
-                Err(Errno::ENOENT) => Ok(Looked::Absent(Duration::ZERO)),
+                Ok(entry) => Ok(LookupOutcome::Found(entry, Validity::default())),
+                Err(Errno::ENOENT) => Ok(LookupOutcome::Absent(Duration::ZERO)),
                 Err(error) => Err(error),
             },
             Origin::Program(caller) => {
                 let name = OsStr::new(name);
                 let looked = fs.lookup(caller, parent, name);
-                let looked = self.looks().entry(caller, (parent, name), looked).await;
+                let looked = self.cacheable().entry(caller, (parent, name), looked).await;
                 self.before_answer();
                 looked
             }
@@ -250,7 +256,9 @@ impl Machine {
         };
         if let Some(known) = known {
             let version = self.caches.lock().version;
-            if let Looked::Found(entry, validity) = self.request_lookup(by, parent, name).await? {
+            if let LookupOutcome::Found(entry, validity) =
+                self.request_lookup(by, parent, name).await?
+            {
                 let number = self.add_inode(entry, validity.attributes, version);
                 if number == known {
                     let until_us = self.until(validity.name);
@@ -274,12 +282,12 @@ impl Machine {
             (caches.epoch, caches.version)
         };
         match self.request_lookup(by, parent, name).await? {
-            Looked::Found(entry, validity) => {
+            LookupOutcome::Found(entry, validity) => {
                 let number = self.add_inode(entry, validity.attributes, version);
                 self.keep_name(parent, name, Some(number), validity.name, epoch);
                 Ok(Some(number))
             }
-            Looked::Absent(kept) => {
+            LookupOutcome::Absent(kept) => {
                 self.keep_name(parent, name, None, kept, epoch);
                 Ok(None)
             }
@@ -347,10 +355,10 @@ impl Machine {
             }
             caches.version
         };
-        let (attributes, kept) = match self.looks().known_attributes(caller, inode, None) {
+        let (attributes, kept) = match self.cacheable().known_attributes(caller, inode, None) {
             Some(attributes) => (attributes, Duration::ZERO),
             None => {
-                let answer = self.looks().attributes(caller, inode, None).await;
+                let answer = self.cacheable().attributes(caller, inode, None).await;
                 self.before_answer();
                 answer?
             }
@@ -368,7 +376,7 @@ impl Machine {
     pub async fn list(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {
         let mut held = self.held();
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
-        let opened = self.looks().opendir(caller, inode).await;
+        let opened = self.cacheable().opendir(caller, inode).await;
         self.before_answer();
         let (handle, validity) = opened?;
         if validity != ListingValidity::Kept

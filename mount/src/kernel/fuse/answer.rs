@@ -6,19 +6,19 @@ use fuser::{Errno, FopenFlags, Generation, ReplyAttr, ReplyEmpty, ReplyEntry, Re
 use znodefs::recipe::LockMode;
 
 use crate::filesystem::{Filesystem, LookupReply, Opened, Validity};
-use crate::kernel::looks::Looked;
+use crate::kernel::cacheable::LookupOutcome;
 
 /// For replies that the kernel must not cache.
 pub(super) const NOT_KEPT: Duration = Duration::ZERO;
 
-pub(super) fn respond_entry(reply: ReplyEntry, looked: Result<Looked, Errno>) {
+pub(super) fn respond_entry(reply: ReplyEntry, looked: Result<LookupOutcome, Errno>) {
     match looked {
-        Ok(Looked::Found(LookupReply { attributes, generation, .. }, validity)) => {
+        Ok(LookupOutcome::Found(LookupReply { attributes, generation, .. }, validity)) => {
             let Validity { name, attributes: kept } = validity;
             reply.entry_with_ttls(&kept, &name, &attributes, Generation(generation));
         }
-        Ok(Looked::Absent(NOT_KEPT)) => reply.error(Errno::ENOENT),
-        Ok(Looked::Absent(kept)) => {
+        Ok(LookupOutcome::Absent(NOT_KEPT)) => reply.error(Errno::ENOENT),
+        Ok(LookupOutcome::Absent(kept)) => {
             reply.entry_with_ttls(&NOT_KEPT, &kept, &Filesystem::no_attributes(), Generation(0));
         }
         Err(error) => reply.error(error),

@@ -12,9 +12,9 @@ use fuser::{Errno, ReplyEntry, Request};
 use super::Adapter;
 use super::answer::respond_entry;
 use crate::filesystem::{Filesystem, LookupReply, Opened};
+use crate::kernel::cacheable::LookupOutcome;
 use crate::kernel::caller::Caller;
 use crate::kernel::interruption::killed;
-use crate::kernel::looks::Looked;
 
 impl Adapter {
     /// Replies with the result of some work: immediately if it does not wait, otherwise from a
@@ -95,13 +95,13 @@ impl Adapter {
     ) where
         F: Future<Output = Result<LookupReply, Errno>> + Send + 'static,
     {
-        let (looks, name) = (self.looks.clone(), name.to_os_string());
+        let (cacheable, name) = (self.cacheable.clone(), name.to_os_string());
         let work = |fs: Arc<Filesystem>| {
             let work = work(fs, name.clone());
-            async move { looks.entry(caller, (parent, &name), work).await }
+            async move { cacheable.entry(caller, (parent, &name), work).await }
         };
         let undo = |fs: Arc<Filesystem>, looked| async move {
-            if let Looked::Found(entry, _) = looked {
+            if let LookupOutcome::Found(entry, _) = looked {
                 fs.forget(entry.attributes.ino.0, 1);
             }
         };

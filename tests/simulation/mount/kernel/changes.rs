@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 
 use fuser::{Errno, FileType};
-use znodefs_mount::harness::{Caller, Looked, RenameKind};
+use znodefs_mount::harness::{Caller, LookupOutcome, RenameKind};
 
 use super::{Machine, NEVER, Name, Origin, split};
 
@@ -24,9 +24,9 @@ impl Machine {
         };
         let place = (parent, OsStr::new(name));
         let made = self.filesystem().mkdir(caller, parent, OsStr::new(name), 0o755);
-        let made = self.looks().entry(caller, place, made).await;
+        let made = self.cacheable().entry(caller, place, made).await;
         self.before_answer();
-        let Looked::Found(entry, validity) = made? else { return Err(Errno::ENOENT) };
+        let LookupOutcome::Found(entry, validity) = made? else { return Err(Errno::ENOENT) };
         let inode = self.add_inode(entry, validity.attributes, version);
         self.keep_name(parent, name, Some(inode), validity.name, epoch);
         self.directory_changed(parent);

@@ -113,7 +113,7 @@ impl Machine {
             if self.kind(inode)? == FileType::Directory {
                 return Err(Errno::EISDIR);
             }
-            let opened = self.looks().open(caller, inode, flags).await;
+            let opened = self.cacheable().open(caller, inode, flags).await;
             self.before_answer();
             match opened {
                 Ok(opened) => {
@@ -141,7 +141,7 @@ impl Machine {
             (caches.epoch, caches.version)
         };
         let place = (parent, OsStr::new(name));
-        let created = self.looks().create(caller, place, 0o644, flags).await;
+        let created = self.cacheable().create(caller, place, 0o644, flags).await;
         self.before_answer();
         let (entry, opened, kept) = created?;
         let inode = self.add_inode(entry, kept, version);

@@ -19,7 +19,7 @@ const LOOKUP_AGE_MAX: Duration = Duration::from_millis(5);
 const OPEN_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The result of a lookup.
-pub enum Looked {
+pub enum LookupOutcome {
     /// An inode, and how long it may be cached.
     Found(LookupReply, Validity),
     /// The name does not exist, and how long that may be cached.
@@ -27,7 +27,7 @@ pub enum Looked {
 }
 
 /// Answers the requests whose replies the kernel may cache.
-pub struct Looks {
+pub struct CacheableRequests {
     filesystem: Arc<Filesystem>,
     lookups: RecentLookups,
     opens: RecentLookups,
@@ -35,10 +35,10 @@ pub struct Looks {
     stale_opens: RecentLookups,
 }
 
-impl Looks {
+impl CacheableRequests {
     /// Creates the handler for a file system.
-    pub fn new(filesystem: Arc<Filesystem>) -> Looks {
-        Looks {
+    pub fn new(filesystem: Arc<Filesystem>) -> CacheableRequests {
+        CacheableRequests {
             filesystem,
             lookups: RecentLookups::new(LOOKUP_AGE_MAX),
             opens: RecentLookups::new(OPEN_AGE_MAX),
@@ -55,7 +55,7 @@ impl Looks {
         caller: Caller,
         (parent, name): (u64, &OsStr),
         work: impl Future<Output = Result<LookupReply, Errno>>,
-    ) -> Result<Looked, Errno> {
+    ) -> Result<LookupOutcome, Errno> {
         let fs = &self.filesystem;
         let asked = fs.asking();
         match work.await {
@@ -64,9 +64,11 @@ impl Looks {
                 let asked = entry.as_of.unwrap_or(asked);
                 let number = entry.attributes.ino.0;
                 self.lookups.note(caller.thread, number, asked, fs.now());
-                Ok(Looked::Found(entry, fs.entry_validity(asked, parent, name, number)))
+                Ok(LookupOutcome::Found(entry, fs.entry_validity(asked, parent, name, number)))
             }
-            Err(Errno::ENOENT) => Ok(Looked::Absent(fs.absence_validity(asked, parent, name))),
+            Err(Errno::ENOENT) => {
+                Ok(LookupOutcome::Absent(fs.absence_validity(asked, parent, name)))
+            }
             Err(error) => Err(error),
         }
     }
