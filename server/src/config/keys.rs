@@ -6,6 +6,7 @@
 //! therefore equivalent here.
 
 mod authentication;
+mod authentication_draft;
 mod draft;
 mod implemented;
 mod unsupported;

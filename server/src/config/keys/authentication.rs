@@ -1,14 +1,9 @@
-//! Keys about the authentication of clients. They depend on each other, so `finish` decides once all
-//! are known.
+//! Parses the keys about the authentication of clients into the draft.
 
-use std::path::PathBuf;
+use znodefs_core::scheme::Scheme;
 
-use znodefs_core::scheme::{Scheme, SchemeSet};
-
-use super::super::ServerConfig;
 use super::super::properties::Property;
 use super::ConfigDraft;
-use crate::sasl::{PrincipalForm, SaslConfig};
 
 const PACKAGE: &str = "org.apache.zookeeper.server.auth.";
 
@@ -20,38 +15,6 @@ static PROVIDERS: &[(&str, &str)] = &[
     ("SASLAuthenticationProvider", "sasl"),
     ("X509AuthenticationProvider", "x509"),
 ];
-
-/// The values read so far.
-pub(super) struct AuthenticationDraft {
-    digest_enabled: bool,
-    /// The schemes of `authProvider.*`.
-    providers: SchemeSet,
-    enforced: bool,
-    required: Vec<String>,
-    /// The only scheme that is required, and the key that says so.
-    required_alone: Option<(&'static str, String)>,
-    /// The JAAS file and the line that sets it.
-    jaas: Option<(PathBuf, String)>,
-    section: String,
-    super_password: Option<String>,
-    pub(super) principal: PrincipalForm,
-}
-
-impl Default for AuthenticationDraft {
-    fn default() -> AuthenticationDraft {
-        AuthenticationDraft {
-            digest_enabled: true,
-            providers: SchemeSet::EMPTY,
-            enforced: false,
-            required: Vec::new(),
-            required_alone: None,
-            jaas: None,
-            section: "Server".into(),
-            super_password: None,
-            principal: PrincipalForm::default(),
-        }
-    }
-}
 
 pub(super) fn auth_provider(draft: &mut ConfigDraft, property: &Property) -> Result<(), String> {
     if property.value.is_empty() {
@@ -157,60 +120,4 @@ pub(super) fn allow_failed_sasl(draft: &mut ConfigDraft, on: bool) {
 
 fn names(value: &str) -> Vec<String> {
     value.split(',').map(str::trim).filter(|name| !name.is_empty()).map(Into::into).collect()
-}
-
-impl AuthenticationDraft {
-    /// Enables a scheme that another setting implies.
-    pub(super) fn enable(&mut self, scheme: &str) {
-        self.providers = self.providers.with(scheme);
-    }
-
-    /// Completes the settings; the error names the key.
-    pub(super) fn finish(self, config: &mut ServerConfig) -> Result<(), (&'static str, String)> {
-        let settings = &mut config.authentication;
-        if !self.digest_enabled {
-            settings.schemes = settings.schemes.without("digest");
-        }
-        settings.schemes = settings.schemes.union(self.providers);
-        match self.jaas {
-            Some((file, named_by)) => {
-                settings.schemes = settings.schemes.with("sasl");
-                config.sasl = Some(SaslConfig {
-                    file,
-                    named_by,
-                    section: self.section,
-                    super_password: self.super_password,
-                    principal: self.principal,
-                });
-            }
-            None if settings.schemes.contains("sasl") => {
-                let hint = "missing key: SASL needs a file with the users (for ZooKeeper, this is an \
-                            option of the JVM)";
-                return Err(("java.security.auth.login.config", hint.into()));
-            }
-            None => {}
-        }
-        let (key, names) = match self.required_alone {
-            Some((key, scheme)) => (key, vec![scheme]),
-            None if self.enforced => ("enforce.auth.schemes", self.required),
-            None => return Ok(()),
-        };
-        if names.is_empty() {
-            let hint = "add the schemes with which clients may log in, such as digest";
-            return Err((key, hint.into()));
-        }
-        let mut required = SchemeSet::EMPTY;
-        for scheme in &names {
-            if !settings.schemes.contains(scheme) {
-                let hint = match scheme.as_str() {
-                    "sasl" => ": add java.security.auth.login.config=FILE",
-                    _ => "",
-                };
-                return Err((key, format!("the scheme '{scheme}' is not enabled{hint}")));
-            }
-            required = required.with(scheme);
-        }
-        settings.required = Some(required);
-        Ok(())
-    }
 }

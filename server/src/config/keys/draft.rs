@@ -15,7 +15,7 @@ use super::super::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, TlsDraft};
 use super::super::{
     ConfigError, FourLetterWords, LoadedConfig, PurgePolicy, ServerConfig, read_my_id,
 };
-use super::authentication::AuthenticationDraft;
+use super::authentication_draft::AuthenticationDraft;
 use crate::audit::AuditTarget;
 
 /// The values read so far.
