@@ -10,6 +10,7 @@
 
 pub mod client;
 pub mod credential;
+pub mod duration;
 pub mod escape;
 pub mod program;
 pub mod recipe;

@@ -10,9 +10,10 @@ pub mod permission;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use percent_encoding::percent_decode_str;
 use znodefs::{Acl, Permissions, Stat};
 
-use crate::naming::percent;
+use crate::naming::percent_encode;
 
 /// A scheme that accepts any text as ID.
 const SCHEME: &str = "digest";
@@ -75,10 +76,10 @@ impl Metadata {
                 "version" => times.version = value.parse().unwrap_or(-1),
                 "cversion" => times.cversion = value.parse().unwrap_or(-1),
                 _ => {
-                    let name = name.strip_prefix("xattr.").and_then(percent::decode);
-                    let name = name.and_then(|name| String::from_utf8(name).ok());
-                    if let (Some(name), Some(value)) = (name, percent::decode(value)) {
-                        metadata.xattrs.insert(name, value);
+                    if let Some(name) = name.strip_prefix("xattr.")
+                        && let Ok(name) = percent_decode_str(name).decode_utf8()
+                    {
+                        metadata.xattrs.insert(name.into(), percent_decode_str(value).collect());
                     }
                 }
             }
@@ -120,11 +121,7 @@ impl Metadata {
             }
         }
         fields.extend(self.xattrs.iter().map(|(name, value)| {
-            let mut field = String::from("xattr.");
-            percent::encode(name.bytes(), &mut field);
-            field.push('=');
-            percent::encode(value.iter().copied(), &mut field);
-            field
+            format!("xattr.{}={}", percent_encode(name.as_bytes()), percent_encode(value))
         }));
         fields.join(";")
     }

@@ -6,12 +6,12 @@
 //! text selects its meaning. Additional ones belong to the znode's name, so a znode with a reserved
 //! name is shown with one more `@`.
 
-pub mod percent;
 pub mod suffix;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode};
 use znodefs::path::is_forbidden;
 
 use crate::naming::suffix::{Suffix, SuffixError};
@@ -149,6 +149,13 @@ fn valid_znode_name(name: String) -> Result<String, NameError> {
 
 fn is_znode_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.chars().any(|c| c == '/' || is_forbidden(c))
+}
+
+/// Encodes all bytes except ASCII letters, digits and `-._~`, like `urllib.parse.quote(…, safe="")`.
+pub fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    percent_encoding::percent_encode(bytes, ENCODED)
 }
 
 #[cfg(test)]

@@ -194,11 +194,8 @@ impl Server {
         for connection in self.shared.connections.stop() {
             connection.close();
         }
-        let drained = async {
-            while !self.shared.connections.is_empty() {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
+        self.shared.connection_tasks.close();
+        let drained = self.shared.connection_tasks.wait();
         if tokio::time::timeout(CONNECTIONS_STOP_LIMIT, drained).await.is_err() {
             warn!("some clients did not receive their last replies before the shutdown");
         }

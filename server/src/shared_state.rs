@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tokio_util::task::TaskTracker;
 use tracing::warn;
 use znodefs_core::authentication::FailedAttempts;
 
@@ -36,6 +37,8 @@ pub struct SharedState {
     /// The replicated state.
     pub database: Arc<Database>,
     pub connections: ConnectionRegistry,
+    /// Counts the connections that may still have replies to send.
+    pub connection_tasks: TaskTracker,
     /// Limits the number of client sockets. A closed connection keeps its permit until the client
     /// has received the last bytes.
     pub client_sockets: Arc<Semaphore>,
@@ -80,6 +83,7 @@ impl SharedState {
         SharedState {
             connections: ConnectionRegistry::new(per_address_max, total_max, Arc::clone(&limits)),
             limits,
+            connection_tasks: TaskTracker::new(),
             client_sockets: Arc::new(Semaphore::new(config.client_sockets_max)),
             listeners: Listeners::default(),
             client_tls: None,

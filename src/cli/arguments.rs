@@ -44,23 +44,9 @@ pub fn parse_servers_after_command(text: &str) -> Result<ConnectString, String> 
 
 /// Parses a duration such as `500ms`, `10s`, `2m`, `1h` or `1d`. The default unit is seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let error = || "expected a duration such as 500ms, 10s, 2m or 1h".to_string();
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let unit_ms = match &text[digits.len()..] {
-        "ms" => 1.0,
-        "" | "s" => 1e3,
-        "m" => 60e3,
-        "h" => 3_600e3,
-        "d" => 86_400e3,
-        _ => return Err(error()),
-    };
-    let number: f64 = digits.parse().map_err(|_| error())?;
-    let milliseconds = number * unit_ms;
-    // The protocol limits session timeouts to 31 bits of milliseconds and TTLs to 40 bits.
-    if !(1.0..1e12).contains(&milliseconds) {
-        return Err(error());
-    }
-    Ok(Duration::from_millis(milliseconds as u64))
+    // The protocol limits TTLs to 40 bits of milliseconds.
+    znodefs::duration::parse(text, Duration::from_secs(1_000_000_000))
+        .ok_or_else(|| "expected a duration such as 500ms, 10s, 2m or 1h".into())
 }
 
 pub fn parse_request_length(text: &str) -> Result<usize, String> {
@@ -126,16 +112,5 @@ mod tests {
         assert!(parse_path("app/db/").unwrap_err().contains("did you mean '/app/db'?"));
         assert!(parse_path("/a/../b").unwrap_err().contains(".."));
         assert!(parse_path("").is_err());
-    }
-
-    #[test]
-    fn the_default_unit_of_durations_is_seconds() {
-        assert_eq!(parse_duration("10"), Ok(Duration::from_secs(10)));
-        assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        for text in ["", "s", "-1s", "0", "1y", "1 s", "inf", "nan", "1e300"] {
-            assert!(parse_duration(text).is_err(), "{text}");
-        }
     }
 }

@@ -479,24 +479,9 @@ fn type_name(value: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a number of seconds, or a number with `ms`, `s`, `m` or `h`.
 fn seconds(value: &str) -> Result<Duration, String> {
-    let digits = value.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let milliseconds_per_unit = match &value[digits.len()..] {
-        "ms" => 1,
-        "" | "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => 0,
-    };
-    let milliseconds =
-        digits.parse::<u64>().ok().and_then(|n| n.checked_mul(milliseconds_per_unit));
-    match milliseconds.map(Duration::from_millis) {
-        Some(time) if !time.is_zero() && time <= TIMEOUT_MAX => Ok(time),
-        _ => {
-            Err(String::from("expected a time from 1ms to 24h, such as 30 (seconds), 500ms or 2m"))
-        }
-    }
+    znodefs::duration::parse(value, TIMEOUT_MAX)
+        .ok_or_else(|| "expected a time from 1ms to 24h, such as 30 (seconds), 500ms or 2m".into())
 }
 
 /// Parses a number of bytes, or a number with `K`, `M` or `G`.

@@ -1,7 +1,7 @@
 //! The paths of lock queues. The queues are in [`znodefs::recipe::lock`], the locks of local
 //! processes in [`crate::locks::table`].
 
-use crate::naming::percent;
+use crate::naming::percent_encode;
 
 /// The mount's own znode below the real root, which is not listed.
 pub const OWN_ZNODE: &str = "znodefs";
@@ -13,9 +13,7 @@ pub const LOCKS: &str = "/znodefs/locks";
 /// root.
 pub fn lock_path(chroot: &str, znode_path: &str) -> String {
     let below_chroot = if znode_path == "/" && !chroot.is_empty() { "" } else { znode_path };
-    let mut lock_path = format!("{LOCKS}/");
-    percent::encode(chroot.bytes().chain(below_chroot.bytes()), &mut lock_path);
-    lock_path
+    format!("{LOCKS}/{}", percent_encode([chroot, below_chroot].concat().as_bytes()))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio_util::task::TaskTracker;
 
 use super::CoreResult;
 use super::driver::Driver;
@@ -21,9 +22,8 @@ use crate::shared_state::SharedState;
 /// Maximum time to wait for an event.
 const WAIT_MS_MAX: u64 = 3_600_000;
 
-/// Time limit for sending the last messages at shutdown, and the pause between checks.
+/// Time limit for sending the last messages at shutdown.
 const DRAIN_LIMIT: Duration = Duration::from_millis(300);
-const DRAIN_PAUSE: Duration = Duration::from_millis(2);
 
 /// A running member.
 pub(super) struct Core {
@@ -47,17 +47,15 @@ impl Core {
         Arc::new(Core { shared, state: Mutex::new(state) })
     }
 
-    /// Runs the event loop until shutdown.
-    pub(super) async fn run(self: Arc<Core>) -> CoreResult {
+    /// Runs the event loop until shutdown, then waits for the quorum `connections`.
+    pub(super) async fn run(self: Arc<Core>, connections: TaskTracker) -> CoreResult {
         let result = self.turns().await;
         // The driver waits for the log thread, which must not drop it.
         let driver = self.state.lock().driver.take();
         if let (Ok(()), Some(mut driver)) = (&result, driver) {
-            let mut left = DRAIN_LIMIT;
-            while !driver.is_drained() && !left.is_zero() {
-                tokio::time::sleep(DRAIN_PAUSE).await;
-                left = left.saturating_sub(DRAIN_PAUSE);
-            }
+            connections.close();
+            // Other members also notice the end without the last messages.
+            let _ = tokio::time::timeout(DRAIN_LIMIT, connections.wait()).await;
             driver.close();
         }
         result

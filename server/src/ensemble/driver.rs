@@ -192,11 +192,6 @@ impl Driver {
         self.replica.next_due_ms().min(zab).min(read_only).min(disk).min(stop)
     }
 
-    /// Whether all messages to other members were sent.
-    pub(super) fn is_drained(&self) -> bool {
-        self.io.is_drained()
-    }
-
     /// Closes the log after the last turn.
     pub(super) fn close(&mut self) {
         self.read_only.record_now();

@@ -47,8 +47,6 @@ pub trait MemberIo: Workers {
     fn disconnect(&self, connection: u64);
     /// Restricts connections to members of this ensemble.
     fn set_ensemble_id(&self, ensemble_id: EnsembleId);
-    /// Whether all messages on closed connections were sent.
-    fn is_drained(&self) -> bool;
     /// Sends a snapshot on a quorum connection; later messages follow it.
     fn send_snapshot(&self, transfer: SnapshotTransfer);
     /// Reads a part of the log for a learner once it has received most of the previous one.
@@ -154,10 +152,6 @@ impl MemberIo for SystemIo {
             ports.links.set_ensemble_id(ensemble_id);
             ports.port.set_ensemble_id(ensemble_id);
         }
-    }
-
-    fn is_drained(&self) -> bool {
-        self.ports.as_ref().is_none_or(|ports| ports.port.is_drained())
     }
 
     fn send_snapshot(&self, transfer: SnapshotTransfer) {

@@ -232,9 +232,10 @@ pub(crate) async fn start(
         }
         None => None,
     };
+    let connections = ports.as_ref().map(|ports| ports.port.tasks()).unwrap_or_default();
     let io = Arc::new(SystemIo { ports, runtime: Handle::current() });
     let driver = assemble(shared, recovered, environment, io)?;
-    let running = Core::new(Arc::clone(shared), driver).run();
+    let running = Core::new(Arc::clone(shared), driver).run(connections);
     let run = move || {
         // A task, since waking it costs less than waking the future of `block_on`.
         match core.block_on(core.spawn(running)) {

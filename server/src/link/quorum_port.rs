@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio_util::task::TaskTracker;
 
 use super::endpoint::{Endpoint, Host, Members, PeerStream};
 use super::handshake::{self, EnsembleId, Hello, ServerId};
@@ -47,6 +48,7 @@ struct SharedPort {
     runtime: Handle,
     /// The runtime for established connections.
     core: Handle,
+    tasks: TaskTracker,
     state: Mutex<PortState>,
 }
 
@@ -72,6 +74,7 @@ impl QuorumPort {
             sink,
             runtime: Handle::current(),
             core,
+            tasks: TaskTracker::new(),
             state: Mutex::default(),
         });
         let listening = Listening::start(address, Arc::downgrade(&shared))?;
@@ -139,9 +142,9 @@ impl QuorumPort {
         }
     }
 
-    /// Whether all connections have ended after writing their unsent messages.
-    pub fn is_drained(&self) -> bool {
-        self.shared.state.lock().connections.is_empty()
+    /// Returns the tasks of the connections, which end after writing their unsent messages.
+    pub fn tasks(&self) -> TaskTracker {
+        self.shared.tasks.clone()
     }
 
     /// Starts a stream of messages, such as a snapshot. Other messages on the connection wait until
@@ -227,12 +230,12 @@ impl SharedPort {
         let take = move |payload| sink(PortEvent::Message { connection, payload });
         let limit = self.endpoint.options.frame_length_max;
         let sending = Arc::clone(&queue);
-        let running = self.core.spawn(async move {
+        let running = self.core.spawn(self.tasks.track_future(async move {
             match stream.move_here() {
                 Ok(stream) => peer_connection::run(stream, &sending, limit, take).await,
                 Err(error) => format!("cannot use the socket: {error}"),
             }
-        });
+        }));
         // Fails if the core thread has ended.
         let reason = running.await.unwrap_or_else(|error| error.to_string());
         queue.close(&reason);

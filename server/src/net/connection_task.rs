@@ -57,6 +57,7 @@ pub(super) async fn serve(
     stream: TcpStream,
     security: PortSecurity,
 ) {
+    let sending = shared.connection_tasks.token();
     let registered = Registered { shared: shared.clone(), connection: connection.clone() };
     let client = ClientConnection::new(shared, connection);
     let mut task = ConnectionTask {
@@ -77,7 +78,7 @@ pub(super) async fn serve(
     while client_connection::remove_watches(&registered.shared, connection) {
         tokio::task::yield_now().await;
     }
-    drop(registered);
+    drop((registered, sending));
     log_ending(&task.client, &ending);
     if matches!(ending, Ok(()) | Err(CloseReason::ByReplica | CloseReason::Tls(_))) {
         linger(task.stream).await;

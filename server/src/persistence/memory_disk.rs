@@ -66,7 +66,7 @@ struct MemoryDiskState {
     next_id: u64,
     /// Incremented by every crash, which invalidates open files.
     incarnation: u64,
-    random: u64,
+    random: fastrand::Rng,
     capacity: Option<u64>,
     faults: Vec<Fault>,
     changes: u64,
@@ -137,7 +137,7 @@ impl MemoryDisk {
                 unsynced_names: Vec::new(),
                 next_id: 1,
                 incarnation: 0,
-                random: seed ^ 0x6a09_e667_f3bc_c908,
+                random: fastrand::Rng::with_seed(seed),
                 capacity: None,
                 faults: Vec::new(),
                 changes: 0,
@@ -324,17 +324,8 @@ fn no_space() -> io::Error {
 }
 
 impl MemoryDiskState {
-    /// splitmix64.
-    fn random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut value = self.random;
-        value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        value ^ (value >> 31)
-    }
-
     fn below(&mut self, bound: usize) -> usize {
-        (self.random() % bound.max(1) as u64) as usize
+        self.random.usize(..bound.max(1))
     }
 
     fn survival(&mut self) -> Survival {
@@ -418,7 +409,7 @@ impl MemoryDiskState {
         if !self.misdirect_next.as_ref().is_some_and(|prefix| name.starts_with(prefix)) {
             return;
         }
-        let choice = self.random();
+        let choice = self.random.u64(..);
         let Some(file) = self.files.get_mut(&id) else { return };
         let Some(ByteChange::Write(offset, bytes)) = file.unsynced.last_mut() else { return };
         if (bytes.len() as u64) < *offset {
@@ -466,7 +457,7 @@ impl MemoryDiskState {
                 // The last write of the prefix is torn.
                 Survival::Prefix if index > prefix => {}
                 Survival::Prefix | Survival::Subset => {
-                    change.apply(&mut file.durable, &mut |_| self.random().is_multiple_of(2));
+                    change.apply(&mut file.durable, &mut |_| self.random.bool());
                 }
             }
         }
@@ -489,7 +480,7 @@ impl MemoryDiskState {
                 Survival::Nothing => false,
                 Survival::Everything => true,
                 Survival::Prefix => index < prefix,
-                Survival::Subset => self.random().is_multiple_of(2),
+                Survival::Subset => self.random.bool(),
             };
             if survives {
                 change.apply(&mut self.durable_names);

@@ -17,14 +17,15 @@ pub(super) struct SnapshotPace {
     pub running: bool,
     /// The monotonic time in microseconds at which the last one began.
     pub begun_us: u64,
-    random: u64,
+    random: fastrand::Rng,
 }
 
 impl SnapshotPace {
     pub fn new(seed: u64) -> SnapshotPace {
         let (txns_due, bytes_due) = (u64::MAX, u64::MAX);
         let (txns, bytes, running, begun_us) = (0, 0, false, 0);
-        SnapshotPace { txns, bytes, txns_due, bytes_due, running, begun_us, random: seed | 1 }
+        let random = fastrand::Rng::with_seed(seed);
+        SnapshotPace { txns, bytes, txns_due, bytes_due, running, begun_us, random }
     }
 
     pub fn is_due(&self) -> bool {
@@ -49,12 +50,8 @@ impl SnapshotPace {
     }
 
     fn spread(&mut self, most: u64) -> u64 {
-        // xorshift64, which suffices to differ between replicas.
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
         let half = (most / 2).max(1);
-        half + self.random % half
+        half + self.random.u64(..half)
     }
 }
 

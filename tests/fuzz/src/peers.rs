@@ -146,10 +146,6 @@ impl MemberIo for Wishes {
         *self.ensemble_id.lock() = Some(ensemble_id);
     }
 
-    fn is_drained(&self) -> bool {
-        true
-    }
-
     fn send_snapshot(&self, transfer: SnapshotTransfer) {
         self.add(Action::SendSnapshot(transfer));
     }

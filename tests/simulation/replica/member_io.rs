@@ -136,10 +136,6 @@ impl MemberIo for SimulatedIo {
         state.ensemble_id = Some(ensemble_id);
     }
 
-    fn is_drained(&self) -> bool {
-        true
-    }
-
     fn send_snapshot(&self, transfer: SnapshotTransfer) {
         self.act(Action::SendSnapshot(transfer));
     }

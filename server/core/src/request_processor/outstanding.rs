@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use slab::Slab;
 use znodefs_wire::{Acl, Zxid};
 
 use crate::tree::{DataTree, NodeRef, OwnerKind, ephemeral_length};
@@ -62,8 +63,7 @@ struct Undo {
 /// The states of all paths that prepared transactions change.
 #[derive(Debug)]
 pub(super) struct OutstandingChanges {
-    records: Vec<Option<Record>>,
-    free: Vec<u32>,
+    records: Slab<Record>,
     index: HashTable<u32>,
     hash_state: FixedState,
     /// All changes in the order of their transactions.
@@ -82,8 +82,7 @@ fn is_ephemeral(state: &Option<NodeState>) -> bool {
 impl OutstandingChanges {
     pub fn new(hash_seed: u64) -> OutstandingChanges {
         OutstandingChanges {
-            records: Vec::new(),
-            free: Vec::new(),
+            records: Slab::new(),
             index: HashTable::new(),
             hash_state: FixedState::with_seed(hash_seed),
             order: VecDeque::new(),
@@ -124,7 +123,7 @@ impl OutstandingChanges {
     }
 
     fn record(&self, number: u32) -> Option<&Record> {
-        self.records.get(number as usize)?.as_ref()
+        self.records.get(number as usize)
     }
 
     fn find(&self, path: &str) -> Option<u32> {
@@ -156,20 +155,16 @@ impl OutstandingChanges {
     /// Records the state of a znode after a transaction.
     pub fn set(&mut self, zxid: Zxid, path: &str, state: Option<NodeState>) {
         let path = if path.is_empty() { "/" } else { path };
-        self.count(path, &state, true);
         let number = match self.find(path) {
             Some(number) => {
-                if let Some(Some(record)) = self.records.get_mut(number as usize) {
-                    let old_zxid = std::mem::replace(&mut record.zxid, zxid);
-                    let old = std::mem::replace(&mut record.state, state);
-                    self.count(path, &old, false);
-                    if self.in_multi {
-                        self.undo.push(Undo { number, before: Some((old_zxid, old)) });
-                    }
+                let before = Some(self.replace(number, path, zxid, state));
+                if self.in_multi {
+                    self.undo.push(Undo { number, before });
                 }
                 number
             }
             None => {
+                self.count(path, &state, true);
                 let number = self.insert(Record { path: path.into(), zxid, state });
                 if self.in_multi {
                     self.undo.push(Undo { number, before: None });
@@ -180,35 +175,39 @@ impl OutstandingChanges {
         self.order.push_back((zxid, number));
     }
 
+    /// Changes the record of `path`, and returns its previous zxid and state.
+    fn replace(
+        &mut self,
+        number: u32,
+        path: &str,
+        zxid: Zxid,
+        state: Option<NodeState>,
+    ) -> (Zxid, Option<NodeState>) {
+        self.count(path, &state, true);
+        let record = &mut self.records[number as usize];
+        let old_zxid = std::mem::replace(&mut record.zxid, zxid);
+        let old = std::mem::replace(&mut record.state, state);
+        self.count(path, &old, false);
+        (old_zxid, old)
+    }
+
     fn insert(&mut self, record: Record) -> u32 {
         let hash = self.hash(&record.path);
-        let number = match self.free.pop() {
-            Some(number) => {
-                self.records[number as usize] = Some(record);
-                number
-            }
-            None => {
-                self.records.push(Some(record));
-                self.records.len() as u32 - 1
-            }
-        };
+        let number = self.records.insert(record) as u32;
         let (records, state) = (&self.records, &self.hash_state);
-        self.index.insert_unique(hash, number, |&other| {
-            // The index contains no free records.
-            records[other as usize].as_ref().map_or(0, |one| state.hash_one(&*one.path))
-        });
+        self.index
+            .insert_unique(hash, number, |&other| state.hash_one(&*records[other as usize].path));
         number
     }
 
     fn remove(&mut self, number: u32) {
-        let Some(record) = self.records[number as usize].take() else { return };
+        let Some(record) = self.records.try_remove(number as usize) else { return };
         self.count(&record.path, &record.state, false);
         if let Ok(entry) =
             self.index.find_entry(self.hash_state.hash_one(&*record.path), |&other| other == number)
         {
             entry.remove();
         }
-        self.free.push(number);
     }
 
     /// Discards the changes of transactions up to `zxid`, which the tree contains now.
@@ -245,15 +244,8 @@ impl OutstandingChanges {
             match before {
                 None => self.remove(number),
                 Some((zxid, state)) => {
-                    let Some(Some(mut record)) =
-                        self.records.get_mut(number as usize).map(Option::take)
-                    else {
-                        continue;
-                    };
-                    self.count(&record.path, &state, true);
-                    self.count(&record.path, &record.state, false);
-                    (record.zxid, record.state) = (zxid, state);
-                    self.records[number as usize] = Some(record);
+                    let path = self.records[number as usize].path.clone();
+                    self.replace(number, &path, zxid, state);
                 }
             }
         }
@@ -264,14 +256,13 @@ impl OutstandingChanges {
         if self.ephemerals == 0 {
             return Vec::new();
         }
-        let records = self.records.iter().flatten();
+        let records = self.records.iter().map(|(_, record)| record);
         let owned = records.filter(|one| one.state.as_ref().is_some_and(|now| now.kind == kind));
         owned.map(|record| record.path.to_string()).collect()
     }
 
     pub fn clear(&mut self) {
         self.records.clear();
-        self.free.clear();
         self.index.clear();
         self.order.clear();
         self.undo.clear();

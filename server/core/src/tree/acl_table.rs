@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use slab::Slab;
 use znodefs_wire::Acl;
 
 /// The index of a list in the table. Indices of removed lists are reused.
@@ -25,8 +26,7 @@ struct InternedAcl {
 
 #[derive(Debug)]
 pub(super) struct AclTable {
-    entries: Vec<InternedAcl>,
-    free: Vec<AclId>,
+    entries: Slab<InternedAcl>,
     index: HashTable<AclId>,
     hash_state: FixedState,
     /// The list acquired last: consecutive creations mostly use the same one.
@@ -41,8 +41,7 @@ impl AclTable {
     /// Creates a table that holds only the open list.
     pub fn new(hash_seed: u64) -> AclTable {
         let mut table = AclTable {
-            entries: Vec::new(),
-            free: Vec::new(),
+            entries: Slab::new(),
             index: HashTable::new(),
             hash_state: FixedState::with_seed(hash_seed),
             last: AclId::OPEN,
@@ -86,17 +85,7 @@ impl AclTable {
 
     fn insert(&mut self, list: Arc<[Acl]>) -> AclId {
         let hash = hash_of(&self.hash_state, &list);
-        let entry = InternedAcl { list, users: 0 };
-        let id = match self.free.pop() {
-            Some(id) => {
-                self.entries[id.0 as usize] = entry;
-                id
-            }
-            None => {
-                self.entries.push(entry);
-                AclId(self.entries.len() as u32 - 1)
-            }
-        };
+        let id = AclId(self.entries.insert(InternedAcl { list, users: 0 }) as u32);
         let (entries, state) = (&self.entries, &self.hash_state);
         self.index.insert_unique(hash, id, |id| hash_of(state, &entries[id.0 as usize].list));
         id
@@ -113,8 +102,7 @@ impl AclTable {
         if let Ok(found) = self.index.find_entry(hash, |other| *other == id) {
             found.remove();
         }
-        self.entries[id.0 as usize].list = Arc::new([]);
-        self.free.push(id);
+        self.entries.remove(id.0 as usize);
         if self.last == id {
             self.last = AclId::OPEN;
         }

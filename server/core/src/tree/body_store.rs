@@ -30,8 +30,7 @@ struct SizeClass {
 #[derive(Debug, Default)]
 pub(super) struct BodyStore {
     classes: Vec<SizeClass>,
-    long: Vec<Box<[u8]>>,
-    free_long: Vec<u32>,
+    long: slab::Slab<Box<[u8]>>,
 }
 
 /// Returns the chunk of a slot and its offset there.
@@ -85,7 +84,7 @@ impl BodyStore {
         let length = first.len() + second.len();
         if length > SLOT_LENGTH_MAX {
             let body = [first, second].concat().into_boxed_slice();
-            return self.insert_long(body);
+            return Slot(self.long.insert(body) as u32);
         }
         let class = class_of(length);
         if class == 0 {
@@ -102,15 +101,6 @@ impl BodyStore {
         front.copy_from_slice(first);
         back.copy_from_slice(second);
         slot
-    }
-
-    fn insert_long(&mut self, body: Box<[u8]>) -> Slot {
-        if let Some(number) = self.free_long.pop() {
-            self.long[number as usize] = body;
-            return Slot(number);
-        }
-        self.long.push(body);
-        Slot(self.long.len() as u32 - 1)
     }
 
     pub fn get(&self, slot: Slot, length: usize) -> &[u8] {
@@ -139,8 +129,7 @@ impl BodyStore {
 
     pub fn remove(&mut self, slot: Slot, length: usize) {
         if length > SLOT_LENGTH_MAX {
-            self.long[slot.0 as usize] = Box::default();
-            self.free_long.push(slot.0);
+            self.long.remove(slot.0 as usize);
             return;
         }
         let class = class_of(length);

@@ -49,7 +49,7 @@ pub(super) struct ZabState {
     /// Committed transactions were lost from the disk.
     incomplete: bool,
     initialize: bool,
-    random: u64,
+    random: fastrand::Rng,
 }
 
 impl ZabState {
@@ -82,7 +82,7 @@ impl ZabState {
             syncs: VecDeque::new(),
             incomplete: recovered.incomplete,
             initialize: recovered.initialize && !recovered.incomplete,
-            random: identity.seed,
+            random: fastrand::Rng::with_seed(identity.seed),
         }
     }
 
@@ -138,13 +138,9 @@ impl ZabState {
         }
     }
 
-    /// Returns a pseudorandom number below `bound` (SplitMix64).
+    /// Returns a pseudorandom number below `bound`.
     pub(super) fn random_below(&mut self, bound: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound.max(1)
+        self.random.u64(..bound.max(1))
     }
 
     /// Writes acceptedEpoch. The promise may be sent once the ticket is durable.

@@ -1,48 +1,37 @@
-//! A table of records that refer to each other by number. No I/O.
+//! A slab with 32-bit keys, which halves the size of the links between watches.
 
 /// No record.
 pub(super) const NONE: u32 = u32::MAX;
 
-/// Records by number. Numbers of removed records are reused.
 #[derive(Debug)]
-pub(super) struct Slab<T> {
-    records: Vec<Option<T>>,
-    free: Vec<u32>,
-}
+pub(super) struct Slab<T>(::slab::Slab<T>);
 
 impl<T> Slab<T> {
     pub fn new() -> Slab<T> {
-        Slab { records: Vec::new(), free: Vec::new() }
+        Slab(::slab::Slab::new())
     }
 
     pub fn insert(&mut self, record: T) -> u32 {
-        if let Some(number) = self.free.pop() {
-            self.records[number as usize] = Some(record);
-            return number;
-        }
-        self.records.push(Some(record));
-        self.records.len() as u32 - 1
+        self.0.insert(record) as u32
     }
 
     pub fn remove(&mut self, number: u32) {
-        self.records[number as usize] = None;
-        self.free.push(number);
+        self.0.remove(number as usize);
     }
 
     pub fn is_empty(&self) -> bool {
-        self.records.len() == self.free.len()
+        self.0.is_empty()
     }
 
-    /// Returns the record with a number, if it exists.
     pub fn get(&self, number: u32) -> Option<&T> {
-        self.records.get(number as usize)?.as_ref()
+        self.0.get(number as usize)
     }
 
     /// Returns the records with `max` numbers from `first` on, or `None` if there are no such
     /// numbers.
     pub fn part(&self, first: usize, max: usize) -> Option<impl Iterator<Item = &T>> {
-        let rest = self.records.get(first..).filter(|rest| !rest.is_empty())?;
-        Some(rest[..max.min(rest.len())].iter().flatten())
+        let numbers = first..self.0.capacity();
+        (!numbers.is_empty()).then(|| numbers.take(max).filter_map(|number| self.0.get(number)))
     }
 }
 
@@ -50,13 +39,12 @@ impl<T> std::ops::Index<u32> for Slab<T> {
     type Output = T;
 
     fn index(&self, number: u32) -> &T {
-        // Links never refer to removed records.
-        self.records[number as usize].as_ref().expect("link to a removed record")
+        &self.0[number as usize]
     }
 }
 
 impl<T> std::ops::IndexMut<u32> for Slab<T> {
     fn index_mut(&mut self, number: u32) -> &mut T {
-        self.records[number as usize].as_mut().expect("link to a removed record")
+        &mut self.0[number as usize]
     }
 }
