@@ -516,7 +516,7 @@ impl Filesystem {
     }
 
     /// Returns the attributes as a caller sees them, who may have named an open file. A writing
-    /// process sees the future length, and a thread that has opened the file for reading sees the
+    /// process sees the future length, and one that has opened the file for reading sees the
     /// length of the value that it reads. Other callers see the committed length, except while a
     /// program reads and writes the file: the kernel has only one length for all, and such a
     /// program relies on it.

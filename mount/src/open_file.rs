@@ -351,9 +351,9 @@ impl OpenFile {
         (!self.has_read_all && !self.take_anew).then_some(value.data.len())
     }
 
-    /// Returns the same if this thread opened the file for reading.
-    pub fn length_being_read(&self, thread: u32) -> Option<usize> {
-        self.length_held().filter(|_| thread != 0 && thread == self.opener)
+    /// Returns the thread that opened the file for reading, and [`OpenFile::length_held`].
+    pub fn reader(&self) -> Option<(u32, usize)> {
+        self.length_held().filter(|_| self.opener != 0).map(|length| (self.opener, length))
     }
 
     /// Returns whether there are pending changes.

@@ -200,6 +200,34 @@ for round in range(20):
     );
 }
 
+fn every_thread_sees_the_length_of_the_value_that_its_process_opened(world: &World) {
+    prints_the_same_as_on_tmpfs(
+        world,
+        r#"
+import threading
+open(M + '/f', 'w').write('a long value')
+file = os.open(M + '/f', os.O_RDONLY)
+open(N + '/new', 'w').write('short')
+os.rename(N + '/new', N + '/f')
+while subprocess.check_output(['cat', M + '/f']) != b'short':
+    time.sleep(0.01)
+threading.Thread(target=lambda: print(os.read(file, os.fstat(file).st_size))).start()
+"#,
+    );
+}
+
+fn truncate_applies_after_earlier_writes(world: &World) {
+    prints_the_same_as_on_tmpfs(
+        world,
+        r#"
+with open(M + '/f', 'w') as file:
+    file.write('abcdef'); file.flush()
+    os.truncate(M + '/f', 2)
+print(open(M + '/f').read())
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &[]);
     a_rename_before_close_publishes_the_written_data,
     an_open_file_description_lock_ends_with_the_last_close,
@@ -209,4 +237,6 @@ on_znoded![|server| &znodefs_tests::World::of(server, &[]);
     a_descriptor_shows_one_value_while_the_file_is_replaced,
     a_file_can_be_mapped_shared_for_reading,
     sendfile_copies_a_value_that_has_grown_completely,
+    every_thread_sees_the_length_of_the_value_that_its_process_opened,
+    truncate_applies_after_earlier_writes,
 ];

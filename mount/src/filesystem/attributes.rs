@@ -99,6 +99,7 @@ impl Filesystem {
     /// truncate: committed immediately.
     async fn truncate(&self, caller: Caller, number: u64, size: u64) -> Result<(), Errno> {
         self.handles.settled(number).await;
+        self.commit_of_same_process(caller, number).await?;
         let inode = self.live_inode(number)?;
         if inode.view.is_directory() {
             return Err(Errno::EISDIR);

@@ -19,7 +19,7 @@ impl Caller {
 
     /// Returns the PID of the calling thread, or 0 if unknown.
     pub fn process(&self) -> u32 {
-        if is_first_thread(self.thread) {
+        if is_thread_of(self.thread, self.thread) {
             return self.thread;
         }
         self.status().as_deref().and_then(thread_group).unwrap_or(0)
@@ -53,11 +53,10 @@ impl Caller {
     }
 }
 
-/// Returns whether this thread is the first one of its process, whose PID is then the same. This takes a
-/// fraction of the time of reading `/proc`.
-fn is_first_thread(thread: u32) -> bool {
+/// Returns whether a thread belongs to a process. This takes a fraction of the time of reading `/proc`.
+pub fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: signal 0 is not sent, only its target is looked up.
-    let result = unsafe { libc::syscall(libc::SYS_tgkill, thread, thread, 0) };
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
     // EPERM: it was found, but belongs to another user.
     result == 0 || nix::errno::Errno::last() == nix::errno::Errno::EPERM
 }

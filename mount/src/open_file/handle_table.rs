@@ -1,5 +1,6 @@
 //! Open files and directories by their handles, and pending commits of closed files. No I/O.
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use znodefs::SessionId;
 
 use crate::filesystem::listing::DirectoryListing;
-use crate::kernel::caller::Caller;
+use crate::kernel::caller::{Caller, is_thread_of};
 use crate::open_file::OpenFile;
 use crate::view::journal::Moment;
 
@@ -227,15 +228,24 @@ impl HandleTable {
             return file.pending_length(length).or_else(|| file.length_held());
         }
         let files = tables.files.get(&inode)?;
-        let mut process = None;
-        files.iter().rev().find_map(|file| {
+        let process = LazyCell::new(|| caller.process());
+        let own = files.iter().rev().find_map(|file| {
             let file = file.file.lock();
             let Some(pending) = file.pending_length(length) else {
-                return file.length_being_read(caller.thread);
+                return file
+                    .reader()
+                    .filter(|(thread, _)| *thread == caller.thread)
+                    .map(|(_, held)| held);
             };
-            let process = *process.get_or_insert_with(|| caller.process());
-            (file.is_opened_by(process) || file.mode().read).then_some(pending)
-        })
+            (file.is_opened_by(*process) || file.mode().read).then_some(pending)
+        });
+        let readers = files.iter().filter_map(|file| file.file.lock().reader());
+        if own.is_some() || readers.clone().all(|(_, held)| held == length) {
+            return own;
+        }
+        // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the process
+        // reads several values, the longest cuts none of them short.
+        readers.filter(|(thread, _)| is_thread_of(*process, *thread)).map(|(_, held)| held).max()
     }
 
     /// Returns whether a process that has an inode open may see another length than `length`, the

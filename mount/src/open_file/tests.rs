@@ -195,10 +195,9 @@ fn the_first_commit_of_a_new_file_keeps_the_part_that_another_open_file_has_writ
 #[test]
 fn a_reader_sees_the_length_of_the_value_that_it_reads_until_it_has_read_it() {
     let mut file = opened(READ, "hello");
-    assert_eq!(file.length_being_read(SHELL), Some(5));
-    assert_eq!(file.length_being_read(CHILD), None);
+    assert_eq!(file.reader(), Some((SHELL, 5)));
     assert_eq!(read(&mut file, 0), "hello");
-    assert_eq!(file.length_being_read(SHELL), None, "tail -f waits for what comes next");
+    assert_eq!(file.reader(), None, "tail -f waits for what comes next");
 }
 
 #[test]
