@@ -53,6 +53,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   timeout=SECS             session timeout: how long ephemerals outlive a lost connection (10)
   connect_timeout=SECS     how long to wait for the first server to answer (10)
   nonempty                 mount over a directory that is not empty
+  sync                     commit every write immediately instead of at close
   strict_chmod             reject every chown, and chmod where it does not bind other clients
   nocache                  disable caching: every access asks the servers
   jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)

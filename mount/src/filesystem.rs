@@ -102,6 +102,7 @@ struct DisplaySettings {
     default_umask: u16,
     read_only: bool,
     strict_chmod: bool,
+    sync: bool,
     /// Whether only the owner and root may access the mount, so that the root directory must be
     /// closed to others.
     closed_to_others: bool,
@@ -175,6 +176,7 @@ impl Filesystem {
             default_umask: options.umask.unwrap_or(options.default_umask),
             read_only: options.read_only,
             strict_chmod: options.strict_chmod,
+            sync: options.sync,
             closed_to_others: options.allow_root && !options.allow_other,
             identities: ProvedIdentities::new(options.identities.clone()),
         };

@@ -430,6 +430,7 @@ fn mount_options(plan: &MountPlan) -> MountOptions {
         default_umask: default_umask(),
         read_only: options.read_only,
         strict_chmod: options.strict_chmod,
+        sync: options.sync,
         allow_other: options.access == Access::Everyone,
         allow_root: options.access == Access::OwnerAndRoot,
         identities: plan.credentials.iter().map(Credential::identity).collect(),

@@ -42,6 +42,12 @@ fn only_the_mounting_user_has_access_by_default(server: &mut dyn Server) {
     assert_eq!(list(&open).ok(), "x\n");
 }
 
+fn sync_publishes_writes_to_a_file_that_stays_open(server: &mut dyn Server) {
+    let world = World::of(server, &["-o", "sync"]);
+    let program = r#"import os; os.write(os.open("pid", os.O_CREAT | os.O_WRONLY), b"7"); os.system("cat pid")"#;
+    assert_eq!(world.sh(&format!("/usr/bin/python3 -c '{program}'")).ok(), "7");
+}
+
 fn strict_chmod_rejects_modes_that_other_clients_can_ignore(server: &mut dyn Server) {
     let world = World::of(server, &["-o", "strict_chmod"]);
     world.sh("touch f").ok();
@@ -89,6 +95,7 @@ on_znoded![
     ro_rejects_changes_and_allows_reads,
     uid_gid_and_umask_are_shown,
     only_the_mounting_user_has_access_by_default,
+    sync_publishes_writes_to_a_file_that_stays_open,
     strict_chmod_rejects_modes_that_other_clients_can_ignore,
     chmod_with_credentials_restricts_other_clients,
     options_for_fstab_are_ignored_and_dashes_accepted,

@@ -56,6 +56,8 @@ pub struct Options {
     pub allow_nonempty: bool,
     /// `strict_chmod`: reject chmod where it does not bind other clients.
     pub strict_chmod: bool,
+    /// `sync`: commit every write immediately.
+    pub sync: bool,
     /// `noexec`: do not run programs from the mount.
     pub no_exec: bool,
     /// `timeout=`, `session_timeout=`: the requested session timeout.
@@ -90,6 +92,7 @@ impl Default for Options {
             subtype: String::from("znodefs"),
             allow_nonempty: false,
             strict_chmod: false,
+            sync: false,
             no_exec: false,
             session_timeout: SESSION_TIMEOUT_DEFAULT,
             connect_timeout: CONNECT_TIMEOUT_DEFAULT,
@@ -195,6 +198,8 @@ const KNOWN: &[&str] = &[
     "subtype",
     "nonempty",
     "strict_chmod",
+    "sync",
+    "async",
     "timeout",
     "session_timeout",
     "connect_timeout",
@@ -215,7 +220,6 @@ const KNOWN: &[&str] = &[
 /// that it does not have.
 const IGNORED: &[&str] = &[
     "_netdev",
-    "async",
     "atime",
     "attr_timeout",
     "auto",
@@ -261,7 +265,6 @@ const IGNORED: &[&str] = &[
     "silent",
     "strictatime",
     "suid",
-    "sync",
     "use_ino",
     "user",
     "users",
@@ -333,6 +336,8 @@ impl Options {
             // takes over after a crash.
             "default_permissions" | "auto_unmount" => {}
             "nonempty" => self.allow_nonempty = true,
+            "sync" => self.sync = true,
+            "async" => self.sync = false,
             "strict_chmod" => self.strict_chmod = true,
             "noexec" => self.no_exec = true,
             "nocache" => self.no_cache = true,
@@ -557,7 +562,7 @@ mod tests {
     fn options_of_fstab_and_systemd_are_ignored() {
         let list = "defaults,_netdev,nofail,noauto,user,users,nouser,x-systemd.automount,\
                     x-systemd.idle-timeout=60,X-mount.mkdir=0755,nosuid,suid,nodev,dev,exec,noatime,\
-                    relatime,async,sync,max_read=131072,auto_unmount,default_permissions";
+                    relatime,async,max_read=131072,auto_unmount,default_permissions";
         assert_eq!(parse(list).unwrap(), Options::default());
     }
 

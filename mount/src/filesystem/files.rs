@@ -255,10 +255,10 @@ impl Filesystem {
         })
     }
 
-    /// Returns whether every change is committed before its call returns: with `O_SYNC`, and for
-    /// removed files, which need no server.
+    /// Returns whether every change is committed before its call returns: with `O_SYNC` or `-o sync`,
+    /// and for removed files, which need no server.
     pub(super) fn commits_at_once(&self, file: &FileHandle) -> bool {
-        file.synchronous || file.file.lock().is_detached()
+        file.synchronous || self.settings.sync || file.file.lock().is_detached()
     }
 
     /// Returns the error for a file that becomes too long, and logs it once for each open file.

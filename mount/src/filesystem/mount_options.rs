@@ -18,6 +18,8 @@ pub struct MountOptions {
     pub read_only: bool,
     /// Reject chown, and chmod where it does not bind other clients, with EPERM.
     pub strict_chmod: bool,
+    /// `sync`: commit every write immediately.
+    pub sync: bool,
     /// Allow all users.
     pub allow_other: bool,
     /// Allow root as well as the owner.
@@ -42,6 +44,7 @@ impl Default for MountOptions {
             default_umask: 0,
             read_only: false,
             strict_chmod: false,
+            sync: false,
             allow_other: false,
             allow_root: false,
             identities: Vec::new(),
