@@ -1,19 +1,22 @@
 //! The file system's source of time. The simulator provides its own.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::kernel::Waiting;
 
-/// Measures elapsed time and sleeps.
+/// Reads clocks and sleeps.
 pub trait Timer: Send + Sync + 'static {
     /// Returns the time since some moment before the mount.
     fn now(&self) -> Duration;
+
+    /// Returns the time of the wall clock.
+    fn wall(&self) -> SystemTime;
 
     /// Waits.
     fn sleep(&self, duration: Duration) -> Waiting<()>;
 }
 
-/// The timer based on the system's monotonic clock.
+/// The timer based on the system's clocks.
 pub struct SystemTimer {
     start: Instant,
 }
@@ -29,6 +32,11 @@ impl SystemTimer {
 impl Timer for SystemTimer {
     fn now(&self) -> Duration {
         self.start.elapsed()
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
+    fn wall(&self) -> SystemTime {
+        SystemTime::now()
     }
 
     fn sleep(&self, duration: Duration) -> Waiting<()> {

@@ -322,7 +322,7 @@ impl Filesystem {
         self.handles.settled(number).await;
         let inode = self.inode(number)?;
         if inode.presence != Presence::Live {
-            return self.attributes(&self.view.lock(), number).ok_or(Errno::ESTALE);
+            return self.attributes(&mut self.view.lock(), number).ok_or(Errno::ESTALE);
         }
         let asked = self.look_ahead(inode.parent, &inode.name);
         let znode = match self.fetch_asked(&inode.path, Some(&inode.znode), asked).await {
@@ -333,7 +333,7 @@ impl Filesystem {
         };
         let mut view = self.view.lock();
         view.inodes.update(number, znode);
-        self.attributes(&view, number).ok_or(Errno::ESTALE)
+        self.attributes(&mut view, number).ok_or(Errno::ESTALE)
     }
 
     /// Returns the cached attributes of an inode, or `None` if a pending commit of a closed file
@@ -342,7 +342,7 @@ impl Filesystem {
         if !self.handles.is_settled(number) {
             return None;
         }
-        self.attributes(&self.view.lock(), number)
+        self.attributes(&mut self.view.lock(), number)
     }
 
     /// `ACCESS`: checks whether the caller has the permissions in `wanted`, as in access(2).
@@ -535,10 +535,10 @@ impl Filesystem {
     }
 
     /// Returns the attributes of an inode with the pending changes of its open files.
-    fn attributes(&self, view: &KernelView, number: u64) -> Option<FileAttr> {
-        let inode = view.inodes.get(number)?;
-        let stat = &inode.znode.stat;
+    fn attributes(&self, view: &mut KernelView, number: u64) -> Option<FileAttr> {
+        let inode = view.inodes.get(number)?.clone();
         let directory = inode.view.is_directory();
+        let stat = &self.dated(view, &inode.path, inode.znode.stat, directory);
         let length = stat.data_length.max(0) as usize;
         let is_removed = inode.presence != Presence::Live;
         let size = if directory {
@@ -559,9 +559,20 @@ impl Filesystem {
         let kind = inode.view.file_type();
         let perm = if kind == FileType::Symlink { 0o777 } else { permissions };
         let (mtime, atime) = metadata.times(stat, directory);
-        let changed = natural_time(stat, directory);
+        // ZooKeeper does not date changes of the ACL either, which stores mode, owner and times.
+        let changed =
+            natural_time(stat, directory) + Duration::from_micros((stat.aversion as u32).into());
         let attributes = self.attributes_of(inode.number, kind, perm, changed);
         Some(FileAttr { size, blocks, perm, nlink, uid, gid, mtime, atime, ..attributes })
+    }
+
+    /// Returns a stat whose `mtime` includes the last change of a directory's entries.
+    fn dated(&self, view: &mut KernelView, path: &str, stat: Stat, is_directory: bool) -> Stat {
+        if !is_directory {
+            return stat;
+        }
+        let wall = self.clock.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        view.directory_times.date(path, stat, self.clock.now(), wall)
     }
 
     /// Returns the attributes that represent a missing name.

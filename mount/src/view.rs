@@ -8,6 +8,7 @@
 //! on znodes and drives this state machine.
 
 pub mod announced;
+mod directory_times;
 pub mod echo;
 mod expiring;
 pub mod inode_table;
@@ -36,6 +37,7 @@ use crate::locks::path::OWN_ZNODE;
 use crate::metadata::permission::ProvedIdentities;
 
 use announced::{Announced, AnnouncedKind, Child};
+use directory_times::DirectoryTimes;
 use echo::{Decided, EchoFilter, Happening, ZnodeChange};
 use expiring::Expiring;
 use inode_table::{Inode, InodeTable, InodeView, Presence, Znode};
@@ -113,6 +115,8 @@ pub struct KernelView {
     pub values: ValueCache<Arc<str>>,
     /// The contents of removed files that the kernel still holds, by inode.
     pub removed: ValueCache<u64>,
+    /// When the entries of directories have changed.
+    pub directory_times: DirectoryTimes,
     options: ViewOptions,
     echoes: EchoFilter,
     journal: Journal,
@@ -156,6 +160,7 @@ impl KernelView {
             announced: Announced::default(),
             values: ValueCache::new(options.value_bytes_max),
             removed: ValueCache::new(options.value_bytes_max),
+            directory_times: DirectoryTimes::new(),
             options,
             echoes: EchoFilter::default(),
             journal: Journal::default(),
@@ -196,6 +201,7 @@ impl KernelView {
                 self.echoes.event(change, &mut decided);
             }
             ViewInput::Session { state, answered } => {
+                self.directory_times.missed(now);
                 self.session_changed(state, answered, effects)
             }
         }

@@ -228,6 +228,25 @@ print(open(M + '/f').read())
     );
 }
 
+fn a_directory_has_the_time_of_its_last_change(world: &World) {
+    prints_the_same_as_on_tmpfs(
+        world,
+        r#"
+os.mkdir(M + '/d')
+created = os.stat(M + '/d').st_mtime
+while time.time() < created + 1.1:
+    time.sleep(0.1)
+open(N + '/d/x', 'w').close()
+while not os.listdir(M + '/d'):
+    time.sleep(0.01)
+changed = os.stat(M + '/d').st_mtime
+print(created + 1 < changed <= time.time())
+os.rename(M + '/d', M + '/e')
+print(os.stat(M + '/e').st_mtime >= changed)
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &[]);
     a_rename_before_close_publishes_the_written_data,
     an_open_file_description_lock_ends_with_the_last_close,
@@ -239,4 +258,5 @@ on_znoded![|server| &znodefs_tests::World::of(server, &[]);
     sendfile_copies_a_value_that_has_grown_completely,
     every_thread_sees_the_length_of_the_value_that_its_process_opened,
     truncate_applies_after_earlier_writes,
+    a_directory_has_the_time_of_its_last_change,
 ];

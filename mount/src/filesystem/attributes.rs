@@ -1,7 +1,6 @@
 //! Changing attributes: `SETATTR` for truncate, touch, chmod and chown.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, TimeOrNow};
 use znodefs::client::{Error, Operations};
@@ -229,10 +228,11 @@ impl Filesystem {
         }
         let inode = self.inode(number)?;
         let is_directory = inode.view.is_directory();
-        let now = now();
+        let now = self.clock.wall();
         let stored = self.store(number, |znode| {
             let mut metadata = Metadata::of(&znode.acl);
-            let (modified, accessed) = metadata.times(&znode.stat, is_directory);
+            let stat = self.dated(&mut self.view.lock(), &inode.path, znode.stat, is_directory);
+            let (modified, accessed) = metadata.times(&stat, is_directory);
             let new = |asked, old| match asked {
                 Some(TimeOrNow::SpecificTime(time)) => nanoseconds(time),
                 Some(TimeOrNow::Now) => nanoseconds(now),
@@ -318,9 +318,4 @@ impl Filesystem {
         let inode = self.inode(number)?;
         if inode.presence == Presence::Live { Ok(inode) } else { Err(Errno::ESTALE) }
     }
-}
-
-#[allow(clippy::disallowed_methods, reason = "programs request the current time")]
-pub(super) fn now() -> SystemTime {
-    SystemTime::now()
 }

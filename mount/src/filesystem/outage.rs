@@ -77,9 +77,9 @@ impl Filesystem {
 
     /// Returns the last known attributes of an inode.
     pub(super) fn last_attributes(&self, number: u64, memory: Memory) -> Option<FileAttr> {
-        let view = self.view.lock();
+        let mut view = self.view.lock();
         view.inodes.get(number).filter(|inode| memory.permits(inode))?;
-        self.attributes(&view, number)
+        self.attributes(&mut view, number)
     }
 
     /// Returns the servers' answer or, after a timeout, the last known one.

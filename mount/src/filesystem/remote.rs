@@ -279,7 +279,7 @@ impl Filesystem {
         }
         let mut view = self.view.lock();
         view.replayed_attributes(number).ok_or(Errno::ESTALE)?;
-        let known = self.attributes(&view, number).ok_or(Errno::ESTALE)?;
+        let known = self.attributes(&mut view, number).ok_or(Errno::ESTALE)?;
         // In a shared mount the kernel checks permissions, and asks again before it denies access.
         // The helper only repeats completed changes, so it gets full access. The reply is not
         // cached, so other users are checked against the actual bits.

@@ -8,7 +8,6 @@ use znodefs::client::{Error, Operations};
 use znodefs::wire::Response;
 use znodefs::{ErrorCode, Stat, Zxid, path};
 
-use super::attributes::now;
 use super::create::parse_new;
 use super::remove::existing_name;
 use super::rename_plan::{
@@ -137,7 +136,7 @@ impl Filesystem {
         let target_known = self.settled_znode(to.parent, &to.shown).await;
         let target = self.fetch(&to.path, target_known.as_ref()).await?;
         let session = self.znodes.service().session_id();
-        let renamer = Renamer { session, now: nanoseconds(now()) };
+        let renamer = Renamer { session, now: nanoseconds(self.clock.wall()) };
         let collected = match &target {
             Some(_) if kind == RenameKind::NoReplace => return Err(Errno::EEXIST),
             Some(target) => {
@@ -353,6 +352,8 @@ impl Filesystem {
                 if length > LENGTH_MAX {
                     return Err(Errno::EXDEV);
                 }
+                let is_directory = stat.num_children > 0 || data.is_none();
+                let stat = self.dated(&mut self.view.lock(), &path, stat, is_directory);
                 sources.push(MovedZnode { path, data, stat, acl });
             }
         }

@@ -28,6 +28,9 @@ impl KernelView {
             self.save_last_read(now, &change.path);
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
+        if let Some(parent) = parent {
+            self.directory_times.note(parent, now);
+        }
         let paths = [Some(change.path.as_str()), parent];
         for path in paths.into_iter().flatten() {
             self.inodes.note_change(path, change.after);

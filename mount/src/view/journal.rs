@@ -27,7 +27,7 @@ pub struct Journal {
     latest: VecDeque<Touched>,
 }
 
-fn hash(path: &str) -> u64 {
+pub(super) fn hash(path: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     path.hash(&mut hasher);
     hasher.finish()

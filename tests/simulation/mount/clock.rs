@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -59,6 +59,11 @@ impl VirtualClock {
 impl Timer for VirtualClock {
     fn now(&self) -> Duration {
         Duration::from_micros(self.now_us())
+    }
+
+    fn wall(&self) -> SystemTime {
+        // Ahead of the servers, so that renames store times.
+        SystemTime::UNIX_EPOCH + Duration::from_secs(2000) + self.now()
     }
 
     fn sleep(&self, duration: Duration) -> Waiting<()> {

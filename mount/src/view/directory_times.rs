@@ -1,0 +1,121 @@
+//! Dates the changes of directory entries, which ZooKeeper only counts.
+//!
+//! A change gets the time of its event. A change that the mount did not see gets the latest time at
+//! which it can have happened, such as the start of the mount. So a time never goes back, and a
+//! program that removes old directories never takes a used one for old.
+
+use std::time::Duration;
+
+use lru::LruCache;
+use znodefs::{Stat, Zxid};
+
+use super::journal::hash;
+
+const DIRECTORIES_MAX: usize = 1 << 16;
+
+/// The last changes of directories. Durations are times of the monotonic clock.
+pub struct DirectoryTimes {
+    /// By the hash of the path, since paths can be very long.
+    directories: LruCache<u64, LastChange>,
+    /// Changes before this time may be missing in `directories`.
+    complete_since: Duration,
+}
+
+#[derive(Clone, Copy, Default)]
+struct LastChange {
+    at: Duration,
+    /// Whether `at` is later than the change that `pzxid` and `mtime` describe.
+    is_pending: bool,
+    pzxid: Option<Zxid>,
+    mtime: i64,
+}
+
+impl DirectoryTimes {
+    pub fn new() -> DirectoryTimes {
+        DirectoryTimes { directories: LruCache::unbounded(), complete_since: Duration::ZERO }
+    }
+
+    /// Records that an entry of a directory was created or deleted.
+    pub fn note(&mut self, directory: &str, now: Duration) {
+        let last = self.last_change(directory);
+        (last.at, last.is_pending) = (now, true);
+    }
+
+    /// Records that events may have been lost until now.
+    pub fn missed(&mut self, now: Duration) {
+        self.complete_since = now;
+    }
+
+    /// Returns a directory's stat with an `mtime` from which
+    /// [`natural_time`](crate::metadata::natural_time) computes the time of its last change.
+    /// `wall` is the time since 1970 at `now`.
+    pub fn date(&mut self, directory: &str, stat: Stat, now: Duration, wall: Duration) -> Stat {
+        if stat.cversion == 0 {
+            return stat;
+        }
+        let complete_since = self.complete_since;
+        let last = self.last_change(directory);
+        if last.pzxid < Some(stat.pzxid) {
+            let is_unreported = !std::mem::take(&mut last.is_pending) && last.pzxid.is_some();
+            last.at = if is_unreported { now } else { last.at.max(complete_since) };
+            let counted = Duration::from_micros((stat.cversion as u32).into());
+            let time = wall.saturating_sub(now.saturating_sub(last.at) + counted);
+            last.mtime = last.mtime.max(time.as_millis() as i64);
+            last.pzxid = Some(stat.pzxid);
+        }
+        Stat { mtime: stat.mtime.max(last.mtime), ..stat }
+    }
+
+    fn last_change(&mut self, directory: &str) -> &mut LastChange {
+        let key = hash(directory);
+        self.directories.promote(&key);
+        if self.directories.len() > DIRECTORIES_MAX
+            && let Some((_, dropped)) = self.directories.pop_lru()
+        {
+            // Times are rounded to milliseconds, which must not make the next one earlier.
+            self.complete_since = self.complete_since.max(dropped.at + Duration::from_millis(1));
+        }
+        self.directories.get_or_insert_mut(key, LastChange::default)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the time of `/d` after some changes, in seconds since the start of the mount.
+    fn time(times: &mut DirectoryTimes, changes: i32, now: u64) -> i64 {
+        let stat = Stat { cversion: changes, pzxid: Zxid(changes.into()), ..Stat::default() };
+        let (now, wall) = (Duration::from_secs(now), Duration::from_secs(1000 + now));
+        (times.date("/d", stat, now, wall).mtime + 500) / 1000 - 1000
+    }
+
+    #[test]
+    fn a_change_has_the_time_of_its_event() {
+        let mut times = DirectoryTimes::new();
+        times.note("/d", Duration::from_secs(5));
+        assert_eq!(time(&mut times, 1, 60), 5);
+        times.missed(Duration::from_secs(70));
+        assert_eq!(time(&mut times, 1, 80), 5, "unchanged during the outage");
+    }
+
+    #[test]
+    fn a_change_without_an_event_has_the_latest_possible_time() {
+        let mut times = DirectoryTimes::new();
+        assert_eq!(time(&mut times, 1, 10), 0);
+        assert_eq!(time(&mut times, 2, 20), 20);
+        times.note("/d", Duration::from_secs(30));
+        times.missed(Duration::from_secs(40));
+        assert_eq!(time(&mut times, 4, 50), 40);
+    }
+
+    #[test]
+    fn the_time_of_an_evicted_directory_does_not_go_back() {
+        let mut times = DirectoryTimes::new();
+        times.note("/d", Duration::from_secs(5));
+        for other in 0..=DIRECTORIES_MAX {
+            times.note(&format!("/{other}"), Duration::from_secs(6));
+        }
+        assert!((5..=6).contains(&time(&mut times, 1, 60)));
+    }
+}
