@@ -187,7 +187,7 @@ impl Filesystem {
             is_whole_tree: service.chroot().is_empty(),
             value_bytes_max: options.cached_bytes_max,
         };
-        let znodes = Znodes::new(service);
+        let znodes = Znodes::new(service, clock.clone());
         let handles = Arc::new(HandleTable::default());
         let of_locks = handles.clone();
         let locks = Locks::new(&znodes, move |lost| {

@@ -10,6 +10,8 @@ pub use crate::filesystem::{
 pub use crate::kernel::cacheable::{CacheableRequests, LookupOutcome};
 pub use crate::kernel::caller::Caller;
 pub use crate::kernel::{Forget, Kernel, Waiting};
+pub use crate::locks::LockRequest;
+pub use crate::locks::table::LockKey;
 pub use crate::naming::NAME_LENGTH_MAX;
 pub use crate::replay::process::ReplayError;
 pub use crate::replay::{ReplayAction, ReplayCommand};

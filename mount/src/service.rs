@@ -19,6 +19,8 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
 use znodefs::{Acl, CreateMode, SessionId, Zxid};
 
+use crate::clock::Timer;
+
 /// A pending request. It is executed even if the future is dropped.
 pub type PendingReply = Pin<Box<dyn Future<Output = Result<Reply, Error>> + Send>>;
 
@@ -62,6 +64,7 @@ pub trait Service: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Znodes {
     service: Arc<dyn Service>,
+    clock: Arc<dyn Timer>,
     is_absolute: bool,
     /// The number of requests sent.
     sent: Arc<AtomicU64>,
@@ -69,8 +72,8 @@ pub struct Znodes {
 
 impl Znodes {
     /// Creates the operations of a session.
-    pub fn new(service: Arc<dyn Service>) -> Znodes {
-        Znodes { service, is_absolute: false, sent: Arc::default() }
+    pub fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Znodes {
+        Znodes { service, clock, is_absolute: false, sent: Arc::default() }
     }
 
     /// Returns the number of requests sent.
@@ -102,6 +105,10 @@ impl Operations for Znodes {
 
     fn session_id(&self) -> SessionId {
         self.service.session_id()
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        self.clock.sleep(duration)
     }
 }
 

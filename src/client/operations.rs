@@ -90,6 +90,11 @@ pub trait Operations {
     /// Returns the ID of the current session.
     fn session_id(&self) -> SessionId;
 
+    /// Waits before a retry. A simulator replaces the clock here.
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(duration)
+    }
+
     /// Sends a request and converts its reply with `extract`.
     fn ask<T>(
         &self,

@@ -1,6 +1,6 @@
 //! Passes the watch events of a client to the tasks that wait for them. Does not set watches.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::oneshot;
@@ -12,7 +12,7 @@ use crate::wire::WatchedEvent;
 /// [`Sink`].
 #[derive(Clone, Default)]
 pub struct EventHub {
-    waiters: Arc<Mutex<HashMap<String, Vec<oneshot::Sender<()>>>>>,
+    waiters: Arc<Mutex<BTreeMap<String, Vec<oneshot::Sender<()>>>>>,
 }
 
 impl EventHub {
@@ -52,7 +52,7 @@ impl EventHub {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Vec<oneshot::Sender<()>>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Vec<oneshot::Sender<()>>>> {
         // No code panics while holding the lock, so the map is always consistent.
         self.waiters.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }

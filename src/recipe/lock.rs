@@ -197,7 +197,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
                 Err(error) if error.code() == Some(ErrorCode::NoNode) => {
                     match self.create_queue().await {
                         Err(error) if error.is_outage() && is_wanted() => {
-                            tokio::time::sleep(RETRY_INTERVAL).await;
+                            self.service.sleep(RETRY_INTERVAL).await;
                         }
                         result => result?,
                     }
@@ -213,7 +213,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
                     }
                 }
                 Err(error) if error.is_outage() && is_wanted() => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    self.service.sleep(RETRY_INTERVAL).await;
                 }
                 created => return created,
             }
@@ -243,7 +243,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
                 }
                 Err(Error::SessionExpired) => break,
                 Err(error) if error.is_outage() && is_wanted() => {
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    self.service.sleep(RETRY_INTERVAL).await;
                 }
                 Err(error) => return Err(error),
             }
@@ -360,7 +360,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
             };
             match result {
                 Ok(()) => {}
-                Err(error) if error.is_outage() => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(error) if error.is_outage() => self.service.sleep(RETRY_INTERVAL).await,
                 Err(error) => return Err(error),
             }
         }
@@ -391,7 +391,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
             }
             Ok(None) => true,
             Err(_) => {
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                self.service.sleep(RETRY_INTERVAL).await;
                 false
             }
         }
@@ -440,7 +440,7 @@ where
         let service = service.clone();
         tokio::spawn(async move {
             while !try_leave(&service, &ticket).await {
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                service.sleep(RETRY_INTERVAL).await;
             }
         });
     }

@@ -112,8 +112,8 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
         assert!(outcome.violation.is_none(), "{}", mount::report::describe(seed, None));
         total.add(&outcome.counts);
     }
-    let mount::Counts { looks, changes, events, outages, expiries, renames, .. } = total;
-    let tried = [looks, changes, events, outages, expiries, renames];
+    let mount::Counts { looks, changes, events, outages, expiries, renames, locks, .. } = total;
+    let tried = [looks, changes, events, outages, expiries, renames, locks];
     assert!(!tried.contains(&0), "{tried:?}");
 }
 

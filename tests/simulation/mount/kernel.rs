@@ -30,7 +30,7 @@ use super::clock::VirtualClock;
 use super::mutations::Mutation;
 use super::shared_random::SharedRandom;
 
-pub use files::ReadFile;
+pub use files::{OpenFile, ReadFile};
 pub use notified::Notified;
 
 /// The expiry time of an entry that was never valid.

@@ -8,6 +8,7 @@ mod clock;
 mod ensemble;
 mod history;
 mod kernel;
+mod locks;
 pub mod mutations;
 mod programs;
 pub mod report;
@@ -53,11 +54,12 @@ pub struct Counts {
     pub outages: u64,
     pub expiries: u64,
     pub renames: u64,
+    pub locks: u64,
 }
 
 impl Counts {
     pub fn add(&mut self, other: &Counts) {
-        let Counts { looks, changes, errors, events, outages, expiries, renames } = other;
+        let Counts { looks, changes, errors, events, outages, expiries, renames, locks } = other;
         self.looks += looks;
         self.changes += changes;
         self.errors += errors;
@@ -65,6 +67,7 @@ impl Counts {
         self.outages += outages;
         self.expiries += expiries;
         self.renames += renames;
+        self.locks += locks;
     }
 }
 
@@ -84,6 +87,7 @@ pub struct World {
     counts: Mutex<Counts>,
     violation: Mutex<Option<Violation>>,
     last_content: Mutex<usize>,
+    holders: Mutex<Vec<locks::Holder>>,
     log: Option<Mutex<Log>>,
 }
 
@@ -121,8 +125,9 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
     let ensemble = Ensemble::start(clock.clone(), random.clone(), &sessions, mutation);
-    for path in DIRECTORIES {
-        let new = CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0);
+    let locked = (locks::LOCKED, Some("x".into()));
+    for (path, data) in DIRECTORIES.map(|path| (path, None)).into_iter().chain([locked]) {
+        let new = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
         ensemble.write(&Request::Create(new));
     }
     let world = Arc::new(World {
@@ -132,6 +137,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         counts: Mutex::default(),
         violation: Mutex::default(),
         last_content: Mutex::default(),
+        holders: Mutex::default(),
         log: (detail != Detail::Nothing).then(|| Mutex::new(Log::new(detail))),
     });
     // Everything is applied before the first mount.
@@ -153,6 +159,10 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     for (mount, program) in mounts.iter().flat_map(|mount| (0..PROGRAMS).map(move |p| (mount, p))) {
         let thread = 10 * mount.number + program;
         programs.push(Box::pin(world.clone().work(mount.clone(), thread, CALLS)));
+        // Locks delay other requests, so half of the runs have none.
+        if seed % 2 == 1 {
+            programs.push(Box::pin(world.clone().contend(mount.clone(), 50 + thread, CALLS / 8)));
+        }
     }
     if random.percent(70) {
         programs.push(Box::pin(cut_connections(world.clone(), mounts.clone())));

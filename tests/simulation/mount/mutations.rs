@@ -24,10 +24,14 @@ pub enum Mutation {
     ReportFirstOfTransaction,
     /// Each read of an open file takes the newest value.
     ReopenForEachRead,
+    /// Requests for exclusive locks arrive as requests for shared ones.
+    ShareExclusiveLocks,
+    /// The mount is not notified of the last close of a file.
+    LoseReleases,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 10] = [
+    pub const ALL: [Mutation; 12] = [
         Mutation::ReplyBeforeEvents,
         Mutation::LoseAnEvent,
         Mutation::IgnoreDisconnections,
@@ -38,5 +42,7 @@ impl Mutation {
         Mutation::SkipReplays,
         Mutation::ReportFirstOfTransaction,
         Mutation::ReopenForEachRead,
+        Mutation::ShareExclusiveLocks,
+        Mutation::LoseReleases,
     ];
 }

@@ -68,7 +68,7 @@ impl Mount {
     }
 }
 
-fn caller(thread: usize) -> Caller {
+pub fn caller(thread: usize) -> Caller {
     Caller { uid: 0, gid: 0, thread: FIRST_THREAD + thread as u32 }
 }
 

@@ -123,6 +123,8 @@ impl Session {
                 continue;
             };
             self.enter(SessionState::Connected);
+            // The real client restores its watches. Waking all waiters has the same effect.
+            self.waiters.session_ended();
             loop {
                 self.send(&up);
                 tokio::select! {

@@ -3,7 +3,8 @@
 use std::ffi::OsStr;
 
 use fuser::{Errno, FileType};
-use znodefs_mount::harness::Caller;
+use znodefs::recipe::LockMode;
+use znodefs_mount::harness::{Caller, LockKey, LockRequest};
 
 use super::{Held, Machine, Origin, split};
 use crate::mount::mutations::Mutation;
@@ -18,13 +19,55 @@ pub struct ReadFile {
 }
 
 /// An open file, which holds its inode.
-struct OpenFile<'a> {
+pub struct OpenFile<'a> {
     handle: u64,
     inode: u64,
     _held: Held<'a>,
 }
 
+const WHOLE_FILE: (u64, u64) = (0, i64::MAX as u64);
+
+impl OpenFile<'_> {
+    /// As for flock(2), the open file owns the lock.
+    fn lock_key(&self) -> LockKey {
+        LockKey { inode: self.inode, owner: self.handle }
+    }
+}
+
 impl Machine {
+    pub async fn flock(
+        &self,
+        file: &OpenFile<'_>,
+        mode: LockMode,
+        waits: bool,
+    ) -> Result<(), Errno> {
+        let mode = match self.mutation {
+            Some(Mutation::ShareExclusiveLocks) => LockMode::Shared,
+            _ => mode,
+        };
+        // Thread 0 gets no signals.
+        let (key, handle, waiting) = (file.lock_key(), file.handle, waits.then_some(0));
+        let request = LockRequest { key, handle, range: WHOLE_FILE, mode, process: 0, waiting };
+        let locked = self.filesystem().lock(request).await;
+        self.before_answer();
+        locked
+    }
+
+    pub async fn unlock(&self, caller: Caller, file: &OpenFile<'_>) {
+        // The lock is released even if the commit fails.
+        let _ = self.filesystem().unlock(caller, file.lock_key(), file.handle, WHOLE_FILE).await;
+        self.before_answer();
+    }
+
+    pub async fn read_all(&self, file: &OpenFile<'_>) -> Result<bytes::Bytes, Errno> {
+        self.read_at(file.handle, 0, 4096).await
+    }
+
+    /// Writes without a commit.
+    pub fn write_at(&self, file: &OpenFile<'_>, offset: usize, data: &[u8]) -> Result<(), Errno> {
+        self.filesystem().write(file.handle, offset as u64, data).map(drop)
+    }
+
     /// Opens, reads to the end in two steps, and closes.
     pub async fn read(&self, caller: Caller, path: &str) -> Result<ReadFile, Errno> {
         let file = self.open(caller, path, libc::O_RDONLY).await?;
@@ -85,7 +128,12 @@ impl Machine {
         }
     }
 
-    async fn open(&self, caller: Caller, path: &str, flags: i32) -> Result<OpenFile<'_>, Errno> {
+    pub async fn open(
+        &self,
+        caller: Caller,
+        path: &str,
+        flags: i32,
+    ) -> Result<OpenFile<'_>, Errno> {
         let mut held = self.held();
         // After ESTALE the kernel looks up the whole path once more.
         for is_last in [false, true] {
@@ -151,12 +199,15 @@ impl Machine {
         Ok((opened.handle, inode))
     }
 
-    async fn close(&self, caller: Caller, file: OpenFile<'_>) {
+    pub async fn close(&self, caller: Caller, file: OpenFile<'_>) {
         let fs = self.filesystem();
         if let Some(file) = fs.flush_now(caller, file.handle) {
             // The release tries again.
             let _ = fs.commit(&file).await;
             self.before_answer();
+        }
+        if self.mutation == Some(Mutation::LoseReleases) {
+            return;
         }
         if let Some(closing) = fs.close(file.handle) {
             fs.finish_close(closing).await;
