@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 use znodefs_core::mutation::{self, Mutation};
 use znodefs_server::harness::{Disk, Disks, Environment, FileDisk};
 use znodefs_server::{Server, ServerConfig};
@@ -61,7 +60,6 @@ fn main() -> ExitCode {
         }
     };
     tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new("info"))
         .with_writer(std::io::stderr)
         .with_ansi(false)
         .with_target(false)

@@ -21,7 +21,9 @@ use std::time::Duration;
 
 use tracing::field::Field;
 use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
@@ -61,7 +63,7 @@ pub struct LogOptions<'a> {
     pub program: &'static std::ffi::CStr,
     /// The destination.
     pub target: &'a LogTarget,
-    /// The default filter in the syntax of [`EnvFilter`]. `RUST_LOG` overrides it.
+    /// The default filter in the syntax of [`Targets`]. `RUST_LOG` overrides it.
     pub filter: &'a str,
     /// Include the module path in each line.
     pub shows_module: bool,
@@ -92,18 +94,19 @@ pub fn start(options: &LogOptions<'_>) -> io::Result<LogEnd> {
     };
     let is_terminal = *options.target == LogTarget::StandardError && io::stderr().is_terminal();
     let queue = LogQueue::start(sink, LOG)?;
-    let filter =
-        EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(options.filter));
+    let given = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
+    let filter: Option<Targets> = given.and_then(|text| text.parse().ok());
+    let filter = filter.or_else(|| options.filter.parse().ok()).unwrap_or_default();
     let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_max_level(LevelFilter::TRACE)
         .with_target(options.shows_module)
         .with_ansi(is_terminal)
         .fmt_fields(debug_fn(write_field).delimited(" "))
         .with_writer(LogWriter(Arc::clone(&queue)));
     // Fails only on a second call in the same process, which keeps the first subscriber.
     let _ = match is_timed {
-        true => builder.try_init(),
-        false => builder.without_time().try_init(),
+        true => builder.finish().with(filter).try_init(),
+        false => builder.without_time().finish().with(filter).try_init(),
     };
     if *options.target == LogTarget::StandardError {
         let _ = QUEUE.set(Arc::clone(&queue));
