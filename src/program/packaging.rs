@@ -63,6 +63,11 @@ fn generate(command: Command, manual: Manual, kind: &OsStr) -> io::Result<Option
     } else if let Some(shell) = SHELLS.iter().find(shell) {
         let name = command.get_name();
         shell.write_registration(COMPLETE, name, name, name, &mut text)?;
+        if shell.name() == "zsh" {
+            // zsh runs an installed script at the first Tab, and expects completions from that run.
+            let completer = format!("_clap_dynamic_completer_{}", name.replace('-', "_"));
+            writeln!(text, "if [[ $funcstack[1] == _{name} ]]; then {completer}; fi")?;
+        }
     } else {
         return Ok(None);
     }
