@@ -1,5 +1,6 @@
 //! The command `znode`, and the help of all programs.
 
+mod container;
 mod help;
 mod large_values;
 mod manual;

@@ -1,0 +1,125 @@
+//! The entry point of the container image, without a container engine.
+
+use std::process::Command;
+use std::time::Duration;
+
+use znodefs_tests::binaries::source_directory;
+use znodefs_tests::{Directory, Process, Ran, Shell, binary, free_port, wait_for};
+
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// The volumes and the client port of one container.
+struct Container {
+    directory: Directory,
+    port: u16,
+}
+
+impl Container {
+    fn new() -> Container {
+        Container { directory: Directory::new(), port: free_port() }
+    }
+
+    fn command(&self, variables: &[(&str, &str)]) -> Command {
+        let programs = binary("znoded").parent().expect("a directory").display().to_string();
+        let mut command = Command::new(source_directory().join("scripts/container/entrypoint"));
+        command.env_clear().current_dir(&*self.directory);
+        command.env("PATH", format!("{programs}:/usr/bin:/bin")).env("TMPDIR", ".");
+        command.env("ZOO_CONF_DIR", ".").env("ZOO_DATA_DIR", "data").env("ZOO_DATA_LOG_DIR", "log");
+        command.env("ZOO_USER", "root").env("ZOO_ADMINSERVER_ENABLED", "false");
+        command.envs(variables.iter().copied());
+        command
+    }
+
+    fn start(&self, variables: &[(&str, &str)]) -> Process {
+        Process::spawn(&mut self.command(variables), &self.directory.join("output"))
+    }
+
+    fn sh(&self, script: &str) -> Ran {
+        Shell::new(&self.directory)
+            .variable("ZNODE", binary("znode").display())
+            .variable("ZNODE_SERVERS", format!("127.0.0.1:{}", self.port))
+            .variable("PORT", self.port)
+            .sh(script)
+    }
+
+    #[track_caller]
+    fn wait_for_success(&self, script: &str) {
+        let done = wait_for(LIMIT, || (self.sh(script).code == 0).then_some(()));
+        assert!(done.is_some(), "{script}: {}", self.sh("cat output").output());
+    }
+}
+
+#[test]
+fn containers_form_an_ensemble_with_the_wildcard_address_for_themselves() {
+    let containers = [(); 3].map(|()| Container::new());
+    let ports = containers.each_ref().map(|one| (free_port(), free_port(), one.port));
+    let processes = [1, 2, 3].map(|own| {
+        let lines = [1, 2, 3].map(|id| {
+            let host = if id == own { "0.0.0.0" } else { "127.0.0.1" };
+            let (quorum, election, client) = ports[id - 1];
+            format!("server.{id}={host}:{quorum}:{election};{client}")
+        });
+        containers[own - 1].start(&[
+            ("ZOO_MY_ID", &own.to_string()),
+            ("ZOO_SERVERS", &lines.join(" ")),
+            ("ZOO_4LW_COMMANDS_WHITELIST", "ruok, conf"),
+            ("ZOO_CFG_EXTRA", "maxClientCnxns=77\ntickTime=2500"),
+        ])
+    });
+    containers[0].wait_for_success("$ZNODE ls /");
+    containers[0].sh("$ZNODE create /greeting hello").ok();
+    containers[2].wait_for_success("$ZNODE get /greeting");
+    let shown = containers[2].sh("exec 3<>/dev/tcp/127.0.0.1/$PORT; printf conf >&3; cat <&3").ok();
+    for line in ["serverId=3\n", "maxClientCnxns=77\n", "tickTime=2500\n", "syncLimit=2\n"] {
+        assert!(shown.contains(line), "{line} is not in:\n{shown}");
+    }
+    for mut process in processes {
+        assert!(process.terminate(LIMIT).success());
+    }
+}
+
+#[test]
+fn jvm_flags_protect_a_container_with_a_mounted_configuration() {
+    let container = Container::new();
+    container.sh(r#"printf "dataDir = other\r\nclientPort=$PORT" > zoo.cfg"#).ok();
+    container.sh("echo SERVER_JVMFLAGS=-Dzookeeper.enforce.auth.schemes=digest > java.env").ok();
+    let process = container.start(&[
+        ("JVMFLAGS", "-Xmx1g -Dzookeeper.enforce.auth.enabled=true"),
+        ("ZOO_MY_ID", "7"),
+        ("ZOO_TICK_TIME", "1"),
+    ]);
+    container.wait_for_success("$ZNODE --auth digest:user:password ls /");
+    assert_ne!(container.sh("$ZNODE ls /").code, 0);
+    assert_eq!(container.sh("cat other/myid").ok(), "7\n");
+    assert!(process.log_text().contains("ignored ZOO_TICK_TIME"));
+}
+
+#[test]
+fn a_container_imports_the_volumes_of_zookeeper() {
+    let container = Container::new();
+    let files = source_directory().join("server/src/tools/zookeeper/testdata/plain");
+    container.sh(&format!("cp -r '{}' data", files.display())).ok();
+    container.sh("mkdir -p log/version-2; mv data/version-2/log.* log/version-2").ok();
+    let port = format!("clientPort={}", container.port);
+    let variables = [("ZOO_CFG_EXTRA", port.as_str())];
+    Shell::new(&container.directory).run(container.command(&variables).arg("import")).ok();
+    let _process = container.start(&variables);
+    container.wait_for_success("$ZNODE ls / | grep --invert-match zookeeper");
+}
+
+#[test]
+fn a_container_rejects_settings_that_it_cannot_apply() {
+    let container = Container::new();
+    container.sh("mkdir data; echo 1 > data/myid").ok();
+    for (name, value, message) in [
+        ("ZOO_MY_ID", "zk-0", "invalid ZOO_MY_ID 'zk-0'"),
+        ("ZOO_MY_ID", "2", "data/myid contains '1'"),
+        ("ZOO_SERVERS", "zk1:2888:3888,zk2:2888:3888", "expected server.N="),
+        ("ZOO_CFG_EXTRA", "\"sslQuorum=true\"", "without quotes"),
+        ("JVMFLAGS", "\"-Dzookeeper.sslQuorum=true\"", "without quotes"),
+        ("JVMFLAGS", "-Dzookeeper.admin.forceHttps=true", "not supported"),
+    ] {
+        let ran = Shell::new(&container.directory).run(&mut container.command(&[(name, value)]));
+        ran.ends_saying(2, &[message]);
+    }
+}
