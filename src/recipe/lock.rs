@@ -306,6 +306,10 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         ignored: Option<&LockTicket>,
     ) -> Result<QueuePosition, Error> {
         let names = self.names().await?;
+        // The server of a new session may still list the contenders of the old one.
+        if self.service.session_id() != own.session {
+            return Ok(QueuePosition::Deleted);
+        }
         let ignored = ignored.map(|ticket| path::name(&ticket.contender));
         let others = names.iter().map(String::as_str).filter(|name| Some(*name) != ignored);
         let queue = contender::queue(others);

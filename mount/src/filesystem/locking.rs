@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use fuser::Errno;
-use znodefs::recipe::LockTicket;
+use znodefs::recipe::{LockMode, LockTicket};
 
 use super::files::Closed;
 use super::{Filesystem, status};
@@ -21,7 +21,7 @@ pub struct Closing {
 
 impl Filesystem {
     /// `SETLK` and `SETLKW` for locking.
-    pub async fn lock(&self, request: LockRequest) -> Result<(), Errno> {
+    pub async fn lock(&self, caller: Caller, request: LockRequest) -> Result<(), Errno> {
         let number = request.key.inode;
         if status::is_status(number) {
             return Err(Errno::EOPNOTSUPP);
@@ -30,6 +30,10 @@ impl Filesystem {
         let file = self.handles.file(request.handle);
         if let Some(file) = &file {
             self.check_lock(file)?;
+        }
+        if request.mode == LockMode::Shared && self.locks.holds(request.key) {
+            // Converting an exclusive lock lets readers in.
+            self.commit_before_unlock(caller, number, request.handle).await?;
         }
         self.locks.lock(&path, request).await?;
         if let Some(file) = &file {

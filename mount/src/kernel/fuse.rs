@@ -643,7 +643,7 @@ impl fuser::Filesystem for Adapter {
         let Some(mode) = lock_mode(kind) else { return reply.error(Errno::EINVAL) };
         let waiting = sleep.then_some(caller.thread);
         let request = LockRequest { key, handle, range, mode, process: pid, waiting };
-        let work = move |fs: Arc<Filesystem>| async move { fs.lock(request).await };
+        let work = move |fs: Arc<Filesystem>| async move { fs.lock(caller, request).await };
         // Locks handle the signals of their callers themselves.
         self.answer_or_undo(0, reply, work, respond_empty, |_, ()| async {});
     }

@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use tracing::field::Field;
 use tracing::{Level, Metadata};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::escape::{Escaper, FOREIGN_LENGTH_MAX};
 use queue::{LOG, LogQueue};

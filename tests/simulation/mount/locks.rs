@@ -36,7 +36,7 @@ impl World {
             let Ok(file) = machine.open(caller, LOCKED, libc::O_RDWR).await else { continue };
             for _ in 0..=self.random.below(2) {
                 let mode = self.random.pick(&[LockMode::Exclusive, LockMode::Shared]);
-                let locked = machine.flock(&file, mode, self.random.percent(70)).await;
+                let locked = machine.flock(caller, &file, mode, self.random.percent(70)).await;
                 self.note(mount.number, || format!("thread {thread} locks {mode:?}: {locked:?}"));
                 if locked.is_ok() {
                     let expiries = mount.session.expiries();

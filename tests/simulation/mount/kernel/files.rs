@@ -37,6 +37,7 @@ impl OpenFile<'_> {
 impl Machine {
     pub async fn flock(
         &self,
+        caller: Caller,
         file: &OpenFile<'_>,
         mode: LockMode,
         waits: bool,
@@ -48,7 +49,7 @@ impl Machine {
         // Thread 0 gets no signals.
         let (key, handle, waiting) = (file.lock_key(), file.handle, waits.then_some(0));
         let request = LockRequest { key, handle, range: WHOLE_FILE, mode, process: 0, waiting };
-        let locked = self.filesystem().lock(request).await;
+        let locked = self.filesystem().lock(caller, request).await;
         self.before_answer();
         locked
     }
