@@ -527,6 +527,7 @@ impl Filesystem {
             Some(inode) if inode.presence == Presence::Live && !inode.view.is_directory() => {
                 usize::try_from(inode.znode.stat.data_length).unwrap_or(0)
             }
+            Some(inode) if !inode.view.is_directory() => attributes.size as usize,
             _ => return attributes,
         };
         let seen = self.handles.length_seen_by(caller, handle, attributes.ino.0, length);

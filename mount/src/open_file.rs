@@ -267,8 +267,13 @@ impl OpenFile {
         }
     }
 
-    /// Sets the content of a deleted file, which another of its open files has changed.
+    /// Sets the content of a deleted file, which another of its open files has changed. A
+    /// reader in the middle of another value keeps it.
     pub fn replace_detached(&mut self, content: Bytes) {
+        let is_other = self.value.as_ref().is_some_and(|value| !content.starts_with(&value.data));
+        if is_other && self.has_read && self.length_held().is_some() {
+            return;
+        }
         let version = self.value.as_ref().map_or(0, |value| value.version);
         self.detached = true;
         self.value = Some(Value { data: content, version });

@@ -322,7 +322,8 @@ impl KernelView {
         // A znode that this mount created after the deletion exists, even if the reply lacks it.
         let known = self.announced.child(znode);
         let replayed = remote.zxid.unwrap_or(remote.after);
-        if now.is_none() && known.is_some_and(|known| known.czxid > replayed) {
+        let replayed = now.map_or(replayed, |now| now.stat.czxid);
+        if known.is_some_and(|known| known.czxid > replayed) {
             return;
         }
         let is_shown =

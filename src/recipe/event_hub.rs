@@ -1,6 +1,6 @@
 //! Passes the watch events of a client to the tasks that wait for them. Does not set watches.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::oneshot;
@@ -12,7 +12,14 @@ use crate::wire::WatchedEvent;
 /// [`Sink`].
 #[derive(Clone, Default)]
 pub struct EventHub {
-    waiters: Arc<Mutex<BTreeMap<String, Vec<oneshot::Sender<()>>>>>,
+    waiters: Arc<Mutex<Waiters>>,
+}
+
+#[derive(Default)]
+struct Waiters {
+    /// Each with its number, which counts up.
+    by_path: HashMap<String, Vec<(u64, oneshot::Sender<()>)>>,
+    count: u64,
 }
 
 impl EventHub {
@@ -27,10 +34,12 @@ impl EventHub {
     pub fn next_event(&self, path: &str) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiters = self.lock();
-        let waiting = waiters.entry(path.to_string()).or_default();
+        waiters.count += 1;
+        let number = waiters.count;
+        let waiting = waiters.by_path.entry(path.to_string()).or_default();
         // Remove cancelled waiters, or a path without events would collect them.
-        waiting.retain(|waiter| !waiter.is_closed());
-        waiting.push(sender);
+        waiting.retain(|(_, waiter)| !waiter.is_closed());
+        waiting.push((number, sender));
         receiver
     }
 
@@ -41,7 +50,7 @@ impl EventHub {
 
     /// Wakes the waiters for `path`.
     pub fn wake(&self, path: &str) {
-        for waiter in self.lock().remove(path).into_iter().flatten() {
+        for (_, waiter) in self.lock().by_path.remove(path).into_iter().flatten() {
             // Fails if the waiter was cancelled.
             let _ = waiter.send(());
         }
@@ -49,10 +58,13 @@ impl EventHub {
 
     /// Fails all waiters, since the session's watches no longer exist.
     pub fn session_ended(&self) {
-        self.lock().clear();
+        let mut all: Vec<_> =
+            self.lock().by_path.drain().flat_map(|(_, waiters)| waiters).collect();
+        // Dropping wakes them, in an order that must not depend on the random names of contenders.
+        all.sort_by_key(|(number, _)| *number);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Vec<oneshot::Sender<()>>>> {
+    fn lock(&self) -> MutexGuard<'_, Waiters> {
         // No code panics while holding the lock, so the map is always consistent.
         self.waiters.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }

@@ -16,7 +16,7 @@ use super::{Filesystem, status, value_length_max, want};
 use crate::kernel::caller::Caller;
 use crate::open_file::changes::Changes;
 use crate::open_file::commit::{CommitError, CommittedValue};
-use crate::open_file::handle_table::{FileHandle, Handle, LockMark, Releasing};
+use crate::open_file::handle_table::{FileHandle, Handle, LockMark, Unsettled};
 use crate::open_file::{Commit, OpenFile, OpenMode, ReadStep, Value};
 use crate::service::errno;
 use crate::view::inode_table::{Inode, Presence, Znode};
@@ -46,7 +46,7 @@ pub enum Closed {
     /// Nothing.
     Done,
     /// Continue with [`Filesystem::commit_released`].
-    MustCommit(Arc<FileHandle>, Releasing),
+    MustCommit(Arc<FileHandle>, Unsettled),
     /// Continue with [`Filesystem::end_closed`].
     MustEnd(PendingDeletion),
 }
@@ -206,6 +206,7 @@ impl Filesystem {
             if let ReadStep::Data(data) = handle.file.lock().read(offset, length) {
                 return Ok(data);
             }
+            self.handles.settled(handle.inode).await;
             let inode = self.inode(handle.inode)?;
             if inode.presence != Presence::Live {
                 let content = self.removed_file(handle.inode);
@@ -325,12 +326,12 @@ impl Filesystem {
         if !file.file.lock().is_changed() && file.committing.try_lock().is_ok() {
             return Closed::Done;
         }
-        let releasing = self.handles.begin_release(file.inode);
-        Closed::MustCommit(file, releasing)
+        let unsettled = self.handles.unsettle(file.inode);
+        Closed::MustCommit(file, unsettled)
     }
 
     /// Commits the remaining changes of a closed file. Errors can only be logged.
-    pub async fn commit_released(&self, handle: &FileHandle, releasing: Releasing) {
+    pub async fn commit_released(&self, handle: &FileHandle, unsettled: Unsettled) {
         if let Err(error) = self.commit_logged(handle).await {
             let path = self.inode(handle.inode).map(|inode| inode.path);
             let path = path.as_deref().unwrap_or("unknown file");
@@ -339,7 +340,7 @@ impl Filesystem {
                  process that opened the file; use fsync)"
             );
         }
-        drop(releasing);
+        drop(unsettled);
     }
 
     /// Commits all pending changes of an open file with one `setData`.

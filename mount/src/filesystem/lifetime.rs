@@ -12,7 +12,7 @@ use super::Filesystem;
 use super::create::COUNTER_DIGITS;
 use crate::lifetimes::process::Process;
 use crate::lifetimes::{Doomed, LifetimeId, LifetimeTable};
-use crate::open_file::handle_table::Releasing;
+use crate::open_file::handle_table::Unsettled;
 use crate::service::errno;
 use crate::service::{NewZnode, Znodes};
 
@@ -26,7 +26,7 @@ pub(super) type SharedLifetimes = Arc<Mutex<LifetimeTable>>;
 pub struct PendingDeletion {
     doomed: Doomed,
     inode: u64,
-    releasing: Releasing,
+    unsettled: Unsettled,
 }
 
 impl Filesystem {
@@ -45,14 +45,14 @@ impl Filesystem {
     /// Returns what to delete now that a file of this inode is closed.
     pub(super) fn ending_of(&self, handle: u64, inode: u64) -> Option<PendingDeletion> {
         let doomed = self.lifetimes.lock().closed(handle)?;
-        Some(PendingDeletion { doomed, inode, releasing: self.handles.begin_release(inode) })
+        Some(PendingDeletion { doomed, inode, unsettled: self.handles.unsettle(inode) })
     }
 
     /// Deletes the znode of a closed file.
     pub async fn end_closed(&self, ending: PendingDeletion) {
         delete(&self.znodes, &ending.doomed).await;
         self.view.lock().inodes.update(ending.inode, None);
-        drop(ending.releasing);
+        drop(ending.unsettled);
     }
 
     /// Finds an ephemeral znode whose creation was not confirmed. `session` requested it when the

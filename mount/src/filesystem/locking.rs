@@ -138,7 +138,7 @@ impl Filesystem {
     pub async fn finish_close(&self, closing: Closing) {
         match closing.closed {
             Closed::Done => {}
-            Closed::MustCommit(file, releasing) => self.commit_released(&file, releasing).await,
+            Closed::MustCommit(file, unsettled) => self.commit_released(&file, unsettled).await,
             Closed::MustEnd(ending) => self.end_closed(ending).await,
         }
         self.end_locks(closing.held).await;

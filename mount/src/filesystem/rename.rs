@@ -18,6 +18,7 @@ use super::{Directory, Filesystem};
 use crate::kernel::caller::Caller;
 use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::FileName;
+use crate::open_file::handle_table::Unsettled;
 use crate::service::errno;
 use crate::view::inode_table::{InodeView, Presence, Znode};
 
@@ -162,6 +163,7 @@ impl Filesystem {
         // If the target's data is set, its znode remains the same.
         let is_set = matches!(operations.first(), Some(RenameOperation::Set { .. }));
         let before = self.znodes.service().last_zxid();
+        let moving = self.hold_back(&sources);
         let tried = self.try_multi(&operations).await?;
         let saved = saved.await;
         let stats = match tried {
@@ -180,6 +182,7 @@ impl Filesystem {
             true => self.lifetimes.lock().deleted(&from.path),
             false => self.lifetimes.lock().moved(&from.path, &to.path, &stats),
         }
+        self.drop_outdated_source(from, to, &sources[0]);
         let (replaced, moved) = {
             let mut view = self.view.lock();
             let inodes = &mut view.inodes;
@@ -195,10 +198,34 @@ impl Filesystem {
         };
         self.detach_files(replaced);
         self.move_files_below(&sources, &to.path, &stats);
+        drop(moving);
         if let Some(moved) = moved.filter(|_| is_set && stats.contains_key(&to.path)) {
             self.store_moved(moved, &sources[0]).await;
         }
         Ok(true)
+    }
+
+    /// Delays requests about the inodes of znodes that are about to move. A request with the old path
+    /// would conclude that the file was deleted.
+    fn hold_back(&self, sources: &[MovedZnode]) -> Vec<Unsettled> {
+        let view = self.view.lock();
+        let inodes = sources.iter().flat_map(|source| view.inodes.at_path(&source.path));
+        inodes.map(|inode| self.handles.unsettle(inode.number)).collect()
+    }
+
+    /// The kernel gives the new name to the inode that it has looked up. If another client has replaced
+    /// that znode since, the kernel must look up the new name again.
+    fn drop_outdated_source(&self, from: &NamedZnode, to: &NamedZnode, moved: &MovedZnode) {
+        let mut effects = Vec::new();
+        let mut view = self.view.lock();
+        match view.inodes.find(from.parent, &from.shown).map(|held| (held.number, held.czxid())) {
+            Some((_, czxid)) if czxid == moved.stat.czxid => return,
+            Some((number, _)) => view.inodes.vanish(number, false),
+            None => {}
+        }
+        view.expire(vec![(to.parent, to.shown.clone())], &mut effects);
+        drop(view);
+        self.perform(&effects);
     }
 
     /// Returns the view of the source.

@@ -121,19 +121,19 @@ struct Tables {
     files: HashMap<u64, Vec<Arc<FileHandle>>>,
     /// Each directory as many times as it is open.
     directories: HashMap<u64, Vec<Arc<DirectoryHandle>>>,
-    /// Commits of closed files. A channel is closed when its commit has ended.
-    releasing: HashMap<u64, Vec<watch::Receiver<()>>>,
+    /// Commits of closed files, and renames. A channel is closed when its change has ended.
+    unsettled: HashMap<u64, Vec<watch::Receiver<()>>>,
 }
 
 /// All open handles of the mount.
 #[derive(Default)]
 pub struct HandleTable {
     tables: Mutex<Tables>,
-    is_releasing: AtomicBool,
+    has_unsettled: AtomicBool,
 }
 
-/// The pending commit of a closed file. Dropping it marks the commit as ended.
-pub struct Releasing(
+/// A pending change that requests about an inode must wait for. Dropping it ends the wait.
+pub struct Unsettled(
     #[allow(dead_code, reason = "dropping it notifies the receiver")] watch::Sender<()>,
 );
 
@@ -268,44 +268,44 @@ impl HandleTable {
         files.iter().rev().find_map(|file| file.file.lock().pending_length(length))
     }
 
-    /// Registers the commit of a closed file. Call it before processing the kernel's next request,
-    /// so that later opens wait for it.
-    pub fn begin_release(&self, inode: u64) -> Releasing {
+    /// Registers a rename or the commit of a closed file. Call it before processing the kernel's
+    /// next request, so that later opens wait for it.
+    pub fn unsettle(&self, inode: u64) -> Unsettled {
         let (sender, receiver) = watch::channel(());
-        self.tables.lock().releasing.entry(inode).or_default().push(receiver);
-        self.is_releasing.store(true, Ordering::Release);
-        Releasing(sender)
+        self.tables.lock().unsettled.entry(inode).or_default().push(receiver);
+        self.has_unsettled.store(true, Ordering::Release);
+        Unsettled(sender)
     }
 
-    /// Waits until closed files of this inode are committed.
+    /// Waits for the changes that [`HandleTable::unsettle`] has registered for this inode.
     pub async fn settled(&self, inode: u64) {
-        for mut releasing in self.releases_of(inode) {
+        for mut unsettled in self.pending_of(inode) {
             // The only event is the end of the channel.
-            let _ = releasing.changed().await;
+            let _ = unsettled.changed().await;
         }
     }
 
-    /// Returns whether all closed files of this inode are committed.
+    /// Returns whether no such change is pending.
     pub fn is_settled(&self, inode: u64) -> bool {
-        self.releases_of(inode).is_empty()
+        self.pending_of(inode).is_empty()
     }
 
-    fn releases_of(&self, inode: u64) -> Vec<watch::Receiver<()>> {
-        if !self.is_releasing.load(Ordering::Acquire) {
+    fn pending_of(&self, inode: u64) -> Vec<watch::Receiver<()>> {
+        if !self.has_unsettled.load(Ordering::Acquire) {
             return Vec::new();
         }
         let mut tables = self.tables.lock();
-        tables.releasing.retain(|_, releases| {
+        tables.unsettled.retain(|_, releases| {
             releases.retain(|release| release.has_changed().is_ok());
             !releases.is_empty()
         });
-        self.is_releasing.store(!tables.releasing.is_empty(), Ordering::Release);
-        tables.releasing.get(&inode).cloned().unwrap_or_default()
+        self.has_unsettled.store(!tables.unsettled.is_empty(), Ordering::Release);
+        tables.unsettled.get(&inode).cloned().unwrap_or_default()
     }
 
     /// Waits until all closed files are committed.
     pub async fn all_settled(&self) {
-        let inodes: Vec<u64> = self.tables.lock().releasing.keys().copied().collect();
+        let inodes: Vec<u64> = self.tables.lock().unsettled.keys().copied().collect();
         for inode in inodes {
             self.settled(inode).await;
         }
@@ -383,13 +383,13 @@ mod tests {
     async fn an_open_waits_for_the_commit_of_a_closed_file() {
         let table = HandleTable::default();
         table.settled(7).await;
-        let releasing = table.begin_release(7);
+        let unsettled = table.unsettle(7);
         table.settled(8).await;
         let mut waiting = std::pin::pin!(table.settled(7));
         let no_wait = std::time::Duration::ZERO;
         assert!(tokio::time::timeout(no_wait, &mut waiting).await.is_err());
         assert!(table.is_settled(8) && !table.is_settled(7));
-        drop(releasing);
+        drop(unsettled);
         waiting.await;
         assert!(table.is_settled(7));
         table.all_settled().await;

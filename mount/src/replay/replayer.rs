@@ -163,7 +163,8 @@ async fn replay_one(
                 if let Some(kernel) = filesystem.kernel() {
                     kernel.drop_name(step.parent, &step.command.name).await;
                 }
-                if creates && again.attempts < ATTEMPTS_MAX {
+                // ESTALE: a local change of the file is pending, and may still fail.
+                if (creates || error == Errno::ESTALE) && again.attempts < ATTEMPTS_MAX {
                     filesystem.replay_again(znode, again);
                     return false;
                 }

@@ -129,7 +129,8 @@ impl KernelView {
         }
     }
 
-    fn expire(&mut self, names: Vec<(u64, String)>, effects: &mut Vec<ViewEffect>) {
+    /// Makes the kernel look up these names in these directories again.
+    pub fn expire(&mut self, names: Vec<(u64, String)>, effects: &mut Vec<ViewEffect>) {
         if !names.is_empty() {
             effects.push(ViewEffect::Wake);
         }

@@ -121,6 +121,7 @@ impl KernelView {
         self.is_caching
             && self.announced.is_absent(znode)
             && !self.changes.is_pending(znode)
+            && self.inodes.at_path(znode).next().is_none()
             && !self.echoes.is_undecided(znode)
     }
 
