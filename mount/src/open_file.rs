@@ -271,7 +271,7 @@ impl OpenFile {
     /// reader in the middle of another value keeps it.
     pub fn replace_detached(&mut self, content: Bytes) {
         let is_other = self.value.as_ref().is_some_and(|value| !content.starts_with(&value.data));
-        if is_other && self.has_read && self.length_held().is_some() {
+        if is_other && self.has_read && !self.take_anew && !self.mode.write {
             return;
         }
         let version = self.value.as_ref().map_or(0, |value| value.version);

@@ -242,7 +242,11 @@ impl KernelView {
         }
         if *happening == Happening::Created
             && let Some(parent) = path::parent(znode)
-            && self.inodes.at_path(parent).any(|inode| inode.view.is_leaf())
+            && (self.inodes.at_path(parent).any(|inode| inode.view.is_leaf())
+                || self
+                    .announced
+                    .child(parent)
+                    .is_some_and(|known| known.kind == AnnouncedKind::File))
         {
             // A file that gets a child becomes a directory.
             has_room &= self.changes.note_shape(parent, *after);
@@ -316,7 +320,8 @@ impl KernelView {
         // A znode that was created after the last event is announced by its own event. After an
         // outage only a comparison finds it, which must not take it for announced.
         let is_later = now.is_some_and(|now| {
-            remote.zxid.is_some_and(|zxid| now.stat.czxid > zxid)
+            remote.compared.is_none()
+                && remote.zxid.is_some_and(|zxid| now.stat.czxid > zxid)
                 && self.announced.child(znode).is_none_or(|known| known.czxid != now.stat.czxid)
         });
         // A znode that this mount created after the deletion exists, even if the reply lacks it.
@@ -382,10 +387,9 @@ impl KernelView {
         if !self.is_announcing {
             return;
         }
-        let moved = self.inodes.iter().filter(|inode| {
-            inode.view.is_directory() && znodefs::path::is_within(&inode.path, path)
-        });
-        for inode in moved {
+        let moved =
+            self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
+        for inode in moved.filter(|inode| inode.view.is_directory()) {
             self.due.survey |= note_shown(&mut self.announced, inode);
         }
     }

@@ -138,15 +138,17 @@ impl Filesystem {
         let target = self.fetch(&to.path, target_known.as_ref()).await?;
         let session = self.znodes.service().session_id();
         let renamer = Renamer { session, now: nanoseconds(self.clock.wall()) };
-        let collected = match &target {
+        match &target {
             Some(_) if kind == RenameKind::NoReplace => return Err(Errno::EEXIST),
-            Some(target) => {
-                check_kinds(view, self.view_of(to, target), target)?;
-                self.collect(&from.path, view).await?
-            }
-            None => self.collect(&from.path, view).await?,
-        };
-        let Some(sources) = collected else { return Ok(false) };
+            Some(target) => check_kinds(view, self.view_of(to, target), target)?,
+            None => {}
+        }
+        let Some(sources) = self.collect(&from.path, view).await? else { return Ok(false) };
+        if view.is_leaf() && sources[0].is_directory() {
+            // The next attempt asks for the type.
+            self.drop_outdated_source(from, to, &sources[0]);
+            return Ok(false);
+        }
         let replaced = self.view.lock().inodes.find(to.parent, &to.shown).cloned();
         let saved = self.save_content(replaced);
         let operations = match &target {
@@ -218,10 +220,12 @@ impl Filesystem {
     fn drop_outdated_source(&self, from: &NamedZnode, to: &NamedZnode, moved: &MovedZnode) {
         let mut effects = Vec::new();
         let mut view = self.view.lock();
-        match view.inodes.find(from.parent, &from.shown).map(|held| (held.number, held.czxid())) {
-            Some((_, czxid)) if czxid == moved.stat.czxid => return,
-            Some((number, _)) => view.inodes.vanish(number, false),
-            None => {}
+        if let Some(held) = view.inodes.find(from.parent, &from.shown) {
+            let (number, is_same) = (held.number, held.czxid() == moved.stat.czxid);
+            if is_same && (held.view.is_directory() || !moved.is_directory()) {
+                return;
+            }
+            view.inodes.vanish(number, is_same);
         }
         view.expire(vec![(to.parent, to.shown.clone())], &mut effects);
         drop(view);
@@ -379,9 +383,10 @@ impl Filesystem {
                 if length > LENGTH_MAX {
                     return Err(Errno::EXDEV);
                 }
-                let is_directory = stat.num_children > 0 || data.is_none();
-                let stat = self.dated(&mut self.view.lock(), &path, stat, is_directory);
-                sources.push(MovedZnode { path, data, stat, acl });
+                let mut source = MovedZnode { path, data, stat, acl };
+                source.stat =
+                    self.dated(&mut self.view.lock(), &source.path, stat, source.is_directory());
+                sources.push(source);
             }
         }
         Ok(Some(sources))

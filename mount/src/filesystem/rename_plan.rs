@@ -30,6 +30,10 @@ pub struct MovedZnode {
 }
 
 impl MovedZnode {
+    pub fn is_directory(&self) -> bool {
+        self.stat.num_children > 0 || self.data.is_none()
+    }
+
     /// Returns the metadata to store with the new znode, which will have this version and cversion,
     /// since a rename keeps times. `now` is the natural time of the new znode in nanoseconds since
     /// 1970.

@@ -219,6 +219,20 @@ impl InodeTable {
         }
     }
 
+    /// Returns the numbers of the inodes that show existing znodes at and below a path, sorted.
+    pub fn within(&self, path: &str) -> Vec<u64> {
+        let is_within =
+            |inode: &&Inode| inode.presence == Presence::Live && is_within(&inode.path, path);
+        // Only directories need a search of all inodes.
+        let mut numbers: Vec<u64> = match self.at_path(path).any(|inode| inode.view.is_directory())
+        {
+            true => self.iter().filter(is_within).map(|inode| inode.number).collect(),
+            false => self.at_path(path).map(|inode| inode.number).collect(),
+        };
+        numbers.sort_unstable();
+        numbers
+    }
+
     /// Returns all inodes.
     pub fn iter(&self) -> impl Iterator<Item = &Inode> {
         self.inodes.values()
@@ -415,41 +429,26 @@ impl InodeTable {
         acl: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
         let replaced = self.unlink(to.0, to.1);
-        let Some(number) = self.find(from.0, from.1).map(|inode| inode.number) else {
+        let Some(Inode { number, path: from_path, .. }) = self.find(from.0, from.1).cloned() else {
             return replaced;
         };
         self.detach(number, Presence::Live);
         let Some(inode) = self.inodes.get_mut(&number) else { return replaced };
-        let from_path = std::mem::replace(&mut inode.path, to_path.into());
         inode.parent = to.0;
         inode.name = to.1.into();
-        if let Some(stat) = created.get(to_path) {
-            inode.znode.stat = *stat;
-        }
         if let Some(acl) = acl {
             inode.znode.acl = acl;
         }
-        let to_path = inode.path.clone();
         self.names.entry(to.0).or_default().insert(inode.name.clone(), number);
-        self.unindex(number, &from_path);
-        self.index(number, &to_path);
-        let below = self.inodes.values_mut().filter(|inode| {
-            inode.number != number
-                && inode.presence == Presence::Live
-                && is_within(&inode.path, &from_path)
-        });
-        let mut moved = Vec::new();
-        for inode in below {
-            let path = format!("{to_path}{}", &inode.path[from_path.len()..]);
-            if let Some(stat) = created.get(&path) {
+        for number in self.within(&from_path) {
+            let Some(inode) = self.inodes.get_mut(&number) else { continue };
+            let path: Arc<str> = format!("{to_path}{}", &inode.path[from_path.len()..]).into();
+            if let Some(stat) = created.get(&*path) {
                 inode.znode.stat = *stat;
             }
-            let from = std::mem::replace(&mut inode.path, path.into());
-            moved.push((inode.number, from, inode.path.clone()));
-        }
-        for (number, from, to) in moved {
-            self.unindex(number, &from);
-            self.index(number, &to);
+            let old_path = std::mem::replace(&mut inode.path, path.clone());
+            self.unindex(number, &old_path);
+            self.index(number, &path);
         }
         replaced
     }

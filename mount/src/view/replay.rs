@@ -208,8 +208,14 @@ impl ReplayDirectory<'_> {
     fn follow(&mut self, shown: &str, remote: &Remote, now: Option<&Znode>, known: Option<&Inode>) {
         let reported_view = self.reported.map_or(InodeView::File, |reported| reported.kind.view());
         let Some(now) = now else {
-            let was_reported = self.reported.is_some() && remote.compared.or(self.missed).is_some();
-            if known.is_some() || remote.was_there || was_reported {
+            let is_compared = remote.compared.or(self.missed).is_some();
+            let is_deleted = is_compared || remote.last == Some(Happening::Deleted);
+            // The znode was created again after the answer. Its deletion would have its own event.
+            let is_newer = known.zip(remote.zxid).is_some_and(|(known, zxid)| known.czxid() > zxid);
+            if is_newer && !is_compared {
+                return;
+            }
+            if known.is_some() || remote.was_there || self.reported.is_some() && is_deleted {
                 let view = known.map_or(reported_view, |known| known.view);
                 self.vanish(shown, view, known.map(|known| known.number), false);
             }
@@ -235,6 +241,17 @@ impl ReplayDirectory<'_> {
             }
             _ if was_created && !is_newer => {
                 if known.is_none() && remote.was_there {
+                    self.vanish(shown, reported_view, None, false);
+                }
+                self.appear(shown, view, now);
+            }
+            // The kernel has forgotten the file that has become a directory, or has looked it up since.
+            _ if view.is_directory()
+                && self.reported.is_some_and(|reported| {
+                    (reported.kind, reported.czxid) == (AnnouncedKind::File, now.stat.czxid)
+                }) =>
+            {
+                if known.is_none() {
                     self.vanish(shown, reported_view, None, false);
                 }
                 self.appear(shown, view, now);

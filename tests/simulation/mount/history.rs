@@ -52,15 +52,22 @@ impl History {
         let mut states = self.0.lock();
         let parents: Vec<String> =
             touched.iter().filter_map(|path| path::parent(path)).map(str::to_string).collect();
-        for path in touched.into_iter().chain(parents) {
+        let before = touched.iter().filter_map(|path| states.get(path)?.last());
+        let before: Vec<Node> = before.map(|(_, node)| node.clone()).collect();
+        for path in touched.iter().cloned().chain(parents) {
             let known = states.entry(path.clone()).or_default();
             let now = match (known.last(), state(tree, &path)) {
                 (Some((_, last)), Node::File(content)) if last.is_directory() => {
                     Node::Former(content)
                 }
+                // A rename keeps the inode.
+                (_, Node::File(content)) if before.contains(&Node::Former(content.clone())) => {
+                    Node::Former(content)
+                }
                 (_, now) => now,
             };
-            if known.last().is_none_or(|(_, last)| *last != now) {
+            // A rename can replace a znode with an equal one.
+            if known.last().is_none_or(|(_, last)| *last != now) || touched.contains(&path) {
                 known.push((zxid, now));
             }
         }

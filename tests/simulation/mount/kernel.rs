@@ -56,6 +56,8 @@ struct Inode {
     changes: u64,
     /// The number of references: open files, watches and pending calls.
     users: usize,
+    /// Its directory and name after a rename, under which open files report their changes.
+    renamed: Option<(u64, String)>,
 }
 
 #[derive(Default)]
@@ -177,6 +179,7 @@ impl Machine {
             listing: None,
             changes: 0,
             users: 0,
+            renamed: None,
         });
         assert_eq!(inode.generation, entry.generation, "inode {number} is another one now");
         inode.lookups += 1;

@@ -110,12 +110,15 @@ impl World {
 
     async fn stat(&self, mount: &Mount, caller: Caller, path: &str) {
         let (began, written) = (mount.begin(), mount.writes.lock().before(path));
+        let renamed = mount.renames(path);
         let found = mount.machine.stat(caller, path).await;
         self.note(mount.number, || {
             let found = found.as_ref().map(|found| (found.kind, found.size));
             format!("stat {path}: {found:?}")
         });
         match found {
+            // The inode may have another path by the time of its attributes.
+            Ok(_) if renamed.is_none() || mount.renames(path) != renamed => {}
             // The file was removed or replaced after its name was looked up. Its size is that of the
             // last value that the mount has seen.
             Ok(found) if found.nlink == 0 => {

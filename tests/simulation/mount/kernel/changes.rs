@@ -108,6 +108,7 @@ impl Machine {
             caches.names.insert((new_parent, new_name.to_string()), moved);
             if let Some(known) = caches.inodes.get_mut(&inode) {
                 known.until_us = NEVER;
+                known.renamed = Some((new_parent, new_name.to_string()));
             }
         }
         for (directory, name) in [(parent, name), (new_parent, new_name)] {

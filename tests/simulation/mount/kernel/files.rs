@@ -234,7 +234,12 @@ impl Machine {
             None => Ok(()),
         };
         self.before_answer();
+        let inode = file.inode;
         self.close(caller, file).await;
+        let renamed = self.caches.lock().inodes.get(&inode).and_then(|inode| inode.renamed.clone());
+        if let Some((parent, name)) = renamed {
+            self.announce(parent, &name);
+        }
         let (directory, name) = split(path);
         let mut held = self.held();
         if let Ok(parent) = self.walk(Origin::Program(caller), directory, &mut held).await {
