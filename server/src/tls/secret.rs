@@ -3,10 +3,6 @@
 //! peer that signs the handshake with it proves that it knows the secret. The secret itself is
 //! never sent.
 
-use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::Path;
 use std::sync::Arc;
 
 use hmac::{Hmac, Mac};
@@ -23,6 +19,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use sha2::Sha256;
+use znodefs::credential::read_private;
 
 use super::{Ends, TLS_VERSIONS, TlsError};
 use crate::config::tls::StoreFile;
@@ -30,8 +27,6 @@ use crate::config::tls::StoreFile;
 /// Minimum length of a secret: an attacker who reaches the port can test guesses against the public
 /// key offline.
 const SECRET_LENGTH_MIN: usize = 32;
-/// Maximum length of the file in bytes.
-const FILE_LENGTH_MAX: u64 = 64 << 10;
 /// Domain separation from other keys derived from the same secret.
 const PURPOSE: &[u8] = b"znodefs link between replicas, version 1";
 /// Prefix of a PKCS #8 document that ends with the 32 bytes of an Ed25519 private key (RFC 8410).
@@ -56,28 +51,6 @@ fn read(file: &StoreFile) -> Result<Vec<String>, TlsError> {
         ))),
         None => Ok(secrets),
     }
-}
-
-/// Reads a file after checking that other users cannot access it.
-fn read_private(path: &Path) -> Result<String, String> {
-    let cannot = |error: std::io::Error| format!("cannot read the file: {error}");
-    // Do not block on a FIFO without a writer; it is rejected below.
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
-    let file = file.map_err(cannot)?;
-    let metadata = file.metadata().map_err(cannot)?;
-    if !metadata.is_file() {
-        return Err("not a regular file".into());
-    }
-    let mode = metadata.permissions().mode() & 0o777;
-    if mode & 0o077 != 0 {
-        return Err(format!(
-            "other users can access the file (mode {mode:03o}): run chmod 600 {}",
-            path.display()
-        ));
-    }
-    let mut text = String::new();
-    file.take(FILE_LENGTH_MAX).read_to_string(&mut text).map_err(cannot)?;
-    Ok(text)
 }
 
 fn signing_key(secret: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, Error> {
