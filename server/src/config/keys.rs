@@ -1,5 +1,5 @@
-//! All keys of zoo.cfg and their interpretation. The tables `IMPLEMENTED` and `UNSUPPORTED` are
-//! the only list of keys. No I/O.
+//! All keys of zoo.cfg and their interpretation. The tables `IMPLEMENTED`, `TLS` and
+//! `UNSUPPORTED` are the only list of keys. No I/O.
 //!
 //! ZooKeeper reads some settings from the file and others from Java system properties
 //! `zookeeper.KEY`, and turns unknown keys of the file into such properties. Both spellings are
@@ -8,6 +8,7 @@
 mod authentication;
 mod draft;
 mod implemented;
+mod tls;
 mod unsupported;
 pub(super) mod values;
 
@@ -15,7 +16,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use draft::ConfigDraft;
-use implemented::IMPLEMENTED;
 use unsupported::UNSUPPORTED;
 
 use super::properties::{FileLine, Property};
@@ -63,6 +63,11 @@ pub(crate) enum SettingEffect {
 /// Minimum and maximum.
 pub(crate) type NumberRange = (i64, i64);
 
+/// Returns the keys that have an effect.
+fn implemented() -> impl Iterator<Item = &'static Setting> {
+    implemented::IMPLEMENTED.iter().chain(tls::TLS)
+}
+
 impl Setting {
     fn matches(&self, key: &str) -> bool {
         match self.key.strip_suffix('*') {
@@ -74,12 +79,12 @@ impl Setting {
     /// Finds a key; `None` if ZooKeeper does not have it either.
     pub fn find(key: &str) -> Option<&'static Setting> {
         let key = key.strip_prefix("zookeeper.").unwrap_or(key);
-        let all = || IMPLEMENTED.iter().chain(UNSUPPORTED);
+        let all = || implemented().chain(UNSUPPORTED);
         all().find(|setting| setting.key == key).or_else(|| all().find(|one| one.matches(key)))
     }
 
     fn find_ignoring_case(key: &str) -> Option<&'static Setting> {
-        let mut all = IMPLEMENTED.iter().chain(UNSUPPORTED);
+        let mut all = implemented().chain(UNSUPPORTED);
         all.find(|setting| setting.key.eq_ignore_ascii_case(key))
     }
 

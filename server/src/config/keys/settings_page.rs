@@ -37,7 +37,7 @@ fn values(effect: SettingEffect) -> String {
 fn page() -> String {
     let mut page = HEAD.to_string();
     page += "## Keys with an effect\n\n| key | value | meaning |\n|---|---|---|\n";
-    for Setting { key, effect, about } in IMPLEMENTED {
+    for Setting { key, effect, about } in implemented() {
         let value = values(*effect);
         writeln!(page, "| `{key}` | {} | {} |", cell(&value), cell(about)).unwrap();
     }

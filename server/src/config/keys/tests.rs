@@ -355,7 +355,7 @@ fn the_narrower_of_two_client_addresses_wins() {
 #[test]
 fn every_key_has_one_entry_and_a_description() {
     let mut keys = HashSet::new();
-    for setting in IMPLEMENTED.iter().chain(UNSUPPORTED) {
+    for setting in implemented().chain(UNSUPPORTED) {
         let Setting { key, about, .. } = setting;
         assert!(keys.insert(key), "{key} is listed twice");
         assert!(!about.is_empty() && !about.ends_with('.') && !about.contains('\n'), "{key}");
