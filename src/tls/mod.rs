@@ -14,7 +14,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 
-pub use store::{KeyPassword, StoreFile, StoreKind, TlsError};
+pub use store::{KeyPassword, StoreFile, TlsError};
 pub use transport::{SocketReady, Transport};
 
 /// The files with which a client uses TLS.
@@ -136,7 +136,7 @@ fn configuration(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let file = |option: &str, path: &Path| StoreFile {
         path: path.to_owned(),
         named_by: option.into(),
-        kind: StoreKind::of(path),
+        password: None,
     };
     let authorities = file("tls-ca", &files.authorities);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -148,7 +148,7 @@ fn configuration(files: &ClientFiles) -> Result<ClientConfig, TlsError> {
     let certificate = file("tls-cert", certificate);
     let credentials = match &files.key {
         Some(key) => store::credentials_of_two(&certificate, &file("tls-key", key))?,
-        None => store::credentials(&certificate, None)?,
+        None => store::credentials(&certificate)?,
     };
     let config = builder.with_client_auth_cert(credentials.chain, credentials.key);
     config.map_err(|error| TlsError::new(&certificate, describe_own(&error)))

@@ -1,8 +1,12 @@
-//! Reads PEM files with private keys and certificates. Errors name the file, the setting or option
-//! that names it, and the fix.
+//! Reads private keys and certificates from stores in PEM, PKCS12 and JKS. Errors name the file, the
+//! setting or option that names it, and the fix.
+
+mod jks;
+#[cfg(feature = "keystores")]
+mod pkcs12;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
 use rustls::RootCertStore;
@@ -28,22 +32,11 @@ pub struct StoreFile {
     pub path: PathBuf,
     /// What sets it, such as `zoo.cfg:7: ssl.quorum.keyStore.location`.
     pub named_by: String,
-    /// Its format.
-    pub kind: StoreKind,
+    /// The password of the store and of its private key.
+    pub password: Option<KeyPassword>,
 }
 
-/// The format of a store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreKind {
-    /// Text blocks, `-----BEGIN …-----`.
-    Pem,
-    /// Java KeyStore.
-    Jks,
-    /// PKCS #12.
-    Pkcs12,
-}
-
-/// The password of a private key.
+/// The password of a store.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyPassword {
     /// The password itself.
@@ -58,18 +51,6 @@ impl fmt::Debug for KeyPassword {
             KeyPassword::Text(_) => "a password",
             KeyPassword::File(_) => "a password in a file",
         })
-    }
-}
-
-impl StoreKind {
-    /// Returns the format that the file's extension stands for; PEM if it is another.
-    pub fn of(path: &Path) -> StoreKind {
-        let ending = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-        match ending.as_str() {
-            "jks" => StoreKind::Jks,
-            "p12" | "pfx" => StoreKind::Pkcs12,
-            _ => StoreKind::Pem,
-        }
     }
 }
 
@@ -92,101 +73,133 @@ pub struct Credentials {
 const ENCRYPTED_BEGIN: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----";
 const ENCRYPTED_END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
 
-/// Reads a file as text, which must be PEM.
-fn read(file: &StoreFile) -> Result<String, TlsError> {
-    let shown = file.path.display();
-    match file.kind {
-        StoreKind::Pem => {}
-        StoreKind::Pkcs12 => {
-            return Err(TlsError::new(
-                file,
-                format!(
-                    "PKCS12 stores are not supported: convert it with `openssl pkcs12 -in {shown} \
-                     -noenc -out FILE.pem` and configure that file"
-                ),
-            ));
-        }
-        StoreKind::Jks => {
-            return Err(TlsError::new(
-                file,
-                format!(
-                    "JKS stores are not supported: convert it with `keytool -importkeystore \
-                     -srckeystore {shown} -destkeystore FILE.p12 -deststoretype PKCS12` and `openssl \
-                     pkcs12 -in FILE.p12 -noenc -out FILE.pem`, and configure that file"
-                ),
-            ));
-        }
-    }
-    let bytes = std::fs::read(&file.path)
-        .map_err(|error| TlsError::new(file, format!("cannot read the file: {error}")))?;
-    let not_pem = "not a PEM file: expected blocks that start with -----BEGIN; if it is a PKCS12 \
-                   store, convert it with `openssl pkcs12 -in FILE.p12 -noenc -out FILE.pem`";
-    match String::from_utf8(bytes) {
-        Ok(text) if text.contains("-----BEGIN ") => Ok(text),
-        _ => Err(TlsError::new(file, not_pem)),
-    }
+/// The first byte of a PKCS12 store.
+const DER_SEQUENCE: u8 = 0x30;
+
+const WRONG_PASSWORD: &str = "wrong or missing password, or a damaged store: check its settings .password and \
+                              .passwordPath";
+const NO_KEY: &str = "the store contains no private key with a certificate";
+
+/// The contents of a store.
+enum Store {
+    Pem(String),
+    Jks(Vec<u8>),
+    #[cfg(feature = "keystores")]
+    Pkcs12(Vec<u8>),
 }
 
-fn certificates(file: &StoreFile, text: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|error| TlsError::new(file, format!("invalid PEM block: {error}")))?;
-    if all.is_empty() {
-        return Err(TlsError::new(file, "the file contains no certificate (BEGIN CERTIFICATE)"));
+impl StoreFile {
+    /// Reads the file. Its contents determine the format, because keytool writes PKCS12 even to `*.jks`.
+    fn read(&self) -> Result<Store, String> {
+        let bytes =
+            std::fs::read(&self.path).map_err(|error| format!("cannot read the file: {error}"))?;
+        let text = String::from_utf8_lossy(&bytes);
+        match bytes.first() {
+            _ if bytes.starts_with(&jks::MAGIC) => Ok(Store::Jks(bytes)),
+            _ if text.contains("-----BEGIN ") => Ok(Store::Pem(text.into_owned())),
+            #[cfg(feature = "keystores")]
+            Some(&DER_SEQUENCE) => Ok(Store::Pkcs12(bytes)),
+            #[cfg(not(feature = "keystores"))]
+            Some(&DER_SEQUENCE) => Err(format!(
+                "this build lacks the cargo feature `keystores` for PKCS12 stores: convert it with \
+                 `openssl pkcs12 -in {} -noenc -out FILE.pem` and configure that file",
+                self.path.display()
+            )),
+            _ => Err("unknown format: expected PEM, PKCS12 or JKS".into()),
+        }
     }
-    Ok(all)
+
+    /// Returns the password, which is empty if none is configured.
+    fn password(&self) -> Result<String, String> {
+        match &self.password {
+            None => Ok(String::new()),
+            Some(KeyPassword::Text(text)) => Ok(text.clone()),
+            Some(KeyPassword::File(path)) => match std::fs::read_to_string(path) {
+                Ok(text) => Ok(text.lines().next().unwrap_or_default().to_string()),
+                Err(error) => Err(format!("cannot read passwordPath {}: {error}", path.display())),
+            },
+        }
+    }
+
+    /// Reads the store and parses it with `parse`.
+    fn load<T>(&self, parse: impl FnOnce(Store) -> Result<T, String>) -> Result<T, TlsError> {
+        self.read().and_then(parse).map_err(|reason| TlsError::new(self, reason))
+    }
 }
 
 /// Loads the trusted authorities.
 pub fn authorities(file: &StoreFile) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for (index, certificate) in certificates(file, &read(file)?)?.into_iter().enumerate() {
-        roots.add(certificate).map_err(|error| {
-            TlsError::new(file, format!("certificate {} is invalid: {error}", index + 1))
-        })?;
-    }
-    Ok(roots)
+    file.load(|store| {
+        let trusted = match store {
+            Store::Pem(text) => certificates(&text)?,
+            Store::Jks(bytes) => jks::trusted(&bytes, &file.password()?)?,
+            #[cfg(feature = "keystores")]
+            Store::Pkcs12(bytes) => pkcs12::trusted(&bytes, &file.password()?)?,
+        };
+        if trusted.is_empty() {
+            return Err("the store contains no certificate".into());
+        }
+        let mut roots = RootCertStore::empty();
+        for (number, certificate) in (1..).zip(trusted) {
+            roots
+                .add(certificate)
+                .map_err(|error| format!("certificate {number} is invalid: {error}"))?;
+        }
+        Ok(roots)
+    })
 }
 
 /// Loads a private key and its certificates from one file.
-pub fn credentials(
-    file: &StoreFile,
-    password: Option<&KeyPassword>,
-) -> Result<Credentials, TlsError> {
-    let text = read(file)?;
-    Ok(Credentials { chain: certificates(file, &text)?, key: private_key(file, &text, password)? })
+pub fn credentials(file: &StoreFile) -> Result<Credentials, TlsError> {
+    file.load(|store| match store {
+        Store::Pem(text) => {
+            Ok(Credentials { chain: certificates(&text)?, key: private_key(file, &text)? })
+        }
+        Store::Jks(bytes) => jks::credentials(&bytes, &file.password()?),
+        #[cfg(feature = "keystores")]
+        Store::Pkcs12(bytes) => pkcs12::credentials(&bytes, &file.password()?),
+    })
 }
 
-/// Loads a private key and its certificates from two files.
+/// Loads a private key and its certificates from two PEM files.
 pub fn credentials_of_two(
     certificate: &StoreFile,
     key: &StoreFile,
 ) -> Result<Credentials, TlsError> {
-    let chain = certificates(certificate, &read(certificate)?)?;
-    Ok(Credentials { chain, key: private_key(key, &read(key)?, None)? })
+    let pem = |store| {
+        let Store::Pem(text) = store else { return Err("expected a PEM file") };
+        Ok(text)
+    };
+    Ok(Credentials {
+        chain: certificate.load(|store| certificates(&pem(store)?))?,
+        key: key.load(|store| private_key(key, &pem(store)?))?,
+    })
 }
 
-fn private_key(
-    file: &StoreFile,
-    text: &str,
-    password: Option<&KeyPassword>,
-) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let all = all.map_err(|error| format!("invalid PEM block: {error}"))?;
+    if all.is_empty() {
+        return Err("the file contains no certificate (BEGIN CERTIFICATE)".into());
+    }
+    Ok(all)
+}
+
+fn private_key(file: &StoreFile, text: &str) -> Result<PrivateKeyDer<'static>, String> {
     if text.contains("Proc-Type: 4,ENCRYPTED") {
         let reason = "the encryption of the private key is obsolete: convert it with `openssl pkcs8 \
                       -topk8 -in KEY -out KEY.pem`";
-        return Err(TlsError::new(file, reason));
+        return Err(reason.into());
     }
     match encrypted_block(text) {
-        Some(block) => decrypt(file, block, password),
-        None => PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-            let reason = match error {
-                rustls::pki_types::pem::Error::NoItemsFound => {
-                    "the file contains no private key (BEGIN PRIVATE KEY): add it, next to its \
-                     certificates"
-                        .to_string()
-                }
-                other => format!("invalid private key: {other}"),
-            };
-            TlsError::new(file, reason)
+        Some(block) => decrypt(file, block),
+        None => PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
+            rustls::pki_types::pem::Error::NoItemsFound => {
+                "the file contains no private key (BEGIN PRIVATE KEY): add it, next to its \
+                 certificates"
+                    .to_string()
+            }
+            other => format!("invalid private key: {other}"),
         }),
     }
 }
@@ -197,44 +210,20 @@ fn encrypted_block(text: &str) -> Option<&str> {
     Some(&text[begin..begin + end + ENCRYPTED_END.len()])
 }
 
-fn decrypt(
-    file: &StoreFile,
-    block: &str,
-    password: Option<&KeyPassword>,
-) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let password = match password {
-        None => {
-            return Err(TlsError::new(
-                file,
-                format!(
-                    "the private key is encrypted: configure its password (keyStore.password, \
-                     keyStore.passwordPath) or decrypt it with `openssl pkey -in {} -out KEY.pem`",
-                    file.path.display()
-                ),
-            ));
-        }
-        Some(KeyPassword::Text(text)) => text.clone(),
-        Some(KeyPassword::File(path)) => first_line(file, path)?,
-    };
-    let damaged =
-        |reason: String| TlsError::new(file, format!("invalid encrypted private key: {reason}"));
-    let block = block.replace("\r\n", "\n");
-    let (_, document) =
-        SecretDocument::from_pem(&block).map_err(|error| damaged(error.to_string()))?;
-    let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes())
-        .map_err(|error| damaged(error.to_string()))?;
-    let plain = encrypted.decrypt(password).map_err(|_| {
-        TlsError::new(file, "cannot decrypt the private key: wrong keyStore.password")
-    })?;
-    Ok(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(plain.as_bytes().to_vec())))
-}
-
-fn first_line(store: &StoreFile, path: &Path) -> Result<String, TlsError> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(text.lines().next().unwrap_or_default().to_string()),
-        Err(error) => Err(TlsError::new(
-            store,
-            format!("cannot read keyStore.passwordPath {}: {error}", path.display()),
-        )),
+fn decrypt(file: &StoreFile, block: &str) -> Result<PrivateKeyDer<'static>, String> {
+    if file.password.is_none() {
+        return Err(format!(
+            "the private key is encrypted: configure its password (keyStore.password, \
+             keyStore.passwordPath) or decrypt it with `openssl pkey -in {} -out KEY.pem`",
+            file.path.display()
+        ));
     }
+    let damaged = |reason: &dyn fmt::Display| format!("invalid encrypted private key: {reason}");
+    let block = block.replace("\r\n", "\n");
+    let (_, document) = SecretDocument::from_pem(&block).map_err(|error| damaged(&error))?;
+    let encrypted =
+        EncryptedPrivateKeyInfo::try_from(document.as_bytes()).map_err(|error| damaged(&error))?;
+    let plain = encrypted.decrypt(file.password()?);
+    let plain = plain.map_err(|_| "cannot decrypt the private key: wrong keyStore.password")?;
+    Ok(PrivatePkcs8KeyDer::from(plain.as_bytes().to_vec()).into())
 }

@@ -9,5 +9,6 @@ mod kerberos;
 mod long_lived;
 mod mounted;
 mod sasl;
+mod stores;
 mod tls;
 mod zk_cli;

@@ -224,8 +224,8 @@ fn invalid_tls_files_are_reported_with_file_and_line() {
     let place =
         format!("{}:5: ssl.quorum.trustStore.location=", directory.join("zoo.cfg").display());
     assert!(said.contains(&place) && said.contains("cannot read"), "{said}");
-    let said = start(&good.replace("1-key.pem", "1-key.jks"));
-    assert!(said.contains("zoo.cfg:4: ") && said.contains("openssl pkcs12"), "{said}");
+    let said = start(&good.replace("1-key.pem", "zoo.cfg"));
+    assert!(said.contains("zoo.cfg:4: ") && said.contains("unknown format"), "{said}");
     // Only the certificate.
     let key = directory.join("1-key.pem");
     let text = std::fs::read_to_string(&key).expect("the key store");

@@ -7,7 +7,7 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use znodefs_core::membership::HostPort;
 
 use super::keys::values::boolean;
-use super::tls::{KeyPassword, StoreFile, TlsDraft};
+use super::tls::{StoreFile, TlsDraft};
 
 /// TLS settings for clients.
 #[derive(Clone, Debug)]
@@ -18,8 +18,6 @@ pub struct ClientTlsConfig {
     pub client_port: PortSecurity,
     /// The private key and its certificate chain (`ssl.keyStore.*`).
     pub key_store: StoreFile,
-    /// Password of the private key.
-    pub key_password: Option<KeyPassword>,
     /// Whether clients authenticate with certificates (`ssl.clientAuth`).
     pub client_auth: ClientAuth,
     /// Accepted versions (`ssl.protocol`, `ssl.enabledProtocols`).
@@ -128,7 +126,7 @@ impl ClientTlsDraft {
         let versions = self.enabled_versions.unwrap_or(self.versions);
         let mut stores = self.stores.finish_stores();
         let mut trust_store = || {
-            let hint = "add it with a PEM file of the authorities that sign the clients' certificates, \
+            let hint = "add it with a store of the authorities that sign the clients' certificates, \
                         or ssl.clientAuth=none if clients have none";
             stores.trust_store.take().ok_or(("ssl.trustStore.location".into(), hint.into()))
         };
@@ -141,10 +139,9 @@ impl ClientTlsDraft {
                 _ => ClientAuth::Required(trust_store()?),
             },
             key_store: stores.key_store.ok_or_else(|| {
-                let hint = "add it with a PEM file of the private key and its certificate chain";
+                let hint = "add it with a store of the private key and its certificate chain";
                 ("ssl.keyStore.location".to_string(), hint.to_string())
             })?,
-            key_password: stores.key_password,
             versions,
             cipher_suites: self.cipher_suites,
             reload: self.reload,

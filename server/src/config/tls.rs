@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-pub use znodefs::tls::{KeyPassword, StoreFile, StoreKind};
+pub use znodefs::tls::{KeyPassword, StoreFile};
 
 use super::keys::values::boolean;
 
@@ -12,8 +12,6 @@ use super::keys::values::boolean;
 pub struct QuorumCertificates {
     /// The private key and its certificate chain (`keyStore.*`).
     pub key_store: StoreFile,
-    /// Password of the private key (`keyStore.password`, `keyStore.passwordPath`).
-    pub key_password: Option<KeyPassword>,
     /// Certificates of the trusted authorities (`trustStore.*`).
     pub trust_store: StoreFile,
     /// Whether to verify the host name of replicas that this one dials (`hostnameVerification`).
@@ -45,33 +43,40 @@ pub struct QuorumTlsConfig {
     pub accepts_plaintext: bool,
 }
 
-fn store_kind(value: &str) -> Result<StoreKind, String> {
-    match value.to_ascii_uppercase().as_str() {
-        "PEM" => Ok(StoreKind::Pem),
-        "JKS" => Ok(StoreKind::Jks),
-        "PKCS12" => Ok(StoreKind::Pkcs12),
-        _ => Err("expected PEM".into()),
-    }
-}
-
 #[derive(Default)]
 struct StoreDraft {
     location: Option<(PathBuf, String)>,
-    kind: Option<StoreKind>,
+    password: Option<KeyPassword>,
+    /// Takes precedence over `password`.
+    password_path: Option<KeyPassword>,
 }
 
 impl StoreDraft {
+    /// Applies the part of a key after `keyStore.` or `trustStore.`; returns `false` for an unknown one.
+    fn set(&mut self, part: &str, value: &str, named_by: String) -> Result<bool, String> {
+        let is_set = !value.is_empty();
+        match part {
+            "location" if is_set => self.location = Some((value.into(), named_by)),
+            "location" => return Err("expected a file".into()),
+            "password" => self.password = is_set.then(|| KeyPassword::Text(value.into())),
+            "passwordPath" => self.password_path = is_set.then(|| KeyPassword::File(value.into())),
+            // The contents of the file determine the format.
+            "type" if matches!(&*value.to_ascii_uppercase(), "" | "PEM" | "PKCS12" | "JKS") => {}
+            "type" => return Err("expected PEM, PKCS12 or JKS".into()),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     fn finish(self) -> Option<StoreFile> {
         let (path, named_by) = self.location?;
-        let kind = self.kind.unwrap_or_else(|| StoreKind::of(&path));
-        Some(StoreFile { path, named_by, kind })
+        Some(StoreFile { path, named_by, password: self.password_path.or(self.password) })
     }
 }
 
 /// The stores of one kind of port.
 pub(super) struct Stores {
     pub key_store: Option<StoreFile>,
-    pub key_password: Option<KeyPassword>,
     pub trust_store: Option<StoreFile>,
 }
 
@@ -79,7 +84,6 @@ pub(super) struct Stores {
 pub(super) struct TlsDraft {
     prefix: &'static str,
     key_store: StoreDraft,
-    key_password: Option<KeyPassword>,
     trust_store: StoreDraft,
     verify_hostname: bool,
     verify_dialler: bool,
@@ -90,7 +94,6 @@ impl TlsDraft {
         TlsDraft {
             prefix,
             key_store: StoreDraft::default(),
-            key_password: None,
             trust_store: StoreDraft::default(),
             verify_hostname: true,
             verify_dialler: true,
@@ -100,23 +103,13 @@ impl TlsDraft {
     /// Applies a key from line `place`; returns `false` for an unknown key.
     pub(super) fn set(&mut self, key: &str, value: &str, place: &str) -> Result<bool, String> {
         let Some(bare) = key.strip_prefix(self.prefix) else { return Ok(false) };
-        let location = || -> Result<Option<(PathBuf, String)>, String> {
-            if value.is_empty() {
-                return Err("expected a file".into());
-            }
-            Ok(Some((PathBuf::from(value), format!("{place}: {key}"))))
-        };
+        let named_by = format!("{place}: {key}");
+        match bare.split_once('.') {
+            Some(("keyStore", part)) => return self.key_store.set(part, value, named_by),
+            Some(("trustStore", part)) => return self.trust_store.set(part, value, named_by),
+            _ => {}
+        }
         match bare {
-            "keyStore.location" => self.key_store.location = location()?,
-            "keyStore.type" => self.key_store.kind = Some(store_kind(value)?),
-            "keyStore.password" => {
-                self.key_password = (!value.is_empty()).then(|| KeyPassword::Text(value.into()));
-            }
-            "keyStore.passwordPath" => self.key_password = Some(KeyPassword::File(value.into())),
-            "trustStore.location" => self.trust_store.location = location()?,
-            "trustStore.type" => self.trust_store.kind = Some(store_kind(value)?),
-            // PEM files of certificates are not encrypted.
-            "trustStore.password" | "trustStore.passwordPath" => {}
             "hostnameVerification" => self.verify_hostname = boolean(value)?,
             "clientHostnameVerification" => self.verify_dialler = boolean(value)?,
             "crl" | "ocsp" => {
@@ -139,11 +132,7 @@ impl TlsDraft {
 
     /// Completes the stores, which may be missing.
     pub(super) fn finish_stores(self) -> Stores {
-        Stores {
-            key_store: self.key_store.finish(),
-            key_password: self.key_password,
-            trust_store: self.trust_store.finish(),
-        }
+        Stores { key_store: self.key_store.finish(), trust_store: self.trust_store.finish() }
     }
 
     /// Completes the settings; the error is a missing key and a hint.
@@ -155,12 +144,11 @@ impl TlsDraft {
         };
         let (prefix, verify_hostname) = (self.prefix, self.verify_hostname);
         let verify_dialler = verify_hostname && self.verify_dialler;
-        let Stores { key_store, key_password, trust_store } = self.finish_stores();
+        let Stores { key_store, trust_store } = self.finish_stores();
         Ok(QuorumCertificates {
             key_store: key_store.ok_or_else(|| {
                 missing(prefix, "keyStore", "the private key and its certificate chain")
             })?,
-            key_password,
             trust_store: trust_store.ok_or_else(|| {
                 missing(prefix, "trustStore", "the certificates of the trusted authorities")
             })?,
@@ -184,18 +172,17 @@ mod tests {
     }
 
     #[test]
-    fn store_formats_follow_the_type_or_the_file_extension() {
+    fn a_password_file_takes_precedence_over_a_password() {
         let files = draft(&[
             ("ssl.quorum.keyStore.location", "/k.p12"),
-            ("ssl.quorum.keyStore.type", "pem"),
+            ("ssl.quorum.keyStore.type", "pkcs12"),
+            ("ssl.quorum.keyStore.passwordPath", "/password"),
+            ("ssl.quorum.trustStore.password", "secret"),
             ("ssl.quorum.keyStore.password", "secret"),
             ("ssl.quorum.trustStore.location", "/t.jks"),
         ]);
         let files = files.unwrap().finish(true).unwrap();
-        assert_eq!(
-            (files.key_store.kind, files.trust_store.kind),
-            (StoreKind::Pem, StoreKind::Jks)
-        );
+        assert_eq!(files.key_store.password, Some(KeyPassword::File("/password".into())));
         assert_eq!(files.trust_store.named_by, "zoo.cfg:7: ssl.quorum.trustStore.location");
         assert!(files.verify_hostname && files.reload);
         assert!(!format!("{files:?}").contains("secret"));

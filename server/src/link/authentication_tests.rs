@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::tests::{introduce, replica_with, tls_errors};
 use super::*;
-use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, StoreKind};
+use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile};
 use crate::tls::tests::{Authority, files, quorum_tls};
 use tokio::net::TcpListener;
 
@@ -90,7 +90,7 @@ fn secret_file(directory: &Path, text: &str, mode: u32) -> QuorumTlsConfig {
     std::fs::write(&path, text).unwrap();
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
     let named_by = "zoo.cfg:7: quorum.secretFile".into();
-    let keys = QuorumKeys::Secret(StoreFile { path, named_by, kind: StoreKind::Pem });
+    let keys = QuorumKeys::Secret(StoreFile { path, named_by, password: None });
     QuorumTlsConfig { keys, dials: true, accepts_plaintext: false }
 }
 

@@ -69,7 +69,7 @@ fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
                 .map_err(|error| TlsError::new(file, format!("invalid trust store: {error}")))?
         }
     };
-    let credentials = store::credentials(&config.key_store, config.key_password.as_ref())?;
+    let credentials = store::credentials(&config.key_store)?;
     warn_of_expiry(&config.key_store, &credentials.chain);
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions)

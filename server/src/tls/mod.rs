@@ -120,7 +120,7 @@ impl Ends {
     fn with_certificates(files: &QuorumCertificates) -> Result<Ends, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let roots = Arc::new(authorities(&files.trust_store)?);
-        let credentials = credentials(&files.key_store, files.key_password.as_ref())?;
+        let credentials = credentials(&files.key_store)?;
         check_own(files, &credentials.chain, &roots, &provider)?;
         let unusable = |error: Error| TlsError::new(&files.key_store, describe_unusable(&error));
         let Credentials { chain, key } = credentials;

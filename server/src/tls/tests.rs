@@ -9,7 +9,7 @@ use rcgen::{
 };
 
 use super::*;
-use crate::config::tls::{KeyPassword, StoreFile, StoreKind};
+use crate::config::tls::{KeyPassword, StoreFile};
 
 /// A certificate authority.
 pub(crate) struct Authority {
@@ -50,12 +50,11 @@ pub(crate) fn files(
     let store = |name: &str, text: &str| {
         let path: PathBuf = directory.join(name);
         std::fs::write(&path, text).unwrap();
-        StoreFile { path, named_by: format!("zoo.cfg:7: {name}"), kind: StoreKind::Pem }
+        StoreFile { path, named_by: format!("zoo.cfg:7: {name}"), password: None }
     };
     let trust: String = trusted.iter().map(|authority| authority.pem.as_str()).collect();
     QuorumCertificates {
         key_store: store("keyStore", key_store),
-        key_password: None,
         trust_store: store("trustStore", &trust),
         verify_hostname: true,
         verify_dialler: true,
@@ -113,16 +112,12 @@ fn errors_name_the_invalid_file_and_the_reason() {
     );
     assert_rejected(&with(certificate), &["contains no private key"]);
     assert_rejected(&with(key), &["contains no certificate"]);
-    assert_rejected(&with("\u{0}\u{1}binary"), &["not a PEM file", "openssl pkcs12"]);
+    assert_rejected(&with("\u{0}\u{1}binary"), &["unknown format"]);
+    assert_rejected(&with("0\u{1}binary"), &["PKCS12", "openssl pkcs12 -in"]);
     assert_rejected(&with(&good.replace("END CERTIFICATE", "END")), &["invalid PEM block"]);
     let mut missing = with(&good);
     missing.trust_store.path = directory.path().join("nowhere.pem");
     assert_rejected(&missing, &["nowhere.pem", "cannot read the file"]);
-    for (kind, words) in [(StoreKind::Jks, "keytool"), (StoreKind::Pkcs12, "openssl pkcs12 -in")] {
-        let mut other = with(&good);
-        other.key_store.kind = kind;
-        assert_rejected(&other, &[words, "configure that file"]);
-    }
 }
 
 /// `openssl genpkey -algorithm ed25519 | openssl pkcs8 -topk8 -v2 aes256 -passout pass:secret`
@@ -137,11 +132,11 @@ fn an_encrypted_key_needs_its_password() {
     let mut store =
         files(directory.path(), &format!("{ENCRYPTED_KEY}{certificate}"), &[&authority]);
     assert_rejected(&store, &["is encrypted", "keyStore.password"]);
-    store.key_password = Some(KeyPassword::Text("wrong".into()));
+    store.key_store.password = Some(KeyPassword::Text("wrong".into()));
     assert_rejected(&store, &["wrong keyStore.password"]);
     let password = directory.path().join("password");
-    store.key_password = Some(KeyPassword::File(password.clone()));
-    assert_rejected(&store, &["cannot read keyStore.passwordPath"]);
+    store.key_store.password = Some(KeyPassword::File(password.clone()));
+    assert_rejected(&store, &["cannot read passwordPath"]);
     std::fs::write(&password, "secret\n").unwrap();
     // Decryption succeeds, but the key belongs to another certificate.
     assert_rejected(&store, &["does not match the first certificate"]);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::super::properties::Property;
-use super::super::tls::{StoreFile, StoreKind};
+use super::super::tls::StoreFile;
 use super::implemented::{boolean, text};
 use super::{ConfigDraft, Setting};
 
@@ -12,37 +12,47 @@ pub(super) static TLS: &[Setting] = &[
     // TLS for clients.
     text(
         "ssl.keyStore.location",
-        "a PEM file",
+        "a file",
         client_tls,
         "Private key of this replica and its certificate chain, for clients",
     ),
-    text("ssl.keyStore.password", "text", client_tls, "Password of the private key"),
+    text(
+        "ssl.keyStore.password",
+        "text",
+        client_tls,
+        "Password of the key store and its private key",
+    ),
     text(
         "ssl.keyStore.passwordPath",
         "a file",
         client_tls,
-        "File with the password of the private key",
+        "File with the password of the key store and its private key",
     ),
-    text("ssl.keyStore.type", "PEM", client_tls, "Format of the key store"),
+    text(
+        "ssl.keyStore.type",
+        "PEM, PKCS12 or JKS",
+        client_tls,
+        "Format of the key store; detected from its contents",
+    ),
     text(
         "ssl.trustStore.location",
-        "a PEM file",
+        "a file",
         client_tls,
         "Certificates of the authorities that sign the clients' certificates",
     ),
-    text(
-        "ssl.trustStore.password",
-        "text",
-        client_tls,
-        "Not used: PEM trust stores are not encrypted",
-    ),
+    text("ssl.trustStore.password", "text", client_tls, "Password of the trust store"),
     text(
         "ssl.trustStore.passwordPath",
         "a file",
         client_tls,
-        "Not used: PEM trust stores are not encrypted",
+        "File with the password of the trust store",
     ),
-    text("ssl.trustStore.type", "PEM", client_tls, "Format of the trust store"),
+    text(
+        "ssl.trustStore.type",
+        "PEM, PKCS12 or JKS",
+        client_tls,
+        "Format of the trust store; detected from its contents",
+    ),
     text(
         "ssl.clientAuth",
         "none, want or need",
@@ -121,37 +131,47 @@ pub(super) static TLS: &[Setting] = &[
     ),
     text(
         "ssl.quorum.keyStore.location",
-        "a PEM file",
+        "a file",
         quorum_tls,
         "Private key of this replica and its certificate chain",
     ),
-    text("ssl.quorum.keyStore.password", "text", quorum_tls, "Password of the private key"),
+    text(
+        "ssl.quorum.keyStore.password",
+        "text",
+        quorum_tls,
+        "Password of the key store and its private key",
+    ),
     text(
         "ssl.quorum.keyStore.passwordPath",
         "a file",
         quorum_tls,
-        "File with the password of the private key",
+        "File with the password of the key store and its private key",
     ),
-    text("ssl.quorum.keyStore.type", "PEM", quorum_tls, "Format of the key store"),
+    text(
+        "ssl.quorum.keyStore.type",
+        "PEM, PKCS12 or JKS",
+        quorum_tls,
+        "Format of the key store; detected from its contents",
+    ),
     text(
         "ssl.quorum.trustStore.location",
-        "a PEM file",
+        "a file",
         quorum_tls,
         "Certificates of the authorities that sign the replicas' certificates",
     ),
-    text(
-        "ssl.quorum.trustStore.password",
-        "text",
-        quorum_tls,
-        "Not used: PEM trust stores are not encrypted",
-    ),
+    text("ssl.quorum.trustStore.password", "text", quorum_tls, "Password of the trust store"),
     text(
         "ssl.quorum.trustStore.passwordPath",
         "a file",
         quorum_tls,
-        "Not used: PEM trust stores are not encrypted",
+        "File with the password of the trust store",
     ),
-    text("ssl.quorum.trustStore.type", "PEM", quorum_tls, "Format of the trust store"),
+    text(
+        "ssl.quorum.trustStore.type",
+        "PEM, PKCS12 or JKS",
+        quorum_tls,
+        "Format of the trust store; detected from its contents",
+    ),
     text(
         "ssl.quorum.hostnameVerification",
         "true or false",
@@ -185,7 +205,7 @@ fn quorum_secret(draft: &mut ConfigDraft, property: &Property) -> Result<(), Str
     }
     let named_by = format!("{}: {}", property.place, property.key);
     let path = PathBuf::from(&property.value);
-    draft.quorum_secret = Some(StoreFile { path, named_by, kind: StoreKind::Pem });
+    draft.quorum_secret = Some(StoreFile { path, named_by, password: None });
     Ok(())
 }
 
