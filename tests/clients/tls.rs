@@ -1,14 +1,20 @@
 //! TLS for clients, with those of others and our own: who may connect, what the certificate says of
 //! them, and what is said to those who may not.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, StreamOwned, SupportedProtocolVersion};
+use znodefs::tls::{StoreFile, store};
 use znodefs_tests::binaries::{python, source_directory};
 use znodefs_tests::certificates::replace;
-use znodefs_tests::{Authority, Mount, Process, SecureReplica, Shell, binary, wait_until};
+use znodefs_tests::{
+    Authority, Directory, Mount, Process, SecureReplica, Shell, binary, wait_until,
+};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -161,4 +167,47 @@ fn a_mount_uses_tls() {
     mount.sh("head -c 900000 /dev/urandom >/tmp/$$ && cp /tmp/$$ big && cmp /tmp/$$ big; c=$?; rm /tmp/$$; exit $c").ok();
     let length = replica.znode("alice", &["get", "/big"]).ok().len();
     assert!(length > 0);
+}
+
+/// Creates certificates of X.509 version 1. Both authorities have the same name.
+const VERSION_ONE: &str = r#"set -e
+key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc'
+for name in trusted other; do openssl req -x509 $key -subj /CN=ca -keyout $name.key -out $name.pem; done
+issue() {  # NAME AUTHORITY TIME
+    openssl req $key -subj /CN=$1 -keyout $1.pem -out $1.csr
+    # Since OpenSSL 3.2, the default is version 3.
+    version=$(openssl req -help 2>&1 | grep -o -m1 -e -x509v1 || true)
+    faketime -f $3 openssl req -config /dev/null $version -in $1.csr -CA $2.pem -CAkey $2.key -days 2 >>$1.pem
+    openssl x509 -in $1.pem -text | grep 'Version: 1 '
+}
+issue valid trusted -1d; issue forged other -1d; issue expired trusted -3d; issue early trusted +1d"#;
+
+#[test]
+fn certificates_of_version_one_are_verified() {
+    let directory = Directory::new();
+    Shell::new(&directory).sh(VERSION_ONE).ok();
+    let trust_store = format!("ssl.trustStore.location={}/trusted.pem\n", directory.display());
+    let replica = SecureReplica::start(&trust_store);
+    let file = |path| StoreFile { path, named_by: "store".into(), password: None };
+    let load =
+        |name: &str| store::credentials(&file(directory.join(format!("{name}.pem")))).unwrap();
+    let is_served = |version: &'static SupportedProtocolVersion, certificate, key| {
+        let key = rustls::crypto::ring::sign::any_supported_type(&load(key).key).unwrap();
+        let key = SingleCertAndKey::from(CertifiedKey::new(load(certificate).chain, key));
+        let roots = store::authorities(&file(replica.directory.join("ca.pem"))).unwrap();
+        let config = ClientConfig::builder_with_protocol_versions(&[version])
+            .with_root_certificates(roots)
+            .with_client_cert_resolver(Arc::new(key));
+        let session = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap());
+        let socket = TcpStream::connect(("127.0.0.1", replica.secure)).unwrap();
+        let mut stream = StreamOwned::new(session.unwrap(), socket);
+        stream.write_all(b"ruok").and_then(|()| stream.read_exact(&mut [0; 4])).is_ok()
+    };
+    for &version in rustls::ALL_VERSIONS {
+        assert!(is_served(version, "valid", "valid"), "{}", replica.process.log_text());
+        assert!(!is_served(version, "valid", "forged"), "{version:?}: another private key");
+        for name in ["forged", "expired", "early"] {
+            assert!(!is_served(version, name, name), "{version:?}: {name}");
+        }
+    }
 }

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     NoClientAuth, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
 };
+use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, Error, RootCertStore, ServerConfig, ServerConnection};
 use tracing::warn;
 use znodefs::tls::store::{self, TlsError};
 use znodefs::tls::{StoreFile, describe_own, errors};
 
 use super::subject::subject_of;
+use super::version_one::{AnyVersionVerifier, VersionOne, certified_key};
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
 use crate::reload::{Reloaded, Watched};
 
@@ -55,28 +58,31 @@ fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
     provider.cipher_suites.clone_from(&config.cipher_suites);
     let provider = Arc::new(provider);
     let failed = |error: Error| TlsError::new(&config.key_store, describe_own(&error));
-    let verifier = match trust_store(config) {
+    let verifier: Arc<dyn ClientCertVerifier> = match trust_store(config) {
         None => Arc::new(NoClientAuth),
         Some(file) => {
             let roots = Arc::new(store::authorities(file)?);
-            let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
             let builder = match config.client_auth {
                 ClientAuth::Optional(_) => builder.allow_unauthenticated(),
                 _ => builder,
             };
-            builder
+            let others = builder
                 .build()
-                .map_err(|error| TlsError::new(file, format!("invalid trust store: {error}")))?
+                .map_err(|error| TlsError::new(file, format!("invalid trust store: {error}")))?;
+            let algorithms = provider.signature_verification_algorithms;
+            Arc::new(AnyVersionVerifier { others, roots, algorithms })
         }
     };
     let credentials = store::credentials(&config.key_store)?;
     warn_of_expiry(&config.key_store, &credentials.chain);
+    let key = certified_key(credentials, &provider).map_err(failed)?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&config.versions)
         .map_err(failed)?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(credentials.chain, credentials.key)
-        .map_err(failed)?;
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
     // Every connection must show a certificate that is still valid.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
@@ -86,11 +92,16 @@ fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
 /// Warns if clients will reject this replica's certificate. It starts anyway, since the ensemble may
 /// need its vote.
 fn warn_of_expiry(key_store: &StoreFile, chain: &[CertificateDer<'_>]) {
-    let Some(Ok(own)) = chain.first().map(ParsedCertificate::try_from) else { return };
+    let Some(own) = chain.first() else { return };
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
     let (roots, now) = (RootCertStore::empty(), UnixTime::now());
     // Checks the validity before it looks for an authority.
-    let checked = verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], now, algorithms.all);
+    let checked = match VersionOne::parse(own) {
+        Some(own) => own.verify(&roots, now, &algorithms),
+        None => ParsedCertificate::try_from(own).and_then(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], now, algorithms.all)
+        }),
+    };
     let Err(Error::InvalidCertificate(error)) = checked else { return };
     if !errors::is_unknown_authority(&error) {
         let reason = errors::describe_certificate("replica", &error);

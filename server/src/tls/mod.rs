@@ -7,6 +7,7 @@ pub mod errors;
 mod secret;
 mod subject;
 pub mod verify;
+mod version_one;
 
 use std::sync::Arc;
 
