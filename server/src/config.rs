@@ -10,6 +10,7 @@ mod corpus;
 pub mod keys;
 pub mod properties;
 pub(crate) mod tls;
+mod tls_protocols;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use znodefs::client::Operations;
 use znodefs_tests::certificates::{quorum_settings, replace};
-use znodefs_tests::{Authority, Directory, Ensemble, Process, binary, wait_until};
+use znodefs_tests::{Authority, Directory, Ensemble, Process, Shell, binary, wait_until};
 
 use crate::load::{Load, assert_nothing_is_lost, client_of, create};
 use crate::reconfig;
@@ -232,4 +232,21 @@ fn invalid_tls_files_are_reported_with_file_and_line() {
     replace(&key, &text[text.find("-----BEGIN CERTIFICATE").expect("a certificate")..]);
     let said = start(&good);
     assert!(said.contains("zoo.cfg:4: ") && said.contains("contains no private key"), "{said}");
+}
+
+#[test]
+fn replicas_use_only_the_configured_versions_and_cipher_suites() {
+    let (directory, authority) = (Directory::new(), Authority::new("authority"));
+    let only = "ssl.quorum.enabledProtocols=TLSv1.2\n\
+                ssl.quorum.ciphersuites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_256_GCM_SHA384\n";
+    let mut ensemble = Ensemble::configure(2, 0, only);
+    for id in ensemble.ids() {
+        ensemble.set_settings(id, &store(&directory, id, &authority, &[&authority]));
+        ensemble.start_member(id);
+    }
+    ensemble.wait_until_serving(1);
+    let port = ensemble.line(1).split([':', ';']).nth(2).expect("the election port");
+    let script = format!("openssl s_client -connect 127.0.0.1:{port} -cert 2-key.pem </dev/null");
+    let output = Shell::new(&directory).sh(&script).output();
+    assert!(output.contains("TLSv1.2, Cipher is ECDHE-ECDSA-AES128-GCM-SHA256"), "{output}");
 }

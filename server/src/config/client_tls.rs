@@ -1,13 +1,11 @@
 //! Keys of TLS for clients: `secureClientPort*`, `client.*` and `ssl.*`. Opens no files;
 //! `crate::tls` does.
 
-use rustls::crypto::ring::ALL_CIPHER_SUITES;
-use rustls::version::{TLS12, TLS13};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use znodefs_core::membership::HostPort;
 
 use super::keys::values::boolean;
 use super::tls::{StoreFile, TlsDraft};
+use super::tls_protocols::TlsProtocols;
 
 /// TLS settings for clients.
 #[derive(Clone, Debug)]
@@ -20,10 +18,8 @@ pub struct ClientTlsConfig {
     pub key_store: StoreFile,
     /// Whether clients authenticate with certificates (`ssl.clientAuth`).
     pub client_auth: ClientAuth,
-    /// Accepted versions (`ssl.protocol`, `ssl.enabledProtocols`).
-    pub versions: Vec<&'static SupportedProtocolVersion>,
-    /// Accepted cipher suites (`ssl.ciphersuites`).
-    pub cipher_suites: Vec<SupportedCipherSuite>,
+    /// Accepted versions and cipher suites.
+    pub protocols: TlsProtocols,
     /// Whether to reload the files when they change (`client.certReload`).
     pub reload: bool,
 }
@@ -61,11 +57,6 @@ pub(super) struct ClientTlsDraft {
     pub reload: bool,
     stores: TlsDraft,
     client_auth: &'static str,
-    /// Versions by `ssl.protocol`.
-    versions: Vec<&'static SupportedProtocolVersion>,
-    /// Versions by `ssl.enabledProtocols`, which takes precedence.
-    enabled_versions: Option<Vec<&'static SupportedProtocolVersion>>,
-    cipher_suites: Vec<SupportedCipherSuite>,
 }
 
 impl Default for ClientTlsDraft {
@@ -77,9 +68,6 @@ impl Default for ClientTlsDraft {
             reload: false,
             stores: TlsDraft::new("ssl."),
             client_auth: "need",
-            versions: vec![&TLS13, &TLS12],
-            enabled_versions: None,
-            cipher_suites: ALL_CIPHER_SUITES.to_vec(),
         }
     }
 }
@@ -103,15 +91,10 @@ impl ClientTlsDraft {
                     );
                 }
             }
-            "ssl.protocol" => self.versions = versions_up_to(value)?,
-            "ssl.enabledProtocols" if !value.is_empty() => {
-                self.enabled_versions = Some(enabled_versions(value)?);
-            }
-            "ssl.ciphersuites" if !value.is_empty() => self.cipher_suites = cipher_suites(value)?,
             "ssl.authProvider" if !matches!(value, "" | "x509") => {
                 return Err("expected x509, the only provider".into());
             }
-            "ssl.enabledProtocols" | "ssl.ciphersuites" | "ssl.authProvider" => {}
+            "ssl.authProvider" => {}
             _ => drop(self.stores.set(key, value, place)?),
         }
         Ok(())
@@ -123,7 +106,7 @@ impl ClientTlsDraft {
         secure_address: Option<HostPort>,
         client_port: PortSecurity,
     ) -> Result<ClientTlsConfig, (String, String)> {
-        let versions = self.enabled_versions.unwrap_or(self.versions);
+        let protocols = self.stores.protocols.clone();
         let mut stores = self.stores.finish_stores();
         let mut trust_store = || {
             let hint = "add it with a store of the authorities that sign the clients' certificates, \
@@ -142,58 +125,16 @@ impl ClientTlsDraft {
                 let hint = "add it with a store of the private key and its certificate chain";
                 ("ssl.keyStore.location".to_string(), hint.to_string())
             })?,
-            versions,
-            cipher_suites: self.cipher_suites,
+            protocols,
             reload: self.reload,
         })
     }
 }
 
-fn version(name: &str) -> Option<&'static SupportedProtocolVersion> {
-    match name {
-        "TLSv1.3" => Some(&TLS13),
-        "TLSv1.2" => Some(&TLS12),
-        _ => None,
-    }
-}
-
-/// Returns the versions that Java enables for a protocol.
-fn versions_up_to(protocol: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
-    match protocol {
-        "" | "TLS" | "TLSv1.3" => Ok(vec![&TLS13, &TLS12]),
-        "TLSv1.2" => Ok(vec![&TLS12]),
-        _ => Err("expected TLSv1.3 or TLSv1.2; older versions are insecure".into()),
-    }
-}
-
-/// Ignores older versions in the list, which only makes it more secure.
-fn enabled_versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
-    let versions: Vec<_> = list.split(',').filter_map(|name| version(name.trim())).collect();
-    match versions.is_empty() {
-        true => Err("expected TLSv1.3, TLSv1.2 or both; older versions are insecure".into()),
-        false => Ok(versions),
-    }
-}
-
-/// Ignores unknown suites, like Java's list of what it would accept.
-fn cipher_suites(list: &str) -> Result<Vec<SupportedCipherSuite>, String> {
-    // rustls marks the suites of TLS 1.3.
-    let name_of =
-        |suite: &SupportedCipherSuite| format!("{:?}", suite.suite()).replacen("TLS13_", "TLS_", 1);
-    let names: Vec<&str> = list.split(',').map(str::trim).collect();
-    let known = ALL_CIPHER_SUITES.iter().filter(|suite| names.contains(&name_of(suite).as_str()));
-    let known: Vec<SupportedCipherSuite> = known.copied().collect();
-    match known.is_empty() {
-        true => {
-            let all: Vec<String> = ALL_CIPHER_SUITES.iter().map(name_of).collect();
-            Err(format!("expected some of {}", all.join(", ")))
-        }
-        false => Ok(known),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use rustls::version::{TLS12, TLS13};
+
     use super::*;
 
     const STORES: [(&str, &str); 2] =
@@ -220,13 +161,17 @@ mod tests {
 
     #[test]
     fn versions_and_cipher_suites_have_the_names_of_java() {
-        let versions = |key, value| config(&[(key, value)]).map(|config| config.versions);
+        let versions =
+            |key, value| config(&[(key, value)]).map(|config| config.protocols.versions().to_vec());
         assert_eq!(versions("ssl.protocol", "TLSv1.2").unwrap(), [&TLS12]);
         assert_eq!(versions("ssl.protocol", "TLSv1.3").unwrap(), [&TLS13, &TLS12]);
         assert_eq!(versions("ssl.enabledProtocols", "TLSv1.3,TLSv1.1").unwrap(), [&TLS13]);
         assert!(versions("ssl.protocol", "TLSv1.1").unwrap_err().contains("insecure"));
         assert!(versions("ssl.enabledProtocols", "SSLv3").unwrap_err().contains("insecure"));
-        let suites = |value| config(&[("ssl.ciphersuites", value)]).map(|one| one.cipher_suites);
+        let suites = |value| {
+            config(&[("ssl.ciphersuites", value)])
+                .map(|one| one.protocols.provider().cipher_suites.clone())
+        };
         let both =
             "TLS_AES_256_GCM_SHA384, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_NULL_SHA";
         assert_eq!(suites(both).unwrap().len(), 2);

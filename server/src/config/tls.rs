@@ -6,6 +6,7 @@ use std::path::PathBuf;
 pub use znodefs::tls::{KeyPassword, StoreFile};
 
 use super::keys::values::boolean;
+use super::tls_protocols::TlsProtocols;
 
 /// Certificates with which replicas authenticate each other.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub struct QuorumCertificates {
     /// Whether to verify the host name of dialling replicas against their `server.N` lines
     /// (`clientHostnameVerification`); false without `verify_hostname`.
     pub verify_dialler: bool,
+    /// Accepted versions and cipher suites.
+    pub protocols: TlsProtocols,
     /// Whether to reload the files when they change (`sslQuorumReloadCertFiles`).
     pub reload: bool,
 }
@@ -83,6 +86,7 @@ pub(super) struct Stores {
 /// The keys with one prefix read so far.
 pub(super) struct TlsDraft {
     prefix: &'static str,
+    pub protocols: TlsProtocols,
     key_store: StoreDraft,
     trust_store: StoreDraft,
     verify_hostname: bool,
@@ -93,6 +97,7 @@ impl TlsDraft {
     pub(super) fn new(prefix: &'static str) -> TlsDraft {
         TlsDraft {
             prefix,
+            protocols: TlsProtocols::default(),
             key_store: StoreDraft::default(),
             trust_store: StoreDraft::default(),
             verify_hostname: true,
@@ -125,7 +130,7 @@ impl TlsDraft {
                     return Err("expected need: replicas always authenticate each other".into());
                 }
             }
-            _ => return Ok(false),
+            _ => return self.protocols.set(bare, value),
         }
         Ok(true)
     }
@@ -144,6 +149,7 @@ impl TlsDraft {
         };
         let (prefix, verify_hostname) = (self.prefix, self.verify_hostname);
         let verify_dialler = verify_hostname && self.verify_dialler;
+        let protocols = self.protocols.clone();
         let Stores { key_store, trust_store } = self.finish_stores();
         Ok(QuorumCertificates {
             key_store: key_store.ok_or_else(|| {
@@ -154,6 +160,7 @@ impl TlsDraft {
             })?,
             verify_hostname,
             verify_dialler,
+            protocols,
             reload,
         })
     }

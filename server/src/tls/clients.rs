@@ -54,9 +54,7 @@ fn trust_store(config: &ClientTlsConfig) -> Option<&StoreFile> {
 }
 
 fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider.cipher_suites.clone_from(&config.cipher_suites);
-    let provider = Arc::new(provider);
+    let provider = config.protocols.provider();
     let failed = |error: Error| TlsError::new(&config.key_store, describe_own(&error));
     let verifier: Arc<dyn ClientCertVerifier> = match trust_store(config) {
         None => Arc::new(NoClientAuth),
@@ -79,7 +77,7 @@ fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
     warn_of_expiry(&config.key_store, &credentials.chain);
     let key = certified_key(credentials, &provider).map_err(failed)?;
     let mut server = ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&config.versions)
+        .with_protocol_versions(config.protocols.versions())
         .map_err(failed)?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));

@@ -25,9 +25,6 @@ pub use znodefs::tls::TlsError;
 use znodefs::tls::describe_own as describe_unusable;
 use znodefs::tls::store::{Credentials, authorities, credentials};
 
-/// Both ends are znoded, so older versions are not needed.
-const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
-
 /// TLS between replicas with mutual authentication.
 pub struct QuorumTls {
     /// Whether to dial other replicas with TLS.
@@ -119,7 +116,7 @@ impl Ends {
     }
 
     fn with_certificates(files: &QuorumCertificates) -> Result<Ends, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = files.protocols.provider();
         let roots = Arc::new(authorities(&files.trust_store)?);
         let credentials = credentials(&files.key_store)?;
         check_own(files, &credentials.chain, &roots, &provider)?;
@@ -142,13 +139,13 @@ impl Ends {
             signatures,
         };
         let mut server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(TLS_VERSIONS)
+            .with_protocol_versions(files.protocols.versions())
             .map_err(unusable)?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
         let mut client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(TLS_VERSIONS)
+            .with_protocol_versions(files.protocols.versions())
             .map_err(unusable)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))

@@ -21,9 +21,11 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use sha2::Sha256;
 use znodefs::credential::read_private;
 
-use super::{Ends, TLS_VERSIONS, TlsError};
+use super::{Ends, TlsError};
 use crate::config::tls::StoreFile;
 
+/// Both ends are znoded, so older versions are not needed.
+const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 /// Minimum length of a secret: an attacker who reaches the port can test guesses against the public
 /// key offline.
 const SECRET_LENGTH_MIN: usize = 32;

@@ -58,6 +58,7 @@ pub(crate) fn files(
         trust_store: store("trustStore", &trust),
         verify_hostname: true,
         verify_dialler: true,
+        protocols: Default::default(),
         reload: false,
     }
 }

@@ -197,6 +197,24 @@ pub(super) static TLS: &[Setting] = &[
         quorum_tls,
         "Whether replicas that connect here need a certificate; they always do",
     ),
+    text(
+        "ssl.quorum.protocol",
+        "TLSv1.3 or TLSv1.2",
+        quorum_tls,
+        "Newest version of TLS between replicas. Default: TLSv1.3",
+    ),
+    text(
+        "ssl.quorum.enabledProtocols",
+        "TLSv1.3, TLSv1.2 or both",
+        quorum_tls,
+        "Versions of TLS between replicas. Default: those up to ssl.quorum.protocol",
+    ),
+    text(
+        "ssl.quorum.ciphersuites",
+        "comma-separated names, such as TLS_AES_256_GCM_SHA384",
+        quorum_tls,
+        "Cipher suites between replicas. Default: all that rustls supports",
+    ),
 ];
 
 fn quorum_secret(draft: &mut ConfigDraft, property: &Property) -> Result<(), String> {

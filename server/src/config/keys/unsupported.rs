@@ -22,14 +22,6 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     // Client connections and authentication.
     ignored("ssl.quorum.allowReverseDnsLookup", "Whether certificates may match a looked-up name"),
     ignored("ssl.quorum.handshakeDetectionTimeoutMillis", "Time to tell TLS from plain text"),
-    warned("ssl.quorum.protocol", NEVER, "no effect: TLS 1.3 is used", "Version of TLS"),
-    warned("ssl.quorum.enabledProtocols", NEVER, "no effect: TLS 1.3 is used", "Versions of TLS"),
-    warned(
-        "ssl.quorum.ciphersuites",
-        NEVER,
-        "no effect: cipher suites are chosen automatically",
-        "Cipher suites",
-    ),
     rejected("ssl.quorum.*", NEVER, "not supported", "Other details of TLS between replicas"),
     ignored("ssl.allowReverseDnsLookup", "Whether certificates may match a looked-up name"),
     ignored("ssl.handshakeDetectionTimeoutMillis", "Time to tell TLS from plain text"),
