@@ -60,6 +60,12 @@ impl RequestProcessor {
         if expected != -1 && Zxid(expected) != view.version {
             return Err(ErrorCode::BadVersion);
         }
+        let node = self.node(context, CONFIG_PATH)?;
+        let permitted = access::check(&node.acl, Permissions::WRITE, context.identities);
+        // ZooKeeper accepts such IDs and then checks the permission.
+        if parts(request.new_members.or(request.joining)).any(has_large_id) {
+            permitted?;
+        }
         let members = view.changed(&request).map_err(|reason| {
             warn!("reconfiguration rejected: {reason}");
             ErrorCode::BadArguments
@@ -73,8 +79,7 @@ impl RequestProcessor {
             );
             return Err(ErrorCode::NewConfigNoQuorum);
         }
-        let node = self.node(context, CONFIG_PATH)?;
-        access::check(&node.acl, Permissions::WRITE, context.identities)?;
+        permitted?;
         let lines = member_lines(&members);
         info!("reconfiguration {} proposed: {}", context.zxid, lines.trim().replace('\n', ", "));
         self.reconfiguring = Some(context.zxid);
@@ -161,4 +166,10 @@ impl EnsembleView {
 
 fn parts(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|part| !part.is_empty())
+}
+
+/// Returns whether a `server.N` line has an ID above 255.
+fn has_large_id(line: &str) -> bool {
+    let id = line.strip_prefix("server.").and_then(|rest| rest.split_once('='));
+    id.and_then(|(id, _)| id.trim().parse::<u64>().ok()).is_some_and(|id| id > u64::from(u8::MAX))
 }

@@ -88,6 +88,14 @@ fn reconfig_checks_in_zookeepers_order() {
 }
 
 #[test]
+fn a_missing_permission_is_reported_before_a_large_server_id() {
+    let (mut leader, large) = (leader(&[1, 2, 3]), reconfig("server.999=d:1:2:observer;3", ""));
+    assert_eq!(outcome(&mut leader, &large), Err(ErrorCode::BadArguments));
+    leader.identities.pop();
+    assert_eq!(outcome(&mut leader, &large), Err(ErrorCode::NoAuth));
+}
+
+#[test]
 fn members_join_leave_and_change() {
     let synced = [1, 2, 3, 4, 5];
     let numbers = |text: &str| -> Vec<u32> {
