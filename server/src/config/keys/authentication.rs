@@ -28,8 +28,9 @@ pub(super) struct AuthenticationDraft {
     providers: SchemeSet,
     enforced: bool,
     required: Vec<String>,
-    /// The only scheme that is required, and the key that says so.
-    required_alone: Option<(&'static str, String)>,
+    requires_sasl: bool,
+    /// The scheme of `requireClientAuthScheme`.
+    required_alone: Option<String>,
     /// The JAAS file and the line that sets it.
     jaas: Option<(PathBuf, String)>,
     section: String,
@@ -44,6 +45,7 @@ impl Default for AuthenticationDraft {
             providers: SchemeSet::EMPTY,
             enforced: false,
             required: Vec::new(),
+            requires_sasl: false,
             required_alone: None,
             jaas: None,
             section: "Server".into(),
@@ -112,14 +114,13 @@ pub(super) fn required(draft: &mut ConfigDraft, property: &Property) -> Result<(
 }
 
 pub(super) fn requires_sasl(draft: &mut ConfigDraft, on: bool) {
-    draft.authentication.required_alone =
-        on.then(|| ("sessionRequireClientSASLAuth", "sasl".into()));
+    draft.authentication.requires_sasl = on;
 }
 
 pub(super) fn required_alone(draft: &mut ConfigDraft, property: &Property) -> Result<(), String> {
     let scheme = property.value.clone();
     draft.authentication.required_alone =
-        (!matches!(scheme.as_str(), "" | "none")).then_some(("requireClientAuthScheme", scheme));
+        (!matches!(scheme.as_str(), "" | "none")).then_some(scheme);
     Ok(())
 }
 
@@ -191,7 +192,8 @@ impl AuthenticationDraft {
             None => {}
         }
         let (key, names) = match self.required_alone {
-            Some((key, scheme)) => (key, vec![scheme]),
+            _ if self.requires_sasl => ("sessionRequireClientSASLAuth", vec!["sasl".into()]),
+            Some(scheme) => ("requireClientAuthScheme", vec![scheme]),
             None if self.enforced => ("enforce.auth.schemes", self.required),
             None => return Ok(()),
         };

@@ -362,3 +362,15 @@ fn every_key_has_one_entry_and_a_description() {
         assert!(Setting::find(key).unwrap().key == *key, "{key} is shadowed by another entry");
     }
 }
+
+#[test]
+fn one_key_does_not_cancel_the_login_that_another_requires() {
+    for lines in [
+        "sessionRequireClientSASLAuth=true\nrequireClientAuthScheme=none",
+        "sessionRequireClientSASLAuth=true\nrequireClientAuthScheme=digest",
+        "requireClientAuthScheme=sasl\nsessionRequireClientSASLAuth=false",
+    ] {
+        let config = config(&format!("java.security.auth.login.config=/jaas.conf\n{lines}"));
+        assert!(config.authentication.requires_sasl(), "{lines}");
+    }
+}
