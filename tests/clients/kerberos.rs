@@ -88,11 +88,11 @@ fn zk_cli(realm: &Realm, server: &dyn Server, jaas: &Path, lines: &str) -> Ran {
 fn a_java_client_logs_in_with_its_ticket() {
     let realm = Realm::start();
     let section = realm.section("Server", "server.keytab", "zookeeper/127.0.0.1");
-    let server = Znoded::configured("", &section);
+    let server = Znoded::configured("kerberos.removeRealmFromPrincipal=true\n", &section);
     let jaas = realm.directory.join("client.conf");
     std::fs::write(&jaas, realm.section("Client", "client.keytab", "client")).unwrap();
-    let lines = format!("create /k mine sasl:client@{REALM}:cdrwa\nget /k");
-    let output = zk_cli(&realm, &server, &jaas, &lines).output();
+    let lines = "create /k mine sasl:client:cdrwa\nget /k";
+    let output = zk_cli(&realm, &server, &jaas, lines).output();
     assert!(output.contains("Created /k") && output.contains("\nmine"), "{output}");
     let mut other = WireClient::connect(&server.address());
     assert_eq!(other.get("/k").unwrap_err(), ErrorCode::NoAuth);

@@ -20,7 +20,10 @@ unsafe extern "C" {
 const NO_LAYER: [u8; 4] = [1, 0, 0, 0];
 
 /// The key of the service.
-pub(super) struct KerberosService(Cred);
+pub(super) struct KerberosService {
+    key: Cred,
+    realm: String,
+}
 
 impl KerberosService {
     /// Loads the key of a principal, such as `zookeeper/host.example@EXAMPLE.COM`.
@@ -40,13 +43,18 @@ impl KerberosService {
         let name = Name::new(principal.as_bytes(), Some(GSS_NT_KRB5_PRINCIPAL)).map_err(failed)?;
         let mechanisms = OidSet::singleton(GSS_MECH_KRB5).map_err(failed)?;
         let key = Cred::acquire(Some(&name), None, CredUsage::Accept, Some(&mechanisms));
-        key.map(KerberosService).map_err(failed)
+        let key = key.map_err(failed)?;
+        // The library adds the default realm if the configured principal has none.
+        let full = key.name().and_then(|name| name.display_name()).map_err(failed)?;
+        let realm = String::from_utf8_lossy(&full).rsplit('@').next().unwrap_or_default().into();
+        Ok(KerberosService { key, realm })
     }
 
     /// Begins the exchange of a connection.
     pub fn begin(&self) -> KerberosExchange {
         KerberosExchange {
-            context: ServerCtx::new(Some(self.0.clone())),
+            context: ServerCtx::new(Some(self.key.clone())),
+            realm: self.realm.clone(),
             step: KerberosStep::Ticket,
         }
     }
@@ -65,6 +73,8 @@ enum KerberosStep {
 /// The exchange of one connection.
 pub(crate) struct KerberosExchange {
     context: ServerCtx,
+    /// The realm of the service.
+    pub realm: String,
     step: KerberosStep,
 }
 

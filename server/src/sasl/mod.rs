@@ -49,19 +49,20 @@ pub struct PrincipalForm {
 }
 
 impl PrincipalForm {
-    /// Returns the user name of a principal.
+    /// Returns the user name of a principal. Principals of other realms than the service's stay
+    /// complete, so that they cannot act as its users.
     #[cfg_attr(not(feature = "kerberos"), allow(dead_code))]
-    fn user(self, principal: &str) -> String {
-        let (name, realm) = principal.rsplit_once('@').unwrap_or((principal, ""));
+    fn user(self, principal: &str, own_realm: &str) -> String {
+        let Some((name, realm)) =
+            principal.rsplit_once('@').filter(|(_, realm)| *realm == own_realm)
+        else {
+            return principal.into();
+        };
         let name = match name.split_once('/') {
             Some((user, _)) if self.without_host => user,
             _ => name,
         };
-        match realm {
-            "" => name.to_string(),
-            _ if self.without_realm => name.to_string(),
-            realm => format!("{name}@{realm}"),
-        }
+        if self.without_realm { name.into() } else { format!("{name}@{realm}") }
     }
 }
 
@@ -290,7 +291,7 @@ impl SaslExchange {
             }
             // Java takes a reply without a token for the end.
             kerberos::KerberosAnswer::Done(principal) => {
-                Ok(SaslAnswer { token: None, user: Some(form.user(&principal)) })
+                Ok(SaslAnswer { token: None, user: Some(form.user(&principal, &exchange.realm)) })
             }
         }
     }
@@ -327,12 +328,18 @@ mod tests {
     #[test]
     fn users_are_principals_in_the_configured_form() {
         let user = |without_host, without_realm, principal: &str| {
-            PrincipalForm { without_host, without_realm }.user(principal)
+            PrincipalForm { without_host, without_realm }.user(principal, "REALM")
         };
         assert_eq!(user(false, false, "app/host@REALM"), "app/host@REALM");
         assert_eq!(user(true, false, "app/host@REALM"), "app@REALM");
         assert_eq!(user(false, true, "app/host@REALM"), "app/host");
         assert_eq!(user(true, true, "bob@REALM"), "bob");
+    }
+
+    #[test]
+    fn a_principal_of_another_realm_does_not_become_a_local_user() {
+        let form = PrincipalForm { without_host: true, without_realm: true };
+        assert_eq!(form.user("admin/host@OTHER", "REALM"), "admin/host@OTHER");
     }
 
     #[test]

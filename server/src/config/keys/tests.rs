@@ -123,6 +123,7 @@ fn unsupported_security_settings_are_rejected() {
         "quorum.auth.enableSasl=true",
         "quorum.auth.serverRequireSasl=TRUE",
         "admin.forceHttps=true",
+        "security.auth_to_local=RULE:[1:$1]",
     ] {
         let message = load(line).expect_err(line).to_string();
         assert!(message.starts_with(&format!("zoo.cfg:3: {line}: ")), "{message}");

@@ -59,7 +59,12 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ignored("kerberos.*", "Names of Kerberos principals"),
     ignored("jaasLoginRenew", "Time between two Kerberos logins"),
     ignored("sasl.*", "Details of SASL"),
-    ignored("security.auth_to_local", "Kerberos names of local users"),
+    rejected(
+        "security.auth_to_local",
+        &["", "DEFAULT"],
+        "rules are not supported; remove the line, and name complete principals in access control lists",
+        "Kerberos names of local users",
+    ),
     // Authentication and votes of replicas.
     rejected(
         "quorum.auth.enableSasl",
