@@ -21,8 +21,9 @@ use crate::core_event::WriteRequest;
 /// The local sessions of this replica.
 pub(super) struct LocalSessions {
     pub open: SessionTracker,
-    /// The timeouts in milliseconds of sessions whose transaction is not applied yet.
-    upgrading: HashMap<SessionId, u64>,
+    /// Sessions whose transaction is not applied yet: the timeout and the monotonic time of the request,
+    /// in milliseconds.
+    upgrading: HashMap<SessionId, (u64, u64)>,
 }
 
 impl LocalSessions {
@@ -32,8 +33,9 @@ impl LocalSessions {
 
     /// Renews all sessions after an election. Those whose transaction was lost are local again.
     pub fn resume(&mut self, tree: &DataTree, now_ms: u64) {
-        for (session_id, timeout_ms) in self.upgrading.drain() {
-            if tree.session_timeout_ms(session_id).is_none() {
+        for (session_id, (timeout_ms, since_ms)) in self.upgrading.drain() {
+            // After its timeout, a session may be missing because it expired before a snapshot.
+            if tree.session_timeout_ms(session_id).is_none() && now_ms < since_ms + timeout_ms {
                 self.open.add(session_id, timeout_ms, now_ms);
             }
         }
@@ -118,7 +120,7 @@ impl Replica {
         debug!(client = %connection.peer, session = %session_id, "local session joins the ensemble");
         let timeout_ms = connection.outbox().timeout_ms;
         self.local.open.remove(session_id);
-        self.local.upgrading.insert(session_id, timeout_ms);
+        self.local.upgrading.insert(session_id, (timeout_ms, self.now.monotonic_ms));
         let waiting = WaitingClient::Upgrade(Arc::clone(connection));
         self.submit_session(tree, connection.id, session_id, timeout_ms, waiting, effects);
         false
@@ -141,5 +143,20 @@ fn creates_ephemeral(request: &WriteRequest) -> bool {
         Ok(other) => is_ephemeral(&other),
         // The leader reports the error.
         Err(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgraded_session_that_may_have_expired_does_not_become_local_again() {
+        for (now_ms, survives) in [(4_999, true), (5_000, false)] {
+            let mut local = LocalSessions::new(500);
+            local.upgrading.insert(SessionId(7), (4_000, 1_000));
+            local.resume(&DataTree::new(Default::default()), now_ms);
+            assert_eq!(local.contains(SessionId(7)), survives);
+        }
     }
 }
