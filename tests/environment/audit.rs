@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde_json::Value;
 use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
+use znodefs::wire::request::{CreateRequest, put_request};
 use znodefs::{Acl, CreateMode, Permissions};
 use znodefs_tests::{
     Directory, Ensemble, Feature, Server, SmallDisk, WireClient, Znoded, wait_until,
@@ -171,4 +171,18 @@ fn a_full_disk_of_the_audit_log_does_not_stop_writes_and_leaves_a_gap_in_the_num
     wait_until("the replica reports the number", SOON, || {
         replica.process().log_text().contains("audit log lines lost")
     });
+}
+
+#[test]
+fn the_upgrade_of_a_local_session_is_not_recorded_as_the_success_of_its_request() {
+    let directory = Directory::new();
+    let file = directory.join("audit.log");
+    let replica =
+        Znoded::configured(&format!("{}localSessionsEnabled=true\n", settings(&file)), "");
+    let mut client = WireClient::connect(&replica.address());
+    let mut frame = BytesMut::new();
+    put_request(&mut frame, 0, &create("/missing/e", CreateMode::Ephemeral));
+    client.send_raw(&frame).expect("a request");
+    wait_for_entry(&file, "create /missing/e ephemeral failure NoNode");
+    client.abandon();
 }

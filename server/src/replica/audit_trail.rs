@@ -65,8 +65,11 @@ impl AuditTrail {
     /// Records a transaction of one of this replica's clients.
     pub fn applied(&mut self, txn: &Txn, applied: &Applied) {
         let connection = ConnectionId(txn.origin.connection);
-        if let TxnBody::CloseSession { ephemerals } = &txn.body {
-            return self.session_ended(txn, ephemerals);
+        match &txn.body {
+            TxnBody::CloseSession { ephemerals } => return self.session_ended(txn, ephemerals),
+            // The upgrade of a local session precedes its request, which may have the same xid.
+            TxnBody::CreateSession { .. } => return,
+            _ => {}
         }
         let Some(queue) = self.pending.get_mut(&connection) else { return };
         let Some(pending) = queue.pop_front_if(|one| one.request.request.xid == txn.xid) else {

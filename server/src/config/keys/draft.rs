@@ -120,6 +120,8 @@ impl ConfigDraft {
             .map_err(|(key, reason)| contradiction(file, format!("{key}: {reason}")))?;
         self.finish_quorum_tls(file)?;
         self.finish_members(file)?;
+        // A standalone ZooKeeper ignores localSessionsEnabled, so it allows ephemeral znodes.
+        self.config.local_session_upgrades |= !self.config.is_member();
         let client_port = self.finish_addresses(file)?;
         self.finish_client_tls(file, client_port)?;
         Ok(LoadedConfig { config: self.config, warnings: self.warnings })

@@ -375,3 +375,8 @@ fn one_key_does_not_cancel_the_login_that_another_requires() {
         assert!(config.authentication.requires_sasl(), "{lines}");
     }
 }
+
+#[test]
+fn a_standalone_replica_always_upgrades_local_sessions() {
+    assert!(config("localSessionsEnabled=true\n").local_session_upgrades);
+}
