@@ -141,6 +141,13 @@ pub struct ServerConfig {
     /// Interval between checks for expired TTL znodes and empty containers
     /// (`znode.container.checkIntervalMs`).
     pub container_check_interval: Duration,
+    /// Age in milliseconds at which a container that never had children is deleted; 0 for no limit
+    /// (`znode.container.maxNeverUsedIntervalMs`).
+    pub container_never_used_ms_max: i64,
+    /// Whether the leader of an ensemble accepts clients (`leaderServes`).
+    pub leader_serves: bool,
+    /// Whether the admin server serves backups (`admin.snapshot.enabled`).
+    pub admin_backups: bool,
 }
 
 /// When to remove old snapshots and logs.
@@ -271,6 +278,9 @@ impl ServerConfig {
             audit: None,
             limits: LimitSettings::default(),
             container_check_interval: Duration::from_secs(60),
+            container_never_used_ms_max: 0,
+            leader_serves: true,
+            admin_backups: true,
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::metrics::{Limit, Metrics};
@@ -31,6 +32,52 @@ pub struct LimitSettings {
     pub sessions_per_address: usize,
     /// Ephemeral znodes of one session (`maxEphemeralsPerSession`).
     pub ephemerals_per_session: usize,
+    /// TLS handshakes in progress (`netty.server.outstandingHandshake.limit`).
+    pub tls_handshakes: usize,
+    /// New connections of clients (`connection_throttle_*`).
+    pub connections: Rate,
+    /// Backups by the admin server (`admin.rateLimiterIntervalInMS`).
+    pub backups: Rate,
+}
+
+/// The settings of a [`TokenBucket`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    /// The capacity; 0 for no limit.
+    pub tokens: u64,
+    /// Tokens added after each `fill_ms`.
+    pub fill_count: u64,
+    /// Milliseconds between two refills; 0 for no limit.
+    pub fill_ms: u64,
+}
+
+/// Limits the rate of an event.
+#[derive(Debug)]
+pub struct TokenBucket {
+    rate: Rate,
+    /// The missing tokens, and the monotonic time of the last refill in milliseconds.
+    state: Mutex<(u64, u64)>,
+}
+
+impl TokenBucket {
+    fn new(rate: Rate) -> TokenBucket {
+        TokenBucket { rate, state: Mutex::default() }
+    }
+
+    /// Takes a token; returns false if the bucket is empty.
+    pub fn take(&self, now_ms: u64) -> bool {
+        let Rate { tokens, fill_count, fill_ms } = self.rate;
+        if tokens == 0 || fill_ms == 0 {
+            return true;
+        }
+        let (missing, filled_ms) = &mut *self.state.lock();
+        let refills = now_ms.saturating_sub(*filled_ms) / fill_ms;
+        *missing = missing.saturating_sub(refills.saturating_mul(fill_count));
+        *filled_ms = if *missing == 0 { now_ms } else { *filled_ms + refills * fill_ms };
+        let has_token = *missing < tokens;
+        *missing += u64::from(has_token);
+        has_token
+    }
 }
 
 impl Default for LimitSettings {
@@ -40,6 +87,9 @@ impl Default for LimitSettings {
             watches_per_address: 1_000_000,
             sessions_per_address: 10_000,
             ephemerals_per_session: 100_000,
+            tls_handshakes: 0,
+            connections: Rate { tokens: 0, fill_count: 1, fill_ms: 1 },
+            backups: Rate { tokens: 1, fill_count: 1, fill_ms: 0 },
         }
     }
 }
@@ -51,12 +101,20 @@ pub struct Limits {
     pub metrics: Arc<Metrics>,
     /// Memory for requests and replies.
     pub buffers: Buffers,
+    pub tls_handshakes: Semaphore,
+    pub connections: TokenBucket,
+    pub backups: TokenBucket,
 }
 
 impl Limits {
     pub fn new(settings: LimitSettings, metrics: Arc<Metrics>) -> Limits {
         let buffers = Buffers::new(settings.buffer_bytes);
-        Limits { settings, metrics, buffers }
+        let tls_handshakes = Semaphore::new(match settings.tls_handshakes {
+            0 => Semaphore::MAX_PERMITS,
+            max => max,
+        });
+        let [connections, backups] = [settings.connections, settings.backups].map(TokenBucket::new);
+        Limits { settings, metrics, buffers, tls_handshakes, connections, backups }
     }
 
     /// Counts a client that reached a limit.

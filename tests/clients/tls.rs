@@ -211,3 +211,14 @@ fn certificates_of_version_one_are_verified() {
         }
     }
 }
+
+#[test]
+fn handshakes_in_progress_are_limited() {
+    let replica = SecureReplica::start("netty.server.outstandingHandshake.limit=1\n");
+    let idle = [(); 2].map(|()| TcpStream::connect(("127.0.0.1", replica.secure)).unwrap());
+    wait_until("the replica rejects one", LIMIT, || {
+        replica.process.log_text().contains("too many new connections")
+    });
+    drop(idle);
+    replica.znode("alice", &["ls", "/"]).ok();
+}

@@ -20,6 +20,7 @@ mod no_quorum;
 mod observers;
 mod read_only;
 mod reconfig;
+mod restrictions;
 mod secret;
 mod sessions;
 mod slow_follower;

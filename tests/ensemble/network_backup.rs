@@ -13,7 +13,7 @@ use znodefs::acl::Acl;
 use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::{CreateMode, Permissions};
 use znodefs_tests::{
-    Directory, Ensemble, Process, Ran, Shell, WireClient, binary, free_port, wait_until,
+    Directory, Ensemble, Process, Ran, Shell, WireClient, Znoded, binary, free_port, wait_until,
 };
 
 use crate::load::{Load, ROOT, client_of, create, names_at};
@@ -305,4 +305,20 @@ fn probes_and_monitoring_work_over_http() {
     answers(ports[0], "/live", "200", &[]);
     answers(ports[0], "/commands/monitor", "503", &["not currently serving"]);
     answers(ports[0], "/commands/ruok", "200", &[]);
+}
+
+#[test]
+fn backups_can_be_disabled_or_limited_in_their_rate() {
+    for (key, value, allowed) in
+        [("snapshot.enabled", "false", 0), ("rateLimiterIntervalInMS", "300000", 1)]
+    {
+        let (directory, port) = (Directory::new(), free_port());
+        let admin =
+            format!("admin.enableServer=true\nadmin.serverPort={port}\nadmin.{key}={value}\n");
+        let _replica = Znoded::configured(&format!("{SUPER_DIGEST}{admin}"), "");
+        for _ in 0..allowed {
+            back_up(port, &directory.join("allowed"), &SUPER).ok();
+        }
+        back_up(port, &directory.join("rejected"), &SUPER).fails(key);
+    }
 }

@@ -32,6 +32,7 @@ use tracing::{debug, info, warn};
 use crate::four_letter_word;
 use crate::net::newcomers::{InUse, Newcomers};
 use crate::shared_state::SharedState;
+use crate::status::ReplicaRole;
 
 /// The timeout for the headers of a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -134,6 +135,12 @@ impl Admin {
             "/ready" => {
                 let status = self.shared.status.borrow().clone();
                 match (status.serving, status.waiting) {
+                    (true, _)
+                        if status.role == ReplicaRole::Leader
+                            && !self.shared.config.leader_serves =>
+                    {
+                        text(StatusCode::SERVICE_UNAVAILABLE, "not serving: leaderServes=no\n")
+                    }
                     (true, _) => text(StatusCode::OK, "ready\n"),
                     (false, Some(waiting)) => {
                         text(StatusCode::SERVICE_UNAVAILABLE, &format!("not serving: {waiting}\n"))

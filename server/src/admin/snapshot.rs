@@ -44,10 +44,18 @@ pub(super) async fn answer(
     if let Err(rejected) = require_superuser(shared, request, peer, COMMAND).await {
         return *rejected;
     }
+    if !shared.config.admin_backups {
+        let reason = "backups are disabled (admin.snapshot.enabled=false)";
+        return failure(StatusCode::SERVICE_UNAVAILABLE, COMMAND, reason);
+    }
     let Ok(permit) = Arc::clone(backups).try_acquire_owned() else {
         let reason = "another backup is being made: try again when it is done";
         return failure(StatusCode::TOO_MANY_REQUESTS, COMMAND, reason);
     };
+    if !shared.limits.backups.take(shared.clock.monotonic_ms()) {
+        let reason = "the last backup is too recent (admin.rateLimiterIntervalInMS)";
+        return failure(StatusCode::TOO_MANY_REQUESTS, COMMAND, reason);
+    }
     let making = Arc::clone(shared);
     let made = tokio::task::spawn_blocking(move || make(&making)).await;
     let (file, backup) = match made {

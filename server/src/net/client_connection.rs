@@ -57,6 +57,9 @@ pub enum CloseReason {
     /// The first bytes belong to another protocol.
     #[error("{}", .0.at_client_port())]
     Foreign(Protocol),
+    /// The setting with this key limits new connections.
+    #[error("too many new connections ({0})")]
+    Throttled(&'static str),
     /// The TLS handshake failed.
     #[error("TLS handshake failed: {0}")]
     Tls(String),

@@ -11,9 +11,6 @@ use znodefs_core::txn::{Txn, TxnBody};
 use super::{Effects, Replica};
 use crate::metrics::Limit;
 
-/// How long a container that never had children is kept, or 0 for no limit.
-const CONTAINER_NEVER_USED_MS_MAX: i64 = 0;
-
 impl Replica {
     /// Prepares a transaction. Returns `None` if the epoch has no zxids left: the leader is then
     /// already stepping down (ZOOKEEPER-1277).
@@ -63,7 +60,7 @@ impl Replica {
         // An installed snapshot may have replaced the tree.
         self.write_times.note(tree.last_applied());
         let times = std::mem::take(&mut self.write_times);
-        let (wall_ms, never_used) = (self.now.wall_ms, CONTAINER_NEVER_USED_MS_MAX);
+        let (wall_ms, never_used) = (self.now.wall_ms, self.config.container_never_used_ms_max);
         let (paths, next) = self.processor.expired_nodes(&tree, &times, never_used, first);
         for path in paths {
             let prepared = self.prepare(|processor| {

@@ -40,6 +40,11 @@ impl Replica {
             connection.close();
             return;
         }
+        if !self.config.leader_serves && self.config.is_member() && self.makes_transactions() {
+            info!(client = %connection.peer, "closed connection: the leader serves no clients (leaderServes=no)");
+            connection.close();
+            return;
+        }
         let seen = request.last_zxid_seen;
         if !self.may_follow(seen) {
             info!(

@@ -28,6 +28,8 @@ pub(crate) struct ConfigDraft {
     groups: GroupLines,
     pub(super) session_timeout_min: Option<Duration>,
     pub(super) session_timeout_max: Option<Duration>,
+    /// `request_throttle_max_requests`, or 0.
+    pub(super) requests_max: usize,
     pub(super) snapshots_kept: Option<usize>,
     /// `None` if not set; zero disables purging.
     pub(super) purge_interval_hours: Option<u64>,
@@ -58,6 +60,7 @@ impl Default for ConfigDraft {
             groups: GroupLines::default(),
             session_timeout_min: None,
             session_timeout_max: None,
+            requests_max: 0,
             snapshots_kept: None,
             purge_interval_hours: None,
             admin_enabled: false,
@@ -147,6 +150,9 @@ impl ConfigDraft {
                     "minSessionTimeout ({min} ms) is greater than maxSessionTimeout ({max} ms)"
                 ),
             ));
+        }
+        if self.requests_max > 0 {
+            config.outstanding_max = config.outstanding_max.min(self.requests_max);
         }
         // Without any limit the log would grow forever; this is ZooKeeper's default.
         if config.snapshot_log_bytes == u64::MAX && config.snapshot_txns == 0 {

@@ -187,6 +187,12 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         |d, time| d.config.container_check_interval = time,
         "Interval between checks of containers and TTL znodes, in milliseconds. Default: 60000",
     ),
+    number(
+        "znode.container.maxNeverUsedIntervalMs",
+        COUNT,
+        |d, ms| d.config.container_never_used_ms_max = ms,
+        "Milliseconds after which a container that never had children is deleted. Default: 0, never",
+    ),
     // Limits.
     number(
         "maxClientCnxns",
@@ -211,6 +217,41 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         ANY,
         |d, count| d.config.outstanding_max = count.max(1) as usize,
         "Writes in progress before the replica throttles clients. Default: 1000",
+    ),
+    number(
+        "request_throttle_max_requests",
+        ANY,
+        |d, count| d.requests_max = count.max(0) as usize,
+        "Lowers globalOutstandingLimit to this number. Default: 0, no effect",
+    ),
+    number(
+        "connection_throttle_tokens",
+        ANY,
+        |d, count| d.config.limits.connections.tokens = count.max(0) as u64,
+        "Size of a token bucket; each new connection of a client needs a token. Default: 0, no limit",
+    ),
+    number(
+        "connection_throttle_fill_count",
+        POSITIVE,
+        |d, count| d.config.limits.connections.fill_count = count as u64,
+        "Tokens of each refill of this bucket. Default: 1",
+    ),
+    number(
+        "connection_throttle_fill_time",
+        POSITIVE,
+        |d, ms| d.config.limits.connections.fill_ms = ms as u64,
+        "Milliseconds between two refills of this bucket. Default: 1",
+    ),
+    number(
+        "netty.server.outstandingHandshake.limit",
+        ANY,
+        |d, count| d.config.limits.tls_handshakes = count.max(0) as usize,
+        "TLS handshakes of clients in progress. Default: 0, no limit",
+    ),
+    boolean(
+        "leaderServes",
+        |d, on| d.config.leader_serves = on,
+        "Whether the leader of an ensemble accepts clients. Default: yes",
     ),
     number(
         "maxClientBufferBytes",
@@ -458,6 +499,17 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         PORT,
         |d, port| d.admin_address.set_port(port as u16),
         "Port of the admin server. Default: 8080",
+    ),
+    boolean(
+        "admin.snapshot.enabled",
+        |d, on| d.config.admin_backups = on,
+        "Whether the admin server serves backups. Default: true",
+    ),
+    number(
+        "admin.rateLimiterIntervalInMS",
+        COUNT,
+        |d, ms| d.config.limits.backups.fill_ms = ms as u64,
+        "Minimum milliseconds between two backups by the admin server. Default: 0, unlike ZooKeeper",
     ),
     text(
         "metricsProvider.className",

@@ -123,6 +123,8 @@ fn unsupported_security_settings_are_rejected() {
         "quorum.auth.enableSasl=true",
         "quorum.auth.serverRequireSasl=TRUE",
         "admin.forceHttps=true",
+        "throttled_op_wait_time=100",
+        "connectionMaxTokens=10",
         "security.auth_to_local=RULE:[1:$1]",
     ] {
         let message = load(line).expect_err(line).to_string();
@@ -235,12 +237,12 @@ fn providers_enable_their_schemes() {
 #[test]
 fn tuning_keys_are_silent_and_other_ignored_keys_warn() {
     let text =
-        "tickTim=5\nleaderServes=no\ncommitLogCount=500\njvm.pause.monitor=true\nticktime=5\n";
+        "tickTim=5\nfips-mode=true\ncommitLogCount=500\njvm.pause.monitor=true\nticktime=5\n";
     assert_eq!(
         load(text).unwrap().warnings,
         [
             "zoo.cfg:3: tickTim: unknown key, ignored",
-            "zoo.cfg:4: leaderServes: no effect: the leader always serves clients",
+            "zoo.cfg:4: fips-mode: no effect: the cryptography is not FIPS-certified",
             "zoo.cfg:7: ticktime: unknown key, ignored; did you mean tickTime?",
         ]
     );
@@ -379,4 +381,13 @@ fn one_key_does_not_cancel_the_login_that_another_requires() {
 #[test]
 fn a_standalone_replica_always_upgrades_local_sessions() {
     assert!(config("localSessionsEnabled=true\n").local_session_upgrades);
+}
+
+#[test]
+fn the_lower_limit_on_requests_applies() {
+    for (throttle, limit) in [(0, 50), (7, 7), (90, 50)] {
+        let lines =
+            format!("request_throttle_max_requests={throttle}\nglobalOutstandingLimit=50\n");
+        assert_eq!(config(&lines).outstanding_max, limit);
+    }
 }

@@ -8,14 +8,14 @@ use super::{Setting, SettingEffect};
 
 const OFF: &[&str] = &["", "false", "no", "none"];
 const OFF_NUMBER: &[&str] = &["", "0", "-1"];
-const ON: &[&str] = &["true", "yes"];
 const NEVER: &[&str] = &[""];
 
 const NO_QUORUM_SASL: &str = "SASL between replicas is not supported; use sslQuorum=true instead";
 const NO_ADMIN_TLS: &str = "TLS for the admin server is not supported; remove the line, and \
                             keep admin.serverAddress=127.0.0.1";
-const THROTTLE: &str =
-    "no effect: globalOutstandingLimit, maxClientCnxns and maxCnxns limit clients";
+const NO_WAIT_LIMIT: &str =
+    "not supported; use globalOutstandingLimit, which delays requests instead";
+const NO_SYNC_LIMIT: &str = "no effect: the leader synchronizes all learners at the same time";
 
 /// The keys that have no effect, by subject.
 pub(super) static UNSUPPORTED: &[Setting] = &[
@@ -102,12 +102,6 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
         "no effect: TLS for the admin server is not supported",
         "Whether the admin server accepts TLS as well",
     ),
-    rejected(
-        "admin.snapshot.enabled",
-        ON,
-        "snapshots cannot be disabled separately; remove the line, or set admin.enableServer=false",
-        "Whether the admin server serves snapshots",
-    ),
     ignored("admin.restore.enabled", "Whether the admin server accepts restores; it never does"),
     warned(
         "admin.commandURL",
@@ -121,33 +115,63 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ignored("messageTracker.*", "Messages kept for debugging"),
     ignored("traceFile", "File with all requests"),
     // Clients.
-    warned(
-        "leaderServes",
-        ON,
-        "no effect: the leader always serves clients",
-        "Whether the leader serves clients",
-    ),
     ignored("clientTcpKeepAlive", "Whether idle client connections are probed; they always are"),
-    warned("connectionMaxTokens", OFF_NUMBER, THROTTLE, "Connections accepted at once"),
-    ignored("connection*", "Details of the connection throttle"),
-    warned("requestThrottleLimit", OFF_NUMBER, THROTTLE, "Requests in progress"),
-    warned("request_throttle_max_requests", OFF_NUMBER, THROTTLE, "Requests in progress"),
-    ignored("request*", "Details of the request throttle"),
-    warned("throttledOpWaitTime", OFF_NUMBER, THROTTLE, "Wait after which a request is rejected"),
+    // ZooKeeper's guide has these names in its headings, but ZooKeeper reads only the other ones.
+    rejected(
+        "connectionMaxTokens",
+        OFF_NUMBER,
+        "use connection_throttle_tokens",
+        "Connections accepted at once",
+    ),
+    rejected(
+        "connectionTokenFill*",
+        NEVER,
+        "use connection_throttle_fill_count and connection_throttle_fill_time",
+        "Rate of new connections",
+    ),
+    rejected(
+        "requestThrottleLimit",
+        OFF_NUMBER,
+        "use request_throttle_max_requests",
+        "Requests in progress",
+    ),
+    rejected(
+        "outstandingHandshake.limit",
+        OFF_NUMBER,
+        "use netty.server.outstandingHandshake.limit",
+        "TLS handshakes in progress",
+    ),
     warned(
+        "connection*",
+        NEVER,
+        "no effect: each connection needs one token, and none is dropped at random",
+        "Weights and random drops of the connection throttle",
+    ),
+    ignored("request*", "Details of the request throttle"),
+    rejected(
+        "throttledOpWaitTime",
+        OFF_NUMBER,
+        NO_WAIT_LIMIT,
+        "Wait after which a request is rejected",
+    ),
+    rejected(
         "throttled_op_wait_time",
         OFF_NUMBER,
-        THROTTLE,
+        NO_WAIT_LIMIT,
         "Wait after which a request is rejected",
     ),
     warned(
-        "largeRequestThreshold",
+        "largeRequest*",
         OFF_NUMBER,
-        "no effect: jute.maxbuffer limits requests",
-        "Length above which a request counts as large",
+        "no effect: maxClientBufferBytes limits the memory for large requests",
+        "Memory for large requests in progress",
     ),
-    ignored("largeRequestMaxBytes", "Bytes of all large requests in progress"),
-    ignored("outstandingHandshake.limit", "TLS handshakes in progress"),
+    warned(
+        "netty.server.earlyDropSecureConnectionHandshakes",
+        OFF,
+        "no effect: use netty.server.outstandingHandshake.limit",
+        "Whether to reject TLS handshakes while the server starts",
+    ),
     ignored("advancedFlowControlEnabled", "Flow control of Netty"),
     ignored("serverCnxnFactory", "Java class that accepts clients"),
     ignored("clientCnxnSocket", "Java class of the client"),
@@ -175,8 +199,8 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ignored("tcpKeepAlive", "Whether idle connections of replicas are probed; they always are"),
     ignored("fastleader.*", "Time between two notifications of an election"),
     ignored("maxTimeToWaitForEpoch", "Milliseconds that a new leader waits for voters"),
-    ignored("maxConcurrentSnapSyncs", "Snapshots sent at once"),
-    ignored("maxConcurrentDiffSyncs", "Logs sent at once"),
+    warned("maxConcurrent*", NEVER, NO_SYNC_LIMIT, "Snapshots and logs sent at once"),
+    warned("leader.maxConcurrent*", NEVER, NO_SYNC_LIMIT, "Snapshots and logs sent at once"),
     ignored("leader.*", "Details of the leader"),
     ignored("learner.*", "Details of followers and observers"),
     ignored("follower.*", "Details of followers"),
@@ -206,12 +230,11 @@ pub(super) static UNSUPPORTED: &[Setting] = &[
     ignored("skipNullData", "Whether snapshots omit empty values"),
     // Znodes.
     ignored("emulate353TTLNodes", "Whether to encode TTL znodes like ZooKeeper 3.5.3"),
-    ignored("znode.container.maxPerMinute", "Containers deleted in a minute"),
     warned(
-        "znode.container.maxNeverUsedIntervalMs",
-        OFF_NUMBER,
-        "no effect: containers that never had a child are not deleted",
-        "Age at which an unused container is deleted",
+        "znode.container.maxPerMinute",
+        NEVER,
+        "no effect: containers are deleted in slices between other requests",
+        "Containers deleted in a minute",
     ),
 ];
 

@@ -10,6 +10,7 @@ use crate::foreign_protocol::Protocol;
 use crate::four_letter_word::{self, WordStart};
 use crate::net::client_connection::CloseReason;
 use crate::net::connection_task::ConnectionTask;
+use crate::shared_state::SharedState;
 use crate::tls::clients;
 
 /// The first byte of a TLS connection. A frame that begins with it would be longer than 352 MB.
@@ -47,6 +48,10 @@ pub(super) async fn receive(task: &mut ConnectionTask) -> Result<Handshake, Clos
                 None | Some(Protocol::Client) => is_recognised = true,
                 Some(foreign) => return Err(CloseReason::Foreign(foreign)),
             }
+            let shared = &task.client.shared;
+            if !shared.limits.connections.take(shared.clock.monotonic_ms()) {
+                return Err(throttled(shared, "connection_throttle_tokens"));
+            }
         }
         if task.client.take_connect_request()? {
             return Ok(Handshake::Connecting);
@@ -74,6 +79,11 @@ async fn start_tls(task: &mut ConnectionTask) -> Result<(), CloseReason> {
     let shared = &task.client.shared;
     // Ports with TLS are opened only if it is configured.
     let Some(tls) = &shared.client_tls else { return Err(CloseReason::ByReplica) };
+    let permit = shared
+        .limits
+        .tls_handshakes
+        .try_acquire()
+        .map_err(|_| throttled(shared, "netty.server.outstandingHandshake.limit"))?;
     let session = tls.accept().map_err(|error| CloseReason::Tls(error.to_string()))?;
     if let Err(error) = task.stream.start_tls(session.into()).await {
         if error.kind() == io::ErrorKind::UnexpectedEof {
@@ -85,7 +95,13 @@ async fn start_tls(task: &mut ConnectionTask) -> Result<(), CloseReason> {
             None => CloseReason::Socket(error),
         });
     }
+    drop(permit);
     let subject = task.stream.peer_certificates().first().and_then(clients::identity);
     task.client.uses_tls(subject);
     Ok(())
+}
+
+fn throttled(shared: &SharedState, key: &'static str) -> CloseReason {
+    shared.metrics.connections_rejected.add(1);
+    CloseReason::Throttled(key)
 }

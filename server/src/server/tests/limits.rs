@@ -116,3 +116,17 @@ async fn a_client_that_never_reads_is_disconnected() {
     }
     wait_until("it is given up", async || server.server.shared().connections.len() == 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_connections_need_a_token() {
+    let mut config = config();
+    config.limits.connections = crate::limits::Rate { tokens: 2, fill_count: 1, fill_ms: 2000 };
+    let server = TestServer::start_with(config).await;
+    for (seconds, tokens) in [(0, 2), (1, 0), (1, 1), (9, 2)] {
+        server.advance(Duration::from_secs(seconds)).await;
+        for _ in 0..tokens {
+            server.client().await;
+        }
+        assert!(server.refuses_a_client().await, "after {seconds} s");
+    }
+}
