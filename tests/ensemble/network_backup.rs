@@ -288,13 +288,19 @@ fn probes_and_monitoring_work_over_http() {
         answers(ports[0], &format!("/commands/{name}"), "200", &["\"quorum_size\": 3"]);
     }
     answers(ports[0], "/commands/conf", "200", &["\"client_port\": ", "\"tick_time\": 3000"]);
+    answers(
+        ports[0],
+        "/commands/srvr",
+        "200",
+        &["\"data_dir_size\": ", "\"client_response_stats\": {"],
+    );
     answers(ports[0], "/commands/leader", "200", &["\"leader_id\": "]);
     answers(ports[0], "/commands/initial_configuration", "200", &["server.3="]);
     answers(ports[0], "/commands/last_snapshot", "200", &["\"zxid\": \"", "\"timestamp\": "]);
     answers(ports[0], "/commands/observers", "200", &["\"synced_observers\": 0"]);
     let mut client = WireClient::connect(&ensemble.address(1));
     client.create_with("/e", None, CreateMode::Ephemeral).expect("a znode");
-    let session = format!("\"{}\": [\n      \"/e\"", client.session_id);
+    let session = format!("\"{}\": [\n      \"/e\"", client.session_id.0);
     answers(ports[0], "/commands/dump", "200", &["expiry_time_to_session_ids", &session]);
     answers(ports[0], "/commands/nonsense", "404", &["no such command"]);
     ensemble.kill(2);

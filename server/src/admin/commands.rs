@@ -166,13 +166,13 @@ async fn sessions(shared: &SharedState) -> Result<Map<String, Value>, String> {
         let lengths = tree.sessions_with_ephemerals().map(|id| tree.ephemerals_length(id));
         let length = lengths.sum::<usize>() * 4 + tree.session_count() * SESSION_LENGTH;
         let memory = words::memory_for_list(shared, length, "all sessions")?;
-        let of = |id: SessionId| (id.to_string(), json!(tree.ephemerals(id).collect::<Vec<_>>()));
+        let of = |id: SessionId| (id.0.to_string(), json!(tree.ephemerals(id).collect::<Vec<_>>()));
         (memory, tree.sessions_with_ephemerals().map(of).collect::<Map<_, _>>())
     };
     let now_ms = shared.clock.wall_ms();
     let buckets = words::expiring_sessions(shared).await.into_iter();
     let expiries = buckets.map(|(due_in_ms, ids)| {
-        let ids: Vec<String> = ids.iter().map(SessionId::to_string).collect();
+        let ids: Vec<i64> = ids.iter().map(|id| id.0).collect();
         ((now_ms + due_in_ms as i64).to_string(), json!(ids))
     });
     Ok(Map::from_iter([
@@ -277,6 +277,7 @@ fn server_stats(shared: &SharedState, status: &ReplicaStatus) -> Map<String, Val
     };
     let sizes = |[last, min, max]: [i64; 3]| json!({ "last_buffer_size": last, "min_buffer_size": min, "max_buffer_size": max });
     let since_ms = status.since_ms.max(shared.started_ms);
+    let directories = pairs(&words::directories(shared), ':');
     let server_stats = json!({
         "server_state": status.name(),
         "min_latency": latency.min_ms,
@@ -288,6 +289,9 @@ fn server_stats(shared: &SharedState, status: &ReplicaStatus) -> Map<String, Val
         "outstanding_requests": metrics.outstanding(),
         "last_processed_zxid": zxid.0,
         "auth_failed_count": metrics.auth_failures.get(),
+        "client_response_stats": sizes(metrics.response_sizes().values()),
+        "data_dir_size": directories.get("datadir_size"),
+        "log_dir_size": directories.get("logdir_size"),
         "uptime": shared.clock.monotonic_ms().saturating_sub(since_ms),
     });
     let mut stats = Map::from_iter([
@@ -349,19 +353,20 @@ fn connection(connection: &Connection, brief: bool) -> Value {
 }
 
 /// Converts groups of lines to an object with lists. Lines with a tab belong to the preceding line
-/// without one.
+/// without one. Session IDs become decimal numbers.
 fn grouped(name: &str, text: &str) -> Map<String, Value> {
     let mut groups: Map<String, Value> = Map::new();
     let mut group = String::new();
+    let session = |text: &str| Some(u64::from_str_radix(text.strip_prefix("0x")?, 16).ok()? as i64);
     for line in text.lines().filter(|line| !line.is_empty()) {
         match line.strip_prefix('\t') {
             Some(member) => {
                 if let Some(Value::Array(members)) = groups.get_mut(&group) {
-                    members.push(json!(member));
+                    members.push(session(member).map_or_else(|| json!(member), Value::from));
                 }
             }
             None => {
-                group = line.to_string();
+                group = session(line).map_or_else(|| line.into(), |id| id.to_string());
                 groups.insert(group.clone(), json!([]));
             }
         }
@@ -440,8 +445,8 @@ mod tests {
 
     #[test]
     fn indented_lines_are_converted_to_lists() {
-        let found = grouped("watches", "/a\n\t0x1\n\t0x2\n/b\n\t0x1\n\n");
-        let expected = json!({ "watches": { "/a": ["0x1", "0x2"], "/b": ["0x1"] } });
+        let found = grouped("watches", "/a\n\t0x1\n\t0x2\n/b\n\t0x1\n0x10\n\t/c\n\n");
+        let expected = json!({ "watches": { "/a": [1, 2], "/b": [1], "16": ["/c"] } });
         assert_eq!(Value::Object(found), expected);
     }
 }

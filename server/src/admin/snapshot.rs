@@ -33,7 +33,7 @@ const CHUNK_LENGTH: usize = 256 << 10;
 const CHUNKS_AHEAD: usize = 4;
 
 /// The header with the last transaction in a backup.
-pub(crate) const LAST_ZXID: &str = "last-zxid";
+pub(crate) const LAST_ZXID: &str = "last_zxid";
 
 pub(super) async fn answer(
     shared: &Arc<SharedState>,
