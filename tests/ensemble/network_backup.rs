@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 use znodefs::acl::Acl;
 use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::{CreateMode, Permissions};
+use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{
     Directory, Ensemble, Process, Ran, Shell, WireClient, Znoded, binary, free_port, wait_until,
 };
@@ -270,6 +271,17 @@ fn get(port: u16, path: &str) -> String {
     answer
 }
 
+/// Checks that the guide describes every metric.
+fn assert_documented(metrics: &str) {
+    let guide =
+        std::fs::read_to_string(source_directory().join("docs/monitoring.md")).expect("the guide");
+    assert!(metrics.contains("# TYPE learners "), "{metrics}");
+    for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        let name = name.trim_end_matches("_seconds");
+        assert!(guide.contains(&format!("`{name}`")), "docs/monitoring.md lacks {name}");
+    }
+}
+
 #[test]
 fn probes_and_monitoring_work_over_http() {
     let (mut ensemble, ports) = ensemble();
@@ -302,6 +314,7 @@ fn probes_and_monitoring_work_over_http() {
     client.create_with("/e", None, CreateMode::Ephemeral).expect("a znode");
     let session = format!("\"{}\": [\n      \"/e\"", client.session_id.0);
     answers(ports[0], "/commands/dump", "200", &["expiry_time_to_session_ids", &session]);
+    assert_documented(&get(ports[usize::from(ensemble.leader()) - 1], "/metrics"));
     answers(ports[0], "/commands/nonsense", "404", &["no such command"]);
     ensemble.kill(2);
     ensemble.kill(3);
