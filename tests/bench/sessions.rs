@@ -1,39 +1,44 @@
-//! What sessions cost a replica, with and without TLS: `scripts/bench sessions [COUNT]`.
+//! The cost of sessions on one replica with and without TLS, and on an ensemble with and without local
+//! sessions: `scripts/bench sessions [COUNT]`.
 //!
 //! The clients run on the same machine, so the replica's processor time says more than the duration.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use znodefs::client::{Client, ClientOptions, ConnectString};
 use znodefs::tls::{ClientFiles, ClientTls};
-use znodefs_tests::SecureReplica;
+use znodefs_tests::{Ensemble, SecureReplica};
 
 /// The sessions that are opened at the same time.
 const AT_ONCE: usize = 64;
 
+const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000\n";
+
 fn main() -> Result<()> {
     let count = std::env::args().nth(1).map_or(Ok(10_000), |count| count.parse())?;
-    let runtime = tokio::runtime::Runtime::new()?;
+    // A new runtime for each measurement ends the clients of the one before.
     for with_tls in [false, true] {
-        runtime.block_on(measure(count, with_tls))?;
+        Runtime::new()?.block_on(measure(count, with_tls))?;
+    }
+    for at_once in [1, AT_ONCE] {
+        for local in [false, true] {
+            Runtime::new()?.block_on(measure_ensemble(count, local, at_once))?;
+        }
     }
     Ok(())
 }
 
-async fn measure(count: usize, with_tls: bool) -> Result<()> {
-    let replica = SecureReplica::start(
-        "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000\nssl.clientAuth=need\n",
-    );
-    let files = ClientFiles {
-        authorities: replica.directory.join("ca.pem"),
-        certificate: Some(replica.client("client")),
-        key: None,
-    };
-    let tls = with_tls.then(|| ClientTls::load(files)).transpose()?;
-    let port = if with_tls { replica.secure } else { replica.plain };
-    let servers: ConnectString = format!("localhost:{port}").parse()?;
+/// Opens sessions, and returns them with the time that this took.
+async fn open(
+    address: &str,
+    tls: Option<ClientTls>,
+    count: usize,
+    at_once: usize,
+) -> Result<(Vec<Client>, Duration)> {
+    let servers: ConnectString = address.parse()?;
     let options = ClientOptions {
         tls,
         session_timeout: Duration::from_secs(60),
@@ -41,10 +46,10 @@ async fn measure(count: usize, with_tls: bool) -> Result<()> {
         ..ClientOptions::default()
     };
     #[allow(clippy::disallowed_methods, reason = "measures real time")]
-    let (memory, cpu, start) = (memory(&replica)?, cpu_time(&replica)?, Instant::now());
+    let start = Instant::now();
     let (mut opening, mut clients) = (JoinSet::new(), Vec::new());
     for number in 0..count {
-        if number >= AT_ONCE {
+        if number >= at_once {
             clients.push(opening.join_next().await.context("a session")???);
         }
         let (servers, options) = (servers.clone(), options.clone());
@@ -53,7 +58,33 @@ async fn measure(count: usize, with_tls: bool) -> Result<()> {
     while let Some(client) = opening.join_next().await {
         clients.push(client??);
     }
-    let (duration, cpu) = (start.elapsed(), cpu_time(&replica)? - cpu);
+    Ok((clients, start.elapsed()))
+}
+
+async fn measure_ensemble(count: usize, local: bool, at_once: usize) -> Result<()> {
+    let ensemble = Ensemble::start_with(3, 0, &format!("{SETTINGS}localSessionsEnabled={local}\n"));
+    let (_clients, duration) =
+        open(&ensemble.address(ensemble.follower()), None, count, at_once).await?;
+    println!(
+        "{count} {} sessions at a follower of three replicas, {at_once} at a time: {:.0} opened per second",
+        if local { "local" } else { "global" },
+        count as f64 / duration.as_secs_f64()
+    );
+    Ok(())
+}
+
+async fn measure(count: usize, with_tls: bool) -> Result<()> {
+    let replica = SecureReplica::start(SETTINGS);
+    let files = ClientFiles {
+        authorities: replica.directory.join("ca.pem"),
+        certificate: Some(replica.client("client")),
+        key: None,
+    };
+    let tls = with_tls.then(|| ClientTls::load(files)).transpose()?;
+    let port = if with_tls { replica.secure } else { replica.plain };
+    let (memory, cpu) = (memory(&replica)?, cpu_time(&replica)?);
+    let (_clients, duration) = open(&format!("localhost:{port}"), tls, count, AT_ONCE).await?;
+    let cpu = cpu_time(&replica)? - cpu;
     let memory = self::memory(&replica)? - memory;
     println!(
         "{count} sessions {} TLS: {:.1} KiB each, {:.0} opened per second, {:.0} per second of the \
