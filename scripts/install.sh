@@ -63,6 +63,13 @@ cargo_tool() {
         --root target/tools --version "$2" "$1"
 }
 
+# Installs Curator, and kazoo with the libraries of its test suite.
+client_programs() {
+    debian_packages zookeeper libcurator-recipes-java default-jdk-headless openssl faketime python3-venv python3-dev
+    python_packages kazoo==2.10.0 pure-sasl==0.6.2 pytest==9.2.0 gevent==26.9.0 eventlet==0.41.4 objgraph==3.7.0 \
+        pyopenssl==24.3.0 pyjks==20.0.0
+}
+
 # Prints the class path of ZooKeeper 3.9. Debian has an older version; Apache Spark publishes this one on PyPI.
 zookeeper_39() {
     local jars=$PWD/target/tools/zookeeper-3.9 temporary name names=()

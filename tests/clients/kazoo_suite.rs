@@ -1,11 +1,10 @@
 //! kazoo's own test suite on ensembles of three `znoded`. By default only the tests of the client
-//! itself run, and all of them with `ZNODEFS_KAZOO=all`.
+//! itself run, and all of them with `ZNODEFS_KAZOO=all`. `scripts/clients` also runs those of Kerberos.
 
 use std::process::Command;
 use std::time::Duration;
 
 use znodefs_tests::binaries::{python, source_directory};
-use znodefs_tests::feature::note;
 use znodefs_tests::{Directory, Shell, binary, ports};
 
 /// The default tests: sessions, requests, watches, lost connections and logins.
@@ -25,7 +24,7 @@ fn kazoos_own_tests_pass() {
     let directory = Directory::new();
     let mut command = Command::new(python());
     command.args(["-B", "-W", "ignore", "-m", "pytest", "-p", "znoded_suite", "-p"]);
-    command.args(["no:cacheprovider", "--quiet", "--disable-warnings", "-rfEX", "--pyargs"]);
+    command.args(["no:cacheprovider", "--quiet", "--disable-warnings", "-rfEs", "--pyargs"]);
     match all {
         true => command.arg("kazoo.tests"),
         false => command.args(EVERYDAY.iter().map(|file| format!("kazoo.tests.{file}"))),
@@ -34,10 +33,15 @@ fn kazoos_own_tests_pass() {
     command.env("TMPDIR", &*directory).env("ZNODED", binary("znoded"));
     command.env("ZOOKEEPER_CLASSPATH", "unused").env("ZOOKEEPER_VERSION", "3.9.3");
     command.env("ZOOKEEPER_PORT_OFFSET", ports::free_range(PORTS).to_string());
+    #[cfg(feature = "kerberos")]
+    let _realm = {
+        let realm = crate::kerberos::Realm::start();
+        command.env("KRB5_TEST_ENV", &*realm.directory);
+        command.env("KRB5_CONFIG", realm.directory.join("krb5.conf"));
+        command.env("KRB5CCNAME", realm.directory.join("tickets"));
+        realm
+    };
     let ran = Shell::new(&directory).time_limit(LIMIT).run(&mut command);
-    for line in ran.stdout.lines().filter(|line| line.starts_with("XPASS ")) {
-        note(&format!("passes and can leave expected_failures.txt: {line}"));
-    }
-    println!("{}", ran.stdout.lines().last().unwrap_or_default());
-    assert_eq!(ran.code, 0, "{}\n{}", ran.stdout, ran.stderr);
+    println!("{}", ran.stdout);
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
 }

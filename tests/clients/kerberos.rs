@@ -1,5 +1,5 @@
 //! A Java client logs in with Kerberos, in a realm of its own. Needs a `znoded` with Kerberos:
-//! `cargo build --workspace --bins --features znodefs-tests/kerberos`, and Debian's krb5-kdc and krb5-admin-server.
+//! `scripts/clients` builds it.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,17 +10,18 @@ use znodefs_tests::{
     Directory, Process, Ran, Server, Shell, WireClient, Znoded, free_port, wait_until,
 };
 
-const REALM: &str = "ZNODEFS.TEST";
+/// The name that kazoo's tests expect.
+const REALM: &str = "KAZOOTEST.ORG";
 
 /// A realm with its key distribution centre.
-struct Realm {
-    directory: Directory,
+pub struct Realm {
+    pub directory: Directory,
     _centre: Process,
 }
 
 impl Realm {
     /// Starts a realm with the principals `zookeeper/127.0.0.1` and `client`, and a keytab for each.
-    fn start() -> Realm {
+    pub fn start() -> Realm {
         let (directory, port) = (Directory::new(), free_port());
         let files = directory.display();
         let client = format!(

@@ -9,6 +9,7 @@ mod kerberos;
 mod long_lived;
 mod mounted;
 mod sasl;
+mod secured;
 mod stores;
 mod tls;
 mod zk_cli;

@@ -14,7 +14,7 @@ use znodefs_tests::{
 const PROVIDER: &str =
     "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\n";
 
-const USERS: &str = r#"// Users of the tests
+pub const USERS: &str = r#"// Users of the tests
 Server {
     org.apache.zookeeper.server.auth.DigestLoginModule required
     user_bob="secret"
