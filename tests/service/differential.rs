@@ -39,10 +39,10 @@ const SETTINGS: &str = "initLimit=10\nsyncLimit=5\nforceSync=no\nextendedTypesEn
     reconfigEnabled=true\nznode.container.checkIntervalMs=100000000\n\
     DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
 
-/// Returns settings for an ensemble of one, which can be reconfigured. ZooKeeper 3.8 runs standalone, because as a
-/// member of an ensemble it sometimes stops answering writes.
+/// Returns settings for an ensemble of one, which can be reconfigured. In the short form ZooKeeper 3.8 runs standalone,
+/// because as a member of an ensemble it sometimes does not answer a write.
 fn settings() -> String {
-    if std::env::var_os("ZNODEFS_TEST_JARS").is_none() {
+    if std::env::var_os("ZNODEFS_TEST_JARS").is_none() && chosen_seeds().is_none() {
         return SETTINGS.to_string();
     }
     let (quorum, election) = (free_port(), free_port());
@@ -110,21 +110,29 @@ impl Pair {
     ///
     /// # Panics
     ///
-    /// After differences, with the shortest steps that show each.
+    /// After differences. It prints the shortest steps for each as soon as it has them.
     #[track_caller]
     fn compare(&mut self, seeds: Range<u64>) -> Tally {
         let mut tally = Tally::default();
-        let (mut summaries, mut reports) = (Vec::new(), Vec::new());
+        let mut summaries = Vec::new();
         for seed in seeds {
             let steps = Generator::steps(seed, STEPS, self.mixes_watches);
-            let Some(found) = self.run(&steps, &mut tally) else { continue };
+            let mut found = self.run(&steps, &mut tally);
+            // ZooKeeper sometimes does not answer a write, so a missing answer must be repeatable.
+            for _ in 0..3 {
+                if found.as_ref().is_some_and(|found| found.summary.expected == "closed") {
+                    println!("repeating seed {seed}: no answer from ZooKeeper");
+                    found = self.run(&steps, &mut Tally::default());
+                }
+            }
+            let Some(found) = found else { continue };
             if !summaries.contains(&found.summary) {
                 summaries.push(found.summary.clone());
                 let (steps, found) = shrink::shortest(self, steps, found);
-                reports.push(format!("seed {seed}:\n{}", shrink::report(&steps, &found)));
+                println!("\nseed {seed}:\n{}", shrink::report(&steps, &found));
             }
         }
-        assert!(reports.is_empty(), "{tally}{}\n{}", self.accepted, reports.join("\n\n"));
+        assert!(summaries.is_empty(), "{tally}{}\n{summaries:#?}", self.accepted);
         tally
     }
 }

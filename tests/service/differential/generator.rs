@@ -107,7 +107,7 @@ const MEMBERS: &[&str] = &[
     "server.2=127.0.0.1:5001:5002:observer;127.0.0.1:5003",
     "server.3=127.0.0.1:5004:5005:observer;127.0.0.1:5006",
     "server.2=127.0.0.1:5001:5002:participant;127.0.0.1:5003",
-    "server.2=127.0.0.1:5004:5005:observer;127.0.0.1:5006",
+    "server.2=127.0.0.1:5007:5008:observer;127.0.0.1:5009",
     "nonsense",
 ];
 
@@ -127,6 +127,8 @@ pub struct Generator {
     watches: Watches,
     /// The number of steps so far, which is about that of transactions.
     steps: u64,
+    /// Whether `/a` may have a quota.
+    has_quota: bool,
 }
 
 impl Generator {
@@ -137,7 +139,8 @@ impl Generator {
             0 => Watches::Standard,
             _ => Watches::Persistent,
         };
-        let mut generator = Generator { random: Random::from_seed(seed), watches, steps: 0 };
+        let mut generator =
+            Generator { random: Random::from_seed(seed), watches, steps: 0, has_quota: false };
         let directories = ["/a", "/b", "/a/a"].map(|path| {
             let create = CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0);
             let request = Request::Create(create);
@@ -172,10 +175,32 @@ impl Generator {
                 scope: Scope::Run,
                 request: Request::CloseSession,
             }]),
-            13..22 => Action::Send((0..3).map(|_| self.call()).collect()),
+            13..22 => Action::Send(self.pipeline()),
             _ => Action::Send(vec![self.call()]),
         };
         Step { client, action }
+    }
+
+    /// Returns up to three requests. It ends after one whose effect on the next depends on timing.
+    fn pipeline(&mut self) -> Vec<Call> {
+        let mut calls: Vec<Call> = (0..3).map(|_| self.call()).collect();
+        let races = |call: &Call| {
+            let Call::Valid { request, .. } = call else { return false };
+            match request {
+                Request::SetAcl { .. } | Request::Reconfig { .. } => true,
+                Request::Create(_)
+                | Request::Delete { .. }
+                | Request::SetData { .. }
+                | Request::Multi(_) => {
+                    self.has_quota && request.path().is_none_or(|path| path.starts_with("/a"))
+                }
+                _ => false,
+            }
+        };
+        if let Some(last) = calls.iter().position(races) {
+            calls.truncate(last + 1);
+        }
+        calls
     }
 
     fn connect(&mut self) -> Connect {
@@ -192,6 +217,7 @@ impl Generator {
 
     /// Creates the znodes of a quota in the order of ZooKeeper's clients, then shows its usage.
     fn quota(&mut self) -> Vec<Call> {
+        self.has_quota = true;
         let text = self.pick(QUOTAS);
         let create = |path, data: &'static str| {
             let data = Some(Bytes::from_static(data.as_bytes()));
@@ -285,7 +311,11 @@ impl Generator {
             flags = self.pick(&[0, 1, 4, 5, 7, -1]);
             op_code = self.pick(&[Create, Create2, CreateContainer, CreateTtl]);
         }
-        let ttl_ms = self.pick(&[1, 1000, 100_000, 0, -1, 1 << 39, 1 << 40]);
+        let ttl_ms = match self.pick(&[1, 1000, 100_000, 0, -1, 1 << 39, 1 << 40]) {
+            // ZooKeeper commits this request, and stops serving when it applies it.
+            -1 if op_code == OpCode::CreateTtl && !matches!(flags, 5 | 6) => 0,
+            other => other,
+        };
         let (data, acl) = (self.data(), self.acl());
         Request::Create(CreateRequest { op_code, path, data, acl, flags, ttl_ms })
     }

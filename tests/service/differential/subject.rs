@@ -280,14 +280,16 @@ impl Subject {
         };
         let received = connection.receive_record();
         let mut events = self.normalizer.events(connection.take_events());
-        if std::mem::take(&mut slot.unordered) {
+        // ZooKeeper notifies a persistent watch twice of a reconfiguration.
+        events.dedup_by(|one, other| one == other && one.0 == CONFIG);
+        let is_end = matches!(call, Call::Valid { request: Request::CloseSession, .. });
+        if std::mem::take(&mut slot.unordered) || is_end {
             events.sort();
         }
         let Ok((header, record)) = received else {
             slot.connection = None;
             return Reply { events, answer: Answer::None, closed: true };
         };
-        let is_end = matches!(call, Call::Valid { request: Request::CloseSession, .. });
         let error = ErrorCode::from_code(header.error);
         if is_end {
             slot.connection = None;
