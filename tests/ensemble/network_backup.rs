@@ -12,8 +12,9 @@ use tokio::runtime::Runtime;
 use znodefs::acl::Acl;
 use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::{CreateMode, Permissions};
+use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{
-    Directory, Ensemble, Process, Ran, Shell, WireClient, binary, free_port, wait_until,
+    Directory, Ensemble, Process, Ran, Shell, WireClient, Znoded, binary, free_port, wait_until,
 };
 
 use crate::load::{Load, ROOT, client_of, create, names_at};
@@ -270,6 +271,17 @@ fn get(port: u16, path: &str) -> String {
     answer
 }
 
+/// Checks that the guide describes every metric.
+fn assert_documented(metrics: &str) {
+    let guide =
+        std::fs::read_to_string(source_directory().join("docs/monitoring.md")).expect("the guide");
+    assert!(metrics.contains("# TYPE learners "), "{metrics}");
+    for name in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        let name = name.trim_end_matches("_seconds");
+        assert!(guide.contains(&format!("`{name}`")), "docs/monitoring.md lacks {name}");
+    }
+}
+
 #[test]
 fn probes_and_monitoring_work_over_http() {
     let (mut ensemble, ports) = ensemble();
@@ -288,14 +300,21 @@ fn probes_and_monitoring_work_over_http() {
         answers(ports[0], &format!("/commands/{name}"), "200", &["\"quorum_size\": 3"]);
     }
     answers(ports[0], "/commands/conf", "200", &["\"client_port\": ", "\"tick_time\": 3000"]);
+    answers(
+        ports[0],
+        "/commands/srvr",
+        "200",
+        &["\"data_dir_size\": ", "\"client_response_stats\": {"],
+    );
     answers(ports[0], "/commands/leader", "200", &["\"leader_id\": "]);
     answers(ports[0], "/commands/initial_configuration", "200", &["server.3="]);
     answers(ports[0], "/commands/last_snapshot", "200", &["\"zxid\": \"", "\"timestamp\": "]);
     answers(ports[0], "/commands/observers", "200", &["\"synced_observers\": 0"]);
     let mut client = WireClient::connect(&ensemble.address(1));
     client.create_with("/e", None, CreateMode::Ephemeral).expect("a znode");
-    let session = format!("\"{}\": [\n      \"/e\"", client.session_id);
+    let session = format!("\"{}\": [\n      \"/e\"", client.session_id.0);
     answers(ports[0], "/commands/dump", "200", &["expiry_time_to_session_ids", &session]);
+    assert_documented(&get(ports[usize::from(ensemble.leader()) - 1], "/metrics"));
     answers(ports[0], "/commands/nonsense", "404", &["no such command"]);
     ensemble.kill(2);
     ensemble.kill(3);
@@ -305,4 +324,20 @@ fn probes_and_monitoring_work_over_http() {
     answers(ports[0], "/live", "200", &[]);
     answers(ports[0], "/commands/monitor", "503", &["not currently serving"]);
     answers(ports[0], "/commands/ruok", "200", &[]);
+}
+
+#[test]
+fn backups_can_be_disabled_or_limited_in_their_rate() {
+    for (key, value, allowed) in
+        [("snapshot.enabled", "false", 0), ("rateLimiterIntervalInMS", "300000", 1)]
+    {
+        let (directory, port) = (Directory::new(), free_port());
+        let admin =
+            format!("admin.enableServer=true\nadmin.serverPort={port}\nadmin.{key}={value}\n");
+        let _replica = Znoded::configured(&format!("{SUPER_DIGEST}{admin}"), "");
+        for _ in 0..allowed {
+            back_up(port, &directory.join("allowed"), &SUPER).ok();
+        }
+        back_up(port, &directory.join("rejected"), &SUPER).fails(key);
+    }
 }

@@ -3,17 +3,16 @@
 
 use std::path::PathBuf;
 
-pub use znodefs::tls::{KeyPassword, StoreFile, StoreKind};
+pub use znodefs::tls::{KeyPassword, StoreFile};
 
 use super::keys::values::boolean;
+use super::tls_protocols::TlsProtocols;
 
 /// Certificates with which replicas authenticate each other.
 #[derive(Clone, Debug)]
 pub struct QuorumCertificates {
     /// The private key and its certificate chain (`keyStore.*`).
     pub key_store: StoreFile,
-    /// Password of the private key (`keyStore.password`, `keyStore.passwordPath`).
-    pub key_password: Option<KeyPassword>,
     /// Certificates of the trusted authorities (`trustStore.*`).
     pub trust_store: StoreFile,
     /// Whether to verify the host name of replicas that this one dials (`hostnameVerification`).
@@ -21,6 +20,8 @@ pub struct QuorumCertificates {
     /// Whether to verify the host name of dialling replicas against their `server.N` lines
     /// (`clientHostnameVerification`); false without `verify_hostname`.
     pub verify_dialler: bool,
+    /// Accepted versions and cipher suites.
+    pub protocols: TlsProtocols,
     /// Whether to reload the files when they change (`sslQuorumReloadCertFiles`).
     pub reload: bool,
 }
@@ -45,41 +46,48 @@ pub struct QuorumTlsConfig {
     pub accepts_plaintext: bool,
 }
 
-fn store_kind(value: &str) -> Result<StoreKind, String> {
-    match value.to_ascii_uppercase().as_str() {
-        "PEM" => Ok(StoreKind::Pem),
-        "JKS" => Ok(StoreKind::Jks),
-        "PKCS12" => Ok(StoreKind::Pkcs12),
-        _ => Err("expected PEM".into()),
-    }
-}
-
 #[derive(Default)]
 struct StoreDraft {
     location: Option<(PathBuf, String)>,
-    kind: Option<StoreKind>,
+    password: Option<KeyPassword>,
+    /// Takes precedence over `password`.
+    password_path: Option<KeyPassword>,
 }
 
 impl StoreDraft {
+    /// Applies the part of a key after `keyStore.` or `trustStore.`; returns `false` for an unknown one.
+    fn set(&mut self, part: &str, value: &str, named_by: String) -> Result<bool, String> {
+        let is_set = !value.is_empty();
+        match part {
+            "location" if is_set => self.location = Some((value.into(), named_by)),
+            "location" => return Err("expected a file".into()),
+            "password" => self.password = is_set.then(|| KeyPassword::Text(value.into())),
+            "passwordPath" => self.password_path = is_set.then(|| KeyPassword::File(value.into())),
+            // The contents of the file determine the format.
+            "type" if matches!(&*value.to_ascii_uppercase(), "" | "PEM" | "PKCS12" | "JKS") => {}
+            "type" => return Err("expected PEM, PKCS12 or JKS".into()),
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     fn finish(self) -> Option<StoreFile> {
         let (path, named_by) = self.location?;
-        let kind = self.kind.unwrap_or_else(|| StoreKind::of(&path));
-        Some(StoreFile { path, named_by, kind })
+        Some(StoreFile { path, named_by, password: self.password_path.or(self.password) })
     }
 }
 
 /// The stores of one kind of port.
 pub(super) struct Stores {
     pub key_store: Option<StoreFile>,
-    pub key_password: Option<KeyPassword>,
     pub trust_store: Option<StoreFile>,
 }
 
 /// The keys with one prefix read so far.
 pub(super) struct TlsDraft {
     prefix: &'static str,
+    pub protocols: TlsProtocols,
     key_store: StoreDraft,
-    key_password: Option<KeyPassword>,
     trust_store: StoreDraft,
     verify_hostname: bool,
     verify_dialler: bool,
@@ -89,8 +97,8 @@ impl TlsDraft {
     pub(super) fn new(prefix: &'static str) -> TlsDraft {
         TlsDraft {
             prefix,
+            protocols: TlsProtocols::default(),
             key_store: StoreDraft::default(),
-            key_password: None,
             trust_store: StoreDraft::default(),
             verify_hostname: true,
             verify_dialler: true,
@@ -100,23 +108,13 @@ impl TlsDraft {
     /// Applies a key from line `place`; returns `false` for an unknown key.
     pub(super) fn set(&mut self, key: &str, value: &str, place: &str) -> Result<bool, String> {
         let Some(bare) = key.strip_prefix(self.prefix) else { return Ok(false) };
-        let location = || -> Result<Option<(PathBuf, String)>, String> {
-            if value.is_empty() {
-                return Err("expected a file".into());
-            }
-            Ok(Some((PathBuf::from(value), format!("{place}: {key}"))))
-        };
+        let named_by = format!("{place}: {key}");
+        match bare.split_once('.') {
+            Some(("keyStore", part)) => return self.key_store.set(part, value, named_by),
+            Some(("trustStore", part)) => return self.trust_store.set(part, value, named_by),
+            _ => {}
+        }
         match bare {
-            "keyStore.location" => self.key_store.location = location()?,
-            "keyStore.type" => self.key_store.kind = Some(store_kind(value)?),
-            "keyStore.password" => {
-                self.key_password = (!value.is_empty()).then(|| KeyPassword::Text(value.into()));
-            }
-            "keyStore.passwordPath" => self.key_password = Some(KeyPassword::File(value.into())),
-            "trustStore.location" => self.trust_store.location = location()?,
-            "trustStore.type" => self.trust_store.kind = Some(store_kind(value)?),
-            // PEM files of certificates are not encrypted.
-            "trustStore.password" | "trustStore.passwordPath" => {}
             "hostnameVerification" => self.verify_hostname = boolean(value)?,
             "clientHostnameVerification" => self.verify_dialler = boolean(value)?,
             "crl" | "ocsp" => {
@@ -132,18 +130,14 @@ impl TlsDraft {
                     return Err("expected need: replicas always authenticate each other".into());
                 }
             }
-            _ => return Ok(false),
+            _ => return self.protocols.set(bare, value),
         }
         Ok(true)
     }
 
     /// Completes the stores, which may be missing.
     pub(super) fn finish_stores(self) -> Stores {
-        Stores {
-            key_store: self.key_store.finish(),
-            key_password: self.key_password,
-            trust_store: self.trust_store.finish(),
-        }
+        Stores { key_store: self.key_store.finish(), trust_store: self.trust_store.finish() }
     }
 
     /// Completes the settings; the error is a missing key and a hint.
@@ -155,17 +149,18 @@ impl TlsDraft {
         };
         let (prefix, verify_hostname) = (self.prefix, self.verify_hostname);
         let verify_dialler = verify_hostname && self.verify_dialler;
-        let Stores { key_store, key_password, trust_store } = self.finish_stores();
+        let protocols = self.protocols.clone();
+        let Stores { key_store, trust_store } = self.finish_stores();
         Ok(QuorumCertificates {
             key_store: key_store.ok_or_else(|| {
                 missing(prefix, "keyStore", "the private key and its certificate chain")
             })?,
-            key_password,
             trust_store: trust_store.ok_or_else(|| {
                 missing(prefix, "trustStore", "the certificates of the trusted authorities")
             })?,
             verify_hostname,
             verify_dialler,
+            protocols,
             reload,
         })
     }
@@ -184,18 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn store_formats_follow_the_type_or_the_file_extension() {
+    fn a_password_file_takes_precedence_over_a_password() {
         let files = draft(&[
             ("ssl.quorum.keyStore.location", "/k.p12"),
-            ("ssl.quorum.keyStore.type", "pem"),
+            ("ssl.quorum.keyStore.type", "pkcs12"),
+            ("ssl.quorum.keyStore.passwordPath", "/password"),
+            ("ssl.quorum.trustStore.password", "secret"),
             ("ssl.quorum.keyStore.password", "secret"),
             ("ssl.quorum.trustStore.location", "/t.jks"),
         ]);
         let files = files.unwrap().finish(true).unwrap();
-        assert_eq!(
-            (files.key_store.kind, files.trust_store.kind),
-            (StoreKind::Pem, StoreKind::Jks)
-        );
+        assert_eq!(files.key_store.password, Some(KeyPassword::File("/password".into())));
         assert_eq!(files.trust_store.named_by, "zoo.cfg:7: ssl.quorum.trustStore.location");
         assert!(files.verify_hostname && files.reload);
         assert!(!format!("{files:?}").contains("secret"));

@@ -75,14 +75,13 @@ pub(super) fn required(draft: &mut ConfigDraft, property: &Property) -> Result<(
 }
 
 pub(super) fn requires_sasl(draft: &mut ConfigDraft, on: bool) {
-    draft.authentication.required_alone =
-        on.then(|| ("sessionRequireClientSASLAuth", "sasl".into()));
+    draft.authentication.requires_sasl = on;
 }
 
 pub(super) fn required_alone(draft: &mut ConfigDraft, property: &Property) -> Result<(), String> {
     let scheme = property.value.clone();
     draft.authentication.required_alone =
-        (!matches!(scheme.as_str(), "" | "none")).then_some(("requireClientAuthScheme", scheme));
+        (!matches!(scheme.as_str(), "" | "none")).then_some(scheme);
     Ok(())
 }
 

@@ -15,8 +15,9 @@ pub(super) struct AuthenticationDraft {
     pub(super) providers: SchemeSet,
     pub(super) enforced: bool,
     pub(super) required: Vec<String>,
-    /// The only scheme that is required, and the key that says so.
-    pub(super) required_alone: Option<(&'static str, String)>,
+    pub(super) requires_sasl: bool,
+    /// The scheme of `requireClientAuthScheme`.
+    pub(super) required_alone: Option<String>,
     /// The JAAS file and the line that sets it.
     pub(super) jaas: Option<(PathBuf, String)>,
     pub(super) section: String,
@@ -31,6 +32,7 @@ impl Default for AuthenticationDraft {
             providers: SchemeSet::EMPTY,
             enforced: false,
             required: Vec::new(),
+            requires_sasl: false,
             required_alone: None,
             jaas: None,
             section: "Server".into(),
@@ -72,7 +74,8 @@ impl AuthenticationDraft {
             None => {}
         }
         let (key, names) = match self.required_alone {
-            Some((key, scheme)) => (key, vec![scheme]),
+            _ if self.requires_sasl => ("sessionRequireClientSASLAuth", vec!["sasl".into()]),
+            Some(scheme) => ("requireClientAuthScheme", vec![scheme]),
             None if self.enforced => ("enforce.auth.schemes", self.required),
             None => return Ok(()),
         };
