@@ -77,7 +77,7 @@ struct Arguments {
     #[arg(long, conflicts_with = "standalone")]
     initialize: bool,
 
-    /// Write the client address to PATH once the replica serves clients
+    /// Write the client address to PATH once the replica listens there
     #[arg(long, value_name = "PATH")]
     ready_file: Option<PathBuf>,
 

@@ -78,23 +78,28 @@ async fn status(connector: &Connector<'_>, options: &Status) -> Result<(), Failu
 
 fn table(ensemble: &EnsembleStatus) -> String {
     let leader_zxid = ensemble.leader_zxid();
-    let mut lines = vec![row(["SERVER", "ID", "ROLE", "ZXID", "LAG", "SESSIONS", "CONNECTIONS"])];
+    let width = ensemble.servers.keys().map(String::len).fold(21, usize::max);
+    let mut lines =
+        vec![row(width, ["SERVER", "ID", "ROLE", "ZXID", "LAG", "SESSIONS", "CONNECTIONS"])];
     for (address, server) in &ensemble.servers {
         if let Some(trouble) = &server.trouble {
             let id = server.get("zk_server_id");
-            let line = row([address, id, server.role(), "-", "-", "-", "-"]);
+            let line = row(width, [address, id, server.role(), "-", "-", "-", "-"]);
             lines.push(format!("{}  {trouble}", line.trim_end()));
             continue;
         }
-        lines.push(row([
-            address.as_str(),
-            server.get("zk_server_id"),
-            server.role(),
-            server.get("Zxid"),
-            &lag(leader_zxid, server.zxid()),
-            server.get("zk_global_sessions"),
-            server.get("Connections"),
-        ]));
+        lines.push(row(
+            width,
+            [
+                address.as_str(),
+                server.get("zk_server_id"),
+                server.role(),
+                server.get("Zxid"),
+                &lag(leader_zxid, server.zxid()),
+                server.get("zk_global_sessions"),
+                server.get("Connections"),
+            ],
+        ));
     }
     lines.join("\n") + "\n"
 }
@@ -134,10 +139,10 @@ fn json(ensemble: &EnsembleStatus) -> String {
     format!("{{\"leader\":{},\"servers\":[{}]}}", string(leader), servers.join(","))
 }
 
-fn row(columns: [&str; 7]) -> String {
+fn row(width: usize, columns: [&str; 7]) -> String {
     let [address, id, role, zxid, lag, sessions, connections] = columns;
     let line = format!(
-        "{address:<21} {id:>3}  {role:<10} {zxid:<18} {lag:>6} {sessions:>9} {connections:>12}"
+        "{address:<width$} {id:>3}  {role:<10} {zxid:<18} {lag:>6} {sessions:>9} {connections:>12}"
     );
     line.trim_end().to_string()
 }

@@ -72,7 +72,15 @@ impl EnsembleStatus {
         query_all(given.collect(), connector.tls, &mut ensemble.servers).await;
         let servers = &mut ensemble.servers;
         if servers.values().any(|server| server.trouble.is_none()) {
-            let mut members = members(connector).await;
+            let (mut members, session) = members(connector).await.unwrap_or_default();
+            // Without mntr, only the first byte of a session ID identifies the server.
+            let id = session.to_be_bytes()[0].to_string();
+            if servers.len() == 1
+                && members.iter().any(|member| member.id == id)
+                && let Some(only) = servers.values_mut().next()
+            {
+                only.values.entry(SERVER_ID.into()).or_insert(id);
+            }
             // Skip members that answered at another address.
             let answered: Vec<&String> =
                 servers.values().filter_map(|server| server.values.get(SERVER_ID)).collect();
@@ -160,24 +168,24 @@ pub fn lag(leader: Option<Zxid>, own: Option<Zxid>) -> String {
     }
 }
 
-/// Reads the members from the ensemble configuration. Returns none if it cannot be read.
-async fn members(connector: &Connector<'_>) -> Vec<ConfiguredMember> {
+/// Reads the members from the ensemble configuration. Also returns the ID of the session used.
+async fn members(connector: &Connector<'_>) -> Option<(Vec<ConfiguredMember>, i64)> {
     let servers = without_chroot(connector.servers);
     let connector = Connector { servers: &servers, ..*connector };
-    let Ok(client) = connector.open(|_: znodefs::client::Delivery<'_>| {}, false).await else {
-        return Vec::new();
-    };
+    let client = connector.open(|_: znodefs::client::Delivery<'_>| {}, false).await.ok()?;
+    let session = client.session_id().0;
     let config = client.get_data(CONFIG_PATH, false).await;
     connector::close(&client).await;
     match config {
         Ok((data, _)) => {
             let text = String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned();
-            parse_members(&text, servers.servers.first().map_or(PORT_DEFAULT, |server| server.1))
+            let port = servers.servers.first().map_or(PORT_DEFAULT, |server| server.1);
+            Some((parse_members(&text, port), session))
         }
-        Err(error) if error.code() == Some(ErrorCode::NoNode) => Vec::new(),
+        Err(error) if error.code() == Some(ErrorCode::NoNode) => None,
         Err(error) => {
             print_message(&format!("{CONFIG_PATH}: {error}"));
-            Vec::new()
+            None
         }
     }
 }

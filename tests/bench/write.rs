@@ -45,9 +45,7 @@ fn main() -> anyhow::Result<()> {
     for _ in 0..ROUNDS {
         for subject in &mut subjects {
             subject.measure_latency()?;
-            if std::env::var_os("LAT").is_none() {
-                subject.measure_throughput()?;
-            }
+            subject.measure_throughput()?;
         }
     }
     println!(

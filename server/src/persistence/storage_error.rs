@@ -51,9 +51,9 @@ pub enum StorageError {
     )]
     Swapped { data: String, log: String },
     #[error(
-        "{} contains data of Apache ZooKeeper: run `znoded import {dir} {dir}` to use it, or move that \
-         directory away to start without it",
-        .0.display(), dir = .0.parent().unwrap_or(.0).display()
+        "{} contains data of Apache ZooKeeper: run `znoded import FILE FILE` with your zoo.cfg to use \
+         it, or move that directory away to start without it",
+        .0.display()
     )]
     ApacheData(PathBuf),
     /// See ZOOKEEPER-2325.
