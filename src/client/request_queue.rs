@@ -132,6 +132,8 @@ impl RequestQueue {
                 Ok(receiver) => {
                     // The first request wakes the task, which then takes the whole queue.
                     if queue.queued.len() == 1 {
+                        // The task may run at once, and needs the lock.
+                        drop(queue);
                         self.submitted.notify_one();
                     }
                     PendingState::Submitted(receiver)

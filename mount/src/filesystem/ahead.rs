@@ -103,6 +103,8 @@ impl PrefetchDirectory {
         let is_too_fast = self.asked.len() + 1 < at_hand;
         self.window = if is_too_fast { self.window / 4 } else { self.window * 2 }.clamp(1, WINDOW);
         let more = match found {
+            // Refill in batches: each one costs a write and a wakeup on both sides.
+            Some(_) if self.asked.len() > self.window / 2 => 0,
             Some(_) => self.window.saturating_sub(self.asked.len()),
             None => {
                 // Continue after this entry.
