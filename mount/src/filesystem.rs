@@ -128,6 +128,8 @@ pub struct Filesystem {
     listeners: remote::ChangeReceivers,
     clock: Arc<dyn Timer>,
     handles: Arc<HandleTable>,
+    /// Shared by renames from their request until the inodes have their new paths.
+    renaming: tokio::sync::RwLock<()>,
     locks: Locks,
     lifetimes: SharedLifetimes,
     statistics: Statistics,
@@ -200,6 +202,7 @@ impl Filesystem {
             listeners: remote::ChangeReceivers::default(),
             clock,
             handles,
+            renaming: tokio::sync::RwLock::default(),
             locks,
             lifetimes: SharedLifetimes::default(),
             statistics: Statistics::default(),

@@ -99,6 +99,8 @@ pub struct OpenFile {
     take_anew: bool,
     /// Whether the znode was deleted, so that `value` is final.
     detached: bool,
+    /// The newer content of a deleted file, for the next pass of a reader.
+    next_content: Option<Bytes>,
     changes: Changes,
     /// The changes of a pending commit.
     committing: Option<Changes>,
@@ -126,6 +128,7 @@ impl OpenFile {
             has_read_all: false,
             take_anew: false,
             detached: false,
+            next_content: None,
             changes,
             committing: None,
             name_first: None,
@@ -183,6 +186,10 @@ impl OpenFile {
             Some(_) => self.cursor,
             None => usize::try_from(offset).unwrap_or(usize::MAX),
         };
+        if let Some(content) = self.next_content.take_if(|_| offset == 0 || self.take_anew) {
+            self.has_read = false;
+            self.replace_detached(content);
+        }
         if self.must_take_value(offset) {
             return ReadStep::NeedsValue;
         }
@@ -272,8 +279,10 @@ impl OpenFile {
     pub fn replace_detached(&mut self, content: Bytes) {
         let is_other = self.value.as_ref().is_some_and(|value| !content.starts_with(&value.data));
         if is_other && self.has_read && !self.take_anew && !self.mode.write {
+            self.next_content = Some(content);
             return;
         }
+        self.next_content = None;
         let version = self.value.as_ref().map_or(0, |value| value.version);
         self.detached = true;
         self.value = Some(Value { data: content, version });

@@ -405,6 +405,8 @@ impl Filesystem {
             }
             if matches!(&error, CommitError::Service(error) if error.code() == Some(ErrorCode::NoNode))
             {
+                // The task of a rename may not have seen its earlier reply yet.
+                drop(self.renaming.write().await);
                 let inodes = &mut self.view.lock().inodes;
                 let now = inodes.get(handle.inode);
                 let elsewhere =

@@ -165,7 +165,7 @@ impl Filesystem {
         // If the target's data is set, its znode remains the same.
         let is_set = matches!(operations.first(), Some(RenameOperation::Set { .. }));
         let before = self.znodes.service().last_zxid();
-        let moving = self.hold_back(&sources);
+        let moving = (self.renaming.read().await, self.hold_back(&sources));
         let tried = self.try_multi(&operations).await?;
         let saved = saved.await;
         let stats = match tried {

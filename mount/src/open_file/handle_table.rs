@@ -231,7 +231,7 @@ impl HandleTable {
         let process = LazyCell::new(|| caller.process());
         let own = files.iter().rev().find_map(|file| {
             let file = file.file.lock();
-            let Some(pending) = file.pending_length(length) else {
+            let Some(pending) = file.pending_length(length).filter(|_| file.mode().write) else {
                 return file
                     .reader()
                     .filter(|(thread, _)| *thread == caller.thread)
@@ -240,7 +240,14 @@ impl HandleTable {
             (file.is_opened_by(*process) || file.mode().read).then_some(pending)
         });
         let readers = files.iter().filter_map(|file| file.file.lock().reader());
-        if own.is_some() || readers.clone().all(|(_, held)| held == length) {
+        let writes = |file: &Arc<FileHandle>| {
+            let file = file.file.lock();
+            file.mode().write && file.is_opened_by(*process)
+        };
+        if own.is_some()
+            || readers.clone().all(|(_, held)| held == length)
+            || files.iter().any(writes)
+        {
             return own;
         }
         // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the process

@@ -201,6 +201,16 @@ fn a_reader_sees_the_length_of_the_value_that_it_reads_until_it_has_read_it() {
 }
 
 #[test]
+fn a_reader_of_a_deleted_file_gets_new_content_in_its_next_pass() {
+    let mut file = opened(READ, "old");
+    file.detach(None);
+    assert_eq!(read(&mut file, 0), "old");
+    file.replace_detached("newer".into());
+    assert_eq!(read(&mut file, 3), "");
+    assert_eq!(read(&mut file, 0), "newer");
+}
+
+#[test]
 fn a_deleted_file_keeps_its_content() {
     let mut file = opened(READ_WRITE, "scratch");
     file.detach(None);
