@@ -92,7 +92,7 @@ mod tests {
         let main = std::process::id();
         let thread = nix::unistd::gettid().as_raw() as u32;
         assert_ne!(thread, main, "tests run on threads of their own");
-        assert!(is_first_thread(main) && !is_first_thread(thread) && !is_first_thread(0));
+        assert!(is_thread_of(main, main) && !is_thread_of(thread, thread) && !is_thread_of(0, 0));
         assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), main);
         assert_eq!(Caller { uid: 0, gid: 0, thread: main }.process(), main);
         assert_eq!(Caller { uid: 0, gid: 0, thread: 0 }.process(), 0);
