@@ -181,8 +181,8 @@ impl Run {
 
     /// A service that preserves order never executes a write after the session's next one.
     fn drop_adrift(&mut self, client: ClientId) {
-        let is_adrift = self.adrift.iter().any(|(of, _)| *of == client);
-        if is_adrift && self.service.breaks(Fault::DoesLateAfterOthers) {
+        // Late writes are rare, so this fault applies to each of them.
+        if self.service.fault == Some(Fault::DoesLateAfterOthers) {
             return;
         }
         self.adrift.retain(|(of, _)| *of != client);

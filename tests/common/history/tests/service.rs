@@ -139,7 +139,7 @@ pub struct Service {
     presence: BTreeMap<String, Vec<(Zxid, bool)>>,
     replicas: Vec<Tree>,
     clients: BTreeMap<ClientId, Attached>,
-    fault: Option<Fault>,
+    pub fault: Option<Fault>,
     next_session: i64,
     now: Duration,
 }
