@@ -41,7 +41,9 @@ const IMPURE: &[&str] = &[
     "UdpSocket",
     "Instant",
     "SystemTime",
-    "rand::",
+    " rand::",
+    "getrandom",
+    "Rng::new",
 ];
 
 /// Returns all files in the repository with this ending, relative to the root.

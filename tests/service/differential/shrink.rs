@@ -9,6 +9,7 @@ use super::{Difference, Pair};
 /// Removes steps, requests and operations while the same difference remains.
 pub fn shortest(pair: &mut Pair, steps: Vec<Step>, found: Difference) -> (Vec<Step>, Difference) {
     let mut best = (steps[..=found.index].to_vec(), found);
+    let before = best.0.len();
     let mut removed = best.0.len().div_ceil(2);
     while removed > 0 {
         let mut start = 0;
@@ -30,7 +31,8 @@ pub fn shortest(pair: &mut Pair, steps: Vec<Step>, found: Difference) -> (Vec<St
         });
         index += usize::from(!simpler);
     }
-    best
+    // Simpler steps may no longer need earlier ones.
+    if best.0.len() < before { shortest(pair, best.0, best.1) } else { best }
 }
 
 /// Replaces `best` if these steps show the same difference.
