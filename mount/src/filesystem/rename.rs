@@ -160,7 +160,6 @@ impl Filesystem {
                 move_subtree(&sources, &to.path, replaced, renamer)
             }
         };
-        let target_acl = target.as_ref().map(|target| target.acl.clone());
         let operations = operations.map_err(|_: NotOne| Errno::EXDEV)?;
         // If the target's data is set, its znode remains the same.
         let is_set = matches!(operations.first(), Some(RenameOperation::Set { .. }));
@@ -179,7 +178,7 @@ impl Filesystem {
             }
         };
         self.keep_saved(saved);
-        let acl = target_acl.filter(|_| is_set);
+        let acl = target.map(|target| target.acl).filter(|_| is_set);
         match is_set {
             true => self.lifetimes.lock().deleted(&from.path),
             false => self.lifetimes.lock().moved(&from.path, &to.path, &stats),
@@ -187,10 +186,9 @@ impl Filesystem {
         self.drop_outdated_source(from, to, &sources[0]);
         let (replaced, moved) = {
             let mut view = self.view.lock();
-            let inodes = &mut view.inodes;
-            let replaced = inodes.rename(from.name(), to.name(), &to.path, &stats, acl);
+            let replaced = view.inodes.rename(from.name(), to.name(), &to.path, &stats, acl);
             for (path, acl) in new_acls(&operations) {
-                inodes.set_acl(path, &acl.into());
+                view.inodes.set_acl(path, &acl.into());
             }
             view.note_moved(&to.path);
             if view.take_survey() {
