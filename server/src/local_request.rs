@@ -1,6 +1,8 @@
 //! Answers requests that need no transaction: reads, watches, pings and invalid ones. Called by the
 //! task of the connection, or by the core after it has answered a preceding write. No I/O.
 
+use std::collections::VecDeque;
+
 use bytes::{Bytes, BytesMut};
 use znodefs::wire::{
     AddWatchMode, Decoder, Encode, Request, RequestHeader, WatchSets, WatcherType, put_frame,
@@ -122,25 +124,30 @@ pub fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> 
 
 /// Splits a long `setWatches` into parts, so that the locks are held only briefly. Only the last
 /// part has a reply. A client that loses its connection in between sends the whole request again.
-pub fn split_watches(header: RequestHeader, body: Bytes) -> Vec<(RequestHeader, Bytes)> {
+/// Other requests are appended to `parts` unchanged.
+pub fn split_watches(
+    header: RequestHeader,
+    body: Bytes,
+    parts: &mut VecDeque<(RequestHeader, Bytes)>,
+) {
     let op_code = OpCode::from_code(header.op_code);
     let is_long = matches!(op_code, Some(OpCode::SetWatches | OpCode::SetWatches2))
         && body.len() > WATCHES_PART_LENGTH;
     let decoded = match op_code.filter(|_| is_long) {
         Some(op_code) => Request::decode(op_code, &mut Decoder::new(&body)),
-        None => return vec![(header, body)],
+        None => return parts.push_back((header, body)),
     };
     let sets = match &decoded {
         Ok(Request::SetWatches(sets) | Request::SetWatches2(sets)) => sets,
         // It fails when its turn comes.
-        _ => return vec![(header, body.clone())],
+        _ => return parts.push_back((header, body.clone())),
     };
     let empty = || WatchSets { relative_zxid: sets.relative_zxid, ..WatchSets::default() };
-    let mut parts = Vec::new();
     let mut finish = |part: WatchSets<'_>, xid: i32| {
         let mut body = BytesMut::new();
         Request::SetWatches2(part).encode(&mut body);
-        parts.push((RequestHeader { xid, op_code: OpCode::SetWatches2 as i32 }, body.freeze()));
+        parts
+            .push_back((RequestHeader { xid, op_code: OpCode::SetWatches2 as i32 }, body.freeze()));
     };
     let (mut part, mut length) = (empty(), 0);
     let lists =
@@ -163,7 +170,6 @@ pub fn split_watches(header: RequestHeader, body: Bytes) -> Vec<(RequestHeader, 
         }
     }
     finish(part, header.xid);
-    parts
 }
 
 /// Answers queued requests until one must wait for the core, for space or, with

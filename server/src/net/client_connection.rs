@@ -295,7 +295,7 @@ impl ClientConnection {
             let Some(mut frame) = take_frame(&mut self.input, limit)? else { break };
             let header = RequestHeader::decode(&mut znodefs::wire::Decoder::new(&frame))?;
             frame.advance(8);
-            self.batch.extend(local_request::split_watches(header, frame));
+            local_request::split_watches(header, frame, &mut self.batch);
         }
         if !self.batch.is_empty() {
             self.connection.last_heard.set(self.received_us / 1000);
