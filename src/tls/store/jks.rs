@@ -57,7 +57,7 @@ fn entries<'a>(bytes: &'a [u8], password: &str) -> Result<Vec<Entry<'a>>, &'stat
     if !password.is_empty() && hash(password, &[CHECKSUM_SALT, contents]) != *checksum {
         return Err(WRONG_PASSWORD);
     }
-    let mut reader = Reader(contents.strip_prefix(&MAGIC).ok_or(DAMAGED)?);
+    let mut reader = JksReader(contents.strip_prefix(&MAGIC).ok_or(DAMAGED)?);
     let count = reader.number(4).ok_or(DAMAGED)?;
     (0..count).map(|_| reader.entry().ok_or(DAMAGED)).collect()
 }
@@ -72,9 +72,9 @@ fn decrypt(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
     (hash(password, &[&key]) == *checksum).then_some(key)
 }
 
-struct Reader<'a>(&'a [u8]);
+struct JksReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> JksReader<'a> {
     /// Reads a big-endian number of `width` bytes.
     fn number(&mut self, width: usize) -> Option<usize> {
         let bytes = self.0.split_off(..width)?;
