@@ -74,6 +74,12 @@ fn invariants_hold_while_members_fail_more_often_than_clients_write() {
 }
 
 #[test]
+fn a_leader_that_is_a_quorum_by_itself_overtakes_the_epochs_of_other_voters() {
+    let violation = run(795, None, Limits::SMALL, Detail::Nothing).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
+#[test]
 fn one_seed_is_one_run() {
     for limits in [SHORT, Limits::SMALL] {
         let run = || run(1, None, limits, Detail::Last);

@@ -55,6 +55,11 @@ impl Leader {
         self.learners.insert(connection, LearnerHandler::new(state, sid, observer));
         self.disloyal.remove(&sid);
         let has_later_promise = info.accepted_epoch > self.epoch && !observer;
+        if has_later_promise && self.phase != LeaderPhase::Discovery {
+            // A leader whose weight is a quorum chooses its next epoch before any learner connects.
+            let next = Epoch(info.accepted_epoch.0.saturating_add(1));
+            state.settings.least_epoch = state.settings.least_epoch.max(next);
+        }
         if !observer {
             self.infos.insert(sid, info);
         }
