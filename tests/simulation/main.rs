@@ -80,6 +80,12 @@ fn a_leader_that_is_a_quorum_by_itself_overtakes_the_epochs_of_other_voters() {
 }
 
 #[test]
+fn an_empty_read_only_replica_does_not_expire_sessions_of_the_ensemble() {
+    let violation = run(85, None, Limits::NONE, Detail::Nothing).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
+#[test]
 fn one_seed_is_one_run() {
     for limits in [SHORT, Limits::SMALL] {
         let run = || run(1, None, limits, Detail::Last);

@@ -36,7 +36,11 @@ impl Replica {
             let session_id = self.new_session_id();
             self.sessions.add(session_id, timeout_ms, self.now.monotonic_ms);
             session_id
-        } else if self.knows_password(asked, password) {
+        } else if self.password_key.verify_local(asked, password) {
+            asked
+        } else if self.knows_password(asked, password) || self.last_applied() == znodefs::Zxid::ZERO
+        {
+            // An empty replica lacks the ensemble's key, so any password may be right.
             info!(
                 client = %connection.peer,
                 session = %asked,
@@ -44,8 +48,6 @@ impl Replica {
             );
             connection.close();
             return;
-        } else if self.password_key.verify_local(asked, password) {
-            asked
         } else {
             self.reject_session(connection, asked, read_only, "wrong session password", effects);
             return;
