@@ -30,7 +30,8 @@ pub struct Peers {
     pub election: HashMap<ServerId, Vec<String>>,
 }
 
-/// I/O of a member. No method blocks; replies arrive as [`MemberEvent`](crate::core_event::MemberEvent)s.
+/// I/O of a member. Only `look_up` blocks; replies arrive as
+/// [`MemberEvent`](crate::core_event::MemberEvent)s.
 pub trait MemberIo: Workers {
     /// Sends an election notification, which may be lost.
     fn notify(&self, peer: ServerId, payload: &[u8]);
@@ -54,6 +55,10 @@ pub trait MemberIo: Workers {
     /// Drops a replaced tree in the background.
     fn discard(&self, tree: DataTree);
     fn set_peers(&self, _peers: Peers) {}
+    /// Resolves a new host name in this replica's server line to at least one address.
+    fn look_up(&self, _host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(vec![([127, 0, 0, 1], port).into()])
+    }
     /// Listens for replicas on another address after a change of this replica's server line.
     fn listen(&self, _plane: Plane, _address: SocketAddr) -> io::Result<()> {
         Ok(())
@@ -173,6 +178,10 @@ impl MemberIo for SystemIo {
             ports.port.set_peers(peers.quorum);
             ports.links.set_peers(peers.election);
         }
+    }
+
+    fn look_up(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        net::address::look_up_blocking(host, port)
     }
 
     fn listen(&self, plane: Plane, address: SocketAddr) -> io::Result<()> {

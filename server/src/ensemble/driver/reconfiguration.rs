@@ -17,7 +17,6 @@ use crate::ensemble::CoreResult;
 use crate::ensemble::member_io::Peers;
 use crate::ensemble::membership::{members_of, one_line, own_member, peers};
 use crate::link::Plane;
-use crate::net::address::look_up_blocking;
 
 /// Returns the ports of a member. The client port, which defaults to `client_port`, has no plane.
 fn ports(member: &Member, client_port: u16) -> Vec<(Option<Plane>, u16)> {
@@ -134,7 +133,7 @@ impl Driver {
             return;
         }
         let is_open = self.listening.iter().any(|known| known.ends_with(&format!(":{port}")));
-        match look_up_blocking(host, port).and_then(|addresses| listen(&addresses)) {
+        match self.io.look_up(host, port).and_then(|addresses| listen(&addresses)) {
             Ok(()) => info!(address = name, "listening"),
             // Another name for the same address.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_open => {}
