@@ -34,10 +34,12 @@ impl Driver {
 
     /// Applies a change of the configuration.
     pub(super) fn configure(&mut self, quorum: &QuorumVerifier) -> CoreResult {
-        self.io.set_peers(Peers {
+        let peers = Peers {
             quorum: peers(&self.shared.config, quorum, |address| address.1),
             election: peers(&self.shared.config, quorum, |address| address.2),
-        });
+        };
+        self.waiting.set_peers(peers.clone());
+        self.io.set_peers(peers);
         if let Some(own) = own_member(&self.shared.config, quorum) {
             self.listen(&own);
         }

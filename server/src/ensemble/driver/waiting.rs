@@ -9,7 +9,7 @@ use tracing::warn;
 use znodefs_core::zab::{ServerId, WaitingReason};
 
 use crate::ensemble::driver::Driver;
-use crate::ensemble::membership;
+use crate::ensemble::member_io::Peers;
 
 /// Time without service before the first log line.
 const FIRST_REPORT_MS: u64 = 5_000;
@@ -18,6 +18,7 @@ const REPORT_INTERVAL_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct WaitingReport {
+    peers: Peers,
     /// The unreachable members with their addresses and connection errors.
     not_reached: BTreeMap<ServerId, String>,
     /// The cause that `text` describes.
@@ -28,6 +29,11 @@ pub(super) struct WaitingReport {
 }
 
 impl WaitingReport {
+    pub fn set_peers(&mut self, peers: Peers) {
+        self.peers = peers;
+        self.described = None;
+    }
+
     /// Records a connection error.
     pub fn not_reached(&mut self, peer: ServerId, reason: String) {
         self.not_reached.insert(peer, reason);
@@ -69,13 +75,11 @@ impl Driver {
         }
         let waiting = self.zab.waiting()?;
         if self.waiting.described.as_ref() != Some(&waiting) {
-            let quorum = self.zab.quorum();
             let own = self.shared.config.server_id;
-            let port_of: fn(&(String, u16, u16)) -> u16 = match waiting {
-                WaitingReason::Leader { .. } => |address| address.1,
-                _ => |address| address.2,
+            let addresses = match waiting {
+                WaitingReason::Leader { .. } => &self.waiting.peers.quorum,
+                _ => &self.waiting.peers.election,
             };
-            let addresses = membership::peers(&self.shared.config, quorum, port_of);
             let name = |id: ServerId| {
                 let known = || addresses.get(&id).map(|all| all.join(", "));
                 match self.waiting.not_reached.get(&id).cloned().or_else(known) {
