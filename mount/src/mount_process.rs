@@ -20,7 +20,7 @@ use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use znodefs::Credential;
 use znodefs::client::{Client, ConnectString};
-use znodefs::program::{descriptors, memory};
+use znodefs::program::{descriptors, memory, service_manager};
 use znodefs_mount::{
     CACHED_BYTES_MAX_DEFAULT, EventStream, MountOptions, ReplayHelper, Served, Service, Watching,
 };
@@ -106,10 +106,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
                 "mounted"
             );
         }
-        notify_service_manager(&[
-            sd_notify::NotifyState::Ready,
-            sd_notify::NotifyState::MainPid(std::process::id()),
-        ]);
+        service_manager::ready();
         running.serve_until_the_end(guard, &mut signals).await
     };
     if let Some(path) = &plan.invocation.pid_file {
@@ -130,13 +127,6 @@ fn in_one_line(error: &anyhow::Error) -> String {
         }
     }
     text.replace('\n', "; ")
-}
-
-/// Does nothing without systemd.
-fn notify_service_manager(states: &[sd_notify::NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "cannot notify systemd");
-    }
 }
 
 /// The components of a working mount.
@@ -286,7 +276,7 @@ impl<'a> RunningMount<'a> {
 
     /// Unmounts, closes the session and stops the replica, each with a timeout.
     async fn stop(self, signals: &mut StopSignals) {
-        notify_service_manager(&[sd_notify::NotifyState::Stopping]);
+        service_manager::stopping();
         self.kernel.served.stop_replay().await;
         if !self.kernel.served.is_finished() || self.is_mounted() {
             let limit = match self.unmount(signals).await {
@@ -311,7 +301,7 @@ impl<'a> RunningMount<'a> {
     /// Exits after a failure without unmounting, so that programs cannot write to the directory
     /// below until the next start replaces the mount.
     async fn leave(self, guard: &mut Guard) -> ExitCode {
-        notify_service_manager(&[sd_notify::NotifyState::Stopping]);
+        service_manager::stopping();
         guard.leave_mount();
         self.kernel.served.stop_replay().await;
         self.close().await;

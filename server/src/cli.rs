@@ -1,10 +1,8 @@
 //! The command line of `znoded`. Parses arguments, starts logging and one replica, reports
 //! readiness and shuts down on SIGTERM or SIGINT. The subcommands are in `tools`.
 
-mod readiness;
-
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
@@ -12,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::packaging::{self, Manual};
-use znodefs::program::{descriptors, memory, output};
+use znodefs::program::{descriptors, memory, output, service_manager};
 
 use crate::config::{LoadedConfig, ServerConfig};
 use crate::persistence::StorageError;
@@ -183,6 +181,14 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
         .ok_or_else(|| format!("invalid --listen address '{text}': no such host; {expected}"))
 }
 
+/// Writes the client address and a newline to `path` atomically.
+fn write_ready_file(path: &Path, address: SocketAddr) -> std::io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".tmp");
+    std::fs::write(&temporary, format!("{address}\n"))?;
+    std::fs::rename(&temporary, path)
+}
+
 async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), FatalError> {
     let stop_signal = |kind| {
         signal(kind)
@@ -199,18 +205,18 @@ async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), FatalE
     };
     info!(address = %server.address(), "listening for clients");
     if let Some(path) = &arguments.ready_file {
-        readiness::write_ready_file(path, server.address()).map_err(|error| {
+        write_ready_file(path, server.address()).map_err(|error| {
             FatalError::new(1, format!("cannot write ready file {}: {error}", path.display()))
         })?;
     }
-    readiness::notify("READY=1");
+    service_manager::ready();
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
         reason = server.failed() => return Err(FatalError::new(1, reason)),
     }
     info!("shutting down");
-    readiness::notify("STOPPING=1");
+    service_manager::stopping();
     server.stop().await;
     Ok(())
 }
