@@ -4,26 +4,21 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use slab::Slab;
+
 /// The scheduled events and the current time.
 pub struct Agenda<T> {
     now: u64,
     /// The time, the sequence number, and the index of each event.
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    planned: Vec<Option<T>>,
-    free: Vec<usize>,
+    planned: Slab<T>,
     sequence: u64,
 }
 
 impl<T> Agenda<T> {
     /// Creates an empty queue at time zero.
     pub fn new() -> Agenda<T> {
-        Agenda {
-            now: 0,
-            queue: BinaryHeap::new(),
-            planned: Vec::new(),
-            free: Vec::new(),
-            sequence: 0,
-        }
+        Agenda { now: 0, queue: BinaryHeap::new(), planned: Slab::new(), sequence: 0 }
     }
 
     /// Returns the current time in microseconds.
@@ -33,16 +28,7 @@ impl<T> Agenda<T> {
 
     /// Schedules an event. A time in the past means now.
     pub fn schedule(&mut self, at: u64, happening: T) {
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.planned[place] = Some(happening);
-                place
-            }
-            None => {
-                self.planned.push(Some(happening));
-                self.planned.len() - 1
-            }
-        };
+        let place = self.planned.insert(happening);
         self.sequence += 1;
         self.queue.push(Reverse((at.max(self.now), self.sequence, place)));
     }
@@ -61,7 +47,6 @@ impl<T> Agenda<T> {
     pub fn pop(&mut self) -> Option<T> {
         let Reverse((at, _, place)) = self.queue.pop()?;
         self.now = at;
-        self.free.push(place);
-        self.planned[place].take()
+        Some(self.planned.remove(place))
     }
 }
