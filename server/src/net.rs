@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::{debug, warn};
 
 use crate::config::client_tls::PortSecurity;
@@ -23,19 +24,8 @@ use crate::shared_state::SharedState;
 pub use address::bind;
 use registry::Refusal;
 
-/// File descriptors reserved for files, other replicas and health checks.
-const RESERVED_DESCRIPTORS: u64 = 256;
-
-/// Raises the limit on open files as far as possible and returns the largest number of client
-/// connections. This is at most `configured`, unless it is 0.
-pub fn connections_that_fit(configured: usize) -> usize {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return configured };
-    let raised = soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok();
-    let descriptors = if raised { hard } else { soft };
-    let fit = descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(descriptors / 2) as usize;
-    if configured == 0 { fit } else { configured.min(fit) }
-}
+/// How long a new connection waits for the descriptor of the one that it replaces.
+const REPLACEMENT_LIMIT: Duration = Duration::from_millis(100);
 
 /// Accepts clients until [`Listeners::end`](listeners::Listeners::end). Must be called inside a tokio runtime.
 pub fn take_clients(listener: TcpListener, security: PortSecurity, shared: &Arc<SharedState>) {
@@ -63,7 +53,7 @@ async fn accept(listener: Arc<TcpListener>, security: PortSecurity, shared: Arc<
                 // On a dual-stack port, IPv4 clients have IPv4-mapped addresses.
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 match shared.config.only_user {
-                    None => admit(&shared, stream, security, peer),
+                    None => admit(&shared, stream, security, peer).await,
                     Some(user) => {
                         let shared = Arc::clone(&shared);
                         tokio::spawn(admit_user(shared, stream, security, peer, user));
@@ -89,7 +79,7 @@ async fn admit_user(
     user: u32,
 ) {
     match peer_user::is_user(&stream, user).await {
-        Ok(true) => admit(&shared, stream, security, peer),
+        Ok(true) => admit(&shared, stream, security, peer).await,
         Ok(false) => debug!(client = %peer, user, "rejected connection of another user"),
         Err(error) => {
             warn!(client = %peer, "rejected connection: cannot determine its user: {error}")
@@ -97,8 +87,24 @@ async fn admit_user(
     }
 }
 
-fn admit(shared: &Arc<SharedState>, stream: TcpStream, security: PortSecurity, peer: SocketAddr) {
-    let Ok(socket) = Arc::clone(&shared.client_sockets).try_acquire_owned() else {
+/// Reserves a file descriptor for a client. If none is left, closes the oldest connection without a
+/// ConnectRequest.
+async fn reserve_socket(shared: &SharedState) -> Option<OwnedSemaphorePermit> {
+    let sockets = || Arc::clone(&shared.client_sockets);
+    let reserved = sockets().try_acquire_owned().ok();
+    if reserved.is_some() || !shared.connections.close_oldest_waiting() {
+        return reserved;
+    }
+    tokio::time::timeout(REPLACEMENT_LIMIT, sockets().acquire_owned()).await.ok()?.ok()
+}
+
+async fn admit(
+    shared: &Arc<SharedState>,
+    stream: TcpStream,
+    security: PortSecurity,
+    peer: SocketAddr,
+) {
+    let Some(socket) = reserve_socket(shared).await else {
         shared.metrics.connections_rejected.add(1);
         shared.complain(
             "rejected client connection: no file descriptors left (raise LimitNOFILE or `ulimit -n`, or \

@@ -109,7 +109,6 @@ impl Server {
         address.set_port(listener.local_addr().map_err(listen_error)?.port());
 
         config.client_address = address;
-        config.connections_max = net::connections_that_fit(config.connections_max);
         let is_member = config.is_member();
         let (database, clock) = (Arc::clone(&recovered.database), Arc::clone(&environment.clock));
         let mut shared = SharedState::new(config, database, clock);

@@ -1,5 +1,6 @@
 //! Exhausted file descriptors.
 
+use std::net::TcpStream;
 use std::process::Command;
 
 use znodefs_tests::{Directory, Ensemble, Server, Shell, WireClient, Znoded, binary, wait_until};
@@ -58,6 +59,15 @@ fn exhausting_the_descriptors_affects_neither_service_nor_data() {
     limit_descriptors(process, 200);
     ensemble.wait_until_serving(leader);
     writers.find_nothing_lost(&ensemble);
+}
+
+#[test]
+fn silent_connections_that_take_all_descriptors_do_not_block_clients() {
+    let mut ensemble = Ensemble::configure(1, 0, SETTINGS);
+    start_through_shell(&mut ensemble, "ulimit -n 200;", "");
+    let address = ensemble.address(1);
+    let _silent: Vec<_> = (0..150).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    WireClient::try_connect(&address).expect("a session").create("/served", None);
 }
 
 #[test]

@@ -97,6 +97,11 @@ impl ConnectionRegistry {
         Ok(connection)
     }
 
+    /// Closes the oldest connection without a ConnectRequest. Returns false if there is none.
+    pub fn close_oldest_waiting(&self) -> bool {
+        self.replace(&mut self.state.lock(), None)
+    }
+
     /// Closes the oldest connection without a ConnectRequest, optionally only from one address.
     fn replace(&self, state: &mut RegistryState, address: Option<IpAddr>) -> bool {
         let is_there = |connection: &&Arc<Connection>| {
