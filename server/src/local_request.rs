@@ -122,25 +122,24 @@ pub fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> 
     }
 }
 
+/// Returns whether a request must be passed to [`split_watches`].
+pub fn is_long_set_watches(op_code: i32, body: &[u8]) -> bool {
+    body.len() > WATCHES_PART_LENGTH
+        && matches!(OpCode::from_code(op_code), Some(OpCode::SetWatches | OpCode::SetWatches2))
+}
+
 /// Splits a long `setWatches` into parts, so that the locks are held only briefly. Only the last
 /// part has a reply. A client that loses its connection in between sends the whole request again.
-/// Other requests are appended to `parts` unchanged.
 pub fn split_watches(
     header: RequestHeader,
     body: Bytes,
     parts: &mut VecDeque<(RequestHeader, Bytes)>,
 ) {
-    let op_code = OpCode::from_code(header.op_code);
-    let is_long = matches!(op_code, Some(OpCode::SetWatches | OpCode::SetWatches2))
-        && body.len() > WATCHES_PART_LENGTH;
-    let decoded = match op_code.filter(|_| is_long) {
-        Some(op_code) => Request::decode(op_code, &mut Decoder::new(&body)),
-        None => return parts.push_back((header, body)),
-    };
-    let sets = match &decoded {
-        Ok(Request::SetWatches(sets) | Request::SetWatches2(sets)) => sets,
+    let decode = |op_code| Request::decode(op_code, &mut Decoder::new(&body)).ok();
+    let decoded = OpCode::from_code(header.op_code).and_then(decode);
+    let Some(Request::SetWatches(sets) | Request::SetWatches2(sets)) = &decoded else {
         // It fails when its turn comes.
-        _ => return parts.push_back((header, body.clone())),
+        return parts.push_back((header, body.clone()));
     };
     let empty = || WatchSets { relative_zxid: sets.relative_zxid, ..WatchSets::default() };
     let mut finish = |part: WatchSets<'_>, xid: i32| {

@@ -11,6 +11,7 @@ macro_rules! op_codes {
 
         impl OpCode {
             /// Converts a number; `None` if it is unknown.
+            #[inline]
             pub fn from_code(code: i32) -> Option<OpCode> {
                 match code {
                     $($code => Some(OpCode::$name),)*

@@ -54,17 +54,20 @@ impl Stat {
 
 impl Encode for Stat {
     fn encode(&self, out: &mut BytesMut) {
-        out.reserve(Stat::ENCODED_LENGTH);
-        out.put_i64(self.czxid.0);
-        out.put_i64(self.mzxid.0);
-        out.put_i64(self.ctime);
-        out.put_i64(self.mtime);
-        out.put_i32(self.version);
-        out.put_i32(self.cversion);
-        out.put_i32(self.aversion);
-        out.put_i64(self.ephemeral_owner.0);
-        out.put_i32(self.data_length);
-        out.put_i32(self.num_children);
-        out.put_i64(self.pzxid.0);
+        // One append is much faster than eleven, and most replies contain a stat.
+        let mut record = [0; Stat::ENCODED_LENGTH];
+        let mut rest = &mut record[..];
+        rest.put_i64(self.czxid.0);
+        rest.put_i64(self.mzxid.0);
+        rest.put_i64(self.ctime);
+        rest.put_i64(self.mtime);
+        rest.put_i32(self.version);
+        rest.put_i32(self.cversion);
+        rest.put_i32(self.aversion);
+        rest.put_i64(self.ephemeral_owner.0);
+        rest.put_i32(self.data_length);
+        rest.put_i32(self.num_children);
+        rest.put_i64(self.pzxid.0);
+        out.extend_from_slice(&record);
     }
 }

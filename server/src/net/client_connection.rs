@@ -295,7 +295,10 @@ impl ClientConnection {
             let Some(mut frame) = take_frame(&mut self.input, limit)? else { break };
             let header = RequestHeader::decode(&mut znodefs::wire::Decoder::new(&frame))?;
             frame.advance(8);
-            local_request::split_watches(header, frame, &mut self.batch);
+            match local_request::is_long_set_watches(header.op_code, &frame) {
+                true => local_request::split_watches(header, frame, &mut self.batch),
+                false => self.batch.push_back((header, frame)),
+            }
         }
         if !self.batch.is_empty() {
             self.connection.last_heard.set(self.received_us / 1000);
