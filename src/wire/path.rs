@@ -37,10 +37,10 @@ fn invalid_reason(path: &str) -> Option<&'static str> {
     if path.ends_with('/') {
         return Some("must not end with /");
     }
-    for component in path[1..].split('/') {
+    for component in components(path) {
         match component {
-            "" => return Some("must not have an empty component"),
-            "." | ".." => return Some("must not have . or .. as a component"),
+            b"" => return Some("must not have an empty component"),
+            b"." | b".." => return Some("must not have . or .. as a component"),
             _ => {}
         }
     }
@@ -84,6 +84,14 @@ pub fn parent(path: &str) -> Option<&str> {
 /// Returns the last component; empty for the root.
 pub fn name(path: &str) -> &str {
     path.rfind('/').map_or(path, |slash| &path[slash + 1..])
+}
+
+/// Returns the components of a path; none for the root. Accepts any string that starts with a slash.
+#[inline]
+pub fn components(path: &str) -> impl Iterator<Item = &[u8]> {
+    let inner = path.as_bytes().get(1..).unwrap_or_default();
+    // `str::split` calls memchr and memcmp for each component, which is slow for short names.
+    inner.split(|byte| *byte == b'/').skip(usize::from(inner.is_empty()))
 }
 
 /// Returns the path of the child `name` of `parent`.

@@ -103,6 +103,7 @@ impl BodyStore {
         slot
     }
 
+    #[inline]
     pub fn get(&self, slot: Slot, length: usize) -> &[u8] {
         if length > SLOT_LENGTH_MAX {
             return &self.long[slot.0 as usize];

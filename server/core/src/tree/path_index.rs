@@ -8,6 +8,7 @@ use std::hash::{BuildHasher, Hasher};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use znodefs_wire::path::components;
 
 use super::node_store::{NodeNumber, NodeStore, ROOT};
 
@@ -34,14 +35,11 @@ impl PathHasher {
 
     /// Hashes a path or any other string.
     pub fn path(&self, path: &str) -> u32 {
-        let Some(inner) = path.strip_prefix('/') else {
+        if !path.starts_with('/') {
             // Not a path, but watches can be set on any string.
             return self.child(!PathHasher::ROOT_HASH, path.as_bytes());
-        };
-        if inner.is_empty() {
-            return PathHasher::ROOT_HASH;
         }
-        inner.split('/').fold(PathHasher::ROOT_HASH, |hash, name| self.child(hash, name.as_bytes()))
+        components(path).fold(PathHasher::ROOT_HASH, |hash, name| self.child(hash, name))
     }
 }
 

@@ -256,8 +256,8 @@ impl WatchManager {
         if let Some(number) = self.find_path_hashed("/", hash) {
             self.trigger_ancestor(number, notify);
         }
-        for name in parent[1..].split('/').filter(|name| !name.is_empty()) {
-            hash = self.path_hasher.child(hash, name.as_bytes());
+        for name in path::components(parent) {
+            hash = self.path_hasher.child(hash, name);
             end += 1 + name.len();
             if let Some(number) = self.find_path_hashed(&path[..end], hash) {
                 self.trigger_ancestor(number, notify);
