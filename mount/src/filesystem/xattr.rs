@@ -51,7 +51,7 @@ impl Filesystem {
         match own_name(name) {
             Some(name) if NAMES.contains(&name) => None,
             Some(_) => Some(Err(Errno::ENODATA)),
-            None => Some(self.stored_xattr(number, name).ok_or(Errno::ENODATA)),
+            None => Some(self.stored_xattr(number, name).ok_or(missing(name))),
         }
     }
 
@@ -203,6 +203,12 @@ impl Filesystem {
 /// they would have to be enforced.
 fn is_storable(name: &OsStr) -> bool {
     !name.as_encoded_bytes().starts_with(b"system.")
+}
+
+/// Returns the error for an attribute that a file does not have. After `ENOTSUP`, `ls -l` stops asking
+/// for the POSIX ACL and the SELinux label of every file.
+fn missing(name: &OsStr) -> Errno {
+    if is_storable(name) && name != "security.selinux" { Errno::ENODATA } else { Errno::ENOTSUP }
 }
 
 fn own_name(name: &OsStr) -> Option<&str> {
