@@ -140,6 +140,8 @@ pub struct Filesystem {
     last_listings: Mutex<LruCache<u64, DirectoryListing>>,
     /// The directory in which each thread has last created something.
     creations: RecentLookups,
+    /// The directory that each thread has last created.
+    new_directories: RecentLookups,
     /// Whether names that cannot be shown were logged.
     is_unshown_logged: AtomicBool,
 }
@@ -211,6 +213,7 @@ impl Filesystem {
             ahead: ahead::Ahead::default(),
             last_listings: Mutex::new(LruCache::new(LISTINGS_MAX)),
             creations: RecentLookups::new(CREATION_AGE_MAX),
+            new_directories: RecentLookups::new(CREATION_AGE_MAX),
             is_unshown_logged: AtomicBool::new(false),
         }
     }
@@ -280,7 +283,9 @@ impl Filesystem {
     /// Returns whether a znode does not exist. A program that creates one file after another does
     /// not have to wait for this answer each time.
     fn is_known_absent(&self, caller: Caller, parent: u64, znode: &str) -> bool {
-        let creates = self.creations.has(caller.thread, parent, self.now());
+        let creates = [&self.creations, &self.new_directories]
+            .iter()
+            .any(|recent| recent.has(caller.thread, parent, self.now()));
         let mut view = self.view.lock();
         view.is_known_absent(znode) || creates && view.seems_free(znode)
     }

@@ -1,9 +1,13 @@
 //! How often programs wait for servers: changes send the minimum number of requests, and entries of
 //! a directory are requested together.
 
+use std::cell::RefCell;
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use nix::fcntl::{OFlag, openat};
+use nix::sys::stat::{Mode, mkdirat};
 use znodefs_tests::{Mount, Proxy, Server, World, Znoded, on_every_backend};
 
 use crate::sent_when_quiet;
@@ -24,6 +28,13 @@ fn changes_send_the_minimum_number_of_requests(world: &World) {
     check("mkdir and rmdir", 2, &|_| {
         fs::create_dir(path("lock")).unwrap();
         fs::remove_dir(path("lock")).unwrap();
+    });
+    let parent = RefCell::new(fs::File::open(path("")).unwrap().into());
+    check("a directory in a new one", 1, &|_| {
+        parent.replace_with(|parent: &mut OwnedFd| {
+            mkdirat(&parent, "n", Mode::S_IRWXU).unwrap();
+            openat(&parent, "n", OFlag::O_PATH, Mode::empty()).unwrap()
+        });
     });
     check("a new file", 2, &|number| drop(fs::File::create(path(&number.to_string())).unwrap()));
     // The kernel looks up names again after a second.

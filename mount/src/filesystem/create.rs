@@ -58,7 +58,9 @@ impl Filesystem {
     ) -> Result<LookupReply, Errno> {
         let directory = self.directory_to_change(caller, parent)?;
         let mode = mode & 0o7777 | libc::S_IFDIR;
-        self.make_unopened(caller, &directory, name, mode, None).await
+        let entry = self.make_unopened(caller, &directory, name, mode, None).await?;
+        self.new_directories.note(caller.thread, entry.attributes.ino.0, self.asking(), self.now());
+        Ok(entry)
     }
 
     /// `MKNOD`: creates a regular file. Other types are not supported.
