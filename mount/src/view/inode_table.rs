@@ -17,6 +17,9 @@ use znodefs::{Acl, Stat, Zxid};
 use crate::metadata::Metadata;
 use crate::view::journal::Moment;
 
+/// Each change hashes its path a dozen times.
+type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
+
 /// The inode number of the root.
 pub const ROOT: u64 = 1;
 
@@ -166,11 +169,11 @@ impl Inode {
 
 /// The inodes that the kernel holds.
 pub struct InodeTable {
-    inodes: HashMap<u64, Inode>,
+    inodes: FastMap<u64, Inode>,
     /// By directory, the inode last returned for each name.
-    names: HashMap<u64, HashMap<Arc<str>, u64>>,
+    names: FastMap<u64, FastMap<Arc<str>, u64>>,
     /// By path, the inodes that show a znode.
-    paths: HashMap<Arc<str>, Vec<u64>>,
+    paths: FastMap<Arc<str>, Vec<u64>>,
 }
 
 impl InodeTable {
@@ -189,8 +192,8 @@ impl InodeTable {
             changed_after: None,
             lookups: 1,
         };
-        let paths = HashMap::from([(root.path.clone(), vec![ROOT])]);
-        InodeTable { inodes: HashMap::from([(ROOT, root)]), names: HashMap::new(), paths }
+        let paths = FastMap::from_iter([(root.path.clone(), vec![ROOT])]);
+        InodeTable { inodes: FastMap::from_iter([(ROOT, root)]), names: FastMap::default(), paths }
     }
 
     /// Returns the inode with this number.

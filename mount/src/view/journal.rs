@@ -3,8 +3,7 @@
 //! forgotten count as changed.
 
 use std::collections::VecDeque;
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
+use std::hash::BuildHasher;
 
 use znodefs::path;
 
@@ -28,9 +27,7 @@ pub struct Journal {
 }
 
 pub(super) fn hash(path: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    path.hash(&mut hasher);
-    hasher.finish()
+    foldhash::quality::FixedState::default().hash_one(path)
 }
 
 impl Journal {
