@@ -16,6 +16,7 @@ use znodefs::client::Error;
 use znodefs::recipe::lock::{Entering, QueuePosition, leave};
 use znodefs::recipe::{LockMode, LockQueue, LockTicket};
 
+use crate::kernel::caller::read_proc;
 use crate::kernel::interruption::interrupted;
 use crate::locks::path::lock_path;
 use crate::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
@@ -100,7 +101,7 @@ impl Locks {
 
     fn queue(&self, znode_path: &str, process: u32) -> ZnodeLockQueue {
         let path = lock_path(self.znodes.service().chroot(), znode_path);
-        let command = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
+        let command = read_proc(process, "comm").unwrap_or_default();
         let identifier = format!("{}:{process}:{}", self.shared.host, command.trim_end());
         let events = self.znodes.service().events().clone();
         LockQueue::new(self.znodes.clone(), events, path, identifier).in_container()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use znodefs_tests::{Mount, Server, Znoded, wait_for, wait_until};
+use znodefs_tests::{Mount, Proxy, Server, Znoded, wait_for, wait_until};
 
 use crate::target::LIMIT;
 
@@ -59,4 +59,18 @@ fn a_program_waiting_for_unresponsive_servers_can_be_killed() {
     }
     server.process().signal(Signal::SIGCONT);
     mount.sh("echo 3 > after; cat after").ok();
+}
+
+#[test]
+fn slow_servers_do_not_interrupt_programs_without_a_signal() {
+    let server = Znoded::start();
+    let proxy = Proxy::of(&server.address());
+    let mount = Mount::of(proxy.address(), &[]);
+    proxy.delay(Duration::from_millis(60));
+    // The groups precede the signals in /proc/PID/status.
+    mount.sh("setpriv --groups $(seq -s, 100000 101000) mkdir many-groups").ok();
+    // execve closes the file.
+    let script = "import os; os.write(os.open('f', os.O_WRONLY | os.O_CREAT), b'x'); \
+                  os.execvp('cat', ['cat', 'f'])";
+    assert_eq!(mount.sh(&format!("python3 -c \"{script}\"")).ok(), "x");
 }

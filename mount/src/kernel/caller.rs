@@ -22,12 +22,14 @@ impl Caller {
         if is_thread_of(self.thread, self.thread) {
             return self.thread;
         }
-        self.status().as_deref().and_then(thread_group).unwrap_or(0)
+        read_proc(self.thread, "status").as_deref().and_then(thread_group).unwrap_or(0)
     }
 
     /// Returns whether the caller belongs to a group, including supplementary ones.
     pub fn is_in_group(&self, gid: u32) -> bool {
-        self.gid == gid || self.status().is_some_and(|status| groups(&status).any(|one| one == gid))
+        self.gid == gid
+            || read_proc(self.thread, "status")
+                .is_some_and(|status| groups(&status).any(|one| one == gid))
     }
 
     /// Returns whether the calling process has an open descriptor of this inode, as far as that can
@@ -43,14 +45,13 @@ impl Caller {
             !text.is_empty() && inode_of(&text).is_none_or(|found| found == inode)
         })
     }
+}
 
-    fn status(&self) -> Option<String> {
-        if self.thread == 0 {
-            return None;
-        }
-        // The thread waits for our answer, so it still exists unless it is being killed.
-        std::fs::read_to_string(format!("/proc/{}/status", self.thread)).ok()
-    }
+/// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
+/// cuts it after 15 bytes.
+pub fn read_proc(thread: u32, name: &str) -> Option<String> {
+    let bytes = std::fs::read(format!("/proc/{thread}/{name}")).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns whether a thread belongs to a process. This takes a fraction of the time of reading `/proc`.
@@ -96,6 +97,13 @@ mod tests {
         assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), main);
         assert_eq!(Caller { uid: 0, gid: 0, thread: main }.process(), main);
         assert_eq!(Caller { uid: 0, gid: 0, thread: 0 }.process(), 0);
+    }
+
+    #[test]
+    fn a_thread_whose_name_is_cut_inside_a_character_has_a_process() {
+        nix::sys::prctl::set_name(c"обработчик").unwrap();
+        let thread = nix::unistd::gettid().as_raw() as u32;
+        assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), std::process::id());
     }
 
     #[test]

@@ -1,9 +1,13 @@
 //! Detects signals of threads that wait for an answer. The kernel sends a FUSE request for each,
 //! but `fuser` does not pass it on, so this module reads `/proc`.
 
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+
+use super::caller::read_proc;
 
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -41,27 +45,34 @@ pub async fn killed(thread: u32) {
     .await;
 }
 
-/// Checks a thread until `is_due` returns true for its signals and `/proc/TID/stat`.
+/// Checks a thread until `is_due` returns true for its signals and `/proc/TID/stat`. The latter is
+/// empty while the thread still has its memory, which it releases before its files.
 async fn wait_for(thread: u32, mut is_due: impl FnMut(&SignalSets, &str) -> bool) {
     if thread == 0 {
         return std::future::pending().await;
     }
-    // Most requests end before the first check.
-    tokio::time::sleep(INTERVAL).await;
-    // Open files keep referring to this thread even if its ID is reused.
-    let open = |name: &str| File::open(format!("/proc/{thread}/{name}"));
-    let (Ok(status), Ok(stat)) = (open("status"), open("stat")) else { return };
-    let (mut status_buffer, mut stat_buffer) = ([0; 4096], [0; 1024]);
     loop {
-        let Ok(length) = status.read_at(&mut status_buffer, 0) else { return };
-        let text = String::from_utf8_lossy(&status_buffer[..length]);
-        let Some(signals) = SignalSets::read(&text) else { return };
-        let Ok(length) = stat.read_at(&mut stat_buffer, 0) else { return };
-        if is_due(&signals, &String::from_utf8_lossy(&stat_buffer[..length])) {
+        // Most requests end before the first check.
+        tokio::time::sleep(INTERVAL).await;
+        let ends = match inspect(thread) {
+            Some((signals, stat)) => is_due(&signals, &stat),
+            // `/proc` may hide the thread (hidepid), or no descriptor is left.
+            None => kill(Pid::from_raw(thread as i32), None) == Err(Errno::ESRCH),
+        };
+        if ends {
             return;
         }
-        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Reads the arguments for [`wait_for`]. A thread keeps its ID until its request is answered.
+fn inspect(thread: u32) -> Option<(SignalSets, String)> {
+    let status = read_proc(thread, "status")?;
+    // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for this
+    // mount to close a file.
+    let stat =
+        if status.contains("\nVmSize:") { String::new() } else { read_proc(thread, "stat")? };
+    Some((SignalSets::read(&status)?, stat))
 }
 
 /// Returns whether a signal terminated a thread that is now closing its files, according to its

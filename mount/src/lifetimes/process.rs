@@ -1,7 +1,6 @@
 //! The processes behind `@pid=N`: checks who may name one, and detects when it ends. PIDs are those
 //! of this process's PID namespace.
 
-use std::fs;
 use std::os::fd::{FromRawFd, OwnedFd};
 
 use fuser::Errno;
@@ -10,7 +9,7 @@ use std::os::fd::AsFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::kernel::caller::Caller;
+use crate::kernel::caller::{Caller, read_proc};
 
 /// A process, identified by its pidfd even if its PID is reused.
 #[derive(Debug)]
@@ -80,7 +79,7 @@ fn has_ended(pidfd: &OwnedFd) -> Result<bool, Errno> {
 }
 
 fn read_status(number: u32) -> Option<String> {
-    fs::read_to_string(format!("/proc/{number}/status")).ok()
+    read_proc(number, "status")
 }
 
 /// Returns whether PIDs mean the same to a thread as to this process.
