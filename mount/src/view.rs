@@ -62,7 +62,7 @@ pub enum ViewInput<'a> {
         /// The request.
         request: &'a Request<'a>,
     },
-    /// A request was answered, or its reply cannot arrive any more.
+    /// A request was answered, or its reply was lost.
     Answered {
         /// The request ID.
         request_id: u64,
@@ -188,8 +188,8 @@ impl KernelView {
             }
             ViewInput::Reported { event, answered } => {
                 let Some(happening) = Happening::of(event.event_type) else { return };
-                // An event comes before any reply that shows its change, and so after all that came
-                // before.
+                // An event precedes every reply that shows its change, so the change is newer than
+                // all replies so far.
                 let after = event.zxid.map_or(answered, |zxid| Zxid(zxid.0 - 1));
                 let (path, zxid) = (event.path.clone(), event.zxid);
                 let change = ZnodeChange { path, happening, zxid, after };
@@ -318,7 +318,7 @@ impl KernelView {
         steps: &[ReplayStep],
     ) {
         // A znode that was created after the last event is announced by its own event. After an
-        // outage only a comparison finds it, which must not take it for announced.
+        // outage only a comparison finds it, so it must not be marked as announced.
         let is_later = now.is_some_and(|now| {
             remote.compared.is_none()
                 && remote.zxid.is_some_and(|zxid| now.stat.czxid > zxid)

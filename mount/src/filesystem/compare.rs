@@ -31,7 +31,7 @@ const SURVEY_NAMES_MAX: usize = 1 << 16;
 /// The maximum number of children whose types are requested too.
 const SURVEY_KINDS_MAX: usize = 1 << 12;
 
-/// How long to wait for space when there are too many changes to replay.
+/// How long to wait when the replay queue is full.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
 impl Filesystem {
@@ -140,13 +140,14 @@ impl Filesystem {
         true
     }
 
-    /// Lists a directory again whose children keep changing.
+    /// Schedules another listing of a directory that changed while it was being listed.
     pub(crate) fn survey_again(&self, directory: &Arc<str>) {
         self.view.lock().announced.survey_failed(directory);
         self.wake_replayer();
     }
 
-    /// Returns `None` if the children are not remembered, or have changed since a moment.
+    /// Lists a directory for a survey. Returns `None` if it does not exist, has too many children,
+    /// or changes while their types are being requested.
     async fn children_to_remember(
         &self,
         directory: &str,

@@ -1,5 +1,5 @@
-//! Drives the state machine of the kernel's view ([`crate::view`]): passes on what the servers
-//! send, executes its effects, and gives tasks to the replayer. Makes no decisions.
+//! Drives the state machine of the kernel's view ([`crate::view`]): passes it the session's events,
+//! executes its effects, and gives tasks to the replayer. Makes no decisions.
 
 use std::ffi::OsStr;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +24,7 @@ use crate::view::{ViewEffect, ViewInput};
 #[derive(Default)]
 pub struct ChangeReceivers {
     kernel: OnceLock<Arc<dyn Kernel>>,
-    /// The replayer has something to do, or room for it.
+    /// Wakes the replayer when a task may be ready to start.
     noted: Notify,
 }
 
@@ -36,7 +36,7 @@ impl Filesystem {
         self.view.lock().start_announcing();
     }
 
-    /// Starts to cache answers. The kernel must be ready for notifications.
+    /// Starts caching replies. The kernel must be ready for notifications.
     pub fn start_caching(&self) {
         let Some(kernel) = self.kernel() else { return };
         let has_epochs = kernel.forget(Forget::Names).inspect_err(|error| {
@@ -52,14 +52,14 @@ impl Filesystem {
         self.listeners.kernel.get()
     }
 
-    /// Takes what the session's stream brings.
+    /// Passes an input from the session to the view, and executes the effects.
     pub fn step(&self, event: ViewInput<'_>) {
         let mut effects = Vec::new();
         self.view.lock().step(self.clock.now(), event, &mut effects);
         self.perform(&effects);
     }
 
-    /// Sends a request of which the view has to know before its reply can come.
+    /// Sends a request under the view's lock, so that the view records it before its reply.
     pub(crate) fn submit<T>(
         &self,
         request: &Request<'_>,
@@ -82,7 +82,7 @@ impl Filesystem {
         self.perform(&effects);
     }
 
-    /// Does at once what the view asks for.
+    /// Executes the view's effects without waiting.
     pub(super) fn perform(&self, effects: &[ViewEffect]) {
         for effect in effects {
             match effect {
@@ -103,17 +103,17 @@ impl Filesystem {
         self.view.lock().next_task(batch_max, room)
     }
 
-    /// Waits until there may be a task.
+    /// Waits until a task may be ready.
     pub(crate) async fn task_noted(&self) {
         self.listeners.noted.notified().await;
     }
 
-    /// Returns the current moment.
+    /// Returns the time of the monotonic clock.
     pub fn now(&self) -> Duration {
         self.clock.now()
     }
 
-    /// Waits for a while before something is tried again.
+    /// Sleeps on the mount's clock before a retry.
     pub(crate) async fn pause(&self, duration: Duration) {
         self.clock.sleep(duration).await;
     }
@@ -157,7 +157,7 @@ impl Filesystem {
     }
 
     /// Makes the kernel look up the invalid names of a directory again. Waits for pending requests
-    /// there.
+    /// in that directory.
     pub(crate) async fn expire_names(&self, directory: u64) {
         loop {
             let Some(names) = self.view.lock().names_to_expire(directory) else { return };
@@ -169,7 +169,7 @@ impl Filesystem {
         }
     }
 
-    /// Tells a kernel that cannot forget all names at once to keep none. Waits like
+    /// Expires all names one by one, for a kernel that cannot invalidate them at once. Waits like
     /// [`Filesystem::expire_names`].
     pub(crate) async fn drop_names(&self) {
         let names = self.view.lock().names_to_drop();
@@ -179,8 +179,8 @@ impl Filesystem {
         }
     }
 
-    /// Call this before returning an answer of the servers to the kernel. Names invalidated by
-    /// earlier changes are then looked up again.
+    /// Invalidates all names if the kernel may still use an outdated one. Call this before passing
+    /// a server's reply to the kernel.
     pub fn before_answer(&self) {
         let Some(noted) = self.view.lock().must_forget_names() else { return };
         if self.kernel().is_some_and(|kernel| kernel.forget(Forget::Names).is_ok()) {
@@ -214,7 +214,8 @@ impl Filesystem {
         self.view.lock().plan(znode, remote, now)
     }
 
-    /// The command that announces that a status file has changed, if the kernel has ever seen one.
+    /// Returns the step that reports a change of `@status/state`, or `None` if the kernel has never
+    /// looked up `@status`.
     pub(crate) fn status_step(&self) -> Option<ReplayStep> {
         let parent = self.seen_status_directory()?;
         let (view, znode) = (InodeView::File, self.inode(ROOT).ok()?.znode);

@@ -205,16 +205,16 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Delays requests about the inodes of znodes that are about to move. A request with the old path
-    /// would conclude that the file was deleted.
+    /// Delays requests about the inodes of znodes that are about to move. A request with the old
+    /// path would conclude that the file was deleted.
     fn hold_back(&self, sources: &[MovedZnode]) -> Vec<Unsettled> {
         let view = self.view.lock();
         let inodes = sources.iter().flat_map(|source| view.inodes.at_path(&source.path));
         inodes.map(|inode| self.handles.unsettle(inode.number)).collect()
     }
 
-    /// The kernel gives the new name to the inode that it has looked up. If another client has replaced
-    /// that znode since, the kernel must look up the new name again.
+    /// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
+    /// inode that it has looked up, even if another client has replaced that znode since.
     fn drop_outdated_source(&self, from: &NamedZnode, to: &NamedZnode, moved: &MovedZnode) {
         let mut effects = Vec::new();
         let mut view = self.view.lock();
@@ -261,7 +261,7 @@ impl Filesystem {
             metadata.stored_in(&znode.acl)
         });
         if let Err(error) = stored.await {
-            // The data was moved, and the rest cannot be corrected.
+            // The rename has succeeded and cannot be rolled back.
             tracing::info!(path = %source.path, ?error, "renamed without mode and times");
         }
     }

@@ -36,7 +36,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         // SAFETY: ignoring a signal installs no handler.
         let _ = unsafe { signal(ignored, SigHandler::SigIgn) };
     }
-    // The process name would be "exe", after the link in /proc. Errors do not matter.
+    // Otherwise the process name is "exe", from the link in /proc. Errors do not matter.
     let _ = nix::sys::prctl::set_name(c"znode-replay");
     // If this fails, the helper still exits when its standard input is closed.
     let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

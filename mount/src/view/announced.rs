@@ -83,7 +83,7 @@ struct AnnouncedDirectory {
     attempts: u32,
 }
 
-/// How often a directory is listed if it keeps changing.
+/// The maximum number of attempts to list a directory that keeps changing.
 const ATTEMPTS_MAX: u32 = 5;
 
 /// The state reported to local programs.
@@ -96,7 +96,7 @@ pub struct Announced {
     unsurveyed: VecDeque<Arc<str>>,
     /// After missed changes: the transaction up to which all changes were reported.
     reported_up_to: Option<Zxid>,
-    /// How often changes were missed.
+    /// The number of times that changes were missed.
     misses: u64,
     /// Znodes with differences found by a comparison that are still to be reported, even if a
     /// program or a listing sees them first. Each with the transaction up to which everything was

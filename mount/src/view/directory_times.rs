@@ -1,8 +1,8 @@
-//! Dates the changes of directory entries, which ZooKeeper only counts.
+//! Tracks when the entries of directories change. ZooKeeper only counts these changes.
 //!
-//! A change gets the time of its event. A change that the mount did not see gets the latest time at
-//! which it can have happened, such as the start of the mount. So a time never goes back, and a
-//! program that removes old directories never takes a used one for old.
+//! A change gets the time of its event. A change that the mount did not see gets the latest
+//! possible time, such as the start of the mount. Times therefore never decrease, and a program
+//! that removes old directories never removes one that has changed recently.
 
 use std::time::Duration;
 

@@ -49,7 +49,7 @@ impl Expiring {
         (self.expired.max(self.covered) < self.noted).then_some(self.noted)
     }
 
-    /// Records that the kernel looks up again the first `noted` names.
+    /// Records that a new epoch has invalidated the first `noted` names.
     pub fn cover(&mut self, noted: u64) {
         self.covered = self.covered.max(noted);
     }

@@ -56,7 +56,8 @@ impl InodeView {
         }
     }
 
-    /// Returns whether it has the znode's own name and no entries. A child changes that.
+    /// Returns whether it is a file or link under the znode's own name, which becomes a directory
+    /// when the znode gets a child.
     pub fn is_leaf(self) -> bool {
         matches!(self, InodeView::File | InodeView::Link)
     }
@@ -105,7 +106,7 @@ impl Znode {
 /// The state of an inode's znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It exists, as far as known.
+    /// It is not known to be deleted.
     Live,
     /// It was removed or replaced through this mount. Open files remain usable.
     Unlinked,
@@ -133,7 +134,7 @@ pub struct Inode {
     /// Distinguishes inodes with the same number: the transaction that created the first znode of
     /// the inode.
     pub generation: u64,
-    /// When the listing was read that the kernel may have cached.
+    /// The moment of the listing that the kernel may have cached.
     pub listed: Option<Moment>,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,

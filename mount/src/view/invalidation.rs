@@ -52,7 +52,7 @@ impl KernelView {
         }
     }
 
-    /// Makes the listings and names invalid that a change affects.
+    /// Invalidates the listings and names that a change affects.
     pub(super) fn invalidate_names(&mut self, change: &ZnodeChange, effects: &mut Vec<ViewEffect>) {
         if !self.is_caching {
             return;

@@ -130,7 +130,7 @@ impl RemoteChanges {
         self.put(znode, Remote { compared, after: reported_up_to, ..Remote::default() })
     }
 
-    /// Returns a change that could not be replayed. Changes recorded meanwhile are newer.
+    /// Requeues a change that could not be replayed. Changes recorded meanwhile are newer.
     pub fn put_back(&mut self, znode: &str, remote: Remote) -> bool {
         let newer = self.queue(znode).and_then(|queue| queue.changes.get(znode)).copied();
         let mut remote = remote;

@@ -29,7 +29,7 @@ impl KernelView {
         self.journal.has_changed(since, znode)
     }
 
-    /// Returns whether the answer to a request of that moment about a znode may be cached.
+    /// Returns whether the reply to a request about a znode, sent at that moment, may be cached.
     pub fn may_keep(&self, asked: Moment, znode: &str) -> bool {
         self.is_caching && !self.has_changed(asked, znode)
     }
@@ -70,8 +70,8 @@ impl KernelView {
         let (znode, is_announced) = match naming::parse(name, directory.number == ROOT) {
             Ok(FileName::Znode(name)) => {
                 let znode = path::join(&directory.path, &name);
-                // Its deletion is still to be announced, which is impossible once the kernel knows
-                // of it.
+                // A pending deletion cannot be replayed after the kernel has cached the name as
+                // absent.
                 let is_announced = self.announced.child(&znode).is_some();
                 (znode, is_announced)
             }

@@ -89,7 +89,7 @@ impl<K: Hash + Eq> ValueCache<K> {
         is_recent.then(|| kept.value.clone())
     }
 
-    /// Returns the last value known, however old it is, which does not count as a use.
+    /// Returns the last known value of any age without updating the LRU order.
     pub fn peek<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&CachedValue>
     where
         K: Borrow<Q>,
