@@ -74,7 +74,7 @@ pub(super) async fn answer(
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
         for chunk in Chunks(file) {
-            // The administrator has gone.
+            // The client has disconnected.
             if sender.blocking_send(chunk).is_err() {
                 return;
             }

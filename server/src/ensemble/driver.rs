@@ -80,7 +80,7 @@ pub struct Driver {
     /// When the search for a leader began, in microseconds of the monotonic clock.
     looking_since_us: Option<u64>,
     zab_effects: Vec<zab::Effect>,
-    /// When a shutdown ends at the latest; `None` while there is none.
+    /// The shutdown deadline; `None` until a shutdown begins.
     pub(super) stop_by_ms: Option<u64>,
 }
 

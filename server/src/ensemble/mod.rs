@@ -24,5 +24,5 @@ pub use driver::Driver;
 pub(crate) use start::start;
 pub use start::{RecoveredMember, assemble, recover, show_server_lines};
 
-/// How the core's thread ended: shut down cleanly, or why it cannot go on.
+/// The result of the core thread: a clean shutdown or a fatal error.
 pub type CoreResult = Result<(), String>;

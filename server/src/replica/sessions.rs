@@ -18,8 +18,8 @@ use crate::metrics::Limit;
 /// missed pings.
 const STALL_TICKS: u64 = 1;
 
-/// How much is deleted of expired sessions in one turn of the core, as the lengths of their lists of ephemeral
-/// znodes: about ten thousand. The session with the last of them is closed as a whole.
+/// Limits the expired sessions closed in one turn of the core, by the total length of their lists
+/// of ephemeral znodes (about ten thousand znodes). A session is never split across turns.
 const DELETED_AT_ONCE_MAX: usize = 1 << 20;
 
 impl Replica {

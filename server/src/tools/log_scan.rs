@@ -1,7 +1,8 @@
 //! Reads one log segment completely: its header, every run of valid records, also after damage, and
 //! how it ends. Does not compare segments; `plan` does.
 //!
-//! Follows the rules of `persistence::log_recovery`, but continues after the first invalid record.
+//! Follows the rules of `persistence::txn_log::recovery`, but continues after the first invalid
+//! record.
 
 use znodefs::Zxid;
 

@@ -313,8 +313,8 @@ impl DataTree {
         self.containers.iter().chain(&self.with_ttl).map(|&number| self.path_of(number))
     }
 
-    /// The containers and znodes with a time to live among `count` places of znodes from `first` on, each with
-    /// its place, and where to go on unless these were the last: a search for all of them is done in slices.
+    /// Returns the containers and TTL znodes in `count` slots starting at `first`, each with its
+    /// slot, and the next slot to scan, if any. Callers scan the tree in slices.
     pub(crate) fn expirable_nodes(
         &self,
         first: u32,

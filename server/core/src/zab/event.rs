@@ -141,7 +141,7 @@ pub enum Event {
     /// The disk is full, and pending writes may be lost. The replica leaves the ensemble until
     /// [`Event::DiskHasRoom`].
     DiskFull,
-    /// There is space on the disk again.
+    /// The disk has free space again.
     DiskHasRoom(OnDisk),
 
     /// Shut down cleanly. A leader appoints a successor. The last effect is

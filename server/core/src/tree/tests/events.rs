@@ -128,7 +128,7 @@ fn events_are_filtered_by_the_acl_at_the_time_of_the_change() {
     replica.prepare_as(SESSION, &Request::SetAcl { path: "/a", acl: list, version: -1 });
     replica.prepare_as(SESSION, &set_data("/a", "x", -1));
     assert_eq!(deliver(&mut replica, &mut watches), []);
-    assert_eq!(watches.watch_count(), 0, "the watch has fired all the same");
+    assert_eq!(watches.watch_count(), 0, "the watch has fired anyway");
 
     watches.add("/a", W, WatchKind::Data);
     watches.add("/", W, WatchKind::Children);
