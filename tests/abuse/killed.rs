@@ -54,7 +54,7 @@ fn a_program_waiting_for_unresponsive_servers_can_be_killed() {
         let signal = [Signal::SIGKILL, Signal::SIGTERM, Signal::SIGINT][place % 3];
         kill(Pid::from_raw(child.id() as i32), signal).expect("a running process");
         let ended = wait_for(AT_ONCE, || child.try_wait().expect("a state"));
-        let status = ended.unwrap_or_else(|| panic!("{script} goes on after {signal}"));
+        let status = ended.unwrap_or_else(|| panic!("{script} still runs after {signal}"));
         assert_eq!(status.signal(), Some(signal as i32), "{script}");
     }
     server.process().signal(Signal::SIGCONT);

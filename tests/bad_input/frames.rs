@@ -186,7 +186,7 @@ fn a_session_with_a_wrong_password_or_an_unknown_id_is_expired(server: &mut dyn 
             ..ConnectRequest::default()
         };
         let refused = WireClient::connect_with(&bystander.address(), &request).unwrap();
-        assert_eq!(refused.session_id, SessionId(0), "never a fresh id instead");
+        assert_eq!(refused.session_id, SessionId(0), "must not open a new session");
     }
     bystander.assert_unharmed();
 }

@@ -48,6 +48,6 @@ fn the_log_names_the_protocol_of_connections_to_the_wrong_port() {
             ensemble.log_text(1).contains(words)
         });
     }
-    assert!(!ensemble.log_text(1).contains("jute.maxbuffer"), "no frame of a gigabyte");
+    assert!(!ensemble.log_text(1).contains("jute.maxbuffer"), "logged as an oversized frame");
     assert!(ensemble.is_serving(1));
 }

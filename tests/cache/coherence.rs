@@ -101,7 +101,7 @@ fn readers_never_see_an_older_state(world: &World) {
             is_written.store(true, Ordering::Release);
         });
         for reader in readers {
-            reader.join().expect("a reader that never went back");
+            reader.join().expect("reads are monotonic");
         }
     });
     let count = || fs::read_dir(world.path("d")).expect("the directory").count();
@@ -134,7 +134,7 @@ fn a_recreated_file_is_never_shown_with_its_old_content(world: &World) {
             }
         }
         is_written.store(true, Ordering::Release);
-        reader.join().expect("a reader that never went back");
+        reader.join().expect("reads are monotonic");
     });
     assert_eq!(there.sh("cat flip").ok(), VERSIONS.to_string());
     assert_eq!(world.sh("cat flip; ls | grep -c flip").ok(), format!("{VERSIONS}1\n"));

@@ -62,5 +62,5 @@ fn accessing_every_entry_of_a_directory_waits_for_few_replies() {
     let listed = here.sh("ls -l d | wc -l").ok();
     let taken = start.elapsed();
     assert_eq!(listed.trim(), (FILES + 1).to_string());
-    assert!(taken < latency * FILES / 2, "{taken:?}, as long as one answer after the other takes");
+    assert!(taken < latency * FILES / 2, "{taken:?}: requests were not pipelined");
 }

@@ -50,7 +50,7 @@ fn zk_cli(server: &dyn Server, directory: &Path, password: &str, lines: &str) ->
     Shell::new(directory).variable("CLIENT_JVMFLAGS", flags).sh(&script).output()
 }
 
-/// `zkCli.sh` and `znode` open what is closed to everyone else, each with the other's znode.
+/// `zkCli.sh` and `znode` each access a protected znode that the other has created.
 fn users_open_what_is_closed_to_others(server: &dyn Server) {
     let directory = Directory::new();
     let lines = "create /java from-java sasl:bob:cdrwa\nget /java\ncreate /open x auth::cdrwa\ngetAcl /open";

@@ -1,5 +1,5 @@
-//! TLS for clients, with those of others and our own: who may connect, what the certificate says of
-//! them, and what is said to those who may not.
+//! TLS with external clients and our own: admission, identities from certificates, and the errors
+//! that rejected clients get.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -108,7 +108,7 @@ fn certificates_are_reloaded_while_clients_are_connected() {
         replica.sh(only_new).code == 0
     });
     replica.znode("alice", &["create", "/after"]).ok();
-    wait_until("the old connection goes on", LIMIT, || watching.log_text().contains("/after"));
+    wait_until("the old connection still works", LIMIT, || watching.log_text().contains("/after"));
     assert!(!replica.process.log_text().contains("cannot reload"));
 }
 

@@ -26,7 +26,7 @@ fn twenty_contenders_exclude_each_other_while_replicas_are_killed_at_random() {
         let victim = random.between(1, 4) as u8;
         ensemble.kill(victim);
         let seen = shells.read("record").len();
-        wait_until("it goes on", SERVICE_LIMIT, || shells.read("record").len() > seen);
+        wait_until("locking continues", SERVICE_LIMIT, || shells.read("record").len() > seen);
         ensemble.start_member(victim);
         ensemble.wait_until_serving(victim);
     }

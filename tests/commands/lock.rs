@@ -187,7 +187,7 @@ fn deleting_the_contender_kills_the_command_immediately(service: &mut Service) {
     assert_eq!(
         count_processes("9876601"),
         0,
-        "the command and what it started is gone before znode is"
+        "the command and its children must exit before znode does"
     );
     assert!(holder.log_text().contains("another client deleted"), "{}", holder.log_text());
 }
@@ -205,7 +205,7 @@ fn twenty_contenders_on_many_sessions_exclude_each_other_while_the_replica_is_re
     for _ in 0..2 {
         let seen = service.read("record").len();
         service.server.start_again();
-        wait_until("it goes on", SOON, || service.read("record").len() > seen);
+        wait_until("the command continues", SOON, || service.read("record").len() > seen);
     }
     for contender in &mut contenders {
         let status = contender.wait(3 * SOON).expect("no contender starves");

@@ -222,7 +222,7 @@ fn deleting_the_lock_ends_the_command(server: &mut dyn Server) {
         world.sh("rmdir $mount/held").ok();
         let status = holder.wait(SOON).and_then(|status| status.code());
         assert!(status.is_none_or(|code| code == 137), "{status:?}: {}", holder.log_text());
-        wait_until("all of it is gone", SOON, || count_processes("9876701") == 0);
+        wait_until("all processes have exited", SOON, || count_processes("9876701") == 0);
         assert!(holder.log_text().contains("lost: killing"), "{}", holder.log_text());
     }
 }
@@ -301,7 +301,7 @@ fn a_member_deleted_by_another_client_is_not_registered_again(server: &mut dyn S
     );
     world.shells.wait_for_line("in", "in");
     world.sh("rm $mount/group/ann").ok();
-    wait_until("it says so", SOON, || member.log_text().contains("another client deleted it"));
+    wait_until("it is logged", SOON, || member.log_text().contains("another client deleted it"));
     assert_eq!(world.sh("group-membership.sh list $mount/group").ok(), "");
 }
 
@@ -363,7 +363,7 @@ fn followers_of_a_configuration_see_only_complete_versions(server: &mut dyn Serv
     world.sh("touch bad; echo a=10 | config.sh publish $mount/app/config").ok();
     wait_until("it fails", SOON, || follower.log_text().contains("failed with exit status 1"));
     world.sh("rm $mount/app/config; echo a=11 | config.sh publish $mount/app/config").ok();
-    wait_until("it goes on", SOON, || world.shells.read("seen") == "a=11\n");
+    wait_until("the next value is seen", SOON, || world.shells.read("seen") == "a=11\n");
     // The recipe and its child processes may get a signal repeatedly: timeout(1) sends two.
     let script = "mkdir tmp; export TMPDIR=$PWD/tmp
         for i in 1 2 3 4 5 6 7 8 9 10; do
@@ -390,7 +390,7 @@ fn running_services_are_listed_with_their_address(server: &mut dyn Server) {
     let list = world.sh("service-registration.sh list $mount/web").ok();
     assert_eq!(list, "one host:80\ntwo host:81\n");
     one.signal(Signal::SIGTERM);
-    wait_until("one is gone", SOON, || world.shells.read("instances") == "two host:81\n");
+    wait_until("one is removed", SOON, || world.shells.read("instances") == "two host:81\n");
 }
 
 on_znoded![

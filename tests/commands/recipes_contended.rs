@@ -269,7 +269,7 @@ fn queues_and_configurations_lose_and_repeat_nothing(
     let record = arena.world.shells.read("record");
     let taken: BTreeSet<_> = record.lines().collect();
     assert_eq!(record.lines().count(), CONTENDERS / 2 * items, "once each: {record}");
-    assert_eq!(taken.len(), CONTENDERS / 2 * items, "all of them: {record}");
+    assert_eq!(taken.len(), CONTENDERS / 2 * items, "items are missing: {record}");
     assert_eq!(arena.world.sh("ls -A $mount/queue").ok(), "");
     arena.world.sh("mv record last; mkdir $mount/app").ok();
 
@@ -292,7 +292,7 @@ fn queues_and_configurations_lose_and_repeat_nothing(
         assert!(lines.chunks(2).all(is_whole), "{all}");
         let values: Vec<usize> =
             lines.iter().step_by(2).filter_map(|line| line[2..].parse().ok()).collect();
-        assert!(values.is_sorted(), "never back in time: {all}");
+        assert!(values.is_sorted(), "order violated: {all}");
     }
     eprintln!("{} members were killed", arena.restarts);
 }

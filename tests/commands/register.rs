@@ -43,7 +43,7 @@ fn the_znode_is_created_again_after_the_session_was_lost(service: &mut Service) 
     service.sh("znode wait /s --value d -w 20").ok();
     let second = service.client().stat("/s").expect("it is there");
     assert_ne!(first.ephemeral_owner, second.ephemeral_owner);
-    wait_until("it says so", SOON, || registered.log_text().contains("registered again"));
+    wait_until("it is logged", SOON, || registered.log_text().contains("registered again"));
     assert_eq!(service.read("runs"), "run\n");
     registered.terminate(SOON);
     assert_eq!(service.client().stat("/s"), None);
@@ -52,7 +52,7 @@ fn the_znode_is_created_again_after_the_session_was_lost(service: &mut Service) 
 fn a_znode_deleted_by_another_client_is_not_created_again(service: &mut Service) {
     let mut registered = service.start("exec znode register /s sleep 1000");
     service.sh("znode wait /s --exists -w 20; znode rm /s").ok();
-    wait_until("it says so", SOON, || registered.log_text().contains("another client deleted it"));
+    wait_until("it logs it", SOON, || registered.log_text().contains("another client deleted it"));
     service.server.start_again();
     assert_eq!(registered.exit_status(), None);
     assert_eq!(service.client().stat("/s"), None);

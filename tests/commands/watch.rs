@@ -120,7 +120,7 @@ fn changes_during_an_outage_are_found(service: &Service, is_expired: bool) {
     assert!(log.contains("6 changes during the outage"), "{log}");
     assert_eq!(log.contains("new session"), is_expired, "{log}");
     service.sh("znode create /a/after x").ok();
-    wait_until("events go on", SOON, || service.read("reported").contains("after"));
+    wait_until("events resume", SOON, || service.read("reported").contains("after"));
 }
 
 fn changes_during_a_short_outage_are_found(service: &mut Service) {
@@ -141,7 +141,7 @@ fn a_restart_of_the_replica_is_an_outage(service: &mut Service) {
     service.server.start_again();
     service.sh("znode create /a x").ok();
     wait_until_printed(service, "reported", &["ready /a", "created /a"]);
-    wait_until("it says so", SOON, || watch.log_text().contains("reconnected after"));
+    wait_until("the reconnect is logged", SOON, || watch.log_text().contains("reconnected after"));
 }
 
 fn watch_exits_quietly_when_its_output_is_closed(service: &mut Service) {

@@ -14,7 +14,7 @@ pub struct Authority {
 impl Authority {
     /// Creates an authority with a new key.
     pub fn new(name: &str) -> Authority {
-        let mut params = CertificateParams::new(Vec::new()).expect("no names at all");
+        let mut params = CertificateParams::new(Vec::new()).expect("no names are required");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key");
@@ -62,5 +62,5 @@ pub fn quorum_settings(
 pub fn replace(path: &Path, text: &str) {
     let beside = path.with_extension("new");
     std::fs::write(&beside, text).expect("a file in a fresh directory");
-    std::fs::rename(&beside, path).expect("the same");
+    std::fs::rename(&beside, path).expect("a rename within one directory");
 }

@@ -145,7 +145,7 @@ impl Drop for Mount {
             self.reaper.reap();
             if !std::thread::panicking() {
                 let log = self.process.log_text();
-                panic!("no clean end: process ended: {ended}, mount left: {left}\n{log}");
+                panic!("unclean stop: process ended: {ended}, mount left: {left}\n{log}");
             }
         }
     }

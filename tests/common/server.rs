@@ -144,8 +144,8 @@ impl DebianZooKeeper {
 const CONFIGURATION: &str = "zoo.cfg";
 const JAAS: &str = "jaas.conf";
 
-/// Writes the configuration of a server alone. `znoded` has a key for the JAAS file, which is an option of the
-/// JVM for ZooKeeper.
+/// Writes the configuration of a standalone server. The JAAS file is a configuration key for
+/// `znoded` and a JVM option for ZooKeeper.
 fn write_configuration(directory: &Path, port: u16, lines: &str, jaas: &str) {
     let mut text = format!(
         "tickTime=2000\ndataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.1\n\

@@ -250,7 +250,7 @@ impl WireClient {
         let create = CreateRequest::new(path, data, Acl::open(), mode, 0);
         match self.call(&Request::Create(create))? {
             Response::Created { path, .. } => Ok(path),
-            other => panic!("an answer of another kind: {other:?}"),
+            other => panic!("unexpected response type: {other:?}"),
         }
     }
 
@@ -264,7 +264,7 @@ impl WireClient {
     pub fn get(&mut self, path: &str) -> Result<(Option<Bytes>, Stat), ErrorCode> {
         match self.call(&Request::GetData { path, watch: false })? {
             Response::Data { data, stat } => Ok((data, stat)),
-            other => panic!("an answer of another kind: {other:?}"),
+            other => panic!("unexpected response type: {other:?}"),
         }
     }
 
@@ -321,7 +321,7 @@ impl WireClient {
     pub fn multi(&mut self, operations: Vec<MultiOp<'_>>) -> Vec<MultiResult> {
         match self.call(&Request::Multi(operations)) {
             Ok(Response::Multi(results)) => results,
-            other => panic!("an answer of another kind: {other:?}"),
+            other => panic!("unexpected response type: {other:?}"),
         }
     }
 

@@ -60,7 +60,7 @@ impl Record {
                 let is_made = client.try_call(&create(&directory)).is_ok_and(|made| made.is_ok());
                 let acknowledged = if is_made { send_batch(&mut client, &directory) } else { 0 };
                 if is_made {
-                    let mut batches = self.batches.lock().expect("no panic in between");
+                    let mut batches = self.batches.lock().expect("the lock is not poisoned");
                     batches.push(Batch { directory, acknowledged });
                 }
                 if acknowledged < BATCH || self.is_over.load(Ordering::Relaxed) {

@@ -84,7 +84,7 @@ impl Copy {
     /// If the mount does not reconnect to its replica in time.
     pub fn wait_for_progress(&self, is_over: impl Fn() -> bool) {
         let before = self.returned().len();
-        wait_until("a copy goes on after the restart", PROGRESS_LIMIT, || {
+        wait_until("copying resumes after the restart", PROGRESS_LIMIT, || {
             is_over() || self.returned().len() > before
         });
     }

@@ -47,7 +47,7 @@ impl Machine {
             if is_over() {
                 return false;
             }
-            assert!(!deadline.has_passed(), "the replica goes on without its disk");
+            assert!(!deadline.has_passed(), "the replica still runs without its disk");
         }
         true
     }

@@ -72,7 +72,7 @@ fn an_unknown_host_name_is_retried() {
             "clientPort={port}\nserver.1=not-yet.invalid:{quorum}:{election}\nserver.2=z.invalid:1:2"
         ),
     );
-    wait_until("it says so", SERVICE_LIMIT, || {
+    wait_until("it is logged", SERVICE_LIMIT, || {
         process.log_text().contains("retrying host=not-yet.invalid")
     });
     assert_eq!(process.exit_status(), None);

@@ -243,7 +243,7 @@ fn zookeeper_2201_item_32_a_faulty_member_does_not_stop_the_others() {
         }
         answer(&mut stream);
     }
-    assert!(agreed > 100, "{agreed} of 240 were talked to");
+    assert!(agreed > 100, "only {agreed} of 240 handshakes succeeded");
     for id in &left {
         assert!(ensemble.process(*id).exit_status().is_none(), "member {id} has ended");
         ensemble.wait_until_serving(*id);

@@ -195,7 +195,7 @@ fn fast17_item_46_corrupted_bits_on_one_member_affect_neither_data_nor_service()
         std::fs::write(file, bytes).expect("the same file");
         println!("member {id}: a bit of {} at {place}", file.display());
         let count = load.count();
-        wait_until("the others go on", SOON, || load.count() > count + 50);
+        wait_until("the others keep serving", SOON, || load.count() > count + 50);
         ensemble.start_member(id);
         let mut ended = None;
         wait_until("it serves or refuses", SOON, || {
@@ -206,7 +206,7 @@ fn fast17_item_46_corrupted_bits_on_one_member_affect_neither_data_nor_service()
             None => served += 1,
             Some(status) => {
                 refused += 1;
-                assert!(!status.success(), "it says why");
+                assert!(!status.success(), "expected a nonzero exit status");
                 // As a last resort, the operator empties the directory, and the member catches up.
                 ensemble.wipe(id);
                 ensemble.start_member(id);

@@ -56,7 +56,7 @@ fn a_member_that_lost_an_acknowledged_write_does_not_vote() {
     // These two would be a quorum without the write.
     ensemble.start_member(damaged);
     ensemble.start_member(absent);
-    wait_until("it says what it lost", SOON, || {
+    wait_until("the loss is logged", SOON, || {
         ensemble.log_text(damaged).contains("does not vote")
             && ensemble.word(absent, "ruok").is_some()
     });
@@ -87,7 +87,7 @@ fn an_ensemble_of_one_can_accept_a_lost_write() {
     ensemble.kill(1);
     lose_value(&data);
     ensemble.start_member(1);
-    wait_until("it says what it lost", SOON, || ensemble.log_text(1).contains("does not vote"));
+    wait_until("the loss is logged", SOON, || ensemble.log_text(1).contains("does not vote"));
     ensemble.stop(1);
     let shell = Shell::new(&data);
     let znoded =

@@ -76,7 +76,7 @@ fn a_new_member_serves_the_empty_tree_without_a_quorum() {
 fn without_a_quorum_only_reads_are_served() {
     let (mut ensemble, mut before) = cut_off();
     let address = ensemble.address(1);
-    assert!(before.is_closed_within(SOON), "its session is the ensemble's");
+    assert!(before.is_closed_within(SOON), "a global session requires a quorum");
     let words = ensemble.word(1, "srvr").expect("an answer");
     assert!(words.contains("READ-ONLY mode") && words.contains("Mode: read-only"), "{words}");
     assert_eq!(ensemble.role(1).as_deref(), Some("read-only"));
@@ -100,13 +100,13 @@ fn without_a_quorum_only_reads_are_served() {
         assert_eq!(client.call(&request), Err(ErrorCode::NotReadOnly), "{request:?}");
         assert_eq!(client.last_zxid, zxid);
     }
-    assert_eq!(client.data("/a").as_deref(), Some(&b"before"[..]), "it goes on");
+    assert_eq!(client.data("/a").as_deref(), Some(&b"before"[..]), "reads still work");
     assert_eq!(ensemble.monitored(1, "zk_local_sessions").as_deref(), Some("1"));
 
     for id in [2, 3] {
         ensemble.start_member(id);
     }
-    assert!(client.is_closed_within(SOON), "there is a quorum again");
+    assert!(client.is_closed_within(SOON), "the quorum is restored");
     wait_until_all_serve(&ensemble);
     let mut client = WireClient::connect_with(&address, &reader()).expect("a session");
     assert_eq!(client.read_only, Some(false));
@@ -153,10 +153,10 @@ fn sessions_without_a_quorum_exist_only_on_their_member() {
     ensemble.start_member(3);
     wait_until_all_serve(&ensemble);
     let answer = WireClient::connect_with(&address, &of(session_id, &password)).expect("an answer");
-    assert_eq!(answer.session_id, SessionId(0), "the ensemble never had it");
+    assert_eq!(answer.session_id, SessionId(0), "the ensemble rejects a read-only session");
     let own = of(before.session_id, &before.password);
     let back = WireClient::connect_with(&address, &own).expect("an answer");
-    assert_eq!(back.session_id, before.session_id, "it has lived on");
+    assert_eq!(back.session_id, before.session_id, "the global session has survived");
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn a_read_only_mount_survives_the_loss_of_its_quorum() {
     ensemble.start_member(3);
     wait_until_all_serve(&ensemble);
     WireClient::connect(&ensemble.address(2)).set("/a", Some(b"after"));
-    wait_until("it sees what is new", SOON, || read(&mount, "a") == "after");
+    wait_until("the mount shows the new value", SOON, || read(&mount, "a") == "after");
 }
 
 #[test]

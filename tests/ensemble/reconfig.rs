@@ -110,7 +110,7 @@ fn an_ensemble_grows_from_one_to_five_and_shrinks_to_three_under_load() {
     }
     assert_eq!(members(&znode(&ensemble.address(5), &["config"]).ok()), voters(1..=5));
     let seen = load.count();
-    wait_until("writes go on with five", SERVICE_LIMIT, || load.count() > seen + 20);
+    wait_until("writes continue with five", SERVICE_LIMIT, || load.count() > seen + 20);
     // The leader and another member are removed.
     let leader = ensemble.leader();
     let other = ensemble.follower();
@@ -122,7 +122,7 @@ fn an_ensemble_grows_from_one_to_five_and_shrinks_to_three_under_load() {
     wait_for_role(&ensemble, other, "observer");
     assert!(stay.contains(&ensemble.leader()));
     let seen = load.count();
-    wait_until("writes go on with three", SERVICE_LIMIT, || load.count() > seen + 20);
+    wait_until("writes continue with three", SERVICE_LIMIT, || load.count() > seen + 20);
     let report = load.stop(&runtime);
     load::assert_nothing_is_lost(&runtime, &ensemble, &report);
     // The removed member is not needed, and the remaining three are a complete ensemble.
@@ -158,7 +158,7 @@ fn a_removed_leader_replies_and_hands_over() {
     let next = ensemble.leader();
     assert_ne!(next, leader);
     let seen = load.count();
-    wait_until("writes go on", SERVICE_LIMIT, || load.count() > seen + 20);
+    wait_until("writes continue", SERVICE_LIMIT, || load.count() > seen + 20);
     let report = load.stop(&runtime);
     println!("writes paused for {:?} when the leader was removed", report.gap_at(now));
     load::assert_nothing_is_lost(&runtime, &ensemble, &report);

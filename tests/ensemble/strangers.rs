@@ -185,7 +185,7 @@ fn a_file_of_another_version_prevents_the_start() {
             u64::from_str_radix(&digits, 16).unwrap_or(0)
         })
     };
-    wait_until("there is a snapshot", LIMIT, || newest("snapshot.").is_some());
+    wait_until("a snapshot exists", LIMIT, || newest("snapshot.").is_some());
     load.stop(&runtime);
     ensemble.kill(member);
     for (start, code) in

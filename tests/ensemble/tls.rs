@@ -67,7 +67,7 @@ fn only_replicas_with_a_certificate_can_join_an_ensemble_with_tls() {
         reconfig::znode(&ensemble.address(1), &["reconfig", "--add", &line]).ok();
     }
     ensemble.start_member_knowing(4, &[1, 2, 3, 4], &[]);
-    wait_until("members say why 4 is refused", LIMIT, || {
+    wait_until("members log why they reject 4", LIMIT, || {
         let said = "the peer's certificate is not signed by a trusted authority";
         (1..=3).any(|id| ensemble.log_text(id).contains(said))
     });
@@ -94,7 +94,7 @@ fn stranger_is_refused(settings_of: impl Fn(u8) -> String, by_members: &str, by_
     }
     ensemble.wait_until_serving(1);
     ensemble.wait_until_serving(2);
-    wait_until("both sides say why", LIMIT, || {
+    wait_until("both sides log the reason", LIMIT, || {
         ensemble.log_text(3).contains(by_stranger)
             && (1..=2).all(|id| ensemble.log_text(id).contains(by_members))
     });
@@ -111,7 +111,7 @@ fn stranger_is_refused(settings_of: impl Fn(u8) -> String, by_members: &str, by_
     for (id, words) in [(1, by_members), (2, by_members), (3, by_stranger)] {
         let said = ensemble.log_text(id).lines().filter(|line| line.contains(words)).count();
         // Once for each port and peer.
-        assert!(said <= 4, "member {id} said it {said} times");
+        assert!(said <= 4, "member {id} logged it {said} times");
     }
 }
 

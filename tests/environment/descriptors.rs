@@ -40,7 +40,7 @@ fn exhausting_the_descriptors_affects_neither_service_nor_data() {
     for id in ensemble.ids() {
         assert!(ensemble.process(id).exit_status().is_none(), "member {id} has ended");
         let said = ensemble.log_text(id).matches("no file descriptors left").count();
-        assert_eq!(said, 1, "member {id} says so once");
+        assert_eq!(said, 1, "member {id} logs it once");
     }
     clients.clear();
     for id in ensemble.ids() {

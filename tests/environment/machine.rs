@@ -152,12 +152,12 @@ fn sessions_and_znodes_with_a_ttl_survive_clocks_that_jump() {
     wait_until("the clock jumps", SOON, || observer.time_ms() > before + DAY_MS);
     observer.wait_for_removal();
     writers.wait_for(100);
-    assert!(observer.stat("/hour").is_some(), "it has lived for seconds");
+    assert!(observer.stat("/hour").is_some(), "the TTL expired early");
     set_offset("-2d");
     wait_until("the clock jumps back", SOON, || observer.time_ms() < before - DAY_MS);
     observer.wait_for_removal();
     writers.wait_for(100);
-    assert!(observer.stat("/hour").is_some(), "it has lived for seconds");
+    assert!(observer.stat("/hour").is_some(), "the TTL expired early");
     // Writers panic if their session expires.
     writers.find_nothing_lost(&ensemble);
 }

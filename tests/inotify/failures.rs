@@ -32,7 +32,7 @@ fn a_killed_helper_is_restarted_without_missing_changes(mounts: &mut TwoMounts) 
             writer.join().expect("the writer");
         });
         watching.wait_for(&format!("CREATE f{round}-60"));
-        wait_until("there is another helper", LIMIT, || {
+        wait_until("the helper is restarted", LIMIT, || {
             helper_of(&mut mounts.here).is_some_and(|found| found != helper)
         });
     }

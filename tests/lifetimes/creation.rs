@@ -151,7 +151,7 @@ fn the_sequential_name_can_be_read_in_parts_and_from_duplicates(world: &World) {
         let made = format!("{}{}", std::str::from_utf8(&part).unwrap(), rest);
         let znode = format!("/d/{}", made.strip_suffix('\n').expect("a line"));
         assert_eq!(world.client().data(&znode).as_deref(), Some(&b""[..]), "{znode}");
-        assert_eq!(file.read(&mut part).unwrap(), 0, "the end, for both");
+        assert_eq!(file.read(&mut part).unwrap(), 0, "both descriptors are at EOF");
         // Writing through either descriptor starts the value.
         duplicate.write_all(b"one ").unwrap();
         file.write_all(b"two").unwrap();

@@ -36,7 +36,7 @@ fn a_file_with_a_lost_lock_can_only_be_closed(server: &mut dyn Server) {
     holder.code();
     let said = holder.process().log_text();
     assert_eq!(said.matches("Stale file handle").count(), 3, "{said}");
-    assert!(said.ends_with("kept\n"), "the other file is not concerned: {said}");
+    assert!(said.ends_with("kept\n"), "the other file is not affected: {said}");
     assert_eq!(there.sh("cat f").ok(), "kept\n");
     world.sh("flock -w 20 f cat f").ok();
 }

@@ -32,7 +32,7 @@ fn a_killed_mount_never_exposes_the_directory_below() {
             place.mount(&[&server.address()]).ok();
             let count = || WireClient::connect(&server.address()).children("/").len();
             let before = count();
-            wait_until("the writer goes on", LIMIT, || count() > before);
+            wait_until("the writer continues", LIMIT, || count() > before);
         }
         stop.store(true, Ordering::Relaxed);
         let made = writer.join().unwrap();
@@ -139,7 +139,7 @@ fn a_killed_guard_is_restarted() {
     place.mount(&[&server.address()]).ok();
     let first = process("znode-guard", &place.mountpoint);
     send(first, Signal::SIGKILL);
-    wait_until("there is another guard", LIMIT, || {
+    wait_until("the guard is restarted", LIMIT, || {
         processes("znode-guard", &place.mountpoint).iter().any(|guard| *guard != first)
     });
     // The new guard may not know the mount yet. This access waits for it.

@@ -59,7 +59,7 @@ fn a_standard_watch_fires_once(server: &mut dyn Server) {
     pair.watch_data("/a");
     pair.other.set("/a", Some(b"1"));
     pair.other.set("/a", Some(b"1"));
-    assert_eq!(pair.events(), [event(NodeDataChanged, "/a")], "even of equal bytes");
+    assert_eq!(pair.events(), [event(NodeDataChanged, "/a")], "even if the data is equal");
     pair.watch_children("/a");
     pair.other.create("/a/b", None);
     pair.other.create("/a/c", None);

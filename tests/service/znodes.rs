@@ -163,7 +163,7 @@ fn all_fields_of_a_znode_survive_a_restart(server: &mut dyn Server) {
     let after = (client.stat("/").unwrap(), client.get("/a").unwrap(), client.get("/a/b").unwrap());
     assert_eq!(after, before);
     assert_eq!(client.acl("/a/b"), acl);
-    assert!(client.last_zxid > zxid, "time goes on");
+    assert!(client.last_zxid > zxid, "the zxid increases");
 }
 
 fn creating_requires_permission_on_the_parent(server: &mut dyn Server) {

@@ -165,7 +165,7 @@ fn interruption_us(end: impl Fn(&mut World, usize)) -> u64 {
         };
         while world.leader().is_none_or(|next| has_led(next, &world)) {
             assert!(world.violation.is_none(), "{:?}", world.violation);
-            let next = world.agenda.next_at().expect("a replica is always about to do something");
+            let next = world.agenda.next_at().expect("a replica always has a pending event");
             world.run_until(next);
         }
         world.agenda.now() - before

@@ -62,8 +62,7 @@ impl Measurement {
     }
 }
 
-/// Runs the load until the virtual machines have compiled what they use most: until the throughput has stopped
-/// growing.
+/// Warms up the JVMs: runs the load until the throughput stops growing.
 pub fn warm_up(runtime: &Runtime, system: &System) -> Result<()> {
     runtime.block_on(workload::prepare(&system.ensemble.connect_string()))?;
     let (mut best, mut rounds_without_growth) = (0.0, 0);

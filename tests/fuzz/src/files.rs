@@ -138,7 +138,7 @@ impl World {
         let digest = replica.database.tree.read().digest();
         self.start();
         let again = self.replica.take().map(|replica| replica.database.tree.read().digest());
-        assert_eq!(again, Some(digest), "another start finds another state");
+        assert_eq!(again, Some(digest), "a second recovery differs");
         self.config.members =
             parse_members("server.0=a:1:2,server.1=b:1:2,server.2=c:1:2").expect("members");
         self.config.read_only_mode = true;

@@ -188,7 +188,7 @@ impl World {
     fn carry_out(&mut self) -> bool {
         let Effects { append, zab, wake, take_snapshot, fatal, .. } =
             std::mem::take(&mut self.effects);
-        assert_eq!(fatal, None, "a client has ended the replica");
+        assert_eq!(fatal, None, "a client has stopped the replica");
         let mut worked = !wake.is_empty() || !append.ends.is_empty() || !zab.is_empty();
         self.waiting.extend(append.into_entries());
         self.syncs.extend(zab.iter().filter_map(|event| match event {
@@ -235,7 +235,7 @@ impl World {
     /// that every request was answered.
     fn check_state(&self) {
         let tree = self.service.database.tree.read();
-        assert_eq!(self.replayed.digest(), tree.digest(), "the log makes another state");
+        assert_eq!(self.replayed.digest(), tree.digest(), "the replayed state differs");
         let (mut cursor, mut restorer) = (SnapshotCursor::new(&tree), TreeRestorer::new(5));
         loop {
             let mut block = Vec::new();
@@ -246,7 +246,7 @@ impl World {
             }
         }
         let restored = restorer.finish().expect("a snapshot");
-        assert_eq!(restored.digest(), tree.digest(), "the snapshot makes another state");
+        assert_eq!(restored.digest(), tree.digest(), "the restored state differs");
         self.clients.iter().for_each(Client::check_answered);
     }
 

@@ -1,5 +1,5 @@
-//! Random steps from a seed. Few names, so that requests meet each other's znodes, and invalid arguments now and
-//! then.
+//! Generates random steps from a seed. Uses few names, so that requests conflict, and occasional
+//! invalid arguments.
 
 use bytes::Bytes;
 use znodefs::wire::request::{CreateRequest, MultiOp};
@@ -9,7 +9,7 @@ use znodefs_tests::Random;
 
 use super::step::{Action, CLIENTS, Call, Connect, Scope, Step};
 
-/// More frequent ones are repeated.
+/// Repeated entries are chosen more often.
 const PATHS: &[&str] = &[
     "/a",
     "/a",
@@ -114,7 +114,7 @@ const MEMBERS: &[&str] = &[
 /// The watches of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Watches {
-    /// Those of reads.
+    /// One-time watches set by reads.
     Standard,
     /// Persistent ones, recursive below `/b`.
     Persistent,
@@ -125,7 +125,7 @@ enum Watches {
 pub struct Generator {
     random: Random,
     watches: Watches,
-    /// The number of steps so far, which is about that of transactions.
+    /// The number of steps so far, which approximates the number of transactions.
     steps: u64,
     /// Whether `/a` may have a quota.
     has_quota: bool,

@@ -142,7 +142,7 @@ impl Session {
             }
             self.enter(SessionState::Suspended);
             self.requeue();
-            // The server may go on with what it has received.
+            // The server may still execute the requests that it has received.
             let notices = self.random.around(1000);
             self.clock.sleep_us(notices).await;
             ensemble.disconnect(number);
@@ -208,7 +208,7 @@ impl Session {
                 let result = result
                     .map(|response| Reply { zxid, response })
                     .map_err(|code| service_error(code, op_code, &asked.path));
-                // Its caller may have gone.
+                // The caller may have dropped the receiver.
                 let _ = asked.complete.send(result);
             }
         }

@@ -102,7 +102,7 @@ impl Machine {
         renamed?;
         {
             let caches = &mut *self.caches.lock();
-            // A name keeps its validity. The system call holds it if memory was needed meanwhile.
+            // A name keeps its validity. The system call holds it even under memory pressure.
             let held = Name { inode: Some(inode), until_us: NEVER, epoch: caches.epoch };
             let moved = caches.names.remove(&(parent, name.to_string())).unwrap_or(held);
             caches.names.insert((new_parent, new_name.to_string()), moved);
