@@ -288,6 +288,12 @@ impl OpenFile {
         self.value = Some(Value { data: content, version });
     }
 
+    /// Sets or clears `O_APPEND` for later writes. Appended bytes must be committed before a write
+    /// without it ([`OpenFile::has_appended`]).
+    pub fn set_append(&mut self, append: bool) {
+        self.mode.append = append;
+    }
+
     /// Writes bytes. The file may grow to `length_max` bytes.
     pub fn write(&mut self, offset: u64, bytes: &[u8], length_max: usize) -> Result<(), TooLarge> {
         let offset = match &mut self.name_first {
@@ -320,8 +326,7 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Sets the length. Appended bytes must be committed first
-    /// ([`OpenFile::must_commit_before_truncation`]).
+    /// Sets the length. Appended bytes must be committed first ([`OpenFile::has_appended`]).
     pub fn truncate(&mut self, length: u64, length_max: usize) -> Result<(), TooLarge> {
         let length = usize::try_from(length).map_err(|_| TooLarge)?;
         if length > length_max {
@@ -332,10 +337,9 @@ impl OpenFile {
         Ok(())
     }
 
-    /// Returns whether appended bytes must be committed before an ftruncate, because their offset
-    /// is unknown.
-    pub fn must_commit_before_truncation(&self) -> bool {
-        self.changes.has_appended()
+    /// Returns whether appended bytes are uncommitted. Their offset is unknown until then.
+    pub fn has_appended(&self) -> bool {
+        self.changes.has_appended() || self.committing.as_ref().is_some_and(Changes::has_appended)
     }
 
     /// Returns the known length of the file, to check the limit.
@@ -411,7 +415,7 @@ impl OpenFile {
         let base = self.value.clone();
         Some(match base {
             // After reading, the value must still be the same. Appends do not require that.
-            Some(base) if self.has_read && !self.mode.append => {
+            Some(base) if self.has_read && !self.mode.append && !changes.is_append() => {
                 Commit::ReadModify { changes, base }
             }
             base if changes.need_value() => Commit::Modify { changes, base },

@@ -9,6 +9,7 @@ mod documented;
 mod held;
 mod lifecycle;
 mod local;
+mod local_descriptors;
 mod local_metadata;
 mod names;
 mod options;

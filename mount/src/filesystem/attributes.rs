@@ -85,7 +85,7 @@ impl Filesystem {
         file: &Arc<crate::open_file::handle_table::FileHandle>,
         size: u64,
     ) -> Result<(), Errno> {
-        let must_commit = file.file.lock().must_commit_before_truncation();
+        let must_commit = file.file.lock().has_appended();
         if must_commit {
             self.commit(file).await?;
         }

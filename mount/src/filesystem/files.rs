@@ -243,6 +243,16 @@ impl Filesystem {
         }
     }
 
+    /// Sets whether the next `WRITE` appends, which fcntl(2) can change. Returns the file if it must be
+    /// committed before that write.
+    pub fn set_append(&self, handle: u64, append: bool) -> Option<Arc<FileHandle>> {
+        self.handles.file(handle).filter(|file| {
+            let mut file = file.file.lock();
+            file.set_append(append);
+            !append && file.has_appended()
+        })
+    }
+
     /// `WRITE`: buffers the data. The only error is `EFBIG`, if the file becomes too long.
     pub fn write(&self, handle: u64, offset: u64, bytes: &[u8]) -> Result<WrittenNow, Errno> {
         let file = self.handles.file(handle).ok_or(Errno::EBADF)?;

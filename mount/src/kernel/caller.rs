@@ -45,6 +45,18 @@ impl Caller {
             !text.is_empty() && inode_of(&text).is_none_or(|found| found == inode)
         })
     }
+
+    /// Returns whether a shell may have redirected output of the caller to this inode: one of the
+    /// descriptors 0 to 9 has it open only for writing.
+    pub fn is_redirected_to(&self, inode: u64) -> bool {
+        (0..10).filter_map(|number| read_proc(self.thread, &format!("fdinfo/{number}"))).any(
+            |text| {
+                let access =
+                    number_of(&text, "flags:", 8).map(|flags| flags as i32 & libc::O_ACCMODE);
+                inode_of(&text) == Some(inode) && access == Some(libc::O_WRONLY)
+            },
+        )
+    }
 }
 
 /// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
@@ -68,11 +80,15 @@ fn groups(status: &str) -> impl Iterator<Item = u32> {
 }
 
 fn inode_of(descriptor: &str) -> Option<u64> {
-    descriptor.lines().find_map(|line| line.strip_prefix("ino:"))?.trim().parse().ok()
+    number_of(descriptor, "ino:", 10)
 }
 
 fn thread_group(status: &str) -> Option<u32> {
-    status.lines().find_map(|line| line.strip_prefix("Tgid:"))?.trim().parse().ok()
+    number_of(status, "Tgid:", 10)?.try_into().ok()
+}
+
+fn number_of(text: &str, field: &str, radix: u32) -> Option<u64> {
+    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(field))?.trim(), radix).ok()
 }
 
 #[cfg(test)]

@@ -365,20 +365,34 @@ impl fuser::Filesystem for Adapter {
         handle: FileHandle,
         offset: u64,
         data: &[u8],
-        _write_flags: WriteFlags,
-        _flags: OpenFlags,
+        write_flags: WriteFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let length = data.len() as u32;
+        let respond = move |reply: ReplyWrite, result| match result {
+            Ok(()) => reply.written(length),
+            Err(error) => reply.error(error),
+        };
+        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
+        if let Some(file) = self.filesystem.set_append(handle.0, append) {
+            let data = data.to_vec();
+            let work = move |fs: Arc<Filesystem>| async move {
+                while let Some(file) = fs.set_append(handle.0, false) {
+                    fs.commit(&file).await?;
+                }
+                fs.write(handle.0, offset, &data)?;
+                fs.commit(&file).await
+            };
+            return self.answer(request, reply, work, respond);
+        }
         match self.filesystem.write(handle.0, offset, data) {
             Ok(WrittenNow::Taken) => reply.written(length),
             Ok(WrittenNow::MustCommit(file)) => {
                 let work = |fs: Arc<Filesystem>| async move { fs.commit(&file).await };
-                self.answer(request, reply, work, move |reply: ReplyWrite, result| match result {
-                    Ok(()) => reply.written(length),
-                    Err(error) => reply.error(error),
-                });
+                self.answer(request, reply, work, respond);
             }
             Err(error) => reply.error(error),
         }

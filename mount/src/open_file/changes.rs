@@ -54,12 +54,17 @@ impl Changes {
         !self.appended.is_empty()
     }
 
+    /// Returns whether appending is the only change.
+    pub fn is_append(&self) -> bool {
+        self.keep.is_none() && self.extents.is_empty()
+    }
+
     /// Returns whether the result depends on the existing value.
     pub fn need_value(&self) -> bool {
         self.keep != Some(0)
     }
 
-    /// Writes bytes at an offset. Must not be combined with [`Changes::append`].
+    /// Writes bytes at an offset. Must not follow [`Changes::append`].
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -104,7 +109,7 @@ impl Changes {
         self.appended.extend_from_slice(bytes);
     }
 
-    /// Sets the length. Must not be combined with [`Changes::append`].
+    /// Sets the length. Must not follow [`Changes::append`].
     pub fn truncate(&mut self, length: usize) {
         self.keep = Some(self.keep.map_or(length, |keep| keep.min(length)));
         self.length_min = length;

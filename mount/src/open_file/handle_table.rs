@@ -229,6 +229,7 @@ impl HandleTable {
         }
         let files = tables.files.get(&inode)?;
         let process = LazyCell::new(|| caller.process());
+        let is_redirected = LazyCell::new(|| caller.is_redirected_to(inode));
         let own = files.iter().rev().find_map(|file| {
             let file = file.file.lock();
             let Some(pending) = file.pending_length(length).filter(|_| file.mode().write) else {
@@ -237,7 +238,7 @@ impl HandleTable {
                     .filter(|(thread, _)| *thread == caller.thread)
                     .map(|(_, held)| held);
             };
-            (file.is_opened_by(*process) || file.mode().read).then_some(pending)
+            (file.is_opened_by(*process) || file.mode().read || *is_redirected).then_some(pending)
         });
         let readers = files.iter().filter_map(|file| file.file.lock().reader());
         let writes = |file: &Arc<FileHandle>| {
