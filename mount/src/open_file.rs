@@ -111,8 +111,10 @@ pub struct OpenFile {
     is_creator: bool,
     /// Whether the file is unchanged since then.
     is_new: bool,
-    /// Whether the file was empty when this open created it and this mount has not changed it. Its
-    /// first commit replaces the value, as after a truncation.
+    /// Whether it was created like those of mkstemp(3), with `O_RDWR` and `O_EXCL`.
+    is_temporary: bool,
+    /// Whether this open created or emptied the file, and this mount has not changed a part of it
+    /// since. A commit that writes from the start then replaces the value.
     starts_empty: bool,
 }
 
@@ -135,6 +137,7 @@ impl OpenFile {
             cursor: 0,
             is_creator: false,
             is_new: false,
+            is_temporary: false,
             starts_empty: false,
         }
     }
@@ -145,6 +148,11 @@ impl OpenFile {
         let mode = OpenMode { truncate: false, ..mode };
         let file = OpenFile::new(mode, opener, Some(value));
         OpenFile { is_creator: true, is_new: true, starts_empty: !mode.append, ..file }
+    }
+
+    /// Like [`OpenFile::created`], for `O_EXCL`.
+    pub fn created_exclusively(mode: OpenMode, opener: u32) -> OpenFile {
+        OpenFile { is_temporary: mode.read, ..OpenFile::created(mode, opener) }
     }
 
     /// Creates the state of a sequential file, which returns its name until something is written.
@@ -243,8 +251,10 @@ impl OpenFile {
         self.take_anew |= !self.has_read;
     }
 
-    /// Records that the process has locked the file: the next read takes a new value at any offset.
-    pub fn locked(&mut self) {
+    /// Makes the next read take a new value at any offset, after the process has locked the file or
+    /// truncated it by name.
+    pub fn forget_value(&mut self) {
+        self.starts_empty = false;
         if self.changes.is_empty() && !self.detached && self.committing.is_none() {
             self.value = None;
             self.has_read = false;
@@ -256,7 +266,7 @@ impl OpenFile {
         process != 0 && process == self.opener
     }
 
-    /// Updates the version after a rename, which does not change the value.
+    /// Updates the version after a rename or a touch, which do not change the value.
     pub fn moved(&mut self, from: i32, to: i32) {
         if let Some(value) = &mut self.value
             && value.version == from
@@ -385,6 +395,38 @@ impl OpenFile {
         process != 0 && process == self.opener && self.changes.has_data()
     }
 
+    /// Returns whether bytes were written since the last commit.
+    pub fn is_written(&self) -> bool {
+        self.changes.has_data()
+    }
+
+    /// Returns whether the pending changes discard the whole value.
+    pub fn is_truncating(&self) -> bool {
+        !self.changes.need_value()
+    }
+
+    /// Returns whether the next commit is a [`Commit::Modify`].
+    pub fn is_modifying(&self) -> bool {
+        self.is_changed() && !self.is_truncating() && !self.replaces() && !self.is_conditional()
+    }
+
+    fn replaces(&self) -> bool {
+        self.starts_empty && !self.has_read && self.changes.writes_start()
+    }
+
+    /// After reading, the value must still be the same. Appends do not require that.
+    fn is_conditional(&self) -> bool {
+        self.has_read && !self.mode.append && !self.changes.is_append()
+    }
+
+    /// Returns whether to commit when any local process opens the file. Programs pass temporary
+    /// files to commands without closing them. A file that was extended may be mapped, and a
+    /// reader of the shorter value would make the kernel unmap its end.
+    pub fn commits_at_open(&self) -> bool {
+        let length = self.value.as_ref().map_or(0, |value| value.data.len());
+        self.is_temporary || (self.mode.read && self.changes.pads(length))
+    }
+
     /// Returns whether to commit at a close by this process. Closes by processes that inherited the
     /// file do not count, since its opener still has it open. A truncation without data is
     /// committed by the opener's last close (`is_last`), because `{ a; b; } > f` closes a duplicate
@@ -400,10 +442,12 @@ impl OpenFile {
             return None;
         }
         self.is_new = false;
-        let mut changes = std::mem::take(&mut self.changes);
-        if std::mem::take(&mut self.starts_empty) && !self.has_read {
-            changes.replace_value();
+        let is_conditional = self.is_conditional();
+        if self.replaces() {
+            self.changes.replace_value();
         }
+        self.starts_empty = false;
+        let mut changes = std::mem::take(&mut self.changes);
         // A write-only file needs no copy of committed changes.
         if !self.mode.read
             && let Some(whole) = changes.take_whole()
@@ -414,10 +458,7 @@ impl OpenFile {
         self.committing = Some(changes.clone());
         let base = self.value.clone();
         Some(match base {
-            // After reading, the value must still be the same. Appends do not require that.
-            Some(base) if self.has_read && !self.mode.append && !changes.is_append() => {
-                Commit::ReadModify { changes, base }
-            }
+            Some(base) if is_conditional => Commit::ReadModify { changes, base },
             base if changes.need_value() => Commit::Modify { changes, base },
             _ => Commit::Replace(changes.apply(&[]).into()),
         })
@@ -446,18 +487,33 @@ impl OpenFile {
         self.value = (self.mode.read || self.mode.append).then_some(committed);
     }
 
-    /// Records that another open file has committed a part of the value.
-    pub fn changed_in_part(&mut self) {
-        self.starts_empty = false;
+    /// Records that another open file of this mount has committed a value, which `is_whole` unless
+    /// it contains parts of the previous one.
+    pub fn other_committed(&mut self, committed: &Value, is_whole: bool) {
+        // The truncation came first, as in `(flock 9; echo new > f) 9> f`.
+        if self.changes == Changes::truncation(0) && !self.has_read {
+            self.changes = Changes::new();
+            self.starts_empty = true;
+        }
+        self.starts_empty &= is_whole;
+        let Some(value) = &mut self.value else { return };
+        let follows = match self.mode.write {
+            // A commit after a read must notice the conflict.
+            true => !self.has_read && self.committing.is_none(),
+            false => committed.data.starts_with(&value.data),
+        };
+        if follows && !self.detached && committed.version.wrapping_sub(value.version) > 0 {
+            *value = committed.clone();
+        }
     }
 
     /// Ends a failed commit. The changes in `keep` remain pending, below later ones; otherwise they
     /// are lost, and the caller has reported that.
     pub fn fail_commit(&mut self, keep: Option<Changes>) {
         self.committing = None;
-        match keep {
-            Some(changes) if self.changes.is_empty() => self.changes = changes,
-            _ => {}
+        if let Some(mut changes) = keep {
+            changes.extend(&self.changes);
+            self.changes = changes;
         }
     }
 }

@@ -37,6 +37,99 @@ sh('cat log')
     );
 }
 
+fn a_truncation_at_open_does_not_erase_later_writes(world: &World) {
+    compare(
+        world,
+        r#"
+for command in [
+    '(flock 9; echo new > f) 9> f',
+    '(flock 9; echo new >> f) 9> f',
+    '/bin/echo new > f 2> f',
+    'sh -c "echo new > /dev/stdout" > f',
+    '{ /bin/echo one; /bin/echo two >> f; } > f',
+]:
+    sh(f'echo a long old value > f; {command}; cat f')
+"#,
+    );
+}
+
+fn the_creator_of_a_file_does_not_erase_what_others_wrote(world: &World) {
+    compare(
+        world,
+        r#"
+file = os.open('f', os.O_WRONLY | os.O_CREAT)
+sh(f'flock {N}/f sh -c "echo first >> {N}/f"')
+fcntl.flock(file, fcntl.LOCK_EX)
+os.lseek(file, 0, os.SEEK_END); os.write(file, b'second'); os.close(file)
+sh('cat f')
+"#,
+    );
+}
+
+fn a_command_can_read_and_write_an_open_temporary_file(world: &World) {
+    compare(
+        world,
+        r#"
+import tempfile
+with tempfile.NamedTemporaryFile(dir='.', buffering=0) as file:
+    file.write(b'draft')
+    sh(f'cat {file.name}; echo edited > {file.name}')
+    file.seek(0)
+    print(file.read())
+sh(': > t; exec 3< t; echo output > t; rm t; cat <&3')
+"#,
+    );
+}
+
+fn a_process_does_not_conflict_with_its_own_touch_and_truncate(world: &World) {
+    compare(
+        world,
+        r#"
+for change in os.utime, lambda path: os.truncate(path, 1):
+    sh('echo old > f')
+    with open('f', 'r+') as file:
+        file.read(); change('f'); file.write('new')
+    sh('cat f')
+"#,
+    );
+}
+
+fn a_reader_does_not_shorten_the_mapping_of_a_writer(world: &World) {
+    compare(
+        world,
+        r#"
+file = os.open('f', os.O_RDWR | os.O_CREAT)
+os.ftruncate(file, 9000)
+with mmap.mmap(file, 0) as mapped:
+    sh('cat f | wc -c')
+    mapped[-3:] = b'end'
+os.close(file)
+sh('tail -c 3 f')
+"#,
+    );
+}
+
+fn fsync_and_the_end_of_a_lock_commit_other_descriptors(world: &World) {
+    compare(
+        world,
+        r#"
+file = open('f', 'wb', buffering=0)
+file.write(b'synced')
+sh('sync f; cat f')
+with open('f') as lock:
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    file.write(b' locked')
+sh(f'flock {N}/f cat {N}/f')
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fcntl_can_set_and_clear_append_mode,
+    a_truncation_at_open_does_not_erase_later_writes,
+    the_creator_of_a_file_does_not_erase_what_others_wrote,
+    a_command_can_read_and_write_an_open_temporary_file,
+    a_process_does_not_conflict_with_its_own_touch_and_truncate,
+    a_reader_does_not_shorten_the_mapping_of_a_writer,
+    fsync_and_the_end_of_a_lock_commit_other_descriptors,
 ];

@@ -117,6 +117,12 @@ impl Filesystem {
             Err(CommitError::TooLarge) => return Err(Errno::EFBIG),
             Err(CommitError::Stale | CommitError::Gone) => return Err(Errno::ESTALE),
         }
+        for file in self.handles.files_of(number) {
+            let mut file = file.file.lock();
+            if file.mode().write && file.is_opened_by(caller.process()) {
+                file.forget_value();
+            }
+        }
         Ok(())
     }
 
@@ -143,7 +149,10 @@ impl Filesystem {
             .map_err(|error| errno::from_service(&error))?;
         let null_data = Some(data.is_none());
         match self.znodes.set_data(&inode.path, data, Some(stat.version)).await {
-            Ok(stat) => self.note_stat(&inode, stat, null_data),
+            Ok(touched) => {
+                files.iter().for_each(|file| file.file.lock().moved(stat.version, touched.version));
+                self.note_stat(&inode, touched, null_data);
+            }
             // Another client has changed the file, or the outcome is unknown, which does not
             // matter.
             Err(
@@ -223,9 +232,7 @@ impl Filesystem {
 
     /// Stores times set by a program, which apply after all earlier writes.
     async fn set_times(&self, number: u64, change: AttributeChange) -> Result<(), Errno> {
-        for file in self.handles.files_of(number) {
-            self.commit(&file).await?;
-        }
+        self.commit_files(number, |_| true).await?;
         let inode = self.inode(number)?;
         let is_directory = inode.view.is_directory();
         let now = self.clock.wall();

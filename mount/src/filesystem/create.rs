@@ -172,6 +172,8 @@ impl Filesystem {
         let open_mode = open_mode(flags);
         let file = if suffix.sequential {
             OpenFile::sequential(open_mode, opener, &made.shown)
+        } else if exclusive {
+            OpenFile::created_exclusively(open_mode, opener)
         } else {
             OpenFile::created(open_mode, opener)
         };

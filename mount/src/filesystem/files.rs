@@ -65,6 +65,8 @@ impl Filesystem {
         let opener = if mode.write { caller.process() } else { caller.thread };
         self.handles.settled(number).await;
         self.commit_of_same_process(caller, number).await?;
+        // An error concerns only the writer.
+        let _ = self.commit_files(number, OpenFile::commits_at_open).await;
         let inode = self.inode(number)?;
         if inode.presence != Presence::Live {
             // The kernel then looks up the name again.
@@ -309,10 +311,11 @@ impl Filesystem {
         commits.then_some(file)
     }
 
-    /// `FSYNC`: commits and catches up with the leader.
+    /// `FSYNC`: commits the writes of all descriptors of the file, and catches up with the leader.
     pub async fn fsync(&self, handle: u64) -> Result<(), Errno> {
         let Some(file) = self.handles.file(handle) else { return Ok(()) };
         self.commit(&file).await?;
+        self.commit_files(file.inode, OpenFile::is_written).await?;
         let inode = self.inode(file.inode)?;
         if inode.presence == Presence::Live {
             self.sync(&inode.path).await?;
@@ -342,12 +345,13 @@ impl Filesystem {
 
     /// Commits the remaining changes of a closed file. Errors can only be logged.
     pub async fn commit_released(&self, handle: &FileHandle, unsettled: Unsettled) {
-        if let Err(error) = self.commit_logged(handle).await {
+        if let Err(error) = self.commit_in_order(handle, is_passing).await {
             let path = self.inode(handle.inode).map(|inode| inode.path);
             let path = path.as_deref().unwrap_or("unknown file");
             tracing::error!(
-                "{path}: data written before close lost: {error} (close reports errors only to the \
-                 process that opened the file; use fsync)"
+                %path, %error,
+                "data written before close lost (close reports errors only to the process that \
+                 opened the file; use fsync)"
             );
         }
         drop(unsettled);
@@ -355,17 +359,48 @@ impl Filesystem {
 
     /// Commits all pending changes of an open file with one `setData`.
     pub async fn commit(&self, handle: &FileHandle) -> Result<(), Errno> {
-        self.commit_logged(handle).await.map_err(|error| match error {
-            CommitError::Stale => Errno::ESTALE,
-            CommitError::TooLarge => Errno::EFBIG,
-            // The file existed when it was opened.
-            CommitError::Gone => Errno::ESTALE,
-            CommitError::Service(error) if error.code() == Some(ErrorCode::NoNode) => Errno::ESTALE,
-            CommitError::Service(error) => errno::from_service(&error),
-        })
+        self.commit_in_order(handle, is_passing).await.map_err(Errno::from)
     }
 
-    async fn commit_logged(&self, handle: &FileHandle) -> Result<(), CommitError> {
+    /// Commits the selected open files of an inode for a caller who may not be their writer. After
+    /// an error their changes remain, so that the writer's own close reports it too.
+    pub(super) async fn commit_files(
+        &self,
+        inode: u64,
+        select: impl Fn(&OpenFile) -> bool,
+    ) -> Result<(), Errno> {
+        let mut result = Ok(());
+        for file in self.handles.files_of(inode) {
+            let is_selected = select(&file.file.lock());
+            if is_selected {
+                result = result.and(self.commit_in_order(&file, |_| true).await);
+            }
+        }
+        result.map_err(Errno::from)
+    }
+
+    /// Commits an open file. A change of a part follows the truncations of other open files, which
+    /// would erase it later. `keeps` tells after which errors the changes remain pending.
+    async fn commit_in_order(
+        &self,
+        handle: &FileHandle,
+        keeps: fn(&CommitError) -> bool,
+    ) -> Result<(), CommitError> {
+        for other in self.handles.files_of(handle.inode) {
+            let is_truncating = other.file.lock().is_truncating();
+            if is_truncating && handle.file.lock().is_modifying() {
+                // Its own close reports the error.
+                let _ = self.commit_alone(&other, |_| true).await;
+            }
+        }
+        self.commit_alone(handle, keeps).await
+    }
+
+    async fn commit_alone(
+        &self,
+        handle: &FileHandle,
+        keeps: fn(&CommitError) -> bool,
+    ) -> Result<(), CommitError> {
         let _turn = handle.committing.lock().await;
         let Some(pending) = handle.file.lock().begin_commit() else { return Ok(()) };
         let mut expiries = 0;
@@ -380,7 +415,8 @@ impl Filesystem {
                     return Ok(());
                 }
                 _ => {
-                    handle.file.lock().fail_commit(None);
+                    let keep = keeps(&CommitError::Gone).then(|| changes_of(pending));
+                    handle.file.lock().fail_commit(keep);
                     return Err(CommitError::Gone);
                 }
             };
@@ -392,10 +428,8 @@ impl Filesystem {
                 Ok(CommittedValue { value, stat }) => {
                     let committed = CachedValue { data: Some(value.data.clone()), stat };
                     self.view.lock().keep_committed(asked, &inode, committed, self.clock.now());
+                    self.notify_other_files(handle, &value, matches!(pending, Commit::Replace(_)));
                     handle.file.lock().end_commit(value);
-                    if !matches!(pending, Commit::Replace(_)) {
-                        self.note_partial_commit(handle);
-                    }
                     self.statistics.commits.fetch_add(1, Ordering::Relaxed);
                     self.note_stat(&inode, stat, Some(false));
                     if handle.has_other_name.load(Ordering::Relaxed) {
@@ -427,17 +461,17 @@ impl Filesystem {
                 }
                 inodes.update(handle.inode, None);
             }
-            let keep = is_passing(&error).then(|| changes_of(pending));
+            let keep = keeps(&error).then(|| changes_of(pending));
             handle.file.lock().fail_commit(keep);
             return Err(error);
         }
     }
 
-    /// Makes the inode's other open files keep this partial commit.
-    fn note_partial_commit(&self, handle: &FileHandle) {
+    /// Passes a committed value to the inode's other open files.
+    fn notify_other_files(&self, handle: &FileHandle, value: &Value, is_whole: bool) {
         for other in self.handles.files_of(handle.inode) {
             if !std::ptr::eq(&*other, handle) {
-                other.file.lock().changed_in_part();
+                other.file.lock().other_committed(value, is_whole);
             }
         }
     }
@@ -471,6 +505,18 @@ impl Filesystem {
             znode.null_data = null_data;
             znode.stat = stat;
             inodes.update(inode.number, Some(znode));
+        }
+    }
+}
+
+impl From<CommitError> for Errno {
+    fn from(error: CommitError) -> Errno {
+        match error {
+            CommitError::TooLarge => Errno::EFBIG,
+            CommitError::Stale | CommitError::Gone => Errno::ESTALE,
+            // The file existed when it was opened.
+            CommitError::Service(error) if error.code() == Some(ErrorCode::NoNode) => Errno::ESTALE,
+            CommitError::Service(error) => errno::from_service(&error),
         }
     }
 }

@@ -11,10 +11,12 @@ use super::{Filesystem, status};
 use crate::kernel::caller::Caller;
 use crate::locks::table::{LockKey, Range};
 use crate::locks::{LockRequest, Obstacle};
+use crate::open_file::OpenFile;
 use crate::open_file::handle_table::FileHandle;
 
 /// The work that remains after a close: commit, then release the lock.
 pub struct Closing {
+    inode: u64,
     closed: Closed,
     held: Vec<LockTicket>,
 }
@@ -44,7 +46,7 @@ impl Filesystem {
             let is_same = file.as_ref().is_some_and(|file| Arc::ptr_eq(file, &other));
             let mut open_file = other.file.lock();
             match is_same || open_file.is_opened_by(request.process) {
-                true => open_file.locked(),
+                true => open_file.forget_value(),
                 false => open_file.synced(),
             }
         }
@@ -127,10 +129,11 @@ impl Filesystem {
     /// before processing the kernel's next request, so that a later open waits for the commit.
     /// Returns `None` if there is nothing to do.
     pub fn close(&self, handle: u64) -> Option<Closing> {
+        let inode = self.handles.file(handle).map_or(0, |file| file.inode);
         let held = self.locks.take_of_closed(handle);
         match self.release(handle) {
             Closed::Done if held.is_empty() => None,
-            closed => Some(Closing { closed, held }),
+            closed => Some(Closing { inode, closed, held }),
         }
     }
 
@@ -141,12 +144,16 @@ impl Filesystem {
             Closed::MustCommit(file, unsettled) => self.commit_released(&file, unsettled).await,
             Closed::MustEnd(ending) => self.end_closed(ending).await,
         }
-        self.end_locks(closing.held).await;
+        self.end_locks(closing.inode, closing.held).await;
     }
 
     /// Releases the locks that ended with a close.
-    pub async fn end_locks(&self, held: impl IntoIterator<Item = LockTicket>) {
+    pub async fn end_locks(&self, inode: u64, held: impl IntoIterator<Item = LockTicket>) {
         for held in held {
+            if held.mode == LockMode::Exclusive {
+                // The holder may have written through another descriptor, whose close reports errors.
+                let _ = self.commit_files(inode, OpenFile::is_written).await;
+            }
             self.locks.release(held).await;
         }
     }

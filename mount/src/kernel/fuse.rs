@@ -412,12 +412,12 @@ impl fuser::Filesystem for Adapter {
         if pending.is_none() && held.is_none() {
             return reply.ok();
         }
-        let work = |fs: Arc<Filesystem>| async move {
+        let work = move |fs: Arc<Filesystem>| async move {
             let committed = match pending {
                 Some(file) => fs.commit(&file).await,
                 None => Ok(()),
             };
-            fs.end_locks(held).await;
+            fs.end_locks(inode.0, held).await;
             committed
         };
         self.answer(request, reply, work, respond_empty);

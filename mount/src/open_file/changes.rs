@@ -119,6 +119,26 @@ impl Changes {
         });
     }
 
+    /// Adds changes that were made after these.
+    pub fn extend(&mut self, later: &Changes) {
+        if let Some(keep) = later.keep {
+            self.truncate(keep);
+            self.truncate(later.length_min);
+        }
+        later.extents.iter().for_each(|extent| self.write(extent.start, &extent.bytes));
+        self.append(&later.appended);
+    }
+
+    /// Returns whether the first byte was written.
+    pub fn writes_start(&self) -> bool {
+        self.extents.first().is_some_and(|extent| extent.start == 0)
+    }
+
+    /// Returns whether a truncation makes a value of this length longer and keeps all of it.
+    pub fn pads(&self, value_length: usize) -> bool {
+        self.keep.is_some_and(|keep| keep > value_length)
+    }
+
     /// Makes the changes replace the value instead of modifying it.
     pub fn replace_value(&mut self) {
         self.keep = Some(0);

@@ -187,7 +187,7 @@ fn the_first_commit_of_a_new_file_is_a_whole_value() {
 fn the_first_commit_of_a_new_file_keeps_the_part_that_another_open_file_has_written() {
     let mut file = OpenFile::created(WRITE, SHELL);
     file.write(4, b"tail", LIMIT).unwrap();
-    file.changed_in_part();
+    file.other_committed(&value("head", 1), false);
     let Some(Commit::Modify { changes, .. }) = file.begin_commit() else { panic!() };
     assert_eq!(changes.apply(b"head"), b"headtail");
 }
@@ -272,4 +272,34 @@ fn a_new_file_stays_new_until_it_is_changed() {
     assert!(file.is_new());
     file.write(0, b"x", LIMIT).unwrap();
     assert!(!file.is_new());
+}
+
+#[test]
+fn changes_of_a_failed_commit_remain_below_later_ones() {
+    let mut file = opened(READ_WRITE, "hello");
+    file.write(0, b"Jum", LIMIT).unwrap();
+    let Some(Commit::Modify { changes, .. }) = file.begin_commit() else { panic!() };
+    file.truncate(2, LIMIT).unwrap();
+    file.write(3, b"y", LIMIT).unwrap();
+    file.fail_commit(Some(changes));
+    assert_eq!(read(&mut file, 0), "Ju\0y");
+}
+
+#[test]
+fn another_local_commit_neither_mixes_values_nor_hides_a_conflict() {
+    let mut reader = opened(READ, "old");
+    reader.other_committed(&value("newer", 2), true);
+    assert_eq!(read(&mut reader, 0), "old");
+
+    let mut counter = opened(READ_WRITE, "1");
+    assert_eq!(read(&mut counter, 0), "1");
+    counter.other_committed(&value("10", 2), true);
+    counter.write(0, b"2", LIMIT).unwrap();
+    let Some(Commit::ReadModify { base, .. }) = counter.begin_commit() else { panic!() };
+    assert_eq!(base.version, 1);
+
+    let mut writer = opened(OVERWRITE, "old");
+    writer.other_committed(&value("a long value", 2), true);
+    writer.write(0, b"short", LIMIT).unwrap();
+    assert_eq!(commit_whole(&mut writer).as_deref(), Some("short"));
 }
