@@ -124,6 +124,32 @@ sh(f'flock {N}/f cat {N}/f')
     );
 }
 
+fn a_write_does_not_hide_a_chmod_on_another_mount(world: &World) {
+    compare(
+        world,
+        r#"
+with open('f', 'w') as file:
+    os.chmod(N + '/f', 0o600)
+    file.write('x')
+sh('stat -c %a f')
+"#,
+    );
+}
+
+fn a_private_file_that_replaces_a_public_one_is_never_public(world: &World) {
+    compare(
+        world,
+        r#"
+for name in map(str, range(20)):
+    sh(f'echo old > {name}; umask 077; echo secret > {N}/new')
+    with subprocess.Popen(['mv', N + '/new', f'{N}/{name}']):
+        while (stat := os.stat(name)).st_size == 4:
+            pass
+    print(oct(stat.st_mode))
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fcntl_can_set_and_clear_append_mode,
     a_truncation_at_open_does_not_erase_later_writes,
@@ -132,4 +158,6 @@ on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     a_process_does_not_conflict_with_its_own_touch_and_truncate,
     a_reader_does_not_shorten_the_mapping_of_a_writer,
     fsync_and_the_end_of_a_lock_commit_other_descriptors,
+    a_write_does_not_hide_a_chmod_on_another_mount,
+    a_private_file_that_replaces_a_public_one_is_never_public,
 ];

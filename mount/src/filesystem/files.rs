@@ -75,6 +75,7 @@ impl Filesystem {
         if !mode.write
             && !mode.synchronous
             && let Some(CachedValue { data, stat }) = self.known_value(&inode)
+            && stat.aversion <= inode.znode.stat.aversion
         {
             self.check(caller, &inode.znode, false, want::READ)?;
             self.note_read(&inode, &stat, data.is_none());
@@ -503,7 +504,8 @@ impl Filesystem {
         if let Some(known) = inodes.get(inode.number) {
             let mut znode = known.znode.clone();
             znode.null_data = null_data;
-            znode.stat = stat;
+            // The version belongs to the cached ACL, which may be outdated.
+            znode.stat = Stat { aversion: znode.stat.aversion, ..stat };
             inodes.update(inode.number, Some(znode));
         }
     }

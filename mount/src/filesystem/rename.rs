@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::sync::Arc;
 
 use fuser::Errno;
 use znodefs::client::{Error, Operations};
 use znodefs::wire::Response;
-use znodefs::{ErrorCode, Stat, Zxid, path};
+use znodefs::{Acl, ErrorCode, Stat, Zxid, path};
 
 use super::create::parse_new;
 use super::remove::existing_name;
@@ -16,7 +17,7 @@ use super::rename_plan::{
 };
 use super::{Directory, Filesystem};
 use crate::kernel::caller::Caller;
-use crate::metadata::{nanoseconds, natural_time};
+use crate::metadata::{Metadata, nanoseconds, natural_time};
 use crate::naming::FileName;
 use crate::open_file::handle_table::Unsettled;
 use crate::service::errno;
@@ -135,7 +136,7 @@ impl Filesystem {
     ) -> Result<bool, Errno> {
         let view = self.view_to_move(from).await?;
         let target_known = self.settled_znode(to.parent, &to.shown).await;
-        let target = self.fetch(&to.path, target_known.as_ref()).await?;
+        let mut target = self.fetch(&to.path, target_known.as_ref()).await?;
         let session = self.znodes.service().session_id();
         let renamer = Renamer { session, now: nanoseconds(self.clock.wall()) };
         match &target {
@@ -163,6 +164,9 @@ impl Filesystem {
         let operations = operations.map_err(|_: NotOne| Errno::EXDEV)?;
         // If the target's data is set, its znode remains the same.
         let is_set = matches!(operations.first(), Some(RenameOperation::Set { .. }));
+        if let Some(target) = target.as_mut().filter(|_| is_set) {
+            self.restrict_target(&to.path, target, &sources[0]).await;
+        }
         let before = self.znodes.service().last_zxid();
         let moving = (self.renaming.read().await, self.hold_back(&sources));
         let tried = self.try_multi(&operations).await?;
@@ -184,18 +188,7 @@ impl Filesystem {
             false => self.lifetimes.lock().moved(&from.path, &to.path, &stats),
         }
         self.drop_outdated_source(from, to, &sources[0]);
-        let (replaced, moved) = {
-            let mut view = self.view.lock();
-            let replaced = view.inodes.rename(from.name(), to.name(), &to.path, &stats, acl);
-            for (path, acl) in new_acls(&operations) {
-                view.inodes.set_acl(path, &acl.into());
-            }
-            view.note_moved(&to.path);
-            if view.take_survey() {
-                self.wake_replayer();
-            }
-            (replaced, view.inodes.find(to.parent, &to.shown).map(|inode| inode.number))
-        };
+        let (replaced, moved) = self.move_inodes((from, to), &operations, &stats, acl);
         self.detach_files(replaced);
         self.move_files_below(&sources, &to.path, &stats);
         drop(moving);
@@ -203,6 +196,42 @@ impl Filesystem {
             self.store_moved(moved, &sources[0]).await;
         }
         Ok(true)
+    }
+
+    /// Gives inodes their new paths. Returns the replaced and the moved inode.
+    fn move_inodes(
+        &self,
+        (from, to): (&NamedZnode, &NamedZnode),
+        operations: &[RenameOperation],
+        stats: &HashMap<String, Stat>,
+        acl: Option<Arc<[Acl]>>,
+    ) -> (Option<u64>, Option<u64>) {
+        let mut view = self.view.lock();
+        let replaced = view.inodes.rename(from.name(), to.name(), &to.path, stats, acl);
+        for (path, acl) in new_acls(operations) {
+            view.inodes.set_acl(path, &acl.into());
+        }
+        view.note_moved(&to.path);
+        if view.take_survey() {
+            self.wake_replayer();
+        }
+        (replaced, view.inodes.find(to.parent, &to.shown).map(|inode| inode.number))
+    }
+
+    /// Removes the permissions that the source lacks from a target before it gets the source's data.
+    /// A multi cannot change an ACL, and a later change would let other users read a secret first.
+    async fn restrict_target(&self, path: &str, target: &mut Znode, source: &MovedZnode) {
+        let Some(mode) = Metadata::of(&source.acl).mode else { return };
+        let before = u32::from(self.ownership(&target.acl, false).permissions);
+        if before & !mode & 0o044 == 0 || target.acl.is_empty() {
+            return;
+        }
+        let mode = Some(mode & (libc::S_IFMT | before));
+        let acl = Metadata { mode, ..Metadata::of(&target.acl) }.stored_in(&target.acl);
+        // If the mode cannot be stored, `store_moved` logs that.
+        if self.znodes.set_acl(path, acl.clone(), Some(target.stat.aversion)).await.is_ok() {
+            target.acl = acl.into();
+        }
     }
 
     /// Delays requests about the inodes of znodes that are about to move. A request with the old
