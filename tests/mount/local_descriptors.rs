@@ -150,6 +150,20 @@ for name in map(str, range(20)):
     );
 }
 
+fn capabilities_override_permissions(world: &World) {
+    compare(
+        world,
+        r#"
+sh('chmod 755 .; echo secret > f; chmod 4600 f; install -m 711 /bin/true program')
+user = 'setpriv --reuid 1 --regid 1 --clear-groups'
+for capability in 'kill', 'dac_read_search', 'dac_override', 'fowner', 'chown':
+    for command in './program', 'cat f', ': >> f', 'chmod u+x f', 'chown 2 f':
+        sh(f'{user} --inh-caps +{capability} --ambient-caps +{capability} sh -c "{command}" || echo no')
+sh(f'stat -c %a,%u f; {user} unshare -r cat f || echo no')
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fcntl_can_set_and_clear_append_mode,
     a_truncation_at_open_does_not_erase_later_writes,
@@ -160,4 +174,5 @@ on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fsync_and_the_end_of_a_lock_commit_other_descriptors,
     a_write_does_not_hide_a_chmod_on_another_mount,
     a_private_file_that_replaces_a_public_one_is_never_public,
+    capabilities_override_permissions,
 ];

@@ -4,7 +4,7 @@ use fuser::Errno;
 use znodefs::Acl;
 
 use super::{Directory, Filesystem, want};
-use crate::kernel::caller::Caller;
+use crate::kernel::caller::{Caller, Capability};
 use crate::metadata::Metadata;
 use crate::view::inode_table::Znode;
 
@@ -100,7 +100,8 @@ impl Filesystem {
 
     /// Returns whether the caller may change a file's attributes.
     pub(super) fn owns(&self, caller: Caller, znode: &Znode) -> bool {
-        self.is_owner(caller) || Metadata::of(&znode.acl).uid == Some(caller.uid)
+        let owner = Metadata::of(&znode.acl).uid.unwrap_or(self.settings.uid);
+        self.is_owner(caller) || owner == caller.uid || caller.is_capable(Capability::Fowner, owner)
     }
 
     /// Checks a caller's access against the permission bits.
@@ -124,7 +125,15 @@ impl Filesystem {
             }
             _ => permissions,
         };
-        if granted & wanted == wanted { Ok(()) } else { Err(Errno::EACCES) }
+        if granted & wanted == wanted {
+            return Ok(());
+        }
+        let is_capable = caller.is_capable(Capability::DacOverride, uid)
+            || wanted & want::WRITE == 0 && caller.is_capable(Capability::DacReadSearch, uid);
+        match is_capable && caller.uid != 0 {
+            true => self.check(Caller { uid: 0, ..caller }, znode, directory, wanted),
+            false => Err(Errno::EACCES),
+        }
     }
 
     /// Checks a caller's access to a directory. The servers decide for the mount's owner, unless a

@@ -7,7 +7,7 @@ use znodefs::client::{Error, Operations};
 use znodefs::{Acl, ErrorCode};
 
 use super::{Filesystem, status, want};
-use crate::kernel::caller::Caller;
+use crate::kernel::caller::{Caller, Capability};
 use crate::metadata::{Metadata, Times, nanoseconds};
 use crate::open_file::changes::Changes;
 use crate::open_file::commit::{CommitError, modify};
@@ -189,6 +189,9 @@ impl Filesystem {
                 None => znode.acl.to_vec(),
             };
             let mut metadata = Metadata::of(&acl);
+            if change.mode.is_none() && type_bits == libc::S_IFREG {
+                metadata.mode = metadata.mode.map(without_set_id);
+            }
             if let Some(uid) = change.uid {
                 metadata.uid = (uid != settings.uid).then_some(uid);
             }
@@ -220,7 +223,8 @@ impl Filesystem {
         let is_allowed = caller.uid == 0
             || self.owns(caller, &inode.znode)
                 && !gives_away
-                && change.gid.is_none_or(|gid| !changes_group || caller.is_in_group(gid));
+                && change.gid.is_none_or(|gid| !changes_group || caller.is_in_group(gid))
+            || change.mode.is_none() && caller.is_capable(Capability::Chown, before.uid);
         let cannot_be_kept = gives_away
             || changes_group
             || change.mode.is_some() && self.settings.identities.is_empty();
@@ -325,4 +329,10 @@ impl Filesystem {
         let inode = self.inode(number)?;
         if inode.presence == Presence::Live { Ok(inode) } else { Err(Errno::ESTALE) }
     }
+}
+
+/// Clears the bits that chown(2) clears.
+fn without_set_id(mode: u32) -> u32 {
+    let group = if mode & libc::S_IXGRP == 0 { 0 } else { libc::S_ISGID };
+    mode & !(libc::S_ISUID | group)
 }

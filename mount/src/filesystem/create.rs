@@ -8,7 +8,7 @@ use fuser::Errno;
 use znodefs::client::{Error, Operations};
 use znodefs::{CreateMode, ErrorCode, Stat, Zxid, path};
 
-use super::{Directory, Filesystem, LookupReply};
+use super::{Directory, Filesystem, LookupReply, want};
 use crate::kernel::caller::Caller;
 use crate::lifetimes::LifetimeId;
 use crate::lifetimes::process::Process;
@@ -459,5 +459,17 @@ pub(super) fn open_mode(flags: i32) -> OpenMode {
         // O_SYNC includes the bit of O_DSYNC.
         synchronous: flags & libc::O_DSYNC != 0,
         truncate,
+    }
+}
+
+/// Returns the permissions that an open with these flags requires.
+pub(super) fn wanted_to_open(flags: i32) -> u16 {
+    /// The kernel sets this flag for execve(2). Programs cannot.
+    const FMODE_EXEC: i32 = 0x20;
+    match open_mode(flags) {
+        _ if flags & FMODE_EXEC != 0 => want::SEARCH,
+        OpenMode { write: false, .. } => want::READ,
+        OpenMode { read: false, .. } => want::WRITE,
+        _ => want::READ | want::WRITE,
     }
 }

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, Stat};
 
-use super::create::{Opened, log_refusal, open_mode};
+use super::create::{Opened, log_refusal, open_mode, wanted_to_open};
 use super::lifetime::PendingDeletion;
-use super::{Filesystem, status, value_length_max, want};
+use super::{Filesystem, status, value_length_max};
 use crate::kernel::caller::Caller;
 use crate::open_file::changes::Changes;
 use crate::open_file::commit::{CommitError, CommittedValue};
@@ -77,7 +77,7 @@ impl Filesystem {
             && let Some(CachedValue { data, stat }) = self.known_value(&inode)
             && stat.aversion <= inode.znode.stat.aversion
         {
-            self.check(caller, &inode.znode, false, want::READ)?;
+            self.check(caller, &inode.znode, false, wanted_to_open(flags))?;
             self.note_read(&inode, &stat, data.is_none());
             let file = OpenFile::new(mode, opener, Some(value_of(data, &stat)));
             return Ok(self.add_file(number, file, &stat));
@@ -95,9 +95,7 @@ impl Filesystem {
             // The event may arrive later, and fstat must not return the old length until then.
             self.forget_attributes(&inode.path);
         }
-        let read = if mode.read { want::READ } else { 0 };
-        let write = if mode.write { want::WRITE } else { 0 };
-        self.check(caller, &znode, false, read | write)?;
+        self.check(caller, &znode, false, wanted_to_open(flags))?;
         Ok(self.add_file(number, OpenFile::new(mode, opener, value), &znode.stat))
     }
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::Operations;
 
-use super::create::{Opened, open_mode};
-use super::{Filesystem, want};
+use super::Filesystem;
+use super::create::{Opened, open_mode, wanted_to_open};
 use crate::kernel::caller::Caller;
 use crate::open_file::handle_table::FileHandle;
 use crate::open_file::{Commit, OpenFile, Value};
@@ -28,9 +28,7 @@ impl Filesystem {
         if inode.presence == Presence::Live || inode.view.is_directory() {
             return Err(Errno::ESTALE);
         }
-        let read = if mode.read { want::READ } else { 0 };
-        let write = if mode.write { want::WRITE } else { 0 };
-        self.check(caller, &inode.znode, false, read | write)?;
+        self.check(caller, &inode.znode, false, wanted_to_open(flags))?;
         let content = self.removed_content(&inode).ok_or(Errno::ESTALE)?;
         let opener = if mode.write { caller.process() } else { caller.thread };
         let value = Value { data: content, version: inode.znode.stat.version };

@@ -11,6 +11,19 @@ pub struct Caller {
     pub thread: u32,
 }
 
+/// The capabilities(7) that override file permissions, with their numbers.
+#[derive(Clone, Copy, Debug)]
+pub enum Capability {
+    /// `CAP_CHOWN`.
+    Chown = 0,
+    /// `CAP_DAC_OVERRIDE`.
+    DacOverride = 1,
+    /// `CAP_DAC_READ_SEARCH`.
+    DacReadSearch = 2,
+    /// `CAP_FOWNER`.
+    Fowner = 3,
+}
+
 impl Caller {
     /// Returns the caller of a request.
     pub fn of(request: &fuser::Request) -> Caller {
@@ -30,6 +43,19 @@ impl Caller {
         self.gid == gid
             || read_proc(self.thread, "status")
                 .is_some_and(|status| groups(&status).any(|one| one == gid))
+    }
+
+    /// Returns whether the caller has a capability for the files of a user, who must exist in the
+    /// caller's user namespace.
+    pub fn is_capable(&self, capability: Capability, owner: u32) -> bool {
+        let read = |name| read_proc(self.thread, name).unwrap_or_default();
+        let maps_owner = |line: &str| {
+            let mut numbers = line.split_whitespace().skip(1).map(|text| text.parse::<u32>().ok());
+            Some(owner.checked_sub(numbers.next()??)? < numbers.next()??)
+        };
+        number_of(&read("status"), "CapEff:", 16)
+            .is_some_and(|set| set >> capability as u32 & 1 == 1)
+            && read("uid_map").lines().any(|line| maps_owner(line) == Some(true))
     }
 
     /// Returns whether the calling process has an open descriptor of this inode, as far as that can
