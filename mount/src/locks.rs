@@ -209,9 +209,8 @@ impl Locks {
                     let handles = locks.shared.table.lock().lost(key, &held.contender);
                     if !handles.is_empty() {
                         tracing::error!(
-                            "{}: lock lost: {}; its open file can only be closed",
-                            held.contender,
-                            if has_ended { "session ended" } else { "another client deleted it" },
+                            contender = %held.contender, session_ended = has_ended,
+                            "lock lost; its open file can only be closed"
                         );
                         (locks.shared.on_lost)(&handles);
                     }
@@ -246,9 +245,9 @@ impl Locks {
         let is_refusal = error.code() == Some(ErrorCode::NoAuth);
         if is_refusal && !self.shared.is_refusal_logged.swap(true, Ordering::Relaxed) {
             tracing::error!(
-                "{}: no permission to create or list lock znodes: give /znodefs/locks and \
-                 everything below it the ACL world:anyone:cdrwa (logged once)",
-                queue.path()
+                path = %queue.path(),
+                "no permission to create or list lock znodes: give /znodefs/locks and everything \
+                 below it the ACL world:anyone:cdrwa (logged once)"
             );
         }
         errno::from_service(error)
