@@ -107,7 +107,11 @@ pub const WORKLOADS: &[Workload] = &[
             (0..count)
                 .try_for_each(|number| Ok(fs::write(directory.join(file_name(number)), DATA)?))
         },
-        by_client: Some(create_many),
+        by_client: Some(|client, count| {
+            for number in 0..count {
+                client.create(&format!("/client/many-{number}"), Some(DATA));
+            }
+        }),
     },
     Workload {
         name: "files by ls -l",
@@ -124,7 +128,11 @@ pub const WORKLOADS: &[Workload] = &[
         count: |sizes| sizes.files,
         prepare: nothing,
         act: |root, _, _| run("rm", &["-rf"], &root.join("many")),
-        by_client: None,
+        by_client: Some(|client, count| {
+            for number in 0..count {
+                client.delete(&format!("/client/many-{number}")).expect("the znode");
+            }
+        }),
     },
     Workload {
         name: "nested directories made",
