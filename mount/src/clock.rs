@@ -12,7 +12,6 @@ pub trait Timer: Send + Sync + 'static {
     /// Returns the time of the wall clock.
     fn wall(&self) -> SystemTime;
 
-    /// Waits.
     fn sleep(&self, duration: Duration) -> Waiting<()>;
 }
 
@@ -22,7 +21,6 @@ pub struct SystemTimer {
 }
 
 impl SystemTimer {
-    /// Starts the timer.
     #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
     pub fn start() -> SystemTimer {
         SystemTimer { start: Instant::now() }

@@ -18,7 +18,6 @@ pub struct LifetimeId(u64);
 /// A znode to be deleted, unless it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doomed {
-    /// Its path.
     pub path: String,
     /// The session that owned it.
     pub session: SessionId,

@@ -33,9 +33,7 @@ pub const XATTRS_LENGTH_MAX: usize = 4096;
 pub struct Metadata {
     /// The file type and permissions, as in `st_mode`.
     pub mode: Option<u32>,
-    /// The owner.
     pub uid: Option<u32>,
-    /// The group.
     pub gid: Option<u32>,
     /// Times set by a program.
     pub times: Option<Times>,
@@ -47,9 +45,7 @@ pub struct Metadata {
 /// znode changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
-    /// The modification time.
     pub modified: i128,
-    /// The access time.
     pub accessed: i128,
     /// The znode's version when the times were set.
     pub version: i32,

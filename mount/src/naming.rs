@@ -40,7 +40,6 @@ pub enum FileName {
     Creation(String, Suffix),
 }
 
-/// An invalid name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Longer than [`NAME_LENGTH_MAX`].

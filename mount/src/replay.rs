@@ -46,7 +46,6 @@ pub struct ReplayCommand {
     pub directory: String,
     /// The name in that directory.
     pub name: String,
-    /// The operation.
     pub action: ReplayAction,
 }
 

@@ -86,7 +86,6 @@ impl Znodes {
         Znodes { is_absolute: true, ..self.clone() }
     }
 
-    /// Returns the session.
     pub fn service(&self) -> &dyn Service {
         &*self.service
     }
@@ -119,7 +118,6 @@ pub struct NewZnode<'a> {
     pub path: &'a str,
     /// The data; `None` is null.
     pub data: Option<Bytes>,
-    /// The access control list.
     pub acl: Vec<Acl>,
     /// The type of the znode.
     pub mode: CreateMode,

@@ -56,22 +56,15 @@ const FORGOTTEN_MAX: usize = 65_536;
 #[derive(Clone, Copy, Debug)]
 pub enum ViewInput<'a> {
     /// A request was sent. Comes before its reply.
-    Submitted {
-        /// The request ID.
-        request_id: u64,
-        /// The request.
-        request: &'a Request<'a>,
-    },
+    Submitted { request_id: u64, request: &'a Request<'a> },
     /// A request was answered, or its reply was lost.
     Answered {
-        /// The request ID.
         request_id: u64,
         /// The zxid of a successful write.
         zxid: Option<Zxid>,
     },
     /// A watch fired.
     Reported {
-        /// The event.
         event: &'a WatchedEvent,
         /// The last zxid in any reply.
         answered: Zxid,

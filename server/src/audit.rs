@@ -78,7 +78,6 @@ struct AuditLine<'a> {
     entry: &'a AuditEntry<'a>,
 }
 
-/// The open audit log.
 pub struct AuditLog {
     lines: LineLog,
     clock: Arc<dyn Clock>,

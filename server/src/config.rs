@@ -179,7 +179,6 @@ impl FourLetterWords {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum ConfigError {
     #[error("cannot read configuration file {path}: {source}")]
     Unreadable { path: PathBuf, source: std::io::Error },

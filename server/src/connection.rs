@@ -157,7 +157,6 @@ pub struct Outbox {
     listing_bytes: usize,
 }
 
-/// A client's connection.
 #[derive(Debug)]
 pub struct Connection {
     pub id: ConnectionId,
@@ -399,7 +398,6 @@ impl Outbox {
         }
     }
 
-    /// Releases unused buffer memory.
     pub fn return_unused_memory(&mut self) {
         if self.share.is_some() {
             let needed = self.held_bytes().saturating_sub(FREE_BUFFER_BYTES);

@@ -28,7 +28,6 @@ pub enum CoreEvent {
         /// The requests, in order.
         writes: Vec<WriteRequest>,
     },
-    /// A connection was closed.
     Disconnected {
         connection: Arc<Connection>,
     },

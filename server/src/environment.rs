@@ -10,7 +10,6 @@ pub type RandomSource = dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync;
 
 /// Sources of time and randomness, which tests replace.
 #[derive(Clone)]
-#[allow(missing_docs)]
 pub struct Environment {
     pub clock: Arc<dyn Clock>,
     pub random: Arc<RandomSource>,

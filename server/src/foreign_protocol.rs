@@ -9,7 +9,6 @@ pub enum Protocol {
     Tls,
     /// An HTTP request or response.
     Http,
-    /// SSH.
     Ssh,
     /// The PROXY protocol, which a load balancer puts before a connection's own bytes.
     ProxyHeader,

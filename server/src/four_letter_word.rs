@@ -45,7 +45,6 @@ pub enum WordStart {
     Incomplete,
     /// A word with its argument, which is 0 for words without one.
     Word(&'static str, i64),
-    /// Something else.
     Other,
 }
 

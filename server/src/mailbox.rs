@@ -23,7 +23,6 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Appends an event.
     pub fn push(&self, event: T) {
         let mut events = self.events.lock();
         let was_empty = events.is_empty();

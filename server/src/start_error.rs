@@ -14,7 +14,6 @@ use crate::tls::TlsError;
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum StartError {
     #[error(transparent)]
     DataDirectory(FileDiskError),

@@ -41,7 +41,6 @@ pub struct ReplicaStatus {
     pub read_only: bool,
     /// Whether it has left the ensemble because its disk is full.
     pub disk_full: bool,
-    /// The leader, if known.
     pub leader: Option<ServerId>,
     /// currentEpoch.
     pub epoch: Epoch,

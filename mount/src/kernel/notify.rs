@@ -14,7 +14,6 @@ const EXPIRE_ONLY: u32 = 1;
 /// `FUSE_NOTIFY_INC_EPOCH`, since Linux 6.16.
 const INCREMENT_EPOCH: i32 = 8;
 
-/// Sends notifications.
 #[derive(Debug)]
 pub struct KernelNotifier {
     device: File,

@@ -40,7 +40,6 @@ impl EmbeddedReplica {
         Ok(EmbeddedReplica { server: started.context("cannot start the replica")? })
     }
 
-    /// Returns the client address.
     pub fn address(&self) -> SocketAddr {
         self.server.address()
     }

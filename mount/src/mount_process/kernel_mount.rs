@@ -50,7 +50,6 @@ pub struct MountIdentity {
     pub device: (u32, u32),
 }
 
-/// Why a mount failed.
 #[derive(Debug, thiserror::Error)]
 pub enum KernelMountError {
     #[error("cannot open {FUSE_DEVICE}: {0} (load the kernel module with modprobe fuse)")]
@@ -67,7 +66,6 @@ pub enum KernelMountError {
     Vanished { mountpoint: PathBuf, error: io::Error },
 }
 
-/// Why an unmount failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UnmountError {
     #[error("busy: a process has open files or its working directory there")]

@@ -22,7 +22,6 @@ pub struct Suffix {
     pub container: bool,
 }
 
-/// An invalid suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SuffixError {
     /// `@foo`.

@@ -43,7 +43,6 @@ struct AwaitedReplies {
     commands: HashMap<u64, oneshot::Sender<i32>>,
 }
 
-/// Why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The system call failed.

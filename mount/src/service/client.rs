@@ -54,7 +54,6 @@ impl ClientService {
         ClientService { client, outside, changes }
     }
 
-    /// Returns the client.
     pub fn client(&self) -> &Client {
         &self.client
     }

@@ -16,12 +16,9 @@ pub const NAMES_MAX: usize = 1 << 18;
 /// The reported type of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AnnouncedKind {
-    /// Unknown.
     #[default]
     Unknown,
-    /// A regular file.
     File,
-    /// A directory.
     Directory,
 }
 
@@ -44,7 +41,6 @@ pub struct Child {
     pub czxid: Zxid,
     /// The transaction that last set its data, or 0.
     pub mzxid: Zxid,
-    /// File or directory.
     pub kind: AnnouncedKind,
 }
 

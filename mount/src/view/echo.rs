@@ -16,9 +16,7 @@ use znodefs::wire::{CreateMode, EventType, Request};
 /// The change of a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Happening {
-    /// It was created.
     Created,
-    /// It was deleted.
     Deleted,
     /// Its data was set.
     Changed,
@@ -39,9 +37,7 @@ impl Happening {
 /// A change reported by an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZnodeChange {
-    /// The znode.
     pub path: String,
-    /// The kind of change.
     pub happening: Happening,
     /// The zxid, if the server sends it.
     pub zxid: Option<Zxid>,
@@ -59,7 +55,6 @@ impl ZnodeChange {
 /// A change with a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
-    /// The change.
     pub change: ZnodeChange,
     /// Whether it was made through this mount.
     pub is_own: bool,

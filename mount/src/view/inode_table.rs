@@ -47,7 +47,6 @@ impl InodeView {
         matches!(self, InodeView::Directory | InodeView::AsDirectory)
     }
 
-    /// Returns the file type.
     pub fn file_type(self) -> FileType {
         match self {
             InodeView::Directory | InodeView::AsDirectory => FileType::Directory,
@@ -71,9 +70,7 @@ impl InodeView {
 /// The last known state of a znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Znode {
-    /// Its stat.
     pub stat: Stat,
-    /// Its access control list.
     pub acl: Arc<[Acl]>,
     /// Whether the data is null, as opposed to empty; `None` if unknown.
     pub null_data: Option<bool>,
@@ -117,15 +114,12 @@ pub enum Presence {
 /// An inode that the kernel holds.
 #[derive(Clone, Debug)]
 pub struct Inode {
-    /// The inode number.
     pub number: u64,
     /// The inode number of the parent directory, or its own for the root.
     pub parent: u64,
-    /// The file name.
     pub name: Arc<str>,
     /// The part of the znode that it shows.
     pub view: InodeView,
-    /// The znode's path.
     pub path: Arc<str>,
     /// The last known state of the znode.
     pub znode: Znode,
@@ -237,7 +231,6 @@ impl InodeTable {
         numbers
     }
 
-    /// Returns all inodes.
     pub fn iter(&self) -> impl Iterator<Item = &Inode> {
         self.inodes.values()
     }

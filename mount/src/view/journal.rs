@@ -31,7 +31,6 @@ pub(super) fn hash(path: &str) -> u64 {
 }
 
 impl Journal {
-    /// Returns the current moment.
     pub fn now(&self) -> Moment {
         Moment(self.clock)
     }

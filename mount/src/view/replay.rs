@@ -24,7 +24,6 @@ pub enum Intent {
     Modify(InodeView, Box<str>, Znode),
     /// The name disappears. Contains the inode number once it is known. With `lives_on` the znode
     /// still exists but is shown as something else.
-    #[allow(missing_docs)]
     Vanish { view: InodeView, inode: Option<u64>, path: Box<str>, lives_on: bool },
 }
 
@@ -90,7 +89,6 @@ impl KernelView {
         self.intents.insert(key, step.intent.clone());
     }
 
-    /// Ends a step.
     pub fn end_step(&mut self, step: &ReplayStep) {
         self.intents.remove(&(step.parent, step.command.name.as_str().into()));
     }

@@ -66,7 +66,6 @@ impl KernelView {
         self.due.comparison = true;
     }
 
-    /// Requests another comparison.
     pub fn compare_again(&mut self) {
         self.due.comparison = true;
     }

@@ -22,7 +22,6 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 pub struct CachedValue {
     /// The data; `None` is null.
     pub data: Option<Bytes>,
-    /// The znode's stat.
     pub stat: Stat,
 }
 
@@ -51,7 +50,6 @@ impl<K: Hash + Eq> ValueCache<K> {
         ValueCache { values: LruCache::unbounded(), size: 0, size_max }
     }
 
-    /// Adds a value.
     pub fn insert(&mut self, key: K, value: CachedValue, now: Duration) {
         let cost = cost(&value);
         self.remove(&key);

@@ -5,6 +5,8 @@
 //! in production, and the simulator in tests. Start reading at [`request_processor`], which turns
 //! requests into transactions, and at [`tree`], which applies them.
 
+#![allow(missing_docs, reason = "used only in this repository")]
+
 pub mod authentication;
 pub mod codec;
 pub mod membership;

@@ -50,7 +50,6 @@ pub struct HostPort {
 /// One `server.N` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// N.
     pub server_id: ServerId,
     /// The host, quorum port and election port in each network of the member.
     pub addresses: Vec<(String, u16, u16)>,

@@ -131,7 +131,6 @@ impl SessionTracker {
         }
     }
 
-    /// Removes a session.
     pub fn remove(&mut self, session_id: SessionId) {
         self.sessions.remove(&session_id);
     }

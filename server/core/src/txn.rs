@@ -13,7 +13,6 @@ use znodefs_wire::{Acl, SessionId, Zxid};
 
 use crate::codec;
 
-/// A transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     /// The position in the order of transactions.
@@ -26,7 +25,6 @@ pub struct Txn {
     pub origin: TxnOrigin,
     /// The time at which the leader prepared the transaction, in milliseconds since 1970.
     pub time_ms: i64,
-    /// The operation.
     pub body: TxnBody,
 }
 
@@ -65,7 +63,6 @@ pub enum TxnBody {
     Error(i32),
     /// A failed multi with a code for each operation: 0 before the failed one and -2 after it.
     MultiError(Vec<i32>),
-    /// Creates a session.
     CreateSession {
         /// The negotiated timeout in milliseconds.
         timeout_ms: i32,
@@ -103,7 +100,6 @@ impl TxnBody {
 /// A change of the tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnChange {
-    /// Creates a znode.
     Create {
         /// The path with the sequential suffix.
         path: String,
@@ -118,14 +114,11 @@ pub enum TxnChange {
         /// Whether the reply contains a stat.
         with_stat: bool,
     },
-    /// Deletes a znode.
     Delete {
-        /// The path.
         path: String,
     },
     /// Replaces the data of a znode.
     SetData {
-        /// The path.
         path: String,
         /// The new data, or `None` if it is null.
         data: Option<Bytes>,
@@ -134,7 +127,6 @@ pub enum TxnChange {
     },
     /// Replaces the access control list of a znode.
     SetAcl {
-        /// The path.
         path: String,
         /// The normalized new list.
         acl: Arc<[Acl]>,
@@ -174,7 +166,6 @@ impl Identity {
 pub struct SessionRecord {
     /// The id of the session.
     pub session_id: SessionId,
-    /// The timeout in milliseconds.
     pub timeout_ms: i32,
 }
 

@@ -7,7 +7,6 @@ use super::keys::values::boolean;
 use super::tls::{StoreFile, TlsDraft};
 use super::tls_protocols::TlsProtocols;
 
-/// TLS settings for clients.
 #[derive(Clone, Debug)]
 pub struct ClientTlsConfig {
     /// Address of a port for TLS alone, next to the client port (`secureClientPort`).

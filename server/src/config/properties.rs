@@ -8,7 +8,6 @@ use std::fmt;
 
 /// One `key=value` pair.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct Property {
     /// The line on which it starts.
     pub place: FileLine,
@@ -34,7 +33,6 @@ impl fmt::Display for FileLine {
 
 /// A `\u` without four hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct MalformedEscape {
     pub place: FileLine,
     pub text: String,

@@ -35,7 +35,6 @@ pub enum QuorumKeys {
     Secret(StoreFile),
 }
 
-/// TLS settings between replicas.
 #[derive(Clone, Debug)]
 pub struct QuorumTlsConfig {
     pub keys: QuorumKeys,

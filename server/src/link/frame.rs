@@ -18,7 +18,6 @@ pub const SECOND_BYTE: u8 = MAGIC.to_le_bytes()[1];
 
 /// An error when decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum FrameError {
     #[error("invalid frame: not the protocol between replicas")]
     NotAFrame,

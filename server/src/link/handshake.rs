@@ -61,7 +61,6 @@ pub(crate) enum HandshakeReply {
 
 /// An error that prevents a connection between replicas.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum HandshakeError {
     #[error("rejected by the peer: {0}")]
     RejectedByPeer(String),

@@ -42,7 +42,6 @@ const DIAL_DELAY: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
-#[allow(missing_docs)]
 pub enum LinkEvent {
     /// The link can be used.
     Connected { peer: ServerId },

@@ -21,7 +21,6 @@ use super::{LinkOptions, Listening};
 
 /// An event of the quorum port. `connection` is a number that is never reused in this process.
 #[derive(Debug)]
-#[allow(missing_docs)]
 pub enum PortEvent {
     /// `outgoing` is whether `QuorumPort::connect` requested the connection.
     Connected { connection: u64, peer: ServerId, outgoing: bool },

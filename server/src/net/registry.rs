@@ -44,15 +44,9 @@ struct Address {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Too many connections from its address.
-    Address {
-        /// The largest allowed number.
-        limit: usize,
-    },
+    Address { limit: usize },
     /// Too many connections.
-    Total {
-        /// The largest allowed number.
-        limit: usize,
-    },
+    Total { limit: usize },
     /// The replica is shutting down.
     Stopped,
 }

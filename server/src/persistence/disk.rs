@@ -12,7 +12,6 @@ use std::{fmt, io};
 
 /// A disk operation, for errors and fault injection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs, reason = "the methods of `Disk` and `DiskFile` describe them")]
 pub enum DiskOperation {
     List,
     Stat,
@@ -65,9 +64,7 @@ impl fmt::Display for DiskOperation {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}: {source}", path.display())]
 pub struct DiskError {
-    #[allow(missing_docs)]
     pub operation: DiskOperation,
-    /// The file or directory.
     pub path: PathBuf,
     /// The error of the operating system.
     pub source: io::Error,

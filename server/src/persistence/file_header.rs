@@ -39,7 +39,6 @@ impl fmt::Display for EnsembleId {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum FileKind {
     Log,
     Snapshot,
@@ -65,7 +64,6 @@ impl FileKind {
 
 /// The contents of a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub struct FileHeader {
     pub kind: FileKind,
     /// The meaning depends on the kind.
@@ -90,7 +88,6 @@ pub enum HeaderError {
 
 /// A valid file of another format version or ensemble.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum WrongFile {
     #[error(
         "{} has format version {found}, expected {FORMAT_VERSION}: use the version of znoded that wrote it",

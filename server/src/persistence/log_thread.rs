@@ -77,13 +77,10 @@ pub enum LogEvent {
 /// A fatal error of the log thread.
 #[derive(Debug, thiserror::Error)]
 pub enum LogThreadError {
-    #[allow(missing_docs)]
     #[error(transparent)]
     Log(#[from] LogError),
-    #[allow(missing_docs)]
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    #[allow(missing_docs)]
     #[error(transparent)]
     Epoch(#[from] EpochError),
     /// A bug; the panic message is in the log.

@@ -213,7 +213,6 @@ impl MemoryDisk {
         self.state.lock().faults.push(fault);
     }
 
-    /// Removes pending faults.
     pub fn clear_faults(&self) {
         self.state.lock().faults.clear();
     }

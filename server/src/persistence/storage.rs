@@ -7,8 +7,6 @@
 //! are already removed. Without generations, a crash before the removal of the old log would bring
 //! back the replaced history.
 
-#![allow(missing_docs, reason = "public for the fuzz targets only")]
-
 use std::sync::Arc;
 
 use tracing::{error, info, warn};

@@ -13,7 +13,6 @@ use super::snapshot::SnapshotError;
 
 /// An error when opening the files of a replica. `data` and `log` are the paths of its directories.
 #[derive(Debug, thiserror::Error)]
-#[allow(missing_docs, reason = "the messages document the variants")]
 pub enum StorageError {
     #[error(transparent)]
     Directory(#[from] FileDiskError),

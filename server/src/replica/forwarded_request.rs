@@ -77,7 +77,6 @@ impl ForwardedIdentities {
         self.sessions.remove(&session_id);
     }
 
-    /// Removes all sessions.
     pub fn clear(&mut self) {
         self.sessions.clear();
     }

@@ -162,12 +162,7 @@ pub enum ServerLogin {
     /// With DIGEST-MD5: the users and their passwords.
     Passwords(HashMap<String, String>),
     /// With Kerberos: the file with the key of the service, and its name.
-    Kerberos {
-        /// The keytab.
-        keytab: String,
-        /// The principal.
-        principal: String,
-    },
+    Kerberos { keytab: String, principal: String },
 }
 
 /// Reads a section of a JAAS file.

@@ -20,7 +20,6 @@ use super::version_one::{AnyVersionVerifier, VersionOne, certified_key};
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
 use crate::reload::{Reloaded, Watched};
 
-/// TLS for clients.
 pub struct ClientPortTls(Arc<Reloaded<Arc<ServerConfig>>>);
 
 impl ClientPortTls {

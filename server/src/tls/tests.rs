@@ -11,7 +11,6 @@ use rcgen::{
 use super::*;
 use crate::config::tls::{KeyPassword, StoreFile};
 
-/// A certificate authority.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,

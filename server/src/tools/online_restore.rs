@@ -35,7 +35,6 @@ pub struct RestoreTarget {
 /// Summary of a restore.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RestoreSummary {
-    /// Number of znodes created.
     pub znodes: usize,
     /// Number of ephemeral znodes skipped.
     pub ephemerals: usize,

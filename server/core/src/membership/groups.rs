@@ -19,7 +19,6 @@ impl GroupLines {
         key.starts_with("group.") || key.starts_with("weight.")
     }
 
-    /// Adds a line.
     pub fn add(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = |text: &str| {
             let number = text.trim().parse::<u32>();

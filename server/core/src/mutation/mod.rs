@@ -26,7 +26,6 @@ macro_rules! mutations {
         }
 
         impl Mutation {
-            /// All mutations.
             pub const ALL: &[Mutation] = &[$(Mutation::$name,)*];
         }
     };

@@ -40,7 +40,6 @@ pub struct PendingRequest<'a> {
     pub session_id: SessionId,
     /// The client's number for the request.
     pub xid: i32,
-    /// The operation.
     pub op_code: OpCode,
     /// The record after the request header. For `createSession`, the timeout in milliseconds as an
     /// int.

@@ -12,14 +12,11 @@ use crate::txn::{Txn, TxnBody, TxnChange};
 /// A change that may trigger watches. Events are raised in ZooKeeper's order.
 #[derive(Clone, Copy, Debug)]
 pub struct TreeEvent<'a> {
-    /// The kind of change.
     pub event_type: EventType,
-    /// The znode.
     pub path: &'a str,
     /// The ACL of the znode at the time of the change. Connections that it does not allow to read
     /// get no event.
     pub acl: &'a Arc<[Acl]>,
-    /// The transaction.
     pub zxid: Zxid,
 }
 

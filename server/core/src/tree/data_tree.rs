@@ -380,7 +380,6 @@ impl<'a> NodeRef<'a> {
         self.node.name()
     }
 
-    /// Builds the path.
     pub fn path(self) -> String {
         self.tree.path_of(self.number)
     }

@@ -15,7 +15,6 @@ pub struct ImportedNode<'a> {
     pub path: &'a str,
     /// The data, or `None` if it is null.
     pub data: Option<&'a [u8]>,
-    /// The access control list.
     pub acl: Arc<[Acl]>,
     /// The transaction that created the znode.
     pub czxid: Zxid,

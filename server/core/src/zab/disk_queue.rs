@@ -80,7 +80,6 @@ impl DiskQueue {
         self.pending.clear();
     }
 
-    /// Returns the next ticket.
     pub(super) fn submit(&mut self, operation: QueuedOperation) -> DiskTicket {
         self.last = DiskTicket(self.last.0 + 1);
         self.pending.push_back((self.last, operation));

@@ -21,7 +21,6 @@ pub enum RoleKind {
     Following(ServerId),
     /// Following this leader without a vote.
     Observing(ServerId),
-    /// Leading.
     Leading,
     /// Shut down.
     Retired,
@@ -31,12 +30,7 @@ pub enum RoleKind {
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Send an election notification, which may get lost.
-    Notify {
-        /// The receivers.
-        to: SmallVec<[ServerId; 8]>,
-        /// The message.
-        notification: Notification,
-    },
+    Notify { to: SmallVec<[ServerId; 8]>, notification: Notification },
     /// Connect to the leader's quorum port. The result is `Connected` or `ConnectFailed`.
     Connect {
         /// The leader.
@@ -46,12 +40,7 @@ pub enum Effect {
     Disconnect(PeerConnectionId),
     /// Send a packet. If the queue of a connection exceeds the driver's limit, the driver closes
     /// it, and the learner synchronizes again.
-    Send {
-        /// The connections.
-        to: SmallVec<[PeerConnectionId; 8]>,
-        /// The message.
-        packet: Packet,
-    },
+    Send { to: SmallVec<[PeerConnectionId; 8]>, packet: Packet },
     /// Send a snapshot followed by `Packet::Snap`, in order with other packets.
     SendSnapshot {
         /// The connection of the learner.
@@ -96,14 +85,12 @@ pub enum Effect {
     PersistAcceptedEpoch {
         /// The sequence number of this disk effect.
         ticket: DiskTicket,
-        /// The new value.
         epoch: Epoch,
     },
     /// Replace currentEpoch.
     PersistCurrentEpoch {
         /// The sequence number of this disk effect.
         ticket: DiskTicket,
-        /// The new value.
         epoch: Epoch,
     },
     /// Read durable log entries that are no longer in memory. The result is a
@@ -135,12 +122,10 @@ pub enum Effect {
 
     /// The role of this replica changed.
     ChangeRole {
-        /// The new role.
         role: RoleKind,
         /// The reason, for the log.
         reason: &'static str,
     },
-    /// Start serving clients.
     StartServing {
         /// The leader.
         leader: ServerId,
@@ -158,7 +143,6 @@ pub enum Effect {
     Request {
         /// The learner.
         from: ServerId,
-        /// The request.
         payload: Bytes,
     },
     /// Leader: renew sessions that were active on a learner.
@@ -174,16 +158,12 @@ pub enum Effect {
         connection: PeerConnectionId,
         /// The new owner.
         from: ServerId,
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
     },
     /// Learner: handle the leader's answer to a revalidation.
     SessionRevalidated {
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
         /// Whether it is open.
         valid: bool,

@@ -34,9 +34,7 @@ pub enum LogRead {
 /// The durable state after the disk was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OnDisk {
-    /// acceptedEpoch.
     pub accepted_epoch: Epoch,
-    /// currentEpoch.
     pub current_epoch: Epoch,
     /// The last zxid of the log.
     pub last_logged: Zxid,
@@ -44,7 +42,6 @@ pub struct OnDisk {
     pub delivered: Zxid,
 }
 
-/// An event.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The first event, which starts the replica.
@@ -58,9 +55,7 @@ pub enum Event {
     LinkDown(ServerId),
     /// An election notification arrived.
     Notification {
-        /// The sender.
         from: ServerId,
-        /// The message.
         notification: Notification,
     },
 
@@ -80,11 +75,8 @@ pub enum Event {
     },
     /// A connection was lost. Not sent after [`Effect::Disconnect`](super::Effect::Disconnect).
     Disconnected(PeerConnectionId),
-    /// A packet arrived.
     Packet {
-        /// The connection.
         connection: PeerConnectionId,
-        /// The message.
         packet: Packet,
     },
     /// A part of a snapshot was sent or received.
@@ -96,7 +88,6 @@ pub enum Event {
     LogRead {
         /// The number from [`Effect::ReadLog`](super::Effect::ReadLog).
         read: ReadId,
-        /// The result.
         answer: LogRead,
     },
 
@@ -114,25 +105,19 @@ pub enum Event {
     },
     /// A session was active on this learner.
     SessionTouched {
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
     },
     /// The client of an existing session connected to this learner.
     Revalidate {
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
     },
     /// The result of [`Effect::RevalidateSession`](super::Effect::RevalidateSession) on the leader.
     SessionRevalidated {
         /// The connection of the learner.
         connection: PeerConnectionId,
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
         /// Whether it is open.
         valid: bool,

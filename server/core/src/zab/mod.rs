@@ -154,7 +154,6 @@ impl Zab {
         }
     }
 
-    /// Returns the current role.
     pub fn role(&self) -> RoleKind {
         match &self.role {
             Role::Looking | Role::Suspended => RoleKind::Looking,

@@ -29,7 +29,6 @@ pub enum PeerState {
     Looking,
     /// Following the leader for which it votes.
     Following,
-    /// Leading.
     Leading,
     /// Following the leader without being a voter.
     Observing,
@@ -79,7 +78,6 @@ pub struct Notification {
 /// The first message of a learner on a connection to its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LearnerInfo {
-    /// acceptedEpoch.
     pub accepted_epoch: Epoch,
     /// The state of its data.
     pub standing: Standing,
@@ -91,7 +89,6 @@ pub struct LearnerInfo {
 /// epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AckEpoch {
-    /// currentEpoch.
     pub current_epoch: Epoch,
     /// The last zxid in its log.
     pub last_zxid: Zxid,
@@ -220,9 +217,7 @@ pub enum Packet {
     },
     /// Learner: asks whether a session is open. The leader answers with `valid`.
     Revalidate {
-        /// The session.
         session_id: SessionId,
-        /// Its timeout in milliseconds.
         timeout_ms: i32,
         /// The leader's answer.
         valid: Option<bool>,

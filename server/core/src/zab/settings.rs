@@ -84,7 +84,6 @@ pub struct Recovered {
 /// The identity of a replica.
 #[derive(Clone, Debug)]
 pub struct ZabIdentity {
-    /// The server id.
     pub id: ServerId,
     /// The committed configuration.
     pub ensemble: Ensemble,

@@ -16,7 +16,6 @@ use crate::tools::progress::Progress;
 /// Bytes read at once.
 const CHUNK_LENGTH: usize = 1 << 20;
 
-/// An unusable file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("cannot read {}: {source}", file.display())]

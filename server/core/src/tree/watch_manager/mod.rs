@@ -28,7 +28,6 @@ const PATH_LENGTH_OF_ONE: usize = 256;
 /// [`WatchManager::remove_watcher`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WatcherId {
-    /// The connection.
     pub connection: u64,
     /// The number of the client's address. Small numbers, which are reused.
     pub address: u32,
