@@ -8,6 +8,7 @@
 // These macros panic if the output cannot be written. Use `program::output` and `program::log`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod calendar;
 pub mod client;
 pub mod credential;
 pub mod duration;

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::unistd::{User, geteuid};
 use serde::Serialize;
+use znodefs::calendar::format_time;
 use znodefs::program::log::{LineLog, LogTarget};
 
 use crate::clock::Clock;
-use crate::tools::timestamp;
 
 /// Where to write the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl AuditLog {
 
     pub fn write(&self, entry: &AuditEntry<'_>) {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
-        let time = timestamp::readable(self.clock.wall_ms());
+        let time = format_time(self.clock.wall_ms());
         // No field can fail to be encoded.
         if let Ok(mut line) = serde_json::to_vec(&AuditLine { number, time, entry }) {
             line.push(b'\n');

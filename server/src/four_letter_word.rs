@@ -327,26 +327,10 @@ fn java_date(wall_ms: i64) -> String {
     const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let seconds = wall_ms.max(0) as usize / 1000;
-    let (mut day, second) = (seconds / 86_400, seconds % 86_400);
-    let weekday = DAYS[day % 7];
-    let mut year = 1970;
-    let is_leap = |year: usize| {
-        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-    };
-    while day >= 365 + usize::from(is_leap(year)) {
-        day -= 365 + usize::from(is_leap(year));
-        year += 1;
-    }
-    let february = 28 + usize::from(is_leap(year));
-    let lengths = [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let mut month = 0;
-    while day >= lengths[month] {
-        day -= lengths[month];
-        month += 1;
-    }
-    let (hour, minute) = (second / 3600, second / 60 % 60);
-    let (month, day, second) = (MONTHS[month], day + 1, second % 60);
+    let wall_ms = wall_ms.max(0);
+    let (year, month, day) = znodefs::calendar::date(wall_ms);
+    let (hour, minute, second, _) = znodefs::calendar::time_of_day(wall_ms);
+    let (weekday, month) = (DAYS[(wall_ms / 86_400_000 % 7) as usize], MONTHS[month as usize - 1]);
     format!("{weekday} {month} {day:02} {hour:02}:{minute:02}:{second:02} UTC {year}")
 }
 

@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use znodefs::wire::watch::put_notification;
 use znodefs::wire::{
-    AddWatchMode, Decoder, Encode, Request, RequestHeader, WatchSets, WatcherType, put_frame,
+    AddWatchMode, Decoder, Encode, Request, RequestHeader, WatchSets, WatcherType,
 };
 use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::WatchManager;
@@ -231,7 +232,11 @@ pub fn answer(
     match &decoded {
         Request::SetWatches(sets) | Request::SetWatches2(sets) => {
             let Some(watches) = watches else { return Ok(()) };
-            let tell = &mut |event_type, path: &str| put_notification(outbox, event_type, path);
+            let tell = &mut |event_type, path: &str| {
+                let mut frame = BytesMut::new();
+                put_notification(&mut frame, Zxid(-1), event_type, path);
+                outbox.put_event(&frame);
+            };
             watches.set_watches(tree, watcher, sets, tell);
             if request.xid != WATCHES_PART_XID {
                 outbox.put_reply(request.xid, zxid, |_| Ok(()));
@@ -350,15 +355,4 @@ fn change_watches(
         }
         _ => Err(ErrorCode::Unimplemented),
     }
-}
-
-/// Sends an event that `setWatches` triggered.
-fn put_notification(outbox: &mut Outbox, event_type: znodefs::wire::EventType, path: &str) {
-    use znodefs::wire::{KeeperState, ReplyHeader, watch::put_watcher_event, xid};
-    let mut frame = bytes::BytesMut::new();
-    put_frame(&mut frame, |out| {
-        ReplyHeader { xid: xid::NOTIFICATION, zxid: Zxid(-1), error: 0 }.encode(out);
-        put_watcher_event(out, event_type, KeeperState::SYNC_CONNECTED, path);
-    });
-    outbox.put_event(&frame);
 }

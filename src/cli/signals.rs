@@ -8,6 +8,7 @@ use std::task::Poll;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, killpg, raise, sigaction};
 use nix::unistd::getpgrp;
 use tokio::signal::unix::{self, SignalKind};
+use znodefs::program::is_ignored;
 
 use super::failure::Failure;
 
@@ -69,15 +70,6 @@ impl Signals {
 
 pub fn is_terminating(signal: Signal) -> bool {
     matches!(signal, Signal::SIGINT | Signal::SIGTERM | Signal::SIGHUP | Signal::SIGQUIT)
-}
-
-fn is_ignored(signal: Signal) -> bool {
-    let mut action = std::mem::MaybeUninit::<libc::sigaction>::uninit();
-    // SAFETY: with no new action, sigaction only fills in the old one.
-    unsafe {
-        libc::sigaction(signal as i32, std::ptr::null(), action.as_mut_ptr()) == 0
-            && action.assume_init().sa_sigaction == libc::SIG_IGN
-    }
 }
 
 fn with_disposition(signal: Signal, handler: SigHandler, work: impl FnOnce()) {

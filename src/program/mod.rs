@@ -10,3 +10,13 @@ pub mod memory;
 pub mod output;
 pub mod packaging;
 pub mod service_manager;
+
+/// Returns whether this process ignores a signal, for example because nohup(1) started it.
+pub fn is_ignored(signal: nix::sys::signal::Signal) -> bool {
+    let mut action = std::mem::MaybeUninit::<libc::sigaction>::uninit();
+    // SAFETY: with no new action, sigaction only fills in the old one.
+    unsafe {
+        libc::sigaction(signal as i32, std::ptr::null(), action.as_mut_ptr()) == 0
+            && action.assume_init().sa_sigaction == libc::SIG_IGN
+    }
+}

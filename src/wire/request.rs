@@ -323,7 +323,7 @@ pub(super) fn is_in_multi(op_code: OpCode) -> bool {
 
 /// Appends the header that precedes each operation of a `multi` and follows the last one
 /// (`MultiHeader`).
-pub(super) fn put_multi_header(out: &mut BytesMut, op_code: i32, done: bool, error: i32) {
+pub fn put_multi_header(out: &mut BytesMut, op_code: i32, done: bool, error: i32) {
     out.put_i32(op_code);
     put_boolean(out, done);
     out.put_i32(error);

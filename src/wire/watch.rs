@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::jute::{Decoder, Encode, WireError, put_ustring};
-use crate::zxid::Zxid;
+use crate::{ReplyHeader, Zxid, put_frame, xid};
 
 /// The type of an event (`Watcher.Event.EventType`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -87,6 +87,14 @@ impl Encode for WatchedEvent {
     fn encode(&self, out: &mut BytesMut) {
         put_watcher_event(out, self.event_type, self.state, &self.path);
     }
+}
+
+/// Appends the frame that notifies a connected client of an event.
+pub fn put_notification(out: &mut BytesMut, zxid: Zxid, event: EventType, path: &str) {
+    put_frame(out, |out| {
+        ReplyHeader { xid: xid::NOTIFICATION, zxid, error: 0 }.encode(out);
+        put_watcher_event(out, event, KeeperState::SYNC_CONNECTED, path);
+    });
 }
 
 /// Appends a `WatcherEvent` record.

@@ -4,6 +4,7 @@ use std::io;
 
 use nix::sys::signal::{SigHandler, Signal};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
+use znodefs::program::is_ignored;
 
 pub struct StopSignals {
     terminate: SignalStream,
@@ -46,15 +47,5 @@ impl StopSignals {
             _ = self.interrupt.recv() => "SIGINT",
             _ = hangup => "SIGHUP",
         }
-    }
-}
-
-/// Returns whether the parent process has a signal ignored, as nohup(1) does.
-fn is_ignored(signal: Signal) -> bool {
-    // SAFETY: zero is a valid sigaction; the call only reads the present disposition into it.
-    unsafe {
-        let mut present: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(signal as libc::c_int, std::ptr::null(), &raw mut present) == 0
-            && present.sa_sigaction == libc::SIG_IGN
     }
 }

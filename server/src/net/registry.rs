@@ -27,7 +27,7 @@ struct RegistryState {
     /// The connections without a ConnectRequest, oldest first.
     waiting: BTreeMap<ConnectionId, Arc<Connection>>,
     addresses: HashMap<IpAddr, Address>,
-    free_address_numbers: Vec<u32>,
+    address_numbers: slab::Slab<()>,
     last_id: u64,
     stopped: bool,
 }
@@ -143,11 +143,8 @@ impl ConnectionRegistry {
 impl RegistryState {
     /// Counts a connection from an address and returns the number and the buffers of the address.
     fn join_address(&mut self, address: IpAddr, buffers: &Buffers) -> (u32, AddressBuffers) {
-        let next = self.addresses.len() as u32;
-        let free = &mut self.free_address_numbers;
         let address = self.addresses.entry(address).or_insert_with(|| {
-            // Without free numbers, the next one equals the number of addresses.
-            let number = free.pop().unwrap_or(next);
+            let number = self.address_numbers.insert(()) as u32;
             Address { number, connections: 0, buffers: buffers.for_address() }
         });
         address.connections += 1;
@@ -163,7 +160,7 @@ impl RegistryState {
         if let Some(address) = self.addresses.get_mut(&ip) {
             address.connections -= 1;
             if address.connections == 0 {
-                self.free_address_numbers.push(address.number);
+                self.address_numbers.remove(address.number as usize);
                 self.addresses.remove(&ip);
             }
         }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
 use tracing::warn;
-use znodefs::wire::watch::put_watcher_event;
-use znodefs::wire::{Encode, KeeperState, ReplyHeader, put_frame, xid};
+use znodefs::wire::watch::put_notification;
 use znodefs::{ErrorCode, OpCode, Permissions, Zxid};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{Applied, DataTree, TreeEvent, access, put_reply};
@@ -175,7 +174,7 @@ impl Replica {
                     return;
                 };
                 if frame.is_empty() {
-                    put_notification(&mut frame, &event);
+                    put_notification(&mut frame, event.zxid, event.event_type, event.path);
                 }
                 let mut outbox = connection.outbox();
                 if access::is_allowed(event.acl, Permissions::READ, &outbox.identities) {
@@ -265,11 +264,4 @@ impl Replica {
             }
         }
     }
-}
-
-fn put_notification(frame: &mut BytesMut, event: &TreeEvent<'_>) {
-    put_frame(frame, |out| {
-        ReplyHeader { xid: xid::NOTIFICATION, zxid: event.zxid, error: 0 }.encode(out);
-        put_watcher_event(out, event.event_type, KeeperState::SYNC_CONNECTED, event.path);
-    });
 }

@@ -15,7 +15,7 @@ use znodefs_core::tree::DataTree;
 
 use super::credentials::CredentialArguments;
 use super::download;
-use super::error::ToolError;
+use super::error::{ToolError, cannot_write};
 use super::location::{Location, LocationDisks};
 use super::online_restore::{self, RestoreTarget};
 use super::plan::{RepairAction, RepairPlan, plan};
@@ -245,10 +245,6 @@ fn write_via(
     let made = disk.path_of(&snapshot_name(tree.last_applied()));
     // Unlike a rename, a link never overwrites a file.
     std::fs::hard_link(&made, file).map_err(failed)
-}
-
-fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
-    ToolError::Failed(format!("cannot write {}: {error}", file.display()))
 }
 
 /// Reads a whole backup.

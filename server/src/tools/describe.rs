@@ -5,11 +5,10 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
+use znodefs::calendar::format_time;
 use znodefs::{Acl, ErrorCode};
 use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
-
-use super::timestamp;
 
 /// Returns the paths that a transaction changes.
 pub fn changed_paths(txn: &Txn) -> Vec<&str> {
@@ -40,7 +39,7 @@ pub fn is_below(path: &str, prefix: &str) -> bool {
 
 /// Formats a transaction as one line.
 pub fn text(txn: &Txn, with_data: bool) -> String {
-    let mut line = format!("{}  {}", txn.zxid, timestamp::readable(txn.time_ms));
+    let mut line = format!("{}  {}", txn.zxid, format_time(txn.time_ms));
     // Writing to a string cannot fail.
     if txn.session_id.0 != 0 {
         let _ = write!(line, "  session {} xid {}", txn.session_id, txn.xid);
@@ -126,7 +125,7 @@ pub fn json(txn: &Txn, with_data: bool) -> Value {
     let mut value = json!({
         "kind": "txn",
         "zxid": txn.zxid.to_string(),
-        "time": timestamp::readable(txn.time_ms),
+        "time": format_time(txn.time_ms),
         "time_ms": txn.time_ms,
         "session": txn.session_id.to_string(),
         "xid": txn.xid,

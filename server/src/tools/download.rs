@@ -14,7 +14,7 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use super::error::ToolError;
+use super::error::{ToolError, cannot_write};
 use super::progress::Progress;
 
 /// Timeout for the response and for each part of it.
@@ -144,8 +144,4 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.part);
     }
-}
-
-fn cannot_write(path: &Path, error: &std::io::Error) -> ToolError {
-    ToolError::Failed(format!("cannot write {}: {error}", path.display()))
 }

@@ -1,6 +1,7 @@
 //! Errors of the tools and their exit codes.
 
 use std::io;
+use std::path::Path;
 
 use crate::persistence::file_disk::FileDiskError;
 use crate::persistence::{DiskError, EpochError, SnapshotError, StorageError};
@@ -33,6 +34,10 @@ impl ToolError {
             ToolError::Output(_) => 1,
         }
     }
+}
+
+pub fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
+    ToolError::Failed(format!("cannot write {}: {error}", file.display()))
 }
 
 impl From<DiskError> for ToolError {

@@ -24,7 +24,7 @@ mod state;
 mod survey;
 #[cfg(test)]
 mod tests;
-pub(crate) mod timestamp;
+mod timestamp;
 mod zookeeper;
 
 use clap::Subcommand;

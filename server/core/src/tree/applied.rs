@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
-use znodefs_wire::jute::{put_boolean, put_ustring};
+use znodefs_wire::jute::put_ustring;
+use znodefs_wire::request::put_multi_header;
 use znodefs_wire::{Acl, ErrorCode, OpCode, Stat, Zxid};
 use znodefs_wire::{Encode, EventType};
 
@@ -70,12 +71,6 @@ pub fn put_reply(txn: &Txn, applied: &Applied, out: &mut BytesMut) -> Result<(),
         _ => {}
     }
     Ok(())
-}
-
-fn put_multi_header(out: &mut BytesMut, op_code: i32, done: bool, error: i32) {
-    out.put_i32(op_code);
-    put_boolean(out, done);
-    out.put_i32(error);
 }
 
 fn put_change(change: &TxnChange, stat: &Stat, out: &mut BytesMut) {

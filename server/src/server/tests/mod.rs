@@ -52,14 +52,9 @@ pub(super) fn config() -> ServerConfig {
 
 /// Returns an environment with reproducible randomness.
 fn repeatable(clock: &Arc<ManualClock>) -> Environment {
-    let state = std::sync::atomic::AtomicU64::new(1);
+    let generator = parking_lot::Mutex::new(fastrand::Rng::with_seed(1));
     let random = move |buffer: &mut [u8]| {
-        for byte in buffer {
-            let next =
-                state.load(std::sync::atomic::Ordering::SeqCst).wrapping_mul(0x5851_f42d_4c95_7f2d);
-            state.store(next.wrapping_add(1), std::sync::atomic::Ordering::SeqCst);
-            *byte = (next >> 33) as u8;
-        }
+        generator.lock().fill(buffer);
         Ok(())
     };
     let clock: Arc<ManualClock> = Arc::clone(clock);

@@ -1,13 +1,13 @@
 //! Lists the znodes of a tree with the sizes of their subtrees.
 
 use serde_json::json;
+use znodefs::calendar::format_time;
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
 
 use super::InspectArguments;
 use super::output::Output;
 use crate::tools::describe::{self, is_below};
 use crate::tools::error::ToolError;
-use crate::tools::timestamp;
 
 /// A znode on the path of the depth-first traversal.
 struct TraversedZnode<'a> {
@@ -107,7 +107,7 @@ fn show(
                 "cversion": stat.cversion, "aversion": stat.aversion,
                 "czxid": stat.czxid.to_string(), "mzxid": stat.mzxid.to_string(),
                 "pzxid": stat.pzxid.to_string(),
-                "ctime": timestamp::readable(stat.ctime), "mtime": timestamp::readable(stat.mtime),
+                "ctime": format_time(stat.ctime), "mtime": format_time(stat.mtime),
                 "children": stat.num_children,
                 "subtree_znodes": subtree.znodes, "subtree_bytes": subtree.bytes,
             });
