@@ -230,7 +230,7 @@ impl<'a> RunningMount<'a> {
                 tracing::info!(mountpoint = %self.mountpoint().display(), "unmounted; exiting");
             }
             reason = self.replica_failed() => {
-                tracing::error!("embedded replica failed: {reason}; exiting");
+                tracing::error!(%reason, "embedded replica failed; exiting");
                 return self.leave(guard).await;
             }
             name = signals.next() => tracing::info!(signal = %name, "unmounting"),
@@ -266,7 +266,7 @@ impl<'a> RunningMount<'a> {
                     tracing::warn!("restarted the guard process, which was killed");
                 }
                 Err(error) => {
-                    tracing::error!("cannot restart the guard process: {error}");
+                    tracing::error!(%error, "cannot restart the guard process");
                     break;
                 }
             }
@@ -327,7 +327,7 @@ impl<'a> RunningMount<'a> {
                 Err(UnmountError::NotMounted) => return Unmounted::InUse,
                 Err(UnmountError::Busy) => {}
                 Err(UnmountError::Other(reason)) => {
-                    tracing::warn!(path = %self.mountpoint().display(), "cannot unmount: {reason}");
+                    tracing::warn!(path = %self.mountpoint().display(), %reason, "cannot unmount");
                     break;
                 }
             }
@@ -346,7 +346,7 @@ impl<'a> RunningMount<'a> {
             }
             Err(UnmountError::NotMounted) => {}
             Err(error) => {
-                tracing::error!(path = %self.mountpoint().display(), "cannot unmount: {error}");
+                tracing::error!(path = %self.mountpoint().display(), %error, "cannot unmount");
             }
         }
         Unmounted::InUse
@@ -450,7 +450,7 @@ fn servers_of(replica: &EmbeddedReplica) -> ConnectString {
 
 async fn within_limit<T>(what: &str, step: impl Future<Output = T>) {
     if tokio::time::timeout(STOP_STEP_LIMIT, step).await.is_err() {
-        tracing::warn!(timeout = ?STOP_STEP_LIMIT, "{what} timed out");
+        tracing::warn!(step = what, timeout = ?STOP_STEP_LIMIT, "shutdown step timed out");
     }
 }
 

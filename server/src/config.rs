@@ -314,9 +314,9 @@ impl ServerConfig {
         match std::fs::remove_file(path) {
             Ok(()) => info!(path = %path.display(), "removed marker file: the replica has data"),
             Err(error) => warn!(
-                "cannot remove {}: {error}; remove it manually, otherwise this replica votes even \
-                 after losing its data",
-                path.display()
+                path = %path.display(), %error,
+                "cannot remove marker file; remove it manually, otherwise this replica votes even \
+                 after losing its data"
             ),
         }
     }

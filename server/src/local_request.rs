@@ -219,7 +219,9 @@ pub fn answer(
     let decoded = match Request::decode(op_code, &mut Decoder::new(&request.body)) {
         Ok(decoded) => decoded,
         Err(error) => {
-            tracing::debug!(client = %connection.peer, operation = op_code.name(), "malformed request: {error}");
+            tracing::debug!(
+                client = %connection.peer, operation = op_code.name(), %error, "malformed request"
+            );
             outbox.put_reply(request.xid, zxid, |_| Err(ErrorCode::MarshallingError));
             return Ok(());
         }

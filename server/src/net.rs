@@ -61,7 +61,7 @@ async fn accept(listener: Arc<TcpListener>, security: PortSecurity, shared: Arc<
                 }
             }
             Err(error) => {
-                warn!("cannot accept a client connection: {error}");
+                warn!(%error, "cannot accept a client connection");
                 // Usually there are no file descriptors left. The pause prevents a busy loop.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -82,7 +82,7 @@ async fn admit_user(
         Ok(true) => admit(&shared, stream, security, peer).await,
         Ok(false) => debug!(client = %peer, user, "rejected connection of another user"),
         Err(error) => {
-            warn!(client = %peer, "rejected connection: cannot determine its user: {error}")
+            warn!(client = %peer, %error, "rejected connection: cannot determine its user")
         }
     }
 }
@@ -120,7 +120,7 @@ async fn admit(
     match admitted {
         Ok(connection) => {
             if let Err(error) = stream.set_nodelay(true) {
-                debug!(client = %peer, "cannot set TCP_NODELAY: {error}");
+                debug!(client = %peer, %error, "cannot set TCP_NODELAY");
             }
             let serving = connection_task::serve(Arc::clone(shared), connection, stream, security);
             tokio::spawn(async move {

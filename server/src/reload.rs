@@ -95,8 +95,8 @@ fn watch<T: Send + Sync + 'static>(watched: Watched, target: Weak<Reloaded<T>>) 
                 drop(watcher);
             }
             Err(error) => warn!(
-                "cannot watch the files with {what} ({setting}): {error}; restart the replica after changing \
-                 them"
+                %setting, %error,
+                "cannot watch the files with {what}; restart the replica after changing them"
             ),
         }
     })
@@ -137,7 +137,7 @@ async fn reload_on<T: Send + Sync + 'static>(
         let Some(target) = target.upgrade() else { return };
         match target.reload() {
             Ok(()) => info!("reloaded {what} for new connections"),
-            Err(error) => warn!("cannot reload {what}, keeping the current ones: {error}"),
+            Err(error) => warn!(%error, "cannot reload {what}, keeping the current ones"),
         }
     }
 }

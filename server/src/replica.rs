@@ -293,7 +293,7 @@ impl Replica {
                 info!(%zxid, "wrote snapshot");
             }
             Err(reason) => {
-                error!("cannot write a snapshot, keeping the log and retrying later: {reason}");
+                error!(%reason, "cannot write a snapshot, keeping the log and retrying later");
                 // An immediate retry would probably fail too.
                 self.snapshots.txns = self.snapshots.txns_due / 2;
                 self.snapshots.bytes = self.snapshots.bytes_due / 2;

@@ -74,7 +74,9 @@ impl ClientTls {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         match configuration(&self.files) {
             Ok(config) => *current = Arc::new(config),
-            Err(error) => tracing::warn!("{error}; using the certificates loaded before"),
+            Err(error) => tracing::warn!(
+                %error, "cannot reload certificates, keeping the current ones"
+            ),
         }
         Arc::clone(&current)
     }

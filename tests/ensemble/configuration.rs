@@ -36,7 +36,7 @@ fn members_without_client_addresses_in_their_lines_serve_clients() {
     }
     for id in 1..=3 {
         wait_until("the configuration is committed", SERVICE_LIMIT, || {
-            ensemble.log_text(id).contains(" committed: ")
+            ensemble.log_text(id).contains("configuration committed")
         });
         ensemble.wait_until_serving(id);
         let log = ensemble.log_text(id);

@@ -282,12 +282,12 @@ fn a_crash_between_proposal_and_commit_of_a_reconfiguration_is_resolved() {
     let logged = |ensemble: &Ensemble, id: u8, text: &str| {
         wait_until(text, SERVICE_LIMIT, || ensemble.log_text(id).contains(text));
     };
-    logged(&ensemble, 1, " proposed: server.1=");
+    logged(&ensemble, 1, " proposed members=server.1=");
     ensemble.kill(1);
     ensemble.process(2).signal(Signal::SIGCONT);
     assert!(runtime.block_on(pending).expect("no panic").is_err());
     ensemble.start_member_knowing(1, &[1], &[]);
-    logged(&ensemble, 1, "may be uncommitted: server.1=");
+    logged(&ensemble, 1, "may be uncommitted members=server.1=");
     for id in [1, 2] {
         ensemble.wait_until_serving(id);
     }
@@ -313,7 +313,7 @@ fn one_of_two_concurrent_reconfigurations_is_rejected() {
     ensemble.process(2).signal(Signal::SIGSTOP);
     let first = runtime.spawn(async move { first.reconfig(Some(&line), None, None, None).await });
     wait_until("the first is proposed", SERVICE_LIMIT, || {
-        ensemble.log_text(1).contains(" proposed: server.1=")
+        ensemble.log_text(1).contains(" proposed members=server.1=")
     });
     let second = runtime.spawn(async move { second.reconfig(None, Some("2"), None, None).await });
     // Replies have the order of the transactions.

@@ -44,7 +44,7 @@ fn wait_until_said(ensemble: &Ensemble, id: u8, admin_port: u16, words: &str) {
         ensemble
             .log_text(id)
             .lines()
-            .any(|line| line.contains("not serving clients: ") && line.contains(words))
+            .any(|line| line.contains("not serving clients reason=") && line.contains(words))
     });
 }
 

@@ -331,14 +331,14 @@ impl GuardSession {
             match kernel_mount::unmount(&self.mountpoint, identity, true) {
                 Ok(()) => {
                     tracing::warn!(
-                        process = %dead,
-                        "mount process died; the next access to {place} mounts it again"
+                        process = %dead, mountpoint = %place,
+                        "mount process died; the next access mounts it again"
                     )
                 }
                 Err(error) => {
                     tracing::error!(
-                        process = %dead,
-                        "mount process died; cannot unmount {place}: {error}"
+                        process = %dead, mountpoint = %place, %error,
+                        "mount process died; cannot unmount"
                     );
                 }
             }
@@ -351,8 +351,9 @@ impl GuardSession {
             tracing::warn!(mountpoint = %place, %error, "cannot notify inotify watchers");
         }
         tracing::error!(
-            "mount process {dead} died; {place} fails with ENOTCONN until znode-mount is started \
-             again (remove the mount with fusermount3 -u {place})"
+            process = %dead, mountpoint = %place,
+            "mount process died; access fails with ENOTCONN until znode-mount is started again \
+             (remove the mount with fusermount3 -u)"
         );
     }
 

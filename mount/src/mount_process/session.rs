@@ -69,8 +69,9 @@ pub async fn watch_everything(client: &Client) -> bool {
             continue;
         }
         tracing::warn!(
+            %error,
             "the servers do not support persistent watches (ZooKeeper 3.6 and newer do): caching \
-             and inotify events for remote changes are disabled: {error}"
+             and inotify events for remote changes are disabled"
         );
         return false;
     }

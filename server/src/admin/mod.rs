@@ -75,8 +75,12 @@ pub(crate) fn start(
 ) -> JoinHandle<()> {
     if let Ok(address) = listener.local_addr() {
         match offer {
-            Offer::Everything => info!("admin server listening on http://{address}/commands"),
-            Offer::Metrics => info!("serving metrics on http://{address}/metrics"),
+            Offer::Everything => info!(
+                url = %format_args!("http://{address}/commands"), "admin server listening"
+            ),
+            Offer::Metrics => info!(
+                url = %format_args!("http://{address}/metrics"), "serving metrics"
+            ),
         }
     }
     let admin = Arc::new(Admin { shared, offer, backups: Arc::new(Semaphore::new(1)) });
@@ -90,7 +94,7 @@ pub(crate) fn start(
                     newcomers.add(tokio::spawn(serving).abort_handle(), downloads);
                 }
                 Err(error) => {
-                    warn!("cannot accept an HTTP connection: {error}");
+                    warn!(%error, "cannot accept an HTTP connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -109,7 +113,7 @@ async fn serve(admin: Arc<Admin>, stream: TcpStream, peer: SocketAddr, downloads
         .serve_connection(TokioIo::new(stream), answer)
         .await;
     if let Err(error) = served {
-        debug!(%peer, "admin connection failed: {error}");
+        debug!(%peer, %error, "admin connection failed");
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) async fn answer(
     let (file, backup) = match made {
         Ok(Ok(made)) => made,
         Ok(Err(reason)) => {
-            warn!(client = %peer.ip(), "cannot create backup: {reason}");
+            warn!(client = %peer.ip(), %reason, "cannot create backup");
             return failure(StatusCode::INTERNAL_SERVER_ERROR, COMMAND, &reason);
         }
         Err(error) => {

@@ -303,7 +303,7 @@ impl MemberDisk {
         disks.into_iter().all(|disk| match test_space(disk, bytes) {
             Ok(()) => true,
             Err(error) => {
-                debug!("disk still full: {error}");
+                debug!(%error, "disk still full");
                 false
             }
         })
@@ -384,7 +384,7 @@ impl MemberDisk {
         // On the log thread, since the disk may block.
         backend.log().barrier(Box::new(move || {
             if let Err(error) = file.lock().write(committed) {
-                debug!("cannot record the last committed transaction: {error}");
+                debug!(%error, "cannot record the last committed transaction");
             }
             Ok(())
         }));

@@ -298,7 +298,7 @@ impl Driver {
                     self.step(zab::Event::Notification { from: peer, notification })
                 }
                 Err(error) => {
-                    warn!(%peer, "invalid election notification: {error}");
+                    warn!(%peer, %error, "invalid election notification");
                     self.io.break_link(peer, "invalid election notification");
                     Ok(())
                 }
@@ -318,7 +318,7 @@ impl Driver {
                 self.step(zab::Event::Connected { connection, peer, outgoing })
             }
             PortEvent::ConnectFailed { peer, reason } => {
-                debug!(%peer, "cannot connect to the leader: {reason}");
+                debug!(%peer, %reason, "cannot connect to the leader");
                 self.waiting.not_reached(peer, reason);
                 self.step(zab::Event::ConnectFailed { peer })
             }
@@ -447,7 +447,7 @@ impl Driver {
     /// Closes a connection after a protocol violation.
     fn reject(&mut self, connection: u64, reason: &str) -> CoreResult {
         let Some(closed) = self.connections.remove(&connection) else { return Ok(()) };
-        warn!(peer = %closed.peer, "closed quorum connection: {reason}");
+        warn!(peer = %closed.peer, %reason, "closed quorum connection");
         self.io.disconnect(connection);
         self.forget_snapshot(connection);
         self.step(zab::Event::Disconnected(PeerConnectionId(connection)))

@@ -66,7 +66,7 @@ fn read(reader: &LogReader, from: Zxid, through: Zxid) -> LogRead {
         Ok((after, entries)) => LogRead::Entries { after, entries },
         Err(LogError::NotReachingBack { .. }) => LogRead::Unavailable,
         Err(error) => {
-            warn!("cannot read the log for a learner, sending a snapshot instead: {error}");
+            warn!(%error, "cannot read the log for a learner, sending a snapshot instead");
             LogRead::Unavailable
         }
     }

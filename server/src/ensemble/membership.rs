@@ -36,7 +36,7 @@ pub(super) fn read_configuration(entry: &LogEntry) -> Option<Ensemble> {
 fn parse_ensemble(version: Zxid, lines: &str) -> Ensemble {
     let members = parse_members(lines).unwrap_or_else(|error| {
         // Unexpected, since the request processor validated it.
-        warn!(%version, "invalid configuration: {error}");
+        warn!(%version, %error, "invalid configuration");
         Vec::new()
     });
     membership::ensemble(version, &members)
@@ -108,16 +108,14 @@ pub(super) fn recover(
     let proposed = last.filter(|last| last.version > committed.version);
     if committed.version > Zxid::ZERO && committed.description() != lines.description() {
         info!(
-            "using configuration {:x} instead of the server lines: {}",
-            committed.version.0,
-            one_line(&committed)
+            members = %one_line(&committed), version = %committed.version,
+            "using the stored configuration instead of the server lines"
         );
     }
     if let Some(proposed) = &proposed {
         info!(
-            "configuration {:x} in the log may be uncommitted: {}",
-            proposed.version.0,
-            one_line(proposed)
+            members = %one_line(proposed), version = %proposed.version,
+            "configuration in the log may be uncommitted"
         );
     }
     Ok(RecoveredMembership { committed, proposed })

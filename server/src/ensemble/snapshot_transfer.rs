@@ -110,7 +110,7 @@ impl SnapshotTransfer {
         match encoded {
             Ok(payload) => NextMessage::Message(payload),
             Err(error) => {
-                warn!("cannot encode a snapshot block: {error}");
+                warn!(%error, "cannot encode a snapshot block");
                 NextMessage::Failed
             }
         }

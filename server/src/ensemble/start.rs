@@ -420,8 +420,8 @@ async fn open_ports(
         && let Some(risk) = risk_of_links(tls.as_deref())
     {
         warn!(
-            "insecure connections between replicas on {}: {risk} (see docs/security.md)",
-            first.ip()
+            address = %first.ip(), reason = %risk,
+            "insecure connections between replicas (see docs/security.md)"
         );
     }
     let election_options = options(Plane::Election, UNSENT_NOTIFICATION_BYTES_MAX);

@@ -173,7 +173,7 @@ impl StorageBackend {
         match self.workers.start_snapshot(task) {
             Ok(thread) => self.snapshot = thread,
             // Dropping the task has reported the failure to the core.
-            Err(error) => warn!("cannot start a thread for a snapshot: {error}"),
+            Err(error) => warn!(%error, "cannot start a thread for a snapshot"),
         }
     }
 
@@ -183,7 +183,7 @@ impl StorageBackend {
         // On the log thread, since the disk may block.
         self.handle.barrier(Box::new(move || {
             if let Err(error) = write_times_file::write(snapshots.disk(), ensemble_id, &times) {
-                debug!("cannot save the ages of TTL znodes: {error}");
+                debug!(%error, "cannot save the ages of TTL znodes");
             }
             Ok(())
         }));

@@ -337,7 +337,7 @@ pub(super) async fn accept_peers<H: Host>(listener: TcpListener, host: Weak<H>, 
             }
             Err(error) => {
                 // Usually out of file descriptors: do not spin.
-                tracing::warn!("cannot accept a connection from a peer: {error}");
+                tracing::warn!(%error, "cannot accept a connection from a peer");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -280,7 +280,7 @@ impl SharedLinks {
             }
         }
         drop(state);
-        tracing::info!(peer = %peer_id, plane = %self.endpoint.options.plane, "link lost: {reason}");
+        tracing::info!(peer = %peer_id, plane = %self.endpoint.options.plane, %reason, "link lost");
         sink(LinkEvent::Lost { peer: peer_id, reason });
     }
 }
@@ -319,7 +319,7 @@ async fn dial_peer(
                     // Only the replica that dials first logs it.
                     if delay.is_none() {
                         let plane = shared.endpoint.options.plane;
-                        tracing::warn!(peer = %peer, %plane, "cannot connect to peer: {reason}");
+                        tracing::warn!(peer = %peer, %plane, %reason, "cannot connect to peer");
                     }
                     last_error.clone_from(&reason);
                     (shared.sink)(LinkEvent::NotReached { peer, reason });

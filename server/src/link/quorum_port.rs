@@ -239,7 +239,7 @@ impl SharedPort {
         let reason = running.await.unwrap_or_else(|error| error.to_string());
         queue.close(&reason);
         self.state.lock().connections.remove(&connection);
-        tracing::debug!(peer = %peer, connection, "quorum connection ended: {reason}");
+        tracing::debug!(peer = %peer, connection, %reason, "quorum connection ended");
         (self.sink)(PortEvent::Disconnected { connection, reason });
     }
 }

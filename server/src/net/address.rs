@@ -77,7 +77,7 @@ pub async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
                 return found;
             }
             Err(error) if attempt % ATTEMPTS_PER_LINE == 0 => {
-                warn!(%host, "cannot resolve own host name: {error}; retrying");
+                warn!(%host, %error, "cannot resolve own host name; retrying");
             }
             Err(_) => {}
         }
@@ -102,7 +102,7 @@ pub async fn resolve_to_listen(
             Some(failure) if retries.is_some_and(|retries| attempt >= retries) => {
                 return Err(failure);
             }
-            Some((address, error)) => warn!(%address, "cannot listen: {error}; retrying"),
+            Some((address, error)) => warn!(%address, %error, "cannot listen; retrying"),
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

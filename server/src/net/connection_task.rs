@@ -97,9 +97,9 @@ fn log_ending(client: &ClientConnection, ending: &Result<(), CloseReason>) {
             }
             debug!(client = %peer, "disconnected");
         }
-        Err(CloseReason::Socket(error)) => debug!(client = %peer, "disconnected: {error}"),
+        Err(CloseReason::Socket(error)) => debug!(client = %peer, %error, "disconnected"),
         Err(ending @ CloseReason::NoConnectRequest(_)) => {
-            info!(client = %peer, "closed connection: {ending}");
+            info!(client = %peer, reason = %ending, "closed connection");
         }
         // Without the port, so that repeated warnings about the same program are suppressed.
         Err(ending) => shared.complain(&format!("closed connection from {}: {ending}", peer.ip())),

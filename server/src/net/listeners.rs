@@ -32,7 +32,7 @@ impl Listeners {
             task.abort();
             // The aborted task may drop its listener later.
             if let Err(error) = SockRef::from(&**listener).shutdown(Shutdown::Both) {
-                debug!("client port {port}: {error}");
+                debug!(%port, %error, "cannot shut down client port");
             }
         }
         !ending.is_empty()

@@ -164,7 +164,7 @@ impl Login {
         match accepted {
             Ok(token) => put_token(outbox, xid, token.as_deref(), None),
             Err(reason) => {
-                warn!(client = %connection.peer, "SASL login failed: {reason}");
+                warn!(client = %connection.peer, %reason, "SASL login failed");
                 shared.note_failed_authentication(connection.peer.ip());
                 if settings.allow_failed_sasl && !settings.requires_sasl() {
                     return put_token(outbox, xid, None, None);

@@ -161,13 +161,13 @@ fn make_private(directory: &Path) {
         }
         Ok(())
     });
-    let shown = directory.display();
     if let Err(error) = restricted {
         warn!(
-            "cannot restrict the permissions of {shown}: {error}; other users may be able to read it"
+            path = %directory.display(), %error,
+            "cannot restrict the permissions of a directory; other users may be able to read it"
         );
     } else if changed > 0 {
-        info!(path = %shown, %changed, "removed the access of other users");
+        info!(path = %directory.display(), %changed, "removed the access of other users");
     }
 }
 

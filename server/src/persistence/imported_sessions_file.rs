@@ -36,7 +36,7 @@ pub fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<ImportedSessions
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = &sessions {
-        warn!("sessions created by ZooKeeper cannot continue: {error}");
+        warn!(%error, "sessions created by ZooKeeper cannot continue");
     }
     sessions.ok()
 }

@@ -294,7 +294,7 @@ impl LogWorker {
     }
 
     fn fail(&self, error: LogThreadError) {
-        error!("transaction log failed: {error}");
+        error!(%error, "transaction log failed");
         self.report(LogEvent::Failed(error));
     }
 
@@ -446,7 +446,7 @@ impl LogWorker {
     pub fn close(self) {
         if let Err(error) = self.log.close() {
             // Harmless: everything acknowledged is durable.
-            warn!("cannot mark the clean shutdown in the transaction log: {error}");
+            warn!(%error, "cannot mark the clean shutdown in the transaction log");
         }
         (self.on_event)(LogEvent::Closed, true);
     }

@@ -51,7 +51,7 @@ fn oldest_to_keep(
         match snapshots.verify(&info) {
             Ok(()) => whole += 1,
             Err(error @ SnapshotError::Damaged { .. }) => {
-                warn!("ignoring a damaged snapshot when purging: {error}");
+                warn!(%error, "ignoring a damaged snapshot when purging");
             }
             Err(error) => return Err(error),
         }

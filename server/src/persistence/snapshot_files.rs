@@ -54,7 +54,7 @@ impl SnapshotFiles {
             match self.open_named(&name) {
                 Ok(reader) => found.push(reader.info().clone()),
                 Err(error @ SnapshotError::Damaged { .. }) => {
-                    warn!("ignoring a damaged snapshot: {error}")
+                    warn!(%error, "ignoring a damaged snapshot")
                 }
                 // Purged since the listing.
                 Err(SnapshotError::Disk(error)) if error.is_not_found() => {}

@@ -147,7 +147,7 @@ impl Storage {
         let checked = self.check_committed();
         let Some(parts) = &mut self.parts else { return Ok(false) };
         if let Err(lost) = checked {
-            error!("{lost}; this replica does not vote until it has caught up");
+            error!(reason = %lost, "this replica does not vote until it has caught up");
             parts.epochs.distrust()?;
         } else if parts.epochs.distrusted() > Epoch(0) {
             warn!(
@@ -245,7 +245,7 @@ impl Storage {
         match log_location::record(&*self.data, &*self.log_disk, ensemble_id) {
             // The replica can still serve reads, and the next start retries.
             Err(StorageError::Disk(error)) if error.is_full_before_change() => {
-                warn!("cannot record the location of the transaction log: {error}");
+                warn!(%error, "cannot record the location of the transaction log");
             }
             recorded => recorded?,
         }
@@ -277,8 +277,7 @@ pub fn restore<T>(
                 return Ok(Some((info.zxid, state)));
             }
             Err(error) => warn!(
-                file = %info.name,
-                "cannot restore snapshot, trying an older one: {error}"
+                file = %info.name, %error, "cannot restore snapshot, trying an older one"
             ),
         }
     }
@@ -382,7 +381,7 @@ fn choose_generation(snapshots: &SnapshotFiles) -> Result<u64, StorageError> {
         match snapshots.verify(info) {
             Ok(()) => return Ok(info.generation),
             Err(error @ SnapshotError::Damaged { .. }) => {
-                warn!("renaming a damaged snapshot: {error}");
+                warn!(%error, "renaming a damaged snapshot");
                 snapshots.move_away(info)?;
             }
             Err(error) => return Err(error.into()),

@@ -386,7 +386,7 @@ impl TxnLog {
         {
             // Zeros after the last record are harmless.
             if let Err(error) = active.file.set_length(active.end) {
-                warn!("cannot free the unused space of a log segment: {error}");
+                warn!(%error, "cannot free the unused space of a log segment");
             }
         }
     }

@@ -34,7 +34,7 @@ pub fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<SavedWriteTimes>
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = &times {
-        warn!("TTLs of all znodes start over: {error}");
+        warn!(%error, "TTLs of all znodes start over");
     }
     times.ok()
 }

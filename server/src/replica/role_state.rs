@@ -395,7 +395,7 @@ impl Replica {
                 self.make_transaction(&tree, server, &request, &identities, effects);
             }
             Err(error) => {
-                warn!(peer = %from, "ignored a malformed request from another replica: {error}");
+                warn!(peer = %from, %error, "ignored a malformed request from another replica");
             }
         }
     }

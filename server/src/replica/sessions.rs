@@ -191,7 +191,7 @@ impl Replica {
         reason: &str,
         effects: &mut Effects,
     ) {
-        info!(client = %connection.peer, session = %session_id, "rejected session: {reason}");
+        info!(client = %connection.peer, session = %session_id, %reason, "rejected session");
         // The flag in the reply is the mode of this replica, not that of the client.
         let read_only = read_only.map(|_| self.is_read_only());
         let mut outbox = connection.outbox();

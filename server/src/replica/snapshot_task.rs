@@ -148,6 +148,6 @@ impl Drop for SnapshotTask {
 /// retries.
 pub fn purge_old(snapshots: &SnapshotFiles, log: &LogReader, snapshots_kept: usize) {
     if let Err(error) = purge(snapshots, log, snapshots_kept) {
-        warn!("cannot remove old snapshots and logs: {error}");
+        warn!(%error, "cannot remove old snapshots and logs");
     }
 }

@@ -188,11 +188,11 @@ fn check_own(
             // one.
             Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 tracing::warn!(
-                    "{}={}: the certificate is not signed by an authority in {}; replicas with the \
-                     same trust store will reject this one",
-                    files.key_store.named_by,
-                    files.key_store.path.display(),
-                    files.trust_store.path.display()
+                    setting = %files.key_store.named_by,
+                    key_store = %files.key_store.path.display(),
+                    trust_store = %files.trust_store.path.display(),
+                    "the certificate is not signed by an authority in the trust store; replicas \
+                     with the same trust store will reject this one"
                 );
                 return Ok(());
             }

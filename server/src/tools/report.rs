@@ -36,7 +36,7 @@ pub fn end(is_output_only: bool) -> Result<(), ToolError> {
         true => Err(error),
         false => {
             if error.code() != 0 {
-                tracing::warn!("the command succeeded, but its output is incomplete: {error}");
+                tracing::warn!(%error, "the command succeeded, but its output is incomplete");
             }
             Ok(())
         }

@@ -5,7 +5,7 @@
 //! rate-limited (`limit`).
 //!
 //! Text from clients and peers is sanitized here: control characters are escaped, fields are
-//! truncated to 100 characters and messages to 1000.
+//! truncated to 100 characters and messages and `LONG_FIELDS` to 1000.
 
 mod limit;
 mod queue;
@@ -35,6 +35,9 @@ use sink::LogSink;
 /// The maximum length of a message in characters. Longer than a field, since untrusted text belongs
 /// in fields.
 const MESSAGE_LENGTH_MAX: usize = 1000;
+
+/// Fields that may be as long as a message, since an operator needs their whole text.
+const LONG_FIELDS: [&str; 3] = ["error", "reason", "members"];
 
 /// How long a program waits at exit for the last lines to be written.
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -191,7 +194,9 @@ fn write_field(out: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> f
         name if name.starts_with("log.") => Ok(()),
         name => {
             write!(out, "{name}=")?;
-            write!(Escaper::new(out, FOREIGN_LENGTH_MAX), "{value:?}")
+            let is_long = LONG_FIELDS.contains(&name);
+            let length_max = if is_long { MESSAGE_LENGTH_MAX } else { FOREIGN_LENGTH_MAX };
+            write!(Escaper::new(out, length_max), "{value:?}")
         }
     }
 }

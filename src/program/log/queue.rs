@@ -129,7 +129,7 @@ impl LogQueue {
                         drop(state);
                         if is_first && name != LOG {
                             tracing::error!(
-                                "cannot write to the {name}, its lines are lost: {error}"
+                                %error, "cannot write to the {name}, its lines are lost"
                             );
                         }
                     }

@@ -67,21 +67,24 @@ impl RequestProcessor {
             permitted?;
         }
         let members = view.changed(&request).map_err(|reason| {
-            warn!("reconfiguration rejected: {reason}");
+            warn!(%reason, "reconfiguration rejected");
             ErrorCode::BadArguments
         })?;
         let missing = view.missing(&members);
         if !missing.is_empty() {
             let missing = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             warn!(
-                "reconfiguration rejected: no quorum of the new configuration is up to date: missing \
-                 servers: {missing}"
+                %missing,
+                "reconfiguration rejected: no quorum of the new configuration is up to date"
             );
             return Err(ErrorCode::NewConfigNoQuorum);
         }
         permitted?;
         let lines = member_lines(&members);
-        info!("reconfiguration {} proposed: {}", context.zxid, lines.trim().replace('\n', ", "));
+        info!(
+            members = %lines.trim().replace('\n', ", "), zxid = %context.zxid,
+            "reconfiguration proposed"
+        );
         self.reconfiguring = Some(context.zxid);
         Ok(body(lines, context.zxid))
     }

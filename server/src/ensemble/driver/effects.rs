@@ -114,7 +114,7 @@ impl Driver {
         match effect {
             Effect::ChangeRole { role, reason } => {
                 if self.shared.config.is_member() {
-                    info!("{}: {reason}", describe(role));
+                    info!(role = describe(role), %reason, "role changed");
                 }
                 if role == RoleKind::Looking {
                     self.shared.metrics.elections.add(1);

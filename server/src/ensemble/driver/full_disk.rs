@@ -79,10 +79,10 @@ impl Driver {
         let Some(reason) = self.disk.take_newly_full() else { return Ok(()) };
         self.full_disk.start(self.now.monotonic_ms);
         self.step(zab::Event::DiskFull)?;
-        let needed = SPACE_NEEDED >> 20;
+        let needed_mib = SPACE_NEEDED >> 20;
         match self.replica.refuses_writes() {
-            true => warn!("{reason}; rejecting writes until {needed} MiB are free"),
-            false => warn!("{reason}; leaving the ensemble until {needed} MiB are free"),
+            true => warn!(needed_mib, %reason, "rejecting writes until space is free"),
+            false => warn!(needed_mib, %reason, "leaving the ensemble until space is free"),
         }
         Ok(())
     }

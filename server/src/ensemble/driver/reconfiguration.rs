@@ -56,7 +56,9 @@ impl Driver {
         self.disk
             .save_configuration(committed)
             .map_err(|error| format!("cannot save the configuration: {error}"))?;
-        info!("configuration {:x} committed: {}", committed.version.0, one_line(committed));
+        info!(
+            members = %one_line(committed), version = %committed.version, "configuration committed"
+        );
         match (was_member, is_member) {
             (true, false) if before == Zxid::ZERO => info!(
                 "this replica is not a member yet and follows without a vote: add it with `znode \
@@ -140,7 +142,7 @@ impl Driver {
             // Another name for the same address.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_open => {}
             Err(error) => {
-                warn!(address = %name, "cannot listen on this replica's new address: {error}");
+                warn!(address = %name, %error, "cannot listen on this replica's new address");
                 return;
             }
         }

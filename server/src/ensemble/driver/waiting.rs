@@ -101,7 +101,7 @@ impl Driver {
     pub(super) fn report_waiting(&mut self, waiting: Option<&str>) {
         let is_due = self.waiting.is_due(waiting.is_some(), self.now.monotonic_ms);
         if let Some(waiting) = waiting.filter(|_| is_due) {
-            warn!("not serving clients: {waiting}");
+            warn!(reason = %waiting, "not serving clients");
         }
     }
 }
