@@ -38,11 +38,11 @@ use crate::metadata::permission::ProvedIdentities;
 
 use announced::{Announced, AnnouncedKind, Child};
 use directory_times::DirectoryTimes;
-use echo::{Decided, EchoFilter, Happening, ZnodeChange};
+use echo::{Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
 use expiring::Expiring;
 use inode_table::{Inode, InodeTable, InodeView, Presence, Znode};
 use journal::{Journal, Moment};
-use remote_changes::{Remote, RemoteChanges};
+use remote_changes::{PendingChange, RemoteChanges};
 use replay::{Intent, ReplayStep};
 use value_cache::ValueCache;
 
@@ -180,12 +180,12 @@ impl KernelView {
                 self.echoes.answered(request_id, zxid, &mut decided);
             }
             ViewInput::Reported { event, answered } => {
-                let Some(happening) = Happening::of(event.event_type) else { return };
+                let Some(kind) = ZnodeChangeKind::of(event.event_type) else { return };
                 // An event precedes every reply that shows its change, so the change is newer than
                 // all replies so far.
                 let after = event.zxid.map_or(answered, |zxid| Zxid(zxid.0 - 1));
                 let (path, zxid) = (event.path.clone(), event.zxid);
-                let change = ZnodeChange { path, happening, zxid, after };
+                let change = ZnodeChange { path, kind, zxid, after };
                 self.invalidate(now, &change, effects);
                 // The kernel already knows local changes.
                 if !self.echoes.may_be_own(&change) {
@@ -220,10 +220,10 @@ impl KernelView {
         if !self.is_announcing {
             return;
         }
-        let ZnodeChange { path: znode, happening, zxid, after } = &decided.change;
+        let ZnodeChange { path: znode, kind, zxid, after } = &decided.change;
         if decided.is_own {
             // The kernel has reported it as part of the operation.
-            self.note_own(znode, *happening, zxid.unwrap_or(Zxid::ZERO));
+            self.note_own(znode, *kind, zxid.unwrap_or(Zxid::ZERO));
             self.invalidate_other_names(&decided.change, effects);
         } else if decided.was_uncertain {
             self.invalidate_names(&decided.change, effects);
@@ -231,9 +231,9 @@ impl KernelView {
         // Programs know their own changes.
         let (mut has_room, mut is_due) = (true, !decided.is_own);
         if !decided.is_own && self.concerns(znode) {
-            has_room = self.changes.note(znode, *happening, *zxid, *after);
+            has_room = self.changes.note(znode, *kind, *zxid, *after);
         }
-        if *happening == Happening::Created
+        if *kind == ZnodeChangeKind::Created
             && let Some(parent) = path::parent(znode)
             && (self.inodes.at_path(parent).any(|inode| inode.view.is_leaf())
                 || self
@@ -286,9 +286,9 @@ impl KernelView {
     }
 
     /// Records a local change, which the kernel has reported itself.
-    fn note_own(&mut self, znode: &str, happening: Happening, zxid: Zxid) {
-        match happening {
-            Happening::Created => {
+    fn note_own(&mut self, znode: &str, change: ZnodeChangeKind, zxid: Zxid) {
+        match change {
+            ZnodeChangeKind::Created => {
                 let kind = self.shown_view(znode);
                 let kind = kind
                     .map_or(AnnouncedKind::Unknown, |view| AnnouncedKind::of(view.is_directory()));
@@ -297,8 +297,8 @@ impl KernelView {
                     self.announced.is_parent(parent);
                 }
             }
-            Happening::Changed => self.announced.note_set(znode, zxid),
-            Happening::Deleted => self.announced.note_deleted(znode),
+            ZnodeChangeKind::Changed => self.announced.note_set(znode, zxid),
+            ZnodeChangeKind::Deleted => self.announced.note_deleted(znode),
         }
     }
 
@@ -306,7 +306,7 @@ impl KernelView {
     pub fn note_replayed(
         &mut self,
         znode: &str,
-        remote: &Remote,
+        remote: &PendingChange,
         now: Option<&Znode>,
         steps: &[ReplayStep],
     ) {

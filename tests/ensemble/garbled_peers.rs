@@ -11,7 +11,7 @@ use tokio::runtime::Runtime;
 use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec;
 use znodefs_core::zab::{
-    AckEpoch, LearnerInfo, LogEntry, Notification, Packet, PeerState, ServerId, Standing, Vote,
+    AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, ServerId, Vote,
 };
 use znodefs_server::harness::frame::{HEADER_LENGTH, put_frame};
 use znodefs_server::harness::{Hello, Plane};
@@ -59,8 +59,8 @@ fn packets() -> Vec<Vec<u8>> {
     let zxid = Zxid::new(Epoch(1), 1);
     let entries: Arc<[LogEntry]> =
         [LogEntry { zxid, payload: Bytes::from_static(b"set /a") }].into();
-    let standing = Standing { initialized: true, has_data: true };
-    let info = LearnerInfo { accepted_epoch: Epoch(1), standing, configuration: Zxid::ZERO };
+    let data_state = DataState { initialized: true, has_data: true };
+    let info = LearnerInfo { accepted_epoch: Epoch(1), data_state, configuration: Zxid::ZERO };
     let ack_epoch: AckEpoch = {
         // The type prevents promises that are not on disk, so use bytes.
         let bytes = encoded(&(Epoch(1), zxid, false));
@@ -90,9 +90,9 @@ fn packets() -> Vec<Vec<u8>> {
 
 fn notification() -> Vec<u8> {
     let vote = Vote { epoch: Epoch(1), zxid: Zxid::new(Epoch(1), 1), leader: ServerId(3) };
-    let standing = Standing { initialized: true, has_data: true };
+    let data_state = DataState { initialized: true, has_data: true };
     let (state, configuration) = (PeerState::Looking, Default::default());
-    encoded(&Notification { state, round: 4, vote, standing, configuration })
+    encoded(&Notification { state, round: 4, vote, data_state, configuration })
 }
 
 /// Applies one to four random mutations.

@@ -15,9 +15,9 @@ use crate::kernel::{Forget, Kernel};
 use crate::naming;
 use crate::replay::{ReplayAction, ReplayCommand};
 use crate::view::inode_table::{InodeView, ROOT, Znode};
-use crate::view::remote_changes::Remote;
+use crate::view::remote_changes::PendingChange;
 use crate::view::replay::{Intent, ReplayStep};
-use crate::view::tasks::{Room, Task};
+use crate::view::tasks::{Task, TaskCapacity};
 use crate::view::{ViewEffect, ViewInput};
 
 /// Receivers of changes.
@@ -99,8 +99,8 @@ impl Filesystem {
 
     /// Returns the next task that can be started. `batch_max` limits the number of changes in a
     /// batch.
-    pub(crate) fn next_task(&self, batch_max: usize, room: Room) -> Option<Task> {
-        self.view.lock().next_task(batch_max, room)
+    pub(crate) fn next_task(&self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
+        self.view.lock().next_task(batch_max, capacity)
     }
 
     /// Waits until a task may be ready.
@@ -130,7 +130,7 @@ impl Filesystem {
     }
 
     /// Schedules another attempt to replay a change.
-    pub(crate) fn replay_again(&self, znode: &str, remote: Remote) {
+    pub(crate) fn replay_again(&self, znode: &str, remote: PendingChange) {
         self.view.lock().replay_again(znode, remote);
     }
 
@@ -138,7 +138,7 @@ impl Filesystem {
     pub(crate) fn note_replayed(
         &self,
         znode: &str,
-        remote: &Remote,
+        remote: &PendingChange,
         now: Option<&Znode>,
         steps: &[ReplayStep],
     ) {
@@ -208,7 +208,7 @@ impl Filesystem {
     pub(crate) fn plan(
         &self,
         znode: &str,
-        remote: &Remote,
+        remote: &PendingChange,
         now: Option<&Znode>,
     ) -> Vec<ReplayStep> {
         self.view.lock().plan(znode, remote, now)

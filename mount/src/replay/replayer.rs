@@ -11,9 +11,9 @@ use crate::filesystem::Filesystem;
 use crate::replay::process::ReplayError;
 use crate::replay::{ReplayAction, WORKERS};
 use crate::view::inode_table::Znode;
-use crate::view::remote_changes::{Remote, ReplayBatch};
+use crate::view::remote_changes::{PendingChange, ReplayBatch};
 use crate::view::replay::ReplayStep;
-use crate::view::tasks::{Room, Task};
+use crate::view::tasks::{Task, TaskCapacity};
 
 /// The maximum number of concurrent requests for one directory.
 const BATCH_MAX: usize = 32;
@@ -38,8 +38,8 @@ pub async fn run(filesystem: Arc<Filesystem>) {
     loop {
         let (slot, survey_slot) =
             (slots.clone().try_acquire_owned().ok(), surveys.clone().try_acquire_owned().ok());
-        let room = Room { replays: slot.is_some(), surveys: survey_slot.is_some() };
-        let Some(task) = filesystem.next_task(BATCH_MAX, room) else {
+        let capacity = TaskCapacity { replays: slot.is_some(), surveys: survey_slot.is_some() };
+        let Some(task) = filesystem.next_task(BATCH_MAX, capacity) else {
             filesystem.task_noted().await;
             continue;
         };
@@ -136,7 +136,7 @@ async fn replay(
 async fn replay_one(
     filesystem: &Arc<Filesystem>,
     znode: &str,
-    remote: Remote,
+    remote: PendingChange,
     now: Option<Znode>,
 ) -> bool {
     let steps = filesystem.plan(znode, &remote, now.as_ref());
@@ -146,7 +146,7 @@ async fn replay_one(
             Err(ReplayError::Stopped) => return true,
             Err(error) => error,
         };
-        let again = Remote { attempts: remote.attempts + 1, ..remote };
+        let again = PendingChange { attempts: remote.attempts + 1, ..remote };
         let creates = matches!(
             step.command.action,
             ReplayAction::CreateFile { .. } | ReplayAction::CreateDirectory

@@ -13,22 +13,21 @@ use znodefs::Zxid;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{CreateMode, EventType, Request};
 
-/// The change of a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Happening {
+pub enum ZnodeChangeKind {
     Created,
     Deleted,
     /// Its data was set.
     Changed,
 }
 
-impl Happening {
+impl ZnodeChangeKind {
     /// Converts the event of a persistent recursive watch. Returns `None` if it reports no change.
-    pub fn of(event_type: EventType) -> Option<Happening> {
+    pub fn of(event_type: EventType) -> Option<ZnodeChangeKind> {
         match event_type {
-            EventType::NodeCreated => Some(Happening::Created),
-            EventType::NodeDeleted => Some(Happening::Deleted),
-            EventType::NodeDataChanged => Some(Happening::Changed),
+            EventType::NodeCreated => Some(ZnodeChangeKind::Created),
+            EventType::NodeDeleted => Some(ZnodeChangeKind::Deleted),
+            EventType::NodeDataChanged => Some(ZnodeChangeKind::Changed),
             EventType::None | EventType::NodeChildrenChanged | EventType::Unknown(_) => None,
         }
     }
@@ -38,7 +37,7 @@ impl Happening {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZnodeChange {
     pub path: String,
-    pub happening: Happening,
+    pub kind: ZnodeChangeKind,
     /// The zxid, if the server sends it.
     pub zxid: Option<Zxid>,
     /// An earlier zxid, up to which all changes were reported.
@@ -48,7 +47,7 @@ pub struct ZnodeChange {
 impl ZnodeChange {
     /// Returns whether the change creates or deletes a name.
     pub fn is_of_names(&self) -> bool {
-        self.happening != Happening::Changed
+        self.kind != ZnodeChangeKind::Changed
     }
 }
 
@@ -66,7 +65,7 @@ pub struct Decided {
 #[derive(Debug)]
 struct ExpectedChange {
     path: String,
-    happening: Happening,
+    kind: ZnodeChangeKind,
     /// Whether the server appends a counter to the path.
     is_sequential: bool,
 }
@@ -75,7 +74,7 @@ impl ExpectedChange {
     fn causes(&self, change: &ZnodeChange) -> bool {
         /// The minimum number of digits in the counter.
         const COUNTER_DIGITS_MIN: usize = 10;
-        self.happening == change.happening
+        self.kind == change.kind
             && match change.path.strip_prefix(&self.path) {
                 Some("") => !self.is_sequential,
                 Some(counter) => {
@@ -210,16 +209,16 @@ impl EchoFilter {
 }
 
 fn add_effects(request: &Request<'_>, effects: &mut Vec<ExpectedChange>) {
-    let mut add = |path: &str, happening, is_sequential| {
-        effects.push(ExpectedChange { path: path.to_string(), happening, is_sequential });
+    let mut add = |path: &str, kind, is_sequential| {
+        effects.push(ExpectedChange { path: path.to_string(), kind, is_sequential });
     };
     match request {
         Request::Create(CreateRequest { path, flags, .. }) => {
             let mode = CreateMode::from_flags(*flags);
-            add(path, Happening::Created, mode.is_some_and(CreateMode::is_sequential));
+            add(path, ZnodeChangeKind::Created, mode.is_some_and(CreateMode::is_sequential));
         }
-        Request::Delete { path, .. } => add(path, Happening::Deleted, false),
-        Request::SetData { path, .. } => add(path, Happening::Changed, false),
+        Request::Delete { path, .. } => add(path, ZnodeChangeKind::Deleted, false),
+        Request::SetData { path, .. } => add(path, ZnodeChangeKind::Changed, false),
         Request::Multi(operations) => {
             for operation in operations {
                 add_effects(operation, effects);
@@ -233,8 +232,8 @@ fn add_effects(request: &Request<'_>, effects: &mut Vec<ExpectedChange>) {
 mod tests {
     use super::*;
 
-    fn change(path: &str, happening: Happening, zxid: Option<i64>) -> ZnodeChange {
-        ZnodeChange { path: path.into(), happening, zxid: zxid.map(Zxid), after: Zxid::ZERO }
+    fn change(path: &str, kind: ZnodeChangeKind, zxid: Option<i64>) -> ZnodeChange {
+        ZnodeChange { path: path.into(), kind, zxid: zxid.map(Zxid), after: Zxid::ZERO }
     }
 
     fn set(path: &str) -> Request<'_> {
@@ -253,7 +252,7 @@ mod tests {
     #[test]
     fn without_pending_writes_every_event_is_remote() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
-        filter.event(change("/a", Happening::Created, Some(1)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Created, Some(1)), &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), false)]);
     }
 
@@ -261,11 +260,11 @@ mod tests {
     fn the_event_with_the_zxid_of_the_reply_is_the_echo() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &set("/a"));
-        filter.event(change("/a", Happening::Changed, Some(7)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, Some(7)), &mut decided);
         assert_eq!(taken(&mut decided), []);
-        filter.event(change("/a", Happening::Changed, Some(8)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, Some(8)), &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), false)], "its reply would have come before");
-        filter.event(change("/b", Happening::Changed, Some(8)), &mut decided);
+        filter.event(change("/b", ZnodeChangeKind::Changed, Some(8)), &mut decided);
         assert_eq!(taken(&mut decided), [], "changes keep their order");
         filter.answered(1, Some(Zxid(8)), &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), true), ("/b".into(), false)]);
@@ -275,7 +274,7 @@ mod tests {
     fn a_reply_that_shows_a_later_transaction_decides_about_earlier_events() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &create("/a", CreateMode::Persistent));
-        filter.event(change("/a", Happening::Created, Some(7)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Created, Some(7)), &mut decided);
         filter.answered(2, Some(Zxid(7)), &mut decided);
         assert_eq!(taken(&mut decided), []);
         filter.answered(3, Some(Zxid(8)), &mut decided);
@@ -286,9 +285,9 @@ mod tests {
     fn without_zxids_the_last_matching_event_is_the_echo() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &set("/a"));
-        filter.event(change("/a", Happening::Changed, None), &mut decided);
-        filter.event(change("/a", Happening::Created, None), &mut decided);
-        filter.event(change("/a", Happening::Changed, None), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, None), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Created, None), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, None), &mut decided);
         filter.answered(1, Some(Zxid(8)), &mut decided);
         let own: Vec<bool> = decided.iter().map(|decided| decided.is_own).collect();
         assert_eq!(own, [false, false, true]);
@@ -298,7 +297,7 @@ mod tests {
     fn the_event_of_a_failed_write_is_remote() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &create("/a", CreateMode::Persistent));
-        filter.event(change("/a", Happening::Created, None), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Created, None), &mut decided);
         filter.answered(1, None, &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), false)]);
         filter.answered(1, None, &mut decided);
@@ -310,10 +309,10 @@ mod tests {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &set("/a"));
         filter.submitted(2, &set("/a"));
-        filter.event(change("/a", Happening::Changed, Some(5)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, Some(5)), &mut decided);
         filter.answered(1, Some(Zxid(5)), &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), true)]);
-        filter.event(change("/a", Happening::Changed, Some(6)), &mut decided);
+        filter.event(change("/a", ZnodeChangeKind::Changed, Some(6)), &mut decided);
         filter.answered(2, Some(Zxid(6)), &mut decided);
         assert_eq!(taken(&mut decided), [("/a".into(), true)]);
     }
@@ -322,8 +321,8 @@ mod tests {
     fn sequential_creations_are_matched_by_prefix_and_counter() {
         let (mut filter, mut decided) = (EchoFilter::default(), Vec::new());
         filter.submitted(1, &create("/q/n-", CreateMode::EphemeralSequential));
-        filter.event(change("/q/n-other", Happening::Created, Some(4)), &mut decided);
-        filter.event(change("/q/n-0000000007", Happening::Created, Some(5)), &mut decided);
+        filter.event(change("/q/n-other", ZnodeChangeKind::Created, Some(4)), &mut decided);
+        filter.event(change("/q/n-0000000007", ZnodeChangeKind::Created, Some(5)), &mut decided);
         filter.answered(1, Some(Zxid(5)), &mut decided);
         let expected = [("/q/n-other".into(), false), ("/q/n-0000000007".into(), true)];
         assert_eq!(taken(&mut decided), expected);
@@ -338,8 +337,8 @@ mod tests {
         ]);
         assert!(EchoFilter::is_write(&multi) && !EchoFilter::is_write(&Request::Ping));
         filter.submitted(1, &multi);
-        for (path, happening) in [("/b", Happening::Created), ("/a", Happening::Deleted)] {
-            filter.event(change(path, happening, Some(5)), &mut decided);
+        for (path, kind) in [("/b", ZnodeChangeKind::Created), ("/a", ZnodeChangeKind::Deleted)] {
+            filter.event(change(path, kind, Some(5)), &mut decided);
         }
         filter.answered(1, Some(Zxid(5)), &mut decided);
         assert_eq!(taken(&mut decided), [("/b".into(), true), ("/a".into(), true)]);

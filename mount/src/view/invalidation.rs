@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use znodefs::{Zxid, path};
 
-use super::echo::{Happening, ZnodeChange};
+use super::echo::{ZnodeChange, ZnodeChangeKind};
 use super::inode_table::{Inode, InodeTable, ROOT};
 use super::value_cache::CachedValue;
 use super::{KernelView, ViewEffect};
@@ -23,7 +23,7 @@ impl KernelView {
     ) {
         self.journal.note(&change.path);
         self.values.outdate(&*change.path);
-        if change.happening == Happening::Deleted {
+        if change.kind == ZnodeChangeKind::Deleted {
             self.announced.outdate(&change.path);
             self.save_last_read(now, &change.path);
         }
@@ -90,12 +90,12 @@ impl KernelView {
         find_disproved_files(&self.inodes, change, &mut names);
         let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
         let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
-        let found: Vec<_> = match change.happening {
-            Happening::Changed => {
+        let found: Vec<_> = match change.kind {
+            ZnodeChangeKind::Changed => {
                 directories(&self.inodes, &change.path).map(of_directories).collect()
             }
-            Happening::Deleted => self.inodes.at_path(&change.path).map(of_itself).collect(),
-            Happening::Created => Vec::new(),
+            ZnodeChangeKind::Deleted => self.inodes.at_path(&change.path).map(of_itself).collect(),
+            ZnodeChangeKind::Created => Vec::new(),
         };
         if found.len() > 1 {
             names.extend(found);
@@ -124,7 +124,9 @@ impl KernelView {
     /// Records that a file was changed here under another name than its own.
     pub fn announce_own_change(&mut self, znode: &str, zxid: Zxid, effects: &mut Vec<ViewEffect>) {
         let after = Zxid(zxid.0 - 1);
-        if self.is_announcing && self.changes.note(znode, Happening::Changed, Some(zxid), after) {
+        if self.is_announcing
+            && self.changes.note(znode, ZnodeChangeKind::Changed, Some(zxid), after)
+        {
             effects.push(ViewEffect::Wake);
         }
     }
@@ -195,7 +197,7 @@ impl KernelView {
 
 /// Finds files that have become directories because of a child.
 fn find_disproved_files(inodes: &InodeTable, change: &ZnodeChange, names: &mut Vec<(u64, String)>) {
-    let parent = path::parent(&change.path).filter(|_| change.happening == Happening::Created);
+    let parent = path::parent(&change.path).filter(|_| change.kind == ZnodeChangeKind::Created);
     let files = parent.into_iter().flat_map(|parent| inodes.at_path(parent));
     let files = files.filter(|inode| inode.view.is_leaf());
     names.extend(files.map(|file| (file.parent, file.name.to_string())));

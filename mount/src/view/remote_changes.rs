@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use znodefs::{Zxid, path};
 
-use crate::view::echo::Happening;
+use crate::view::echo::ZnodeChangeKind;
 
 /// The maximum number of znodes to remember. Beyond that, everything is compared with the servers.
 pub const ZNODES_MAX: usize = 1 << 16;
@@ -14,11 +14,11 @@ pub const ZNODES_MAX: usize = 1 << 16;
 /// The changes of a znode since the last replay. Bursts are merged: only the first and last state
 /// matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Remote {
+pub struct PendingChange {
     /// Whether the znode existed before: the first creation or deletion was a deletion.
     pub was_there: bool,
     /// The last creation or deletion.
-    pub last: Option<Happening>,
+    pub last: Option<ZnodeChangeKind>,
     /// Whether the data was set after it.
     pub is_changed: bool,
     /// The last zxid, if the server sends it.
@@ -35,15 +35,15 @@ pub struct Remote {
     pub attempts: u32,
 }
 
-impl Remote {
-    fn add(&mut self, happening: Happening, zxid: Option<Zxid>) {
-        match happening {
-            Happening::Changed => self.is_changed = true,
-            Happening::Created | Happening::Deleted => {
+impl PendingChange {
+    fn add(&mut self, kind: ZnodeChangeKind, zxid: Option<Zxid>) {
+        match kind {
+            ZnodeChangeKind::Changed => self.is_changed = true,
+            ZnodeChangeKind::Created | ZnodeChangeKind::Deleted => {
                 if self.last.is_none() {
-                    self.was_there = happening == Happening::Deleted;
+                    self.was_there = kind == ZnodeChangeKind::Deleted;
                 }
-                self.last = Some(happening);
+                self.last = Some(kind);
                 self.is_changed = false;
             }
         }
@@ -51,7 +51,7 @@ impl Remote {
     }
 
     /// Merges later changes.
-    fn merge(&mut self, newer: Remote) {
+    fn merge(&mut self, newer: PendingChange) {
         if let Some(last) = newer.last {
             if self.last.is_none() {
                 self.was_there = newer.was_there;
@@ -75,13 +75,13 @@ pub struct ReplayBatch {
     /// The directory. Pass it to [`RemoteChanges::done`].
     pub directory: Arc<str>,
     /// The paths of znodes with their changes.
-    pub changes: Vec<(Arc<str>, Remote)>,
+    pub changes: Vec<(Arc<str>, PendingChange)>,
 }
 
 #[derive(Debug, Default)]
 struct ChangeQueue {
     order: VecDeque<Arc<str>>,
-    changes: HashMap<Arc<str>, Remote>,
+    changes: HashMap<Arc<str>, PendingChange>,
     /// The changes that are being replayed.
     in_progress: HashSet<Arc<str>>,
 }
@@ -105,33 +105,36 @@ impl RemoteChanges {
     pub fn note(
         &mut self,
         znode: &str,
-        happening: Happening,
+        kind: ZnodeChangeKind,
         zxid: Option<Zxid>,
         after: Zxid,
     ) -> bool {
-        let mut remote = Remote { after, ..Remote::default() };
-        remote.add(happening, zxid);
+        let mut remote = PendingChange { after, ..PendingChange::default() };
+        remote.add(kind, zxid);
         self.put(znode, remote)
     }
 
     /// Records that a znode's file type may have changed.
     pub fn note_shape(&mut self, znode: &str, after: Zxid) -> bool {
-        self.put(znode, Remote { after, ..Remote::default() })
+        self.put(znode, PendingChange { after, ..PendingChange::default() })
     }
 
     /// Records that a znode created here must be reported under its actual name.
     pub fn note_announcement(&mut self, znode: &str, after: Zxid) -> bool {
-        self.put(znode, Remote { is_announced: true, after, ..Remote::default() })
+        self.put(znode, PendingChange { is_announced: true, after, ..PendingChange::default() })
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.
     pub fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         let compared = Some(reported_up_to);
-        self.put(znode, Remote { compared, after: reported_up_to, ..Remote::default() })
+        self.put(
+            znode,
+            PendingChange { compared, after: reported_up_to, ..PendingChange::default() },
+        )
     }
 
     /// Requeues a change that could not be replayed. Changes recorded meanwhile are newer.
-    pub fn put_back(&mut self, znode: &str, remote: Remote) -> bool {
+    pub fn put_back(&mut self, znode: &str, remote: PendingChange) -> bool {
         let newer = self.queue(znode).and_then(|queue| queue.changes.get(znode)).copied();
         let mut remote = remote;
         if let Some(newer) = newer {
@@ -148,7 +151,7 @@ impl RemoteChanges {
         self.directories.get(directory_of(znode))
     }
 
-    fn put(&mut self, znode: &str, remote: Remote) -> bool {
+    fn put(&mut self, znode: &str, remote: PendingChange) -> bool {
         let directory = directory_of(znode);
         if !self.directories.contains_key(directory) {
             self.directories.insert(directory.into(), ChangeQueue::default());
@@ -201,7 +204,7 @@ impl RemoteChanges {
             let is_gone = queue
                 .changes
                 .get(*znode)
-                .is_some_and(|remote| remote.last == Some(Happening::Deleted));
+                .is_some_and(|remote| remote.last == Some(ZnodeChangeKind::Deleted));
             // The queue of the root also contains its children.
             !is_gone || &***znode == directory || !self.directories.contains_key(*znode)
         };
@@ -231,25 +234,25 @@ impl RemoteChanges {
 mod tests {
     use super::*;
 
-    fn note(changes: &mut RemoteChanges, znode: &str, happening: Happening, zxid: i64) {
-        assert!(changes.note(znode, happening, Some(Zxid(zxid)), Zxid(zxid - 1)));
+    fn note(changes: &mut RemoteChanges, znode: &str, kind: ZnodeChangeKind, zxid: i64) {
+        assert!(changes.note(znode, kind, Some(Zxid(zxid)), Zxid(zxid - 1)));
     }
 
     #[test]
     fn a_burst_is_merged_into_its_beginning_and_end() {
         let mut changes = RemoteChanges::default();
-        note(&mut changes, "/a", Happening::Changed, 1);
-        note(&mut changes, "/a", Happening::Deleted, 2);
-        note(&mut changes, "/a", Happening::Created, 3);
-        note(&mut changes, "/a", Happening::Changed, 4);
+        note(&mut changes, "/a", ZnodeChangeKind::Changed, 1);
+        note(&mut changes, "/a", ZnodeChangeKind::Deleted, 2);
+        note(&mut changes, "/a", ZnodeChangeKind::Created, 3);
+        note(&mut changes, "/a", ZnodeChangeKind::Changed, 4);
         let batch = changes.take(10).unwrap();
-        let expected = Remote {
+        let expected = PendingChange {
             was_there: true,
-            last: Some(Happening::Created),
+            last: Some(ZnodeChangeKind::Created),
             is_changed: true,
             zxid: Some(Zxid(4)),
             after: Zxid(0),
-            ..Remote::default()
+            ..PendingChange::default()
         };
         assert_eq!(batch.changes, [("/a".into(), expected)]);
         changes.done(&batch.directory);
@@ -260,7 +263,7 @@ mod tests {
     fn each_directory_has_its_own_queue_in_order() {
         let mut changes = RemoteChanges::default();
         for znode in ["/a/1", "/b/1", "/a/2", "/a/3"] {
-            note(&mut changes, znode, Happening::Created, 1);
+            note(&mut changes, znode, ZnodeChangeKind::Created, 1);
         }
         let names = |batch: &ReplayBatch| -> Vec<String> {
             batch.changes.iter().map(|(znode, _)| znode.to_string()).collect()
@@ -279,11 +282,11 @@ mod tests {
     #[test]
     fn a_directory_ends_after_what_was_in_it() {
         let mut changes = RemoteChanges::default();
-        note(&mut changes, "/d", Happening::Created, 1);
-        note(&mut changes, "/e", Happening::Changed, 2);
-        note(&mut changes, "/e/f", Happening::Deleted, 3);
-        note(&mut changes, "/e", Happening::Deleted, 4);
-        note(&mut changes, "/g", Happening::Created, 5);
+        note(&mut changes, "/d", ZnodeChangeKind::Created, 1);
+        note(&mut changes, "/e", ZnodeChangeKind::Changed, 2);
+        note(&mut changes, "/e/f", ZnodeChangeKind::Deleted, 3);
+        note(&mut changes, "/e", ZnodeChangeKind::Deleted, 4);
+        note(&mut changes, "/g", ZnodeChangeKind::Created, 5);
         let top = changes.take(10).unwrap();
         assert_eq!(top.changes.len(), 1, "the deletion of /e and later changes wait");
         let inside = changes.take(10).unwrap();
@@ -301,14 +304,14 @@ mod tests {
     #[test]
     fn changes_during_a_replay_are_replayed_later() {
         let mut changes = RemoteChanges::default();
-        note(&mut changes, "/a", Happening::Changed, 1);
+        note(&mut changes, "/a", ZnodeChangeKind::Changed, 1);
         let batch = changes.take(10).unwrap();
-        note(&mut changes, "/a", Happening::Deleted, 2);
+        note(&mut changes, "/a", ZnodeChangeKind::Deleted, 2);
         assert_eq!(changes.take(10), None);
         changes.put_back("/a", batch.changes[0].1);
         changes.done(&batch.directory);
         let again = changes.take(10).unwrap();
-        assert_eq!(again.changes[0].1.last, Some(Happening::Deleted));
+        assert_eq!(again.changes[0].1.last, Some(ZnodeChangeKind::Deleted));
         assert!(again.changes[0].1.was_there && !again.changes[0].1.is_changed);
     }
 
@@ -316,9 +319,9 @@ mod tests {
     fn memory_is_bounded_and_known_znodes_are_still_merged() {
         let mut changes = RemoteChanges::default();
         for number in 0..ZNODES_MAX {
-            note(&mut changes, &format!("/d/{number}"), Happening::Created, 1);
+            note(&mut changes, &format!("/d/{number}"), ZnodeChangeKind::Created, 1);
         }
-        assert!(!changes.note("/d/one-more", Happening::Created, None, Zxid(1)));
-        assert!(changes.note("/d/1", Happening::Changed, None, Zxid(1)));
+        assert!(!changes.note("/d/one-more", ZnodeChangeKind::Created, None, Zxid(1)));
+        assert!(changes.note("/d/1", ZnodeChangeKind::Changed, None, Zxid(1)));
     }
 }

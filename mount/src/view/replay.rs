@@ -9,9 +9,9 @@ use znodefs::{Zxid, path};
 
 use super::KernelView;
 use super::announced::{AnnouncedKind, Child};
-use super::echo::Happening;
+use super::echo::ZnodeChangeKind;
 use super::inode_table::{Inode, InodeView, Presence, ROOT, Znode};
-use super::remote_changes::Remote;
+use super::remote_changes::PendingChange;
 use crate::naming;
 use crate::replay::{ReplayAction, ReplayCommand};
 
@@ -46,7 +46,12 @@ impl KernelView {
     }
 
     /// Returns the steps that update the kernel after a change of a znode.
-    pub fn plan(&self, znode: &str, remote: &Remote, now: Option<&Znode>) -> Vec<ReplayStep> {
+    pub fn plan(
+        &self,
+        znode: &str,
+        remote: &PendingChange,
+        now: Option<&Znode>,
+    ) -> Vec<ReplayStep> {
         let mut steps = Vec::new();
         let inodes = &self.inodes;
         let (reported, missed) = (self.announced.child(znode), self.announced.missed_of(znode));
@@ -203,11 +208,17 @@ struct ReplayDirectory<'a> {
 
 impl ReplayDirectory<'_> {
     /// Plans steps for a change of a znode under its own name.
-    fn follow(&mut self, shown: &str, remote: &Remote, now: Option<&Znode>, known: Option<&Inode>) {
+    fn follow(
+        &mut self,
+        shown: &str,
+        remote: &PendingChange,
+        now: Option<&Znode>,
+        known: Option<&Inode>,
+    ) {
         let reported_view = self.reported.map_or(InodeView::File, |reported| reported.kind.view());
         let Some(now) = now else {
             let is_compared = remote.compared.or(self.missed).is_some();
-            let is_deleted = is_compared || remote.last == Some(Happening::Deleted);
+            let is_deleted = is_compared || remote.last == Some(ZnodeChangeKind::Deleted);
             // The znode was created again after the answer. Its deletion would have its own event.
             let is_newer = known.zip(remote.zxid).is_some_and(|(known, zxid)| known.czxid() > zxid);
             if is_newer && !is_compared {
@@ -224,7 +235,7 @@ impl ReplayDirectory<'_> {
         if let Some(reported_up_to) = compared {
             return self.follow_compared(shown, (now, view), known, reported_up_to);
         }
-        let was_created = remote.last == Some(Happening::Created);
+        let was_created = remote.last == Some(ZnodeChangeKind::Created);
         // A znode newer than all events was created here, or its event is still to come.
         let is_newer = remote.zxid.is_some_and(|zxid| now.stat.czxid > zxid);
         match known {
@@ -234,7 +245,7 @@ impl ReplayDirectory<'_> {
                 self.appear(shown, view, now);
             }
             _ if remote.is_announced => self.appear(shown, view, now),
-            None if remote.last == Some(Happening::Deleted) && remote.was_there => {
+            None if remote.last == Some(ZnodeChangeKind::Deleted) && remote.was_there => {
                 self.vanish(shown, reported_view, None, false);
             }
             _ if was_created && !is_newer => {
@@ -263,7 +274,7 @@ impl ReplayDirectory<'_> {
 
     /// If the creation of a znode was missed, returns the transaction up to which everything was
     /// reported.
-    fn missed_creation(&self, remote: &Remote, now: &Znode) -> Option<Zxid> {
+    fn missed_creation(&self, remote: &PendingChange, now: &Znode) -> Option<Zxid> {
         let reported_up_to = self.missed?;
         let is_new = match self.reported {
             Some(reported) => reported.was_replaced(&now.stat, reported_up_to),
@@ -310,7 +321,7 @@ impl ReplayDirectory<'_> {
     /// Plans steps for a change of the data of a directory.
     fn follow_data(
         &mut self,
-        remote: &Remote,
+        remote: &PendingChange,
         now: &Znode,
         directory: &Inode,
         known: Option<&Inode>,

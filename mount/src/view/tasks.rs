@@ -6,7 +6,7 @@ use std::sync::Arc;
 use znodefs::Zxid;
 
 use super::KernelView;
-use super::remote_changes::{Remote, ReplayBatch};
+use super::remote_changes::{PendingChange, ReplayBatch};
 
 /// A task of the replayer.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub enum Task {
 
 /// The kinds of tasks that can be started.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
+pub struct TaskCapacity {
     /// Another replay.
     pub replays: bool,
     /// Another listing.
@@ -37,7 +37,7 @@ pub struct Room {
 impl KernelView {
     /// Returns the next task that can be started. `batch_max` limits the number of changes in a
     /// batch.
-    pub fn next_task(&mut self, batch_max: usize, room: Room) -> Option<Task> {
+    pub fn next_task(&mut self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
         if let Some(directory) = self.expiring.next() {
             return Some(Task::ExpireNames(directory));
         }
@@ -50,12 +50,12 @@ impl KernelView {
         if std::mem::take(&mut self.due.comparison) {
             return Some(Task::Compare);
         }
-        let batch = room.replays.then(|| self.changes.take(batch_max)).flatten();
+        let batch = capacity.replays.then(|| self.changes.take(batch_max)).flatten();
         if let Some(batch) = batch {
             return Some(Task::Replay(batch));
         }
         // Missed changes have priority.
-        let may_survey = room.surveys && self.announced.missed().is_none();
+        let may_survey = capacity.surveys && self.announced.missed().is_none();
         may_survey.then(|| self.announced.next_unsurveyed()).flatten().map(Task::Survey)
     }
 
@@ -78,7 +78,7 @@ impl KernelView {
     }
 
     /// Schedules another attempt to replay a change.
-    pub fn replay_again(&mut self, znode: &str, remote: Remote) {
+    pub fn replay_again(&mut self, znode: &str, remote: PendingChange) {
         if !self.changes.put_back(znode, remote) {
             self.missed_changes(remote.after);
         }

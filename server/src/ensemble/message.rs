@@ -78,12 +78,12 @@ mod tests {
     fn messages() -> Vec<Vec<u8>> {
         use std::sync::Arc;
         use znodefs::SessionId;
-        use znodefs_core::zab::{Ack, LearnerInfo, LogEntry, ServerId, Standing};
+        use znodefs_core::zab::{Ack, DataState, LearnerInfo, LogEntry, ServerId};
         let zxid = Zxid::new(Epoch(7), 3);
         let entries: Arc<[LogEntry]> =
             [LogEntry { zxid, payload: Bytes::from_static(b"set /a") }].into();
-        let standing = Standing { initialized: true, has_data: true };
-        let info = LearnerInfo { accepted_epoch: Epoch(7), standing, configuration: zxid };
+        let data_state = DataState { initialized: true, has_data: true };
+        let info = LearnerInfo { accepted_epoch: Epoch(7), data_state, configuration: zxid };
         let configuration = znodefs_core::zab::Ensemble::default();
         let identity = SharedIdentity { ensemble_id: EnsembleId([3; 16]), password_key: [5; 32] };
         let packets = [

@@ -9,7 +9,7 @@ use crate::replay::ReplayAction;
 use crate::service::Service;
 use crate::view::ViewInput;
 use crate::view::remote_changes::ReplayBatch;
-use crate::view::tasks::{Room, Task};
+use crate::view::tasks::{Task, TaskCapacity};
 
 /// Returns a mount on which programs have listed `/d`.
 async fn announcing() -> (Mount, Arc<Filesystem>) {
@@ -25,8 +25,8 @@ async fn announcing() -> (Mount, Arc<Filesystem>) {
     let mount = Mount { tree: tree.clone(), filesystem: Filesystem::new(Arc::new(tree), &options) };
     let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
     assert_eq!(directory.attributes.kind, FileType::Directory);
-    let room = Room { replays: false, surveys: true };
-    while let Some(Task::Survey(directory)) = filesystem.next_task(32, room) {
+    let capacity = TaskCapacity { replays: false, surveys: true };
+    while let Some(Task::Survey(directory)) = filesystem.next_task(32, capacity) {
         filesystem.survey(&directory).await;
     }
     (mount, filesystem)
@@ -36,8 +36,8 @@ async fn announcing() -> (Mount, Arc<Filesystem>) {
 async fn found(filesystem: &Arc<Filesystem>) -> Vec<String> {
     assert_eq!(filesystem.compare().await, Ok(true));
     let mut found = Vec::new();
-    let room = Room { replays: true, surveys: false };
-    while let Some(task) = filesystem.next_task(32, room) {
+    let capacity = TaskCapacity { replays: true, surveys: false };
+    while let Some(task) = filesystem.next_task(32, capacity) {
         let Task::Replay(batch) = task else { continue };
         for (znode, remote) in &batch.changes {
             assert!(remote.compared.is_some());
@@ -122,7 +122,7 @@ fn change_elsewhere(mount: &Mount, filesystem: &Filesystem, znode: &str, event_t
 }
 
 fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
-    match filesystem.next_task(32, Room { replays: true, surveys: false })? {
+    match filesystem.next_task(32, TaskCapacity { replays: true, surveys: false })? {
         Task::Replay(batch) => Some(batch),
         _ => next_batch(filesystem),
     }

@@ -83,12 +83,13 @@ impl Leader {
         };
         let voters = state.quorum.voters();
         let genesis = state.may_form_ensemble()
-            && voters.iter().all(|id| info(*id).is_some_and(|info| !info.standing.has_data));
-        let quorum = state.quorum.has_quorum(|id| info(id).is_some_and(|i| i.standing.initialized));
+            && voters.iter().all(|id| info(*id).is_some_and(|info| !info.data_state.has_data));
+        let quorum =
+            state.quorum.has_quorum(|id| info(id).is_some_and(|i| i.data_state.initialized));
         if !(genesis || quorum) {
             return Next::Stay;
         }
-        if !genesis && !state.standing().initialized {
+        if !genesis && !state.data_state().initialized {
             // It was elected for data that it has lost. It must not start a new ensemble.
             return Next::Look("lost the history for which it was elected");
         }
@@ -113,7 +114,7 @@ impl Leader {
         for connection in self.connections(|handler| handler.phase == HandlerPhase::Introduced) {
             self.send_leader_info(state, connection);
         }
-        if self.genesis || state.standing().initialized {
+        if self.genesis || state.data_state().initialized {
             self.promises.insert(state.id);
         }
         self.try_finish_discovery(state)
@@ -143,8 +144,8 @@ impl Leader {
         handler.last_zxid = ack.last_zxid;
         let (sid, observer) = (handler.sid, handler.observer);
         if self.phase == LeaderPhase::EpochAcks && !observer {
-            let counts =
-                self.genesis || self.infos.get(&sid).is_some_and(|info| info.standing.initialized);
+            let counts = self.genesis
+                || self.infos.get(&sid).is_some_and(|info| info.data_state.initialized);
             let behind = is_more_recent(ack, state.current_epoch, state.window.last());
             if counts && behind {
                 return Next::Look("follower has a more recent history");

@@ -12,7 +12,7 @@ use smallvec::{SmallVec, smallvec};
 use znodefs_wire::{Epoch, Zxid};
 
 use super::effect::Effect;
-use super::packet::{Notification, PeerState, Standing, Vote};
+use super::packet::{DataState, Notification, PeerState, Vote};
 use super::quorum::{Ensemble, ServerId};
 use super::state::ZabState;
 
@@ -21,7 +21,7 @@ use super::state::ZabState;
 struct Heard {
     state: PeerState,
     vote: Vote,
-    standing: Standing,
+    data_state: DataState,
 }
 
 /// The votes of the current round. Kept in all roles, because replicas with a leader answer those
@@ -36,7 +36,7 @@ pub(super) struct Election {
     /// Votes of replicas that have a leader, from any round (`outofelection`).
     settled: BTreeMap<ServerId, Heard>,
     /// The members with a working election link, with the last reported state of their data.
-    reachable: BTreeMap<ServerId, Option<Standing>>,
+    reachable: BTreeMap<ServerId, Option<DataState>>,
     decide_at: Option<u64>,
     resend_at: u64,
     resend_ms: u64,
@@ -121,7 +121,7 @@ impl Election {
     }
 
     /// Returns the last reported state of a reachable member's data.
-    pub(super) fn standing(&self, peer: ServerId) -> Option<Standing> {
+    pub(super) fn data_state(&self, peer: ServerId) -> Option<DataState> {
         self.reachable.get(&peer).copied().flatten()
     }
 
@@ -158,7 +158,7 @@ impl Election {
         from: ServerId,
         notification: &Notification,
     ) -> Option<ServerId> {
-        self.reachable.insert(from, Some(notification.standing));
+        self.reachable.insert(from, Some(notification.data_state));
         if self.state != PeerState::Looking {
             if notification.state == PeerState::Looking {
                 self.notify(state, smallvec![from]);
@@ -296,7 +296,7 @@ impl Election {
             && state.quorum.has_quorum(|id| {
                 self.received
                     .get(&id)
-                    .is_some_and(|heard| agrees(heard) && (heard.standing.initialized || genesis))
+                    .is_some_and(|heard| agrees(heard) && (heard.data_state.initialized || genesis))
             });
         if !agreed {
             self.decide_at = None;
@@ -324,7 +324,7 @@ impl Election {
                 .quorum
                 .voters()
                 .iter()
-                .all(|id| self.received.get(id).is_some_and(|heard| !heard.standing.has_data))
+                .all(|id| self.received.get(id).is_some_and(|heard| !heard.data_state.has_data))
     }
 
     fn start_round(&mut self, state: &mut ZabState, vote: Vote) {
@@ -340,8 +340,8 @@ impl Election {
 
     fn record_own(&mut self, state: &ZabState) {
         if state.is_voter() {
-            let standing = state.standing();
-            let heard = Heard { state: PeerState::Looking, vote: self.vote, standing };
+            let data_state = state.data_state();
+            let heard = Heard { state: PeerState::Looking, vote: self.vote, data_state };
             self.received.insert(state.id, heard);
         }
     }
@@ -382,7 +382,7 @@ impl Election {
             state: peer_state,
             round: self.round,
             vote: self.vote,
-            standing: state.standing(),
+            data_state: state.data_state(),
             configuration,
         };
         state.effects.push(Effect::Notify { to, notification });
@@ -394,7 +394,7 @@ impl Heard {
         Heard {
             state: notification.state,
             vote: notification.vote,
-            standing: notification.standing,
+            data_state: notification.data_state,
         }
     }
 }

@@ -44,7 +44,7 @@ pub use disk_queue::DiskTicket;
 pub use effect::{Effect, RoleKind};
 pub use event::{Event, LogRead, OnDisk, PeerConnectionId, ReadId};
 pub use packet::{
-    Ack, AckEpoch, LearnerInfo, LogEntry, Notification, Packet, PeerState, Standing, Vote,
+    Ack, AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, Vote,
 };
 pub use quorum::{Ensemble, GroupVote, QuorumVerifier, ServerId};
 pub use settings::{Recovered, ZabIdentity, ZabSettings};
@@ -292,7 +292,7 @@ impl Zab {
     }
 
     fn on_notification(&mut self, from: ServerId, notification: &Notification) -> Next {
-        if matches!(self.role, Role::Looking) && notification.standing.initialized {
+        if matches!(self.role, Role::Looking) && notification.data_state.initialized {
             // A replica without data may belong to another ensemble.
             if self.state.learn_configuration(&notification.configuration)
                 && let Some(leader) = self.election.begin(&mut self.state)

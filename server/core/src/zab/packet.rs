@@ -51,7 +51,7 @@ pub struct Vote {
 /// A replica that lost its data has also lost transactions that it acknowledged. So its vote must
 /// not count until a quorum with data has synchronized it. By default, ZooKeeper counts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct DataState {
     /// Whether the replica has adopted the complete history of an epoch, or was started with
     /// `--initialize`.
     pub initialized: bool,
@@ -69,7 +69,7 @@ pub struct Notification {
     /// The vote of the sender.
     pub vote: Vote,
     /// The state of the sender's data.
-    pub standing: Standing,
+    pub data_state: DataState,
     /// The committed configuration, from which replicas learn about reconfigurations that they
     /// missed. Empty if the sender only knows the one in its configuration file.
     pub configuration: Ensemble,
@@ -80,7 +80,7 @@ pub struct Notification {
 pub struct LearnerInfo {
     pub accepted_epoch: Epoch,
     /// The state of its data.
-    pub standing: Standing,
+    pub data_state: DataState,
     /// The version of its configuration.
     pub configuration: Zxid,
 }

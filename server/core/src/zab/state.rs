@@ -11,7 +11,7 @@ use super::disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
 use super::effect::Effect;
 use super::event::{OnDisk, PeerConnectionId};
 use super::log_window::LogWindow;
-use super::packet::{LearnerInfo, LogEntry, Packet, Standing, Vote};
+use super::packet::{DataState, LearnerInfo, LogEntry, Packet, Vote};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::settings::{Recovered, ZabIdentity, ZabSettings};
 
@@ -95,8 +95,8 @@ impl ZabState {
         self.quorum.has_quorum(|id| id == self.id)
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        Standing {
+    pub(super) fn data_state(&self) -> DataState {
+        DataState {
             initialized: self.initialize || self.current_epoch > Epoch(0),
             has_data: self.window.last() > Zxid::ZERO || self.incomplete,
         }
@@ -116,7 +116,7 @@ impl ZabState {
     pub(super) fn learner_info(&self) -> LearnerInfo {
         LearnerInfo {
             accepted_epoch: self.promised,
-            standing: self.standing(),
+            data_state: self.data_state(),
             configuration: self.quorum.committed().version,
         }
     }

@@ -84,16 +84,16 @@ impl Leader {
 impl Election {
     fn waiting(&self, state: &ZabState) -> WaitingReason {
         // Assumes that a reachable voter without a notification has data.
-        let standing = |id: ServerId| match id == state.id {
-            true => Some(state.standing()),
-            false => self.standing(id),
+        let data_state = |id: ServerId| match id == state.id {
+            true => Some(state.data_state()),
+            false => self.data_state(id),
         };
         let is_up = |id: ServerId| id == state.id || self.is_reachable(id);
-        let votes = |id: ServerId| is_up(id) && standing(id).is_none_or(|one| one.initialized);
+        let votes = |id: ServerId| is_up(id) && data_state(id).is_none_or(|one| one.initialized);
         let needed = state.quorum.lacks(votes);
         let (up, missing): (Voters, Voters) =
             state.quorum.voters().into_iter().partition(|id| is_up(*id));
-        let is_empty = up.iter().all(|id| standing(*id).is_none_or(|one| !one.has_data));
+        let is_empty = up.iter().all(|id| data_state(*id).is_none_or(|one| !one.has_data));
         let may_form = state.may_form_ensemble() && is_empty;
         if needed == 0 || (may_form && missing.is_empty()) {
             WaitingReason::Election

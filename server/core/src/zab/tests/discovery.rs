@@ -51,7 +51,7 @@ fn an_empty_replica_does_not_count_towards_the_quorum_for_an_epoch() {
     let mut replica = Replica::with_history(3, 3, 0);
     replica.elect();
     replica.learner_connects(1);
-    let info = LearnerInfo { standing: EMPTY, ..learner_info(0) };
+    let info = LearnerInfo { data_state: EMPTY, ..learner_info(0) };
     assert!(replica.packet(1, Packet::FollowerInfo(info)).is_empty());
 }
 

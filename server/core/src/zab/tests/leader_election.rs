@@ -167,7 +167,7 @@ fn a_candidate_with_a_more_recent_history_need_not_be_a_known_voter() {
 fn the_vote_of_an_empty_replica_does_not_count() {
     let mut replica = Replica::with_history(3, 3, 0);
     replica.step(Event::Start);
-    let empty = Notification { standing: EMPTY, ..looking(1, vote(1, zxid(1, 3), 3)) };
+    let empty = Notification { data_state: EMPTY, ..looking(1, vote(1, zxid(1, 3), 3)) };
     replica.hear(1, empty.clone());
     replica.hear(2, empty);
     replica.pass(20);
@@ -180,7 +180,7 @@ fn the_vote_of_an_empty_replica_does_not_count() {
 fn a_new_ensemble_forms_when_all_voters_are_present_and_empty() {
     let mut replica = Replica::new(3, 3, 0, &Recovered::default());
     replica.step(Event::Start);
-    let empty = Notification { standing: EMPTY, ..looking(1, vote(0, Zxid::ZERO, 3)) };
+    let empty = Notification { data_state: EMPTY, ..looking(1, vote(0, Zxid::ZERO, 3)) };
     replica.hear(1, empty.clone());
     replica.pass(20);
     assert_eq!(replica.zab.role(), RoleKind::Looking, "2 may have data");
@@ -193,8 +193,8 @@ fn the_initialize_option_makes_votes_of_empty_replicas_count() {
     let initialize = Recovered { initialize: true, ..Recovered::default() };
     let mut replica = Replica::new(3, 3, 0, &initialize);
     replica.step(Event::Start);
-    let standing = Standing { initialized: true, has_data: false };
-    replica.hear(1, Notification { standing, ..looking(1, vote(0, Zxid::ZERO, 3)) });
+    let data_state = DataState { initialized: true, has_data: false };
+    replica.hear(1, Notification { data_state, ..looking(1, vote(0, Zxid::ZERO, 3)) });
     assert_eq!(replica.zab.role(), RoleKind::Leading);
 }
 
@@ -212,7 +212,7 @@ fn a_replica_that_lost_data_is_neither_counted_nor_treated_as_empty() {
         replica.step(Event::Start);
         for id in [1, 2] {
             replica
-                .hear(id, Notification { standing: EMPTY, ..looking(1, vote(0, Zxid::ZERO, 3)) });
+                .hear(id, Notification { data_state: EMPTY, ..looking(1, vote(0, Zxid::ZERO, 3)) });
         }
         replica.pass(20);
         assert_eq!(replica.zab.role(), RoleKind::Looking, "other replicas may have lost data too");

@@ -30,8 +30,8 @@ pub(super) fn server(id: u32) -> ServerId {
     ServerId(id)
 }
 
-pub(super) const INITIALIZED: Standing = Standing { initialized: true, has_data: true };
-pub(super) const EMPTY: Standing = Standing { initialized: false, has_data: false };
+pub(super) const INITIALIZED: DataState = DataState { initialized: true, has_data: true };
+pub(super) const EMPTY: DataState = DataState { initialized: false, has_data: false };
 
 /// A replica with its clock.
 pub(super) struct Replica {
@@ -177,7 +177,7 @@ pub(super) fn looking(round: u64, vote: Vote) -> Notification {
         state: PeerState::Looking,
         round,
         vote,
-        standing: INITIALIZED,
+        data_state: INITIALIZED,
         configuration: Ensemble::default(),
     }
 }
@@ -185,7 +185,7 @@ pub(super) fn looking(round: u64, vote: Vote) -> Notification {
 pub(super) fn learner_info(accepted: u32) -> LearnerInfo {
     LearnerInfo {
         accepted_epoch: Epoch(accepted),
-        standing: INITIALIZED,
+        data_state: INITIALIZED,
         configuration: Zxid::ZERO,
     }
 }

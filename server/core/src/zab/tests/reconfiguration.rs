@@ -229,9 +229,9 @@ fn a_replica_learns_the_committed_configuration_from_notifications() {
     replica.step(Event::Start);
     let newer = made(7, &[1, 2, 3], &[]).described("server.1=…");
     let vote = Vote { epoch: Epoch(2), zxid: zxid(2, 9), leader: server(3) };
-    let peer_in = |state, standing| Notification {
+    let peer_in = |state, data_state| Notification {
         state,
-        standing,
+        data_state,
         configuration: newer.clone(),
         ..looking(9, vote)
     };

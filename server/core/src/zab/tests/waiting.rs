@@ -6,10 +6,10 @@ fn voters(ids: &[u32]) -> Voters {
     ids.iter().map(|id| ServerId(*id)).collect()
 }
 
-fn says(standing: Standing) -> Notification {
+fn says(data_state: DataState) -> Notification {
     let vote = Vote { epoch: Epoch(0), zxid: Zxid::ZERO, leader: ServerId(1) };
     // Votes from an old round do not count.
-    Notification { standing, ..looking(0, vote) }
+    Notification { data_state, ..looking(0, vote) }
 }
 
 fn empty(id: u32, voters: u32) -> Replica {
