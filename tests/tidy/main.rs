@@ -16,9 +16,12 @@ const FILE_LINES_MAX: usize = 800;
 const PURE: &[&str] = &[
     "src/cli/lease.rs",
     "src/cli/watched_tree.rs",
+    "src/client/session.rs",
     "src/recipe/contender.rs",
     "src/wire",
     "server/core",
+    "server/src/replica",
+    "server/src/replica.rs",
     "mount/src/locks/path.rs",
     "mount/src/locks/table.rs",
     "mount/src/metadata/permission.rs",
