@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// `humantime` panics if the parts of a text add up to exactly 2^64 seconds, which takes more bytes.
+/// `humantime` panics if the parts of a text add up to exactly 2^64 seconds, which takes more
+/// bytes.
 const LENGTH_MAX: usize = 20;
 
 /// Parses a duration such as `500ms`, `1.5s`, `2m`, `1h30m` or `1d`. The default unit is seconds.

@@ -1,7 +1,7 @@
 //! The library shared by `znoded`, `znode-mount` and `znode`: a ZooKeeper [`client`], coordination
-//! recipes on top of it ([`recipe`]), [`tls`], logging and other process-level code ([`program`]), and
-//! escaping of untrusted text ([`escape`]). The wire protocol is a crate of its own, without I/O:
-//! [`wire`].
+//! recipes on top of it ([`recipe`]), [`tls`], logging and other process-level code ([`program`]),
+//! and escaping of untrusted text ([`escape`]). The wire protocol is a crate of its own, without
+//! I/O: [`wire`].
 //!
 //! The server is in `znodefs-server`, the FUSE file system in `znodefs-mount`.
 

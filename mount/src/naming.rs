@@ -150,7 +150,8 @@ fn is_znode_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && !name.chars().any(|c| c == '/' || is_forbidden(c))
 }
 
-/// Encodes all bytes except ASCII letters, digits and `-._~`, like `urllib.parse.quote(…, safe="")`.
+/// Encodes all bytes except ASCII letters, digits and `-._~`, like
+/// `urllib.parse.quote(…, safe="")`.
 pub fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');

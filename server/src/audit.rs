@@ -1,7 +1,7 @@
-//! The audit log (`audit.enable`): a JSON line for each change and each failed attempt, with the names of
-//! ZooKeeper's audit log, and without values. A replica records the requests of its own clients, and the
-//! leader what the servers delete themselves. Writing never delays a request; the lines are numbered, so
-//! that missing ones are noticed.
+//! The audit log (`audit.enable`): a JSON line for each change and each failed attempt, with the
+//! names of ZooKeeper's audit log, and without values. A replica records the requests of its own
+//! clients, and the leader what the servers delete themselves. Writing never delays a request; the
+//! lines are numbered, so that missing ones are noticed.
 
 use std::fmt;
 use std::net::IpAddr;

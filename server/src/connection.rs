@@ -237,8 +237,8 @@ impl Connection {
         self.wake.notify_one();
     }
 
-    /// Sends the contents of the outbox from the calling thread if the connection's task has nothing
-    /// to do, which saves waking it. Otherwise wakes it.
+    /// Sends the contents of the outbox from the calling thread if the connection's task has
+    /// nothing to do, which saves waking it. Otherwise wakes it.
     pub fn send(&self, metrics: &Metrics) {
         match self.outbox().send_if_idle() {
             Some(sent) => metrics.add_sent(&sent),
@@ -538,8 +538,8 @@ impl Outbox {
         !std::mem::replace(&mut self.wake_queued, true)
     }
 
-    /// Writes the buffer to the socket. Returns `None` if the connection's task must be woken: it has
-    /// other work, or the socket does not accept everything.
+    /// Writes the buffer to the socket. Returns `None` if the connection's task must be woken: it
+    /// has other work, or the socket does not accept everything.
     fn send_if_idle(&mut self) -> Option<SentPackets> {
         let is_idle = self.is_idle && self.sending_bytes == 0 && !self.front_is_local();
         if !is_idle || self.phase != Phase::Established {

@@ -1,5 +1,5 @@
-//! The parts of a replica that the simulator, the fuzz targets and other tests run on their own, with
-//! a simulated network, clock and disk. Built only with the feature `harness`.
+//! The parts of a replica that the simulator, the fuzz targets and other tests run on their own,
+//! with a simulated network, clock and disk. Built only with the feature `harness`.
 
 pub use crate::clock::{Clock, ManualClock};
 pub use crate::connection::Phase;

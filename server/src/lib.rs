@@ -2,8 +2,9 @@
 //! randomness.
 //!
 //! Start with `server`, which starts and stops everything. `net` serves clients, `replica` orders
-//! and applies transactions on one thread, `ensemble` drives Zab over `link`, and `persistence` keeps
-//! the log and snapshots. `znode-mount` embeds a [`Server`]; only tests need the module `harness`.
+//! and applies transactions on one thread, `ensemble` drives Zab over `link`, and `persistence`
+//! keeps the log and snapshots. `znode-mount` embeds a [`Server`]; only tests need the module
+//! `harness`.
 
 // These macros panic when the output cannot be written: see `znodefs::program`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

@@ -27,7 +27,8 @@ use registry::Refusal;
 /// How long a new connection waits for the descriptor of the one that it replaces.
 const REPLACEMENT_LIMIT: Duration = Duration::from_millis(100);
 
-/// Accepts clients until [`Listeners::end`](listeners::Listeners::end). Must be called inside a tokio runtime.
+/// Accepts clients until [`Listeners::end`](listeners::Listeners::end). Must be called inside a
+/// tokio runtime.
 pub fn take_clients(listener: TcpListener, security: PortSecurity, shared: &Arc<SharedState>) {
     let listener = Arc::new(listener);
     let task = tokio::spawn(accept(Arc::clone(&listener), security, Arc::clone(shared)));

@@ -1,5 +1,5 @@
-//! Configurations made of files, such as certificates, which are loaded again when the files change.
-//! Keeps the current configuration if the new files are invalid.
+//! Configurations made of files, such as certificates, which are loaded again when the files
+//! change. Keeps the current configuration if the new files are invalid.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,5 +1,5 @@
-//! The state of a replica for monitoring: four-letter words, the admin server, tests and the owner of
-//! an embedded replica. Written by the core thread.
+//! The state of a replica for monitoring: four-letter words, the admin server, tests and the owner
+//! of an embedded replica. Written by the core thread.
 
 use std::sync::Arc;
 

@@ -46,8 +46,8 @@ pub struct ReconfigCommand {
     #[arg(long, value_name = "N,…", group = "change", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u8).range(1..))]
     remove: Vec<u8>,
-    /// Replace all members with the server.N=… lines of FILE, or of standard input for -. Required if
-    /// they have groups
+    /// Replace all members with the server.N=… lines of FILE, or of standard input for -. Required
+    /// if they have groups
     #[arg(long, value_name = "FILE", group = "change", conflicts_with_all = ["add", "remove"])]
     members: Option<PathBuf>,
     /// Fail unless the configuration has this version (see znode config)

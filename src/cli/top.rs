@@ -142,7 +142,8 @@ enum KeyboardInput {
     Resized,
 }
 
-/// Reads the keyboard in a thread of its own, since reading blocks. The thread ends with the process.
+/// Reads the keyboard in a thread of its own, since reading blocks. The thread ends with the
+/// process.
 fn read_keys() -> mpsc::UnboundedReceiver<KeyboardInput> {
     let (sender, keys) = mpsc::unbounded_channel();
     std::thread::spawn(move || {

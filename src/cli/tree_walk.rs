@@ -83,8 +83,8 @@ impl<'a> TreeWalk<'a> {
         }
     }
 
-    /// Like [`next`](Self::next), but continues after unreadable znodes. Keeps the last such failure in
-    /// `unreadable`, which sets the exit code, and prints the earlier ones.
+    /// Like [`next`](Self::next), but continues after unreadable znodes. Keeps the last such
+    /// failure in `unreadable`, which sets the exit code, and prints the earlier ones.
     pub async fn next_readable(
         &mut self,
         unreadable: &mut Result<(), Failure>,

@@ -6,9 +6,9 @@ use crate::zxid::Zxid;
 /// Receives replies, events and state changes in the order in which the server sent them. An event
 /// comes before every reply that shows its change, including the reply to the write that caused it.
 ///
-/// The connection task calls the sink before the [`PendingResponse`](super::PendingResponse) of a reply resolves,
-/// so the sink must not block. It may submit requests, but a [`Client`](super::Client) that it owns
-/// keeps the session open.
+/// The connection task calls the sink before the [`PendingResponse`](super::PendingResponse) of a
+/// reply resolves, so the sink must not block. It may submit requests, but a
+/// [`Client`](super::Client) that it owns keeps the session open.
 ///
 /// A reply can arrive before [`Client::submit`](super::Client::submit) has returned. A sink that
 /// looks up requests by ID must therefore share a lock with the code that submits them.

@@ -1,7 +1,7 @@
 //! Connects to the first server that accepts: resolves all host names at once, then starts a
 //! connection attempt to one address after the other without waiting for earlier ones to fail (RFC
-//! 8305, "Happy Eyeballs"). With TLS, a server has accepted after the handshake. [`HostList`] decides the order of the servers; the session protocol is
-//! not handled here.
+//! 8305, "Happy Eyeballs"). With TLS, a server has accepted after the handshake. [`HostList`]
+//! decides the order of the servers; the session protocol is not handled here.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};

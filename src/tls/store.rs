@@ -1,5 +1,5 @@
-//! Reads private keys and certificates from stores in PEM, PKCS12 and JKS. Errors name the file, the
-//! setting or option that names it, and the fix.
+//! Reads private keys and certificates from stores in PEM, PKCS12 and JKS. Errors name the file,
+//! the setting or option that names it, and the fix.
 
 mod jks;
 #[cfg(feature = "keystores")]
@@ -89,7 +89,8 @@ enum Store {
 }
 
 impl StoreFile {
-    /// Reads the file. Its contents determine the format, because keytool writes PKCS12 even to `*.jks`.
+    /// Reads the file. Its contents determine the format, because keytool writes PKCS12 even to
+    /// `*.jks`.
     fn read(&self) -> Result<Store, String> {
         let bytes =
             std::fs::read(&self.path).map_err(|error| format!("cannot read the file: {error}"))?;

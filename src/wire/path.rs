@@ -86,7 +86,8 @@ pub fn name(path: &str) -> &str {
     path.rfind('/').map_or(path, |slash| &path[slash + 1..])
 }
 
-/// Returns the components of a path; none for the root. Accepts any string that starts with a slash.
+/// Returns the components of a path; none for the root. Accepts any string that starts with a
+/// slash.
 #[inline]
 pub fn components(path: &str) -> impl Iterator<Item = &[u8]> {
     let inner = path.as_bytes().get(1..).unwrap_or_default();

@@ -20,7 +20,8 @@ pub struct Realm {
 }
 
 impl Realm {
-    /// Starts a realm with the principals `zookeeper/127.0.0.1` and `client`, and a keytab for each.
+    /// Starts a realm with the principals `zookeeper/127.0.0.1` and `client`, and a keytab for
+    /// each.
     pub fn start() -> Realm {
         let (directory, port) = (Directory::new(), free_port());
         let files = directory.display();

@@ -28,8 +28,8 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// Returns whether this machine has the feature. If it does not, reports the running test as skipped: the test
-    /// must then return.
+    /// Returns whether this machine has the feature. If it does not, reports the running test as
+    /// skipped: the test must then return.
     #[must_use = "a test without its feature must return"]
     pub fn is_available(self) -> bool {
         match self.probe() {

@@ -20,7 +20,7 @@ fn a_single_write_through_a_follower_causes_few_context_switches() {
     });
     let fewest = per_write.fold(f64::INFINITY, f64::min);
     println!("{fewest} context switches per write");
-    // About 20 on a disk, of which the disk causes 6. With a thread between the core and each socket,
-    // it was 35.
+    // About 20 on a disk, of which the disk causes 6. With a thread between the core and each
+    // socket, it was 35.
     assert!(fewest < 28.0, "{fewest} context switches per write");
 }

@@ -1,8 +1,10 @@
-//! The differential test: one driver sends random requests to `znoded` and to Apache ZooKeeper, and everything that
-//! clients observe must agree. After a difference, it finds the shortest steps that show it.
+//! The differential test: one driver sends random requests to `znoded` and to Apache ZooKeeper, and
+//! everything that clients observe must agree. After a difference, it finds the shortest steps that
+//! show it.
 //!
-//! `differential/generator.rs` chooses the steps, `subject.rs` sends them, `normalize.rs` removes what may differ.
-//! `accepted.txt` lists the accepted differences. `scripts/differential` runs the long form.
+//! `differential/generator.rs` chooses the steps, `subject.rs` sends them, `normalize.rs` removes
+//! what may differ. `accepted.txt` lists the accepted differences. `scripts/differential` runs the
+//! long form.
 
 mod accepted;
 mod generator;
@@ -39,8 +41,8 @@ const SETTINGS: &str = "initLimit=10\nsyncLimit=5\nforceSync=no\nextendedTypesEn
     reconfigEnabled=true\nznode.container.checkIntervalMs=100000000\n\
     DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
 
-/// Returns settings for an ensemble of one, which can be reconfigured. In the short form ZooKeeper 3.8 runs standalone,
-/// because as a member of an ensemble it sometimes does not answer a write.
+/// Returns settings for an ensemble of one, which can be reconfigured. In the short form ZooKeeper
+/// 3.8 runs standalone, because as a member of an ensemble it sometimes does not answer a write.
 fn settings() -> String {
     if std::env::var_os("ZNODEFS_TEST_JARS").is_none() && chosen_seeds().is_none() {
         return SETTINGS.to_string();

@@ -92,7 +92,8 @@ pub fn read_proc(thread: u32, name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns whether a thread belongs to a process. This takes a fraction of the time of reading `/proc`.
+/// Returns whether a thread belongs to a process. This takes a fraction of the time of reading
+/// `/proc`.
 pub fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: signal 0 is not sent, only its target is looked up.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };

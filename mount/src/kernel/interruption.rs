@@ -68,8 +68,8 @@ async fn wait_for(thread: u32, mut is_due: impl FnMut(&SignalSets, &str) -> bool
 /// Reads the arguments for [`wait_for`]. A thread keeps its ID until its request is answered.
 fn inspect(thread: u32) -> Option<(SignalSets, String)> {
     let status = read_proc(thread, "status")?;
-    // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for this
-    // mount to close a file.
+    // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
+    // this mount to close a file.
     let stat =
         if status.contains("\nVmSize:") { String::new() } else { read_proc(thread, "stat")? };
     Some((SignalSets::read(&status)?, stat))

@@ -308,8 +308,8 @@ fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
     Ok(None)
 }
 
-/// Unmounts `mountpoint` if it is still the mount `identity`. With `lazily`, detaches it immediately;
-/// the kernel unmounts it after the last file is closed.
+/// Unmounts `mountpoint` if it is still the mount `identity`. With `lazily`, detaches it
+/// immediately; the kernel unmounts it after the last file is closed.
 ///
 /// # Errors
 ///

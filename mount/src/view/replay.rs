@@ -254,7 +254,8 @@ impl ReplayDirectory<'_> {
                 }
                 self.appear(shown, view, now);
             }
-            // The kernel has forgotten the file that has become a directory, or has looked it up since.
+            // The kernel has forgotten the file that has become a directory, or has looked it up
+            // since.
             _ if view.is_directory()
                 && self.reported.is_some_and(|reported| {
                     (reported.kind, reported.czxid) == (AnnouncedKind::File, now.stat.czxid)

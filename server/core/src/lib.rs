@@ -24,7 +24,8 @@ pub mod tree;
 pub mod txn;
 pub mod zab;
 
-// The state machines that a replica drives. Tests of the simulator put a deliberate bug around them.
+// The state machines that a replica drives. Tests of the simulator put a deliberate bug around
+// them.
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::{RequestProcessor, WatchManager, Zab};
 #[cfg(not(any(test, feature = "mutations")))]

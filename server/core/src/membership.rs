@@ -1,5 +1,5 @@
-//! Parses and formats the members of an ensemble: `server.N=host:quorum:election[:role];client`, and
-//! the groups of a hierarchical quorum. No I/O, no name resolution.
+//! Parses and formats the members of an ensemble: `server.N=host:quorum:election[:role];client`,
+//! and the groups of a hierarchical quorum. No I/O, no name resolution.
 
 mod groups;
 

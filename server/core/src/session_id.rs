@@ -91,8 +91,8 @@ impl std::fmt::Debug for PasswordKey {
     }
 }
 
-/// Returns the password that Apache ZooKeeper gives a session. Everyone who knows the id can compute
-/// it.
+/// Returns the password that Apache ZooKeeper gives a session. Everyone who knows the id can
+/// compute it.
 pub fn zookeeper_password(session_id: SessionId) -> Bytes {
     const MASK: u64 = (1 << 48) - 1;
     // The generator of `java.util.Random`, seeded with the id and a constant.

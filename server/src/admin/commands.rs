@@ -162,7 +162,8 @@ fn observers(synced: &[ServerId]) -> Map<String, Value> {
     ])
 }
 
-/// Lists the sessions by expiry time, and their ephemeral znodes, with memory from the buffers of clients.
+/// Lists the sessions by expiry time, and their ephemeral znodes, with memory from the buffers of
+/// clients.
 async fn sessions(shared: &SharedState) -> Result<Map<String, Value>, String> {
     let (_memory, ephemerals) = {
         let tree = shared.database.tree.read();
@@ -184,7 +185,8 @@ async fn sessions(shared: &SharedState) -> Result<Map<String, Value>, String> {
     ]))
 }
 
-/// Returns the last transaction in the newest snapshot, and when it was written, in seconds since 1970.
+/// Returns the last transaction in the newest snapshot, and when it was written, in seconds since
+/// 1970.
 async fn last_snapshot(shared: &SharedState) -> Map<String, Value> {
     let directory = shared.snapshots.get().cloned();
     let find = move || {

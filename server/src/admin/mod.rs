@@ -1,7 +1,7 @@
 //! The admin server (ZooKeeper's AdminServer), enabled by `admin.enableServer=true`. Answers HTTP
 //! requests for `/live` and `/ready`, which are health checks, and for `/commands/NAME`, which
-//! `commands` and `snapshot` implement, and for `/metrics` from Prometheus, which may have a port of
-//! its own.
+//! `commands` and `snapshot` implement, and for `/metrics` from Prometheus, which may have a port
+//! of its own.
 
 mod authorisation;
 mod commands;

@@ -1,5 +1,5 @@
-//! Keys of key and trust stores, and of TLS between replicas (`ssl.quorum.*`). Names the files that hold
-//! keys and certificates but opens none; `crate::tls` does.
+//! Keys of key and trust stores, and of TLS between replicas (`ssl.quorum.*`). Names the files that
+//! hold keys and certificates but opens none; `crate::tls` does.
 
 use std::path::PathBuf;
 
@@ -54,7 +54,8 @@ struct StoreDraft {
 }
 
 impl StoreDraft {
-    /// Applies the part of a key after `keyStore.` or `trustStore.`; returns `false` for an unknown one.
+    /// Applies the part of a key after `keyStore.` or `trustStore.`; returns `false` for an unknown
+    /// one.
     fn set(&mut self, part: &str, value: &str, named_by: String) -> Result<bool, String> {
         let is_set = !value.is_empty();
         match part {

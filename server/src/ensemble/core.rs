@@ -1,8 +1,8 @@
-//! The event loop of a member, on the core thread. The quorum connections are tasks of the same thread,
-//! so no other thread is involved in passing a message on.
+//! The event loop of a member, on the core thread. The quorum connections are tasks of the same
+//! thread, so no other thread is involved in passing a message on.
 //!
-//! While the core thread is idle, a thread that has an event processes it itself ([`Mailbox::deliver`]).
-//! Waking two threads would take longer than most events do.
+//! While the core thread is idle, a thread that has an event processes it itself
+//! ([`Mailbox::deliver`]). Waking two threads would take longer than most events do.
 //!
 //! [`Mailbox::deliver`]: crate::mailbox::Mailbox::deliver
 
@@ -81,8 +81,8 @@ impl Core {
         Ok(())
     }
 
-    /// Processes all events. Returns the time until the next turn in milliseconds, or `None` after a
-    /// shutdown.
+    /// Processes all events. Returns the time until the next turn in milliseconds, or `None` after
+    /// a shutdown.
     fn turn(&self, events: &mut Vec<CoreEvent>) -> Result<Option<u64>, String> {
         let mut state = self.state.lock();
         match state.failure.take() {

@@ -1,5 +1,5 @@
-//! Processes the events of a member: passes them to the protocol and the replica, and executes their
-//! effects (`effects`). [`core`](super::core) calls it.
+//! Processes the events of a member: passes them to the protocol and the replica, and executes
+//! their effects (`effects`). [`core`](super::core) calls it.
 
 mod effects;
 mod full_disk;

@@ -39,8 +39,8 @@ pub trait MemberIo: Workers {
     fn break_link(&self, peer: ServerId, reason: &str);
     /// Connects to a member's quorum port.
     fn connect(&self, peer: ServerId);
-    /// Queues a message on a quorum connection until [`flush`](Self::flush). A slow connection is closed
-    /// with an event.
+    /// Queues a message on a quorum connection until [`flush`](Self::flush). A slow connection is
+    /// closed with an event.
     fn send(&self, connection: u64, payload: &[u8]);
     /// Sends the queued messages.
     fn flush(&self) {}

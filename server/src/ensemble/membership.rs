@@ -48,9 +48,9 @@ pub(super) fn members_of(ensemble: &Ensemble) -> Vec<Member> {
     parse_members(ensemble.description()).unwrap_or_default()
 }
 
-/// Returns the configuration in the server lines; for a replica without an ensemble, one with itself
-/// as the only voter. Omits client addresses that the lines do not contain, because every replica
-/// knows only its own.
+/// Returns the configuration in the server lines; for a replica without an ensemble, one with
+/// itself as the only voter. Omits client addresses that the lines do not contain, because every
+/// replica knows only its own.
 pub(super) fn of_server_lines(config: &ServerConfig) -> Ensemble {
     if !config.is_member() {
         return Ensemble::new(Zxid::ZERO, [config.server_id], []);

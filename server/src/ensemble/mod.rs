@@ -2,8 +2,8 @@
 //! [`Replica`](crate::replica::Replica), and connects them to the links, the log and the snapshots.
 //!
 //! Contains neither the protocol (`znodefs_core::zab`), nor sockets (`link`), nor files
-//! (`persistence`). Start with `core`, the event loop, `driver`, which processes an event, and `effects`, which executes the
-//! protocol's effects.
+//! (`persistence`). Start with `core`, the event loop, `driver`, which processes an event, and
+//! `effects`, which executes the protocol's effects.
 
 mod core;
 mod disk;

@@ -137,7 +137,8 @@ pub(super) async fn dump(shared: &SharedState, out: &mut StreamedAnswer) -> Resu
     Ok(())
 }
 
-/// Returns the sessions with the times until they expire: all on the leader, otherwise the local ones.
+/// Returns the sessions with the times until they expire: all on the leader, otherwise the local
+/// ones.
 pub(crate) async fn expiring_sessions(shared: &SharedState) -> SessionBuckets {
     let (sender, receiver) = oneshot::channel();
     shared.mailbox.push(CoreEvent::DumpSessions(sender));

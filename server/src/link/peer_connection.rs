@@ -45,8 +45,8 @@ impl SendQueue {
         SendQueue { unsent: Mutex::default(), wake: Notify::new(), space: Notify::new() }
     }
 
-    /// Queues a frame for the next [`send`](SendQueue::send). Closes the connection if more than `limit`
-    /// bytes are unsent.
+    /// Queues a frame for the next [`send`](SendQueue::send). Closes the connection if more than
+    /// `limit` bytes are unsent.
     pub(super) fn push(&self, payload: &[u8], limit: usize) -> bool {
         let mut unsent = self.unsent.lock();
         if unsent.closed.is_some() || unsent.finishing {
@@ -67,8 +67,8 @@ impl SendQueue {
         true
     }
 
-    /// Sends the queued frames, from the calling thread if possible, which saves waking the connection's
-    /// task.
+    /// Sends the queued frames, from the calling thread if possible, which saves waking the
+    /// connection's task.
     pub(super) fn send(&self) {
         let mut unsent = self.unsent.lock();
         // A task that is writing will look for more frames.

@@ -113,8 +113,8 @@ impl QuorumPort {
         });
     }
 
-    /// Queues a message for the next [`flush`](QuorumPort::flush); returns `false` if the connection has
-    /// ended. Closes it if too many bytes are unsent.
+    /// Queues a message for the next [`flush`](QuorumPort::flush); returns `false` if the
+    /// connection has ended. Closes it if too many bytes are unsent.
     pub fn send(&self, connection: u64, payload: &[u8]) -> bool {
         let queue = self.shared.state.lock().connections.get(&connection).cloned();
         queue

@@ -57,8 +57,8 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Returns the duration in milliseconds that this part of the recent ones did not exceed; `None`
-    /// without any.
+    /// Returns the duration in milliseconds that this part of the recent ones did not exceed;
+    /// `None` without any.
     pub fn quantile_ms(&self, quantile: f64) -> Option<f64> {
         let total: u64 = self.recent.iter().sum();
         let rank = (quantile * total as f64).ceil().max(1.0) as u64;

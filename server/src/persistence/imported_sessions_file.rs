@@ -1,5 +1,5 @@
-//! The file `importedSessions`, with which `znoded import` lets the clients of Apache ZooKeeper continue
-//! their sessions.
+//! The file `importedSessions`, with which `znoded import` lets the clients of Apache ZooKeeper
+//! continue their sessions.
 
 use tracing::warn;
 use znodefs::Zxid;

@@ -118,7 +118,8 @@ struct CommandQueue {
     arrived: Condvar,
 }
 
-/// Called on the log thread with each event, and with whether the log has no more work. Must not block.
+/// Called on the log thread with each event, and with whether the log has no more work. Must not
+/// block.
 pub type OnLogEvent = Box<dyn Fn(LogEvent, bool) + Send>;
 
 /// Sends requests to the log thread. Cheap to clone; no method blocks.

@@ -2,7 +2,8 @@
 //! temporary name and renamed when durable. `znodefs_core::tree` defines the contents of the
 //! blocks.
 //! The header (`file_header`) has the zxid of the last transaction that is completely contained;
-//! flag 1 marks an installed snapshot, see [`SnapshotFiles::create_installed`](super::SnapshotFiles::create_installed). Blocks and a
+//! flag 1 marks an installed snapshot, see
+//! [`SnapshotFiles::create_installed`](super::SnapshotFiles::create_installed). Blocks and a
 //! trailer follow; numbers are little-endian:
 //!
 //! | block | | trailer | |

@@ -1,5 +1,6 @@
-//! The requests of this replica's clients that the audit log will contain, until their outcome is known.
-//! They are kept even if the client disconnects, because their transactions may still be committed.
+//! The requests of this replica's clients that the audit log will contain, until their outcome is
+//! known. They are kept even if the client disconnects, because their transactions may still be
+//! committed.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;

@@ -1,6 +1,6 @@
-//! Local sessions (`localSessionsEnabled`): only this replica knows them, so opening and closing one
-//! costs no transaction. When its client creates an ephemeral znode, a local session becomes one of the
-//! ensemble with the same id and password (`localSessionsUpgradingEnabled`).
+//! Local sessions (`localSessionsEnabled`): only this replica knows them, so opening and closing
+//! one costs no transaction. When its client creates an ephemeral znode, a local session becomes
+//! one of the ensemble with the same id and password (`localSessionsUpgradingEnabled`).
 //!
 //! Unlike ZooKeeper's, they survive elections, because nothing but their ids would be lost.
 
@@ -21,8 +21,8 @@ use crate::core_event::WriteRequest;
 /// The local sessions of this replica.
 pub(super) struct LocalSessions {
     pub open: SessionTracker,
-    /// Sessions whose transaction is not applied yet: the timeout and the monotonic time of the request,
-    /// in milliseconds.
+    /// Sessions whose transaction is not applied yet: the timeout and the monotonic time of the
+    /// request, in milliseconds.
     upgrading: HashMap<SessionId, (u64, u64)>,
 }
 
@@ -67,7 +67,8 @@ impl Replica {
         self.attach_local_session(connection, session_id, timeout_ms, read_only, effects);
     }
 
-    /// Attaches a local session to a connection. Returns false if this replica has none with this id.
+    /// Attaches a local session to a connection. Returns false if this replica has none with this
+    /// id.
     pub(super) fn attach_local_session(
         &mut self,
         connection: &Arc<Connection>,
@@ -100,8 +101,8 @@ impl Replica {
         self.role_state.submitted.push(connection.id, Submission::CloseLocal(origin));
     }
 
-    /// Returns whether the session of a request is local. If the request creates an ephemeral znode,
-    /// the session becomes one of the ensemble first.
+    /// Returns whether the session of a request is local. If the request creates an ephemeral
+    /// znode, the session becomes one of the ensemble first.
     pub(super) fn stays_local(
         &mut self,
         tree: &DataTree,

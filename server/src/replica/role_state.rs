@@ -178,7 +178,8 @@ impl Replica {
         self.discard_prepared(effects);
     }
 
-    /// Discards the transactions that are not committed, and the sessions that they would have opened.
+    /// Discards the transactions that are not committed, and the sessions that they would have
+    /// opened.
     fn discard_prepared(&mut self, effects: &mut Effects) {
         self.processor.reset();
         self.proposed.clear();
@@ -205,7 +206,8 @@ impl Replica {
         for connection in without_session {
             connection.close();
         }
-        // No quorum will confirm that their sessions are gone, and a refused close has left them open.
+        // No quorum will confirm that their sessions are gone, and a refused close has left them
+        // open.
         let mut rejecting: Vec<_> = self.role_state.rejecting.drain().collect();
         rejecting.sort_unstable_by_key(|(token, _)| *token);
         for (_, Rejecting { connection, .. }) in rejecting {

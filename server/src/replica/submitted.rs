@@ -1,8 +1,8 @@
-//! The requests of this replica's clients that wait for an answer, in order for each connection: those
-//! that become transactions, and those that wait for an earlier `sync`. No I/O.
+//! The requests of this replica's clients that wait for an answer, in order for each connection:
+//! those that become transactions, and those that wait for an earlier `sync`. No I/O.
 //!
-//! A request waits until the `sync` before it is answered: a write could otherwise be applied first, and
-//! a read between the two would see the write that it precedes.
+//! A request waits until the `sync` before it is answered: a write could otherwise be applied
+//! first, and a read between the two would see the write that it precedes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

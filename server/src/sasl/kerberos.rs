@@ -1,5 +1,6 @@
-//! The SASL mechanism GSSAPI (RFC 4752) with Kerberos, for servers. libgssapi checks tickets with the
-//! keytab; this module adds the negotiation of SASL. Only authentication is offered, no encryption.
+//! The SASL mechanism GSSAPI (RFC 4752) with Kerberos, for servers. libgssapi checks tickets with
+//! the keytab; this module adds the negotiation of SASL. Only authentication is offered, no
+//! encryption.
 
 use std::ffi::{CString, c_char};
 use std::os::unix::ffi::OsStrExt;

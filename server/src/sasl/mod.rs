@@ -1,5 +1,5 @@
-//! SASL for clients: the users of the JAAS file, and the exchange of tokens on one connection. Reads
-//! the file when the replica starts and after changes.
+//! SASL for clients: the users of the JAAS file, and the exchange of tokens on one connection.
+//! Reads the file when the replica starts and after changes.
 
 mod jaas;
 #[cfg(feature = "kerberos")]
@@ -85,8 +85,8 @@ pub struct SaslError {
 pub struct ReloadedUsers(Arc<Reloaded<SaslUsers>>);
 
 impl ReloadedUsers {
-    /// Reads the users, and again after each change of the file. `nonce_key` must be random. Must be
-    /// called inside a tokio runtime.
+    /// Reads the users, and again after each change of the file. `nonce_key` must be random. Must
+    /// be called inside a tokio runtime.
     pub fn load(config: &SaslConfig, nonce_key: [u8; 32]) -> Result<ReloadedUsers, SaslError> {
         let watched = Watched {
             paths: vec![config.file.clone()],

@@ -86,8 +86,8 @@ fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
     Ok(server)
 }
 
-/// Warns if clients will reject this replica's certificate. It starts anyway, since the ensemble may
-/// need its vote.
+/// Warns if clients will reject this replica's certificate. It starts anyway, since the ensemble
+/// may need its vote.
 fn warn_of_expiry(key_store: &StoreFile, chain: &[CertificateDer<'_>]) {
     let Some(own) = chain.first() else { return };
     let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
@@ -106,7 +106,8 @@ fn warn_of_expiry(key_store: &StoreFile, chain: &[CertificateDer<'_>]) {
     }
 }
 
-/// Returns the subject of a verified certificate, which is the client's identity; `None` without one.
+/// Returns the subject of a verified certificate, which is the client's identity; `None` without
+/// one.
 pub fn identity(certificate: &CertificateDer<'_>) -> Option<String> {
     subject_of(certificate).filter(|subject| !subject.is_empty())
 }

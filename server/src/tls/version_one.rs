@@ -1,6 +1,7 @@
-//! Certificates of X.509 version 1 at the ports for clients. rustls rejects them, but Java accepts them,
-//! and OpenSSL before 3.2 creates them by default. They have no extensions, so only the issuer and the
-//! validity need a check. A certificate of the trust store must have signed them directly.
+//! Certificates of X.509 version 1 at the ports for clients. rustls rejects them, but Java accepts
+//! them, and OpenSSL before 3.2 creates them by default. They have no extensions, so only the
+//! issuer and the validity need a check. A certificate of the trust store must have signed them
+//! directly.
 
 use std::sync::Arc;
 

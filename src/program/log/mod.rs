@@ -118,8 +118,8 @@ pub fn start(options: &LogOptions<'_>) -> io::Result<LogEnd> {
     Ok(LogEnd(queue))
 }
 
-/// Another file with lines, such as an audit log. Like the log, it never blocks; lines that cannot be
-/// written are counted, and reported in the log.
+/// Another file with lines, such as an audit log. Like the log, it never blocks; lines that cannot
+/// be written are counted, and reported in the log.
 #[derive(Debug)]
 pub struct LineLog(Arc<LogQueue>);
 

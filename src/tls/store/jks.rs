@@ -1,5 +1,5 @@
-//! Reads Java key stores (JKS). The crate `jks` is not used because it trusts the lengths in a file, so
-//! a damaged one would abort the process. No I/O.
+//! Reads Java key stores (JKS). The crate `jks` is not used because it trusts the lengths in a
+//! file, so a damaged one would abort the process. No I/O.
 
 use pkcs8::der::Decode;
 use pkcs8::der::asn1::AnyRef;
@@ -22,7 +22,8 @@ struct Entry<'a> {
     chain: Vec<CertificateDer<'static>>,
 }
 
-/// Returns the trusted certificates. Like Java, it trusts the certificate of a key, but not its chain.
+/// Returns the trusted certificates. Like Java, it trusts the certificate of a key, but not its
+/// chain.
 pub(super) fn trusted(
     bytes: &[u8],
     password: &str,

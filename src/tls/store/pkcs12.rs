@@ -6,7 +6,8 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use super::{Credentials, NO_KEY, WRONG_PASSWORD};
 
-/// Returns the trusted certificates. Like Java, it trusts the certificate of a key, but not its chain.
+/// Returns the trusted certificates. Like Java, it trusts the certificate of a key, but not its
+/// chain.
 pub(super) fn trusted(
     bytes: &[u8],
     password: &str,

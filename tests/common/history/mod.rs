@@ -2,16 +2,16 @@
 //! could have caused it. No I/O and no clock: the tests with real processes (`tests/ensemble`) and
 //! the simulator (`tests/simulation`) use the same [`History`].
 //!
-//! [`History::check`] relies on the zxid in every ZooKeeper reply, since zxids define the total order
-//! of writes. They determine the position of acknowledged writes and of reads. Only writes with an
-//! unknown outcome need a search, one znode at a time. The checks are:
+//! [`History::check`] relies on the zxid in every ZooKeeper reply, since zxids define the total
+//! order of writes. They determine the position of acknowledged writes and of reads. Only writes
+//! with an unknown outcome need a search, one znode at a time. The checks are:
 //!
 //! - writes are linearizable, and so are reads after a sync (`order`);
 //! - a session's requests take effect in order, and its zxids never decrease, even after it has
 //!   switched servers (`order`);
-//! - every read shows the effects of the writes up to its zxid on any replica; rejected writes have a
-//!   reason and no effect, unknown ones at most one effect, and acknowledged ones persist (`resolve`,
-//!   `timeline`, `search`); the stats of a znode are consistent (`stats`);
+//! - every read shows the effects of the writes up to its zxid on any replica; rejected writes have
+//!   a reason and no effect, unknown ones at most one effect, and acknowledged ones persist
+//!   (`resolve`, `timeline`, `search`); the stats of a znode are consistent (`stats`);
 //! - ephemeral znodes exist until their session ends (the same modules);
 //! - a watch fires once, before any reply that shows the change, even after a reconnection
 //!   (`watches`).

@@ -1,5 +1,5 @@
-//! The directory of an Apache ZooKeeper server: a snapshot with any content, plain or compressed, and a log
-//! with any content or with any transactions.
+//! The directory of an Apache ZooKeeper server: a snapshot with any content, plain or compressed,
+//! and a log with any content or with any transactions.
 
 use std::fs;
 use std::path::Path;

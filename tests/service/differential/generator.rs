@@ -344,8 +344,8 @@ impl Generator {
             _ => match self.write(Scope::Run) {
                 Request::SetAcl { path, .. } => Request::Delete { path, version: -1 },
                 Request::Create(mut create) => {
-                    // In a multi, ZooKeeper answers `create2` like `create`, and the mode decides whether a znode
-                    // is a container.
+                    // In a multi, ZooKeeper answers `create2` like `create`, and the mode decides
+                    // whether a znode is a container.
                     create.flags = create.flags.clamp(0, 6);
                     create.op_code = match create.flags {
                         4 => OpCode::CreateContainer,

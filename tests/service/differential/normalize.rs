@@ -1,5 +1,5 @@
-//! Replaces what may differ between servers: zxids become relative to the start of the run, sessions are
-//! numbered, times are checked against their transactions, unordered lists are sorted.
+//! Replaces what may differ between servers: zxids become relative to the start of the run,
+//! sessions are numbered, times are checked against their transactions, unordered lists are sorted.
 
 use std::collections::HashMap;
 
@@ -78,7 +78,8 @@ impl Normalizer {
         names
     }
 
-    /// Returns 0 for the time of no transaction, and 1 if all znodes show the same time for a transaction.
+    /// Returns 0 for the time of no transaction, and 1 if all znodes show the same time for a
+    /// transaction.
     fn time(&mut self, zxid: Zxid, time_ms: i64) -> i64 {
         match time_ms {
             0 => 0,

@@ -1,5 +1,5 @@
-//! The steps of a run, which both servers get. Paths, zxids and ports in them are relative, because they differ
-//! between servers.
+//! The steps of a run, which both servers get. Paths, zxids and ports in them are relative, because
+//! they differ between servers.
 
 use bytes::Bytes;
 use znodefs::wire::Request;
@@ -16,7 +16,8 @@ pub struct Step {
 
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Sends requests at once, then receives the replies. A client without a connection connects first.
+    /// Sends requests at once, then receives the replies. A client without a connection connects
+    /// first.
     Send(Vec<Call>),
     /// Replaces the client's connection, or tries to.
     Connect(Connect),

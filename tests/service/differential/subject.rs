@@ -1,4 +1,5 @@
-//! One of the two servers with the clients of a run: sends steps, and collects normalized observations.
+//! One of the two servers with the clients of a run: sends steps, and collects normalized
+//! observations.
 
 use std::time::Duration;
 
@@ -75,7 +76,8 @@ struct Client {
     connection: Option<WireClient>,
     session: Option<(SessionId, Bytes)>,
     next_xid: i32,
-    /// Whether a session has ended since the last events. Its ephemeral znodes are deleted in any order.
+    /// Whether a session has ended since the last events. Its ephemeral znodes are deleted in any
+    /// order.
     unordered: bool,
 }
 
@@ -93,8 +95,8 @@ impl Subject {
         let mut admin = WireClient::connect(&server.address());
         let credential = Bytes::from_static(b"super:test");
         admin.call(&Request::Auth { scheme: "digest", credential }).expect("the superuser");
-        // The user u1 may change the configuration. Clients do not log in as the superuser, because replicas delay
-        // this after failed logins.
+        // The user u1 may change the configuration. Clients do not log in as the superuser, because
+        // replicas delay this after failed logins.
         let acl = Acl::parse_list("world:anyone:r,digest:u1:fpT/y03U+EjItKZOSLGvjnJlyng=:rw");
         let acl = acl.expect("a valid list");
         admin.call(&Request::SetAcl { path: CONFIG, acl, version: -1 }).expect("the superuser's");
@@ -302,7 +304,8 @@ impl Subject {
         Reply { events, answer, closed: is_end }
     }
 
-    /// Returns whether the server has closed the connection after an error that may have this effect.
+    /// Returns whether the server has closed the connection after an error that may have this
+    /// effect.
     fn is_closed(&mut self, client: usize, last: &Reply) -> bool {
         let Answer::Record { result: Err(error), .. } = &last.answer else { return false };
         let connection = &mut self.clients[client].connection;

@@ -4,8 +4,8 @@
 //! The state machines know nothing about them. Each bug is made at the boundary of a state machine:
 //! `zab` and `replica` have types with the names of [`Zab`](crate::zab::Zab),
 //! [`RequestProcessor`](crate::request_processor::RequestProcessor) and
-//! [`WatchManager`](crate::tree::WatchManager), which change, drop, reorder or forge what goes in and
-//! comes out. `lib.rs` exports one or the other.
+//! [`WatchManager`](crate::tree::WatchManager), which change, drop, reorder or forge what goes in
+//! and comes out. `lib.rs` exports one or the other.
 
 mod replica;
 mod zab;

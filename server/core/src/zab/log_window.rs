@@ -53,7 +53,8 @@ impl LogWindow {
         if above == 0 { self.base } else { self.entries[above - 1].zxid }
     }
 
-    /// Returns whether the log may contain an entry with this zxid. Only the answer for the window is exact.
+    /// Returns whether the log may contain an entry with this zxid. Only the answer for the window
+    /// is exact.
     pub(super) fn may_contain(&self, zxid: Zxid) -> bool {
         zxid < self.base || self.floor(zxid) == zxid
     }

@@ -1,5 +1,5 @@
-//! `docs/settings.md`: the table of all keys, generated from the code. To update it after a change, run
-//! `ZNODEFS_UPDATE=1 scripts/test unit settings_page`.
+//! `docs/settings.md`: the table of all keys, generated from the code. To update it after a change,
+//! run `ZNODEFS_UPDATE=1 scripts/test unit settings_page`.
 
 use std::fmt::Write;
 use std::path::Path;

@@ -63,7 +63,8 @@ pub struct ServerFiles {
 }
 
 impl ServerFiles {
-    /// Finds the files named by `path`: a dataDir, the directory `version-2` inside it, or a zoo.cfg.
+    /// Finds the files named by `path`: a dataDir, the directory `version-2` inside it, or a
+    /// zoo.cfg.
     pub fn find(path: &Path, log_dir: Option<&Path>) -> Result<ServerFiles, ToolError> {
         let location = Location::named(path)?;
         let is_inner = path.file_name().is_some_and(|name| name == APACHE_DIRECTORY_NAME);

@@ -23,8 +23,8 @@ use crate::tools::state::{NewDirectory, give_to_owner_of, install};
 use crate::tools::survey::TreeSize;
 use crate::tools::timestamp;
 
-/// How long the clients can continue their sessions after the import. Their timeouts count only while
-/// replicas run.
+/// How long the clients can continue their sessions after the import. Their timeouts count only
+/// while replicas run.
 const PASSWORDS_VALID_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// Arguments of `znoded import`.

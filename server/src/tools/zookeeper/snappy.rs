@@ -1,5 +1,5 @@
-//! Reads what Java's `SnappyOutputStream` writes: a header of 16 bytes, then raw Snappy blocks, each
-//! after its length (4 bytes, big-endian). The crate `snap` reads only the other framing.
+//! Reads what Java's `SnappyOutputStream` writes: a header of 16 bytes, then raw Snappy blocks,
+//! each after its length (4 bytes, big-endian). The crate `snap` reads only the other framing.
 
 use std::io::{self, Read};
 

@@ -1,11 +1,11 @@
 //! Reads and writes Apache ZooKeeper's snapshots.
 //!
 //! A snapshot contains sessions, access control lists, znodes with parents first, and a seal: the
-//! checksum of everything before it. Newer versions append the digest of the tree and the last zxid,
-//! each with another seal.
+//! checksum of everything before it. Newer versions append the digest of the tree and the last
+//! zxid, each with another seal.
 //!
-//! Snapshots are fuzzy: the name is the last transaction that is completely contained. Znodes that a
-//! later transaction created are left out here, since replaying the log creates them again. Their
+//! Snapshots are fuzzy: the name is the last transaction that is completely contained. Znodes that
+//! a later transaction created are left out here, since replaying the log creates them again. Their
 //! access control lists may be missing in the file.
 
 use std::collections::{BTreeSet, HashMap};

@@ -1,5 +1,5 @@
-//! Reads the records of a file with a sliding window, and computes their Adler-32. Memory grows with
-//! what the file contains, not with the lengths that it claims.
+//! Reads the records of a file with a sliding window, and computes their Adler-32. Memory grows
+//! with what the file contains, not with the lengths that it claims.
 
 use std::fs::File;
 use std::io::{self, Read};
