@@ -137,10 +137,6 @@ impl Driver {
         message::encode(&Message::Packet(packet))
     }
 
-    pub fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
     /// Whether the member has shut down.
     pub fn is_retired(&self) -> bool {
         self.retired

@@ -375,11 +375,6 @@ impl<'a> NodeRef<'a> {
         self.node.data()
     }
 
-    /// Returns the last component of the path, which is empty for the root.
-    pub fn name(self) -> &'a str {
-        self.node.name()
-    }
-
     pub fn path(self) -> String {
         self.tree.path_of(self.number)
     }

@@ -83,11 +83,6 @@ impl SnapshotWriter {
         self.header.zxid
     }
 
-    /// Returns the generation of the snapshot's history.
-    pub fn generation(&self) -> u64 {
-        self.header.generation
-    }
-
     /// Writes a block; ignores an empty one.
     pub fn write_block(&mut self, payload: &[u8]) -> Result<(), SnapshotError> {
         if payload.len() > BLOCK_LENGTH_MAX {
