@@ -51,10 +51,8 @@ pub enum Commit {
     Replace(Bytes),
     /// Applies the changes to the newest value, starting with `base`, and retries after concurrent
     /// changes.
-    #[allow(missing_docs)]
     Modify { changes: Changes, base: Option<Value> },
     /// Applies the changes only if the value is still the one that was read.
-    #[allow(missing_docs)]
     ReadModify { changes: Changes, base: Value },
 }
 

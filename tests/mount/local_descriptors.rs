@@ -164,6 +164,30 @@ sh(f'stat -c %a,%u f; {user} unshare -r cat f || echo no')
     );
 }
 
+fn a_truncation_erases_earlier_writes_that_are_closed_later(world: &World) {
+    compare(
+        world,
+        r#"
+from subprocess import PIPE
+for mode in 'wb', 'ab':
+    for new in '', 'new':
+        script = f'exec 3> f; printf "{new}" | cat >&3; echo; read line'
+        with open('f', mode, buffering=0) as old:
+            old.write(b'an old line')
+            other = subprocess.Popen(['sh', '-c', script], stdin=PIPE, stdout=PIPE)
+            other.stdout.readline()
+        other.communicate()
+        sh('cat f')
+"#,
+    );
+}
+
+fn the_lock_or_fsync_of_another_process_does_not_publish_half_a_value(world: &World) {
+    let script = "echo old > f; exec 3> f; /bin/echo half >&3
+        flock f true; flock f cat f; echo new | dd of=f conv=fsync status=none; cat f; true";
+    assert_eq!(world.sh(script).ok(), "old\nnew\n");
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fcntl_can_set_and_clear_append_mode,
     a_truncation_at_open_does_not_erase_later_writes,
@@ -175,4 +199,6 @@ on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     a_write_does_not_hide_a_chmod_on_another_mount,
     a_private_file_that_replaces_a_public_one_is_never_public,
     capabilities_override_permissions,
+    a_truncation_erases_earlier_writes_that_are_closed_later,
+    the_lock_or_fsync_of_another_process_does_not_publish_half_a_value,
 ];

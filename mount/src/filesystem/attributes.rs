@@ -92,6 +92,7 @@ impl Filesystem {
         let length_max = self.length_max(file.inode)?;
         let truncated = file.file.lock().truncate(size, length_max);
         truncated.map_err(|_| self.too_large(file))?;
+        self.handles.note_change(file, size == 0);
         if self.commits_at_once(file) { self.commit(file).await } else { Ok(()) }
     }
 

@@ -16,7 +16,7 @@ use super::{Filesystem, status, value_length_max};
 use crate::kernel::caller::Caller;
 use crate::open_file::changes::Changes;
 use crate::open_file::commit::{CommitError, CommittedValue};
-use crate::open_file::handle_table::{FileHandle, Handle, LockMark, Unsettled};
+use crate::open_file::handle_table::{ChangeOrder, FileHandle, Handle, LockMark, Unsettled};
 use crate::open_file::{Commit, OpenFile, OpenMode, ReadStep, Value};
 use crate::service::errno;
 use crate::view::inode_table::{Inode, Presence, Znode};
@@ -160,10 +160,11 @@ impl Filesystem {
         let is_stream = file.has_cursor();
         // Any close by a process releases its fcntl(2) locks on the file.
         let needs_flush = file.mode().write || self.locks.is_locked(inode);
-        let synchronous = file.mode().synchronous;
+        let OpenMode { synchronous, truncate, .. } = file.mode();
         let handle = FileHandle {
             inode,
             file: Mutex::new(file),
+            order: ChangeOrder::default(),
             committing: tokio::sync::Mutex::default(),
             owner: self.own_session(stat),
             lock: LockMark::default(),
@@ -171,6 +172,9 @@ impl Filesystem {
             is_limit_logged: AtomicBool::new(false),
             has_other_name: AtomicBool::new(false),
         };
+        if truncate {
+            self.handles.note_change(&handle, true);
+        }
         let handle = self.handles.insert(Handle::File(Arc::new(handle)));
         Opened { handle, is_stream, needs_flush }
     }
@@ -261,6 +265,7 @@ impl Filesystem {
         let length_max = self.length_max(file.inode)?;
         let written = file.file.lock().write(offset, bytes, length_max);
         written.map_err(|_| self.too_large(&file))?;
+        self.handles.note_change(&file, false);
         Ok(match self.commits_at_once(&file) {
             true => WrittenNow::MustCommit(file),
             false => WrittenNow::Taken,
@@ -310,11 +315,14 @@ impl Filesystem {
         commits.then_some(file)
     }
 
-    /// `FSYNC`: commits the writes of all descriptors of the file, and catches up with the leader.
+    /// `FSYNC`: commits and catches up with the leader. A descriptor that has never written, like
+    /// that of sync(1), commits the others.
     pub async fn fsync(&self, handle: u64) -> Result<(), Errno> {
         let Some(file) = self.handles.file(handle) else { return Ok(()) };
         self.commit(&file).await?;
-        self.commit_files(file.inode, OpenFile::is_written).await?;
+        if file.order.last() == 0 {
+            self.commit_files(file.inode, OpenFile::is_written).await?;
+        }
         let inode = self.inode(file.inode)?;
         if inode.presence == Presence::Live {
             self.sync(&inode.path).await?;
@@ -368,18 +376,21 @@ impl Filesystem {
         inode: u64,
         select: impl Fn(&OpenFile) -> bool,
     ) -> Result<(), Errno> {
-        let mut result = Ok(());
-        for file in self.handles.files_of(inode) {
-            let is_selected = select(&file.file.lock());
-            if is_selected {
-                result = result.and(self.commit_in_order(&file, |_| true).await);
+        let mut files = self.handles.files_of(inode);
+        files.retain(|file| select(&file.file.lock()));
+        files.sort_by_cached_key(|file| file.order.last());
+        for file in files {
+            match self.commit_in_order(&file, |_| true).await.map_err(Errno::from) {
+                // A conflict or a lost lock concerns only the writer.
+                Ok(()) | Err(Errno::ESTALE) => {}
+                Err(error) => return Err(error),
             }
         }
-        result.map_err(Errno::from)
+        Ok(())
     }
 
-    /// Commits an open file. A change of a part follows the truncations of other open files, which
-    /// would erase it later. `keeps` tells after which errors the changes remain pending.
+    /// Commits an open file. A change of a part follows earlier truncations by other open files,
+    /// which would erase it. `keeps` tells after which errors the changes remain pending.
     async fn commit_in_order(
         &self,
         handle: &FileHandle,
@@ -387,7 +398,10 @@ impl Filesystem {
     ) -> Result<(), CommitError> {
         for other in self.handles.files_of(handle.inode) {
             let is_truncating = other.file.lock().is_truncating();
-            if is_truncating && handle.file.lock().is_modifying() {
+            if is_truncating
+                && other.order.emptied_before(&handle.order)
+                && handle.file.lock().is_modifying()
+            {
                 // Its own close reports the error.
                 let _ = self.commit_alone(&other, |_| true).await;
             }
@@ -466,10 +480,11 @@ impl Filesystem {
         }
     }
 
-    /// Passes a committed value to the inode's other open files.
+    /// Passes a committed value to the inode's other open files, except those that have emptied it
+    /// since.
     fn notify_other_files(&self, handle: &FileHandle, value: &Value, is_whole: bool) {
         for other in self.handles.files_of(handle.inode) {
-            if !std::ptr::eq(&*other, handle) {
+            if !std::ptr::eq(&*other, handle) && other.order.emptied_before(&handle.order) {
                 other.file.lock().other_committed(value, is_whole);
             }
         }

@@ -11,12 +11,12 @@ use super::{Filesystem, status};
 use crate::kernel::caller::Caller;
 use crate::locks::table::{LockKey, Range};
 use crate::locks::{LockRequest, Obstacle};
-use crate::open_file::OpenFile;
 use crate::open_file::handle_table::FileHandle;
 
 /// The work that remains after a close: commit, then release the lock.
 pub struct Closing {
     inode: u64,
+    process: u32,
     closed: Closed,
     held: Vec<LockTicket>,
 }
@@ -39,7 +39,7 @@ impl Filesystem {
         }
         self.locks.lock(&path, request).await?;
         if let Some(file) = &file {
-            file.lock.locked(self.znodes.service().session_id());
+            file.lock.locked(self.znodes.service().session_id(), request.process);
         }
         // The value read at open may be older than the last holder's changes.
         for other in self.handles.files_of(number) {
@@ -129,11 +129,12 @@ impl Filesystem {
     /// before processing the kernel's next request, so that a later open waits for the commit.
     /// Returns `None` if there is nothing to do.
     pub fn close(&self, handle: u64) -> Option<Closing> {
-        let inode = self.handles.file(handle).map_or(0, |file| file.inode);
+        let file = self.handles.file(handle);
+        let (inode, process) = file.map_or((0, 0), |file| (file.inode, file.lock.process()));
         let held = self.locks.take_of_closed(handle);
         match self.release(handle) {
             Closed::Done if held.is_empty() => None,
-            closed => Some(Closing { inode, closed, held }),
+            closed => Some(Closing { inode, process, closed, held }),
         }
     }
 
@@ -144,16 +145,19 @@ impl Filesystem {
             Closed::MustCommit(file, unsettled) => self.commit_released(&file, unsettled).await,
             Closed::MustEnd(ending) => self.end_closed(ending).await,
         }
-        self.end_locks(closing.inode, closing.held).await;
+        self.end_locks(closing.inode, closing.process, closing.held).await;
     }
 
-    /// Releases the locks that ended with a close.
-    pub async fn end_locks(&self, inode: u64, held: impl IntoIterator<Item = LockTicket>) {
+    /// Releases a process's locks that ended with a close.
+    pub async fn end_locks(
+        &self,
+        inode: u64,
+        process: u32,
+        held: impl IntoIterator<Item = LockTicket>,
+    ) {
         for held in held {
-            if held.mode == LockMode::Exclusive {
-                // The holder may have written through another descriptor, whose close reports errors.
-                let _ = self.commit_files(inode, OpenFile::is_written).await;
-            }
+            // It may have written through another descriptor, whose close reports errors.
+            let _ = self.commit_files(inode, |file| file.is_written_by(process)).await;
             self.locks.release(held).await;
         }
     }

@@ -76,13 +76,10 @@ pub enum NotOne {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RenameOperation {
     /// Creates a znode.
-    #[allow(missing_docs)]
     Create { path: String, data: Option<Bytes>, acl: Vec<Acl>, ephemeral: bool },
     /// Sets data with any version.
-    #[allow(missing_docs)]
     Set { path: String, data: Option<Bytes>, version: i32 },
     /// Deletes a znode with this version.
-    #[allow(missing_docs)]
     Delete { path: String, version: i32 },
 }
 

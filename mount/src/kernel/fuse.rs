@@ -406,7 +406,8 @@ impl fuser::Filesystem for Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        let pending = self.filesystem.flush_now(Caller::of(request), handle.0);
+        let caller = Caller::of(request);
+        let pending = self.filesystem.flush_now(caller, handle.0);
         let key = LockKey { inode: inode.0, owner: lock_owner.0 };
         let held = self.filesystem.locks_closed(key);
         if pending.is_none() && held.is_none() {
@@ -417,7 +418,9 @@ impl fuser::Filesystem for Adapter {
                 Some(file) => fs.commit(&file).await,
                 None => Ok(()),
             };
-            fs.end_locks(inode.0, held).await;
+            if held.is_some() {
+                fs.end_locks(inode.0, caller.process(), held).await;
+            }
             committed
         };
         self.answer(request, reply, work, respond_empty);

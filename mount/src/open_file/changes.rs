@@ -151,11 +151,6 @@ impl Changes {
         kept.max(self.length_min).max(written) + self.appended.len()
     }
 
-    /// Returns the minimum resulting length for any value.
-    pub fn length_least(&self) -> usize {
-        self.length(0)
-    }
-
     /// Returns the result of applying the changes to a value.
     pub fn apply(&self, value: &[u8]) -> Vec<u8> {
         let kept = self.keep.map_or(value.len(), |keep| keep.min(value.len()));

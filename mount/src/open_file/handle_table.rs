@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ pub struct FileHandle {
     pub inode: u64,
     /// The state of the file. Must not be locked across an await.
     pub file: Mutex<OpenFile>,
+    pub order: ChangeOrder,
     /// Serializes commits.
     pub committing: tokio::sync::Mutex<()>,
     /// The session that owned the znode when it was opened, if it was ephemeral.
@@ -36,18 +37,44 @@ pub struct FileHandle {
     pub has_other_name: AtomicBool,
 }
 
+/// The place of an open file's changes among those of the whole mount; 0 before the first one.
+#[derive(Debug, Default)]
+pub struct ChangeOrder {
+    changed: AtomicU64,
+    emptied: AtomicU64,
+}
+
+impl ChangeOrder {
+    /// Returns the number of the last change.
+    pub fn last(&self) -> u64 {
+        self.changed.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the last truncation to zero came before the last change of another file.
+    pub fn emptied_before(&self, other: &ChangeOrder) -> bool {
+        self.emptied.load(Ordering::Relaxed) < other.last()
+    }
+}
+
 /// The state of a lock that was acquired through an open file.
 #[derive(Debug, Default)]
 pub struct LockMark {
     /// The session that holds the lock, or 0.
     session: AtomicI64,
+    process: AtomicU32,
     is_lost: AtomicBool,
 }
 
 impl LockMark {
-    /// Records a lock acquired in this session.
-    pub fn locked(&self, session: SessionId) {
+    /// Records a lock that a process acquired in this session.
+    pub fn locked(&self, session: SessionId, process: u32) {
+        self.process.store(process, Ordering::Relaxed);
         self.session.store(session.0, Ordering::Relaxed);
+    }
+
+    /// Returns the process that last acquired a lock, or 0.
+    pub fn process(&self) -> u32 {
+        self.process.load(Ordering::Relaxed)
     }
 
     /// Marks the lock as lost.
@@ -130,6 +157,7 @@ struct Tables {
 pub struct HandleTable {
     tables: Mutex<Tables>,
     has_unsettled: AtomicBool,
+    changes: AtomicU64,
 }
 
 /// A pending change that requests about an inode must wait for. Dropping it ends the wait.
@@ -147,6 +175,15 @@ fn take_out<T>(open: &mut HashMap<u64, Vec<Arc<T>>>, inode: u64, closed: &Arc<T>
 }
 
 impl HandleTable {
+    /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
+    pub fn note_change(&self, file: &FileHandle, empties: bool) {
+        let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
+        file.order.changed.store(number, Ordering::Relaxed);
+        if empties {
+            file.order.emptied.store(number, Ordering::Relaxed);
+        }
+    }
+
     /// Adds a handle and returns its number.
     pub fn insert(&self, handle: Handle) -> u64 {
         let mut tables = self.tables.lock();
@@ -329,6 +366,7 @@ mod tests {
         Arc::new(FileHandle {
             inode,
             file: Mutex::new(OpenFile::created(OpenMode { write: true, ..OpenMode::default() }, 1)),
+            order: ChangeOrder::default(),
             committing: tokio::sync::Mutex::default(),
             owner: None,
             lock: LockMark::default(),
@@ -377,13 +415,13 @@ mod tests {
     fn a_lost_lock_stays_lost() {
         let mark = LockMark::default();
         assert!(!mark.is_lost(SessionId(2)), "there was none");
-        mark.locked(SessionId(1));
+        mark.locked(SessionId(1), 0);
         mark.unlocked(SessionId(1));
         assert!(!mark.is_lost(SessionId(2)), "it was given back in time");
-        mark.locked(SessionId(2));
+        mark.locked(SessionId(2), 0);
         mark.unlocked(SessionId(3));
         assert!(mark.is_lost(SessionId(3)));
-        mark.locked(SessionId(3));
+        mark.locked(SessionId(3), 0);
         assert!(mark.is_lost(SessionId(3)));
     }
 
