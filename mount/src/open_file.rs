@@ -105,9 +105,9 @@ pub struct OpenFile {
     /// The cursors of a file from a sequential creation, which has no position in the kernel.
     name_first: Option<NameFirst>,
     cursor: usize,
-    /// Whether this open created the file.
-    is_creator: bool,
-    /// Whether the file is unchanged since then.
+    /// See [`OpenFile::overrides_mode`].
+    overrides_mode: bool,
+    /// Whether the file is unchanged since this open created it.
     is_new: bool,
     /// Whether it was created like those of mkstemp(3), with `O_RDWR` and `O_EXCL`.
     is_temporary: bool,
@@ -133,7 +133,7 @@ impl OpenFile {
             committing: None,
             name_first: None,
             cursor: 0,
-            is_creator: false,
+            overrides_mode: false,
             is_new: false,
             is_temporary: false,
             starts_empty: false,
@@ -145,7 +145,7 @@ impl OpenFile {
         let value = Value { data: Bytes::new(), version: 0 };
         let mode = OpenMode { truncate: false, ..mode };
         let file = OpenFile::new(mode, opener, Some(value));
-        OpenFile { is_creator: true, is_new: true, starts_empty: !mode.append, ..file }
+        OpenFile { overrides_mode: true, is_new: true, starts_empty: !mode.append, ..file }
     }
 
     /// Like [`OpenFile::created`], for `O_EXCL`.
@@ -171,9 +171,15 @@ impl OpenFile {
         self.is_new
     }
 
-    /// Returns whether this open created the file, which permits writing whatever its mode.
-    pub fn is_creator(&self) -> bool {
-        self.is_creator
+    /// Records a chmod on this mount, which does not affect open files.
+    pub fn mode_changed(&mut self) {
+        self.overrides_mode = true;
+    }
+
+    /// Returns whether writing is permitted whatever the mode: this open created the file, or came
+    /// before a chmod on this mount.
+    pub fn overrides_mode(&self) -> bool {
+        self.overrides_mode
     }
 
     /// Returns whether the file uses its own cursor instead of the kernel's position.

@@ -167,3 +167,15 @@ fn changes_made_elsewhere_are_announced_in_directories_that_are_closed_to_the_ow
     let said = Shell::new(&directory).sh(&script).ok();
     assert!(said.contains("555\n") && said.contains("CREATE new-"), "{said}");
 }
+
+#[test]
+fn modes_that_are_acls_neither_block_nor_expose_replacements() {
+    let (server, directory) = (Znoded::start(), Directory::new());
+    let mount = shared_mount(&server, &directory, "");
+    let script = "umask 022; echo old > f; { /bin/echo written; chmod 444 f; } > f; cat f
+        echo replaced > new; mv -f new f; cat f; stat -c %a f
+        umask 077; echo secret > new; mv new f; stat -c %a f";
+    let expected = Shell::new(&directory).sh(script).ok();
+    assert_eq!(mount.sh(script).ok(), expected);
+    assert!(!mount.sh("getfattr -n user.znode.acl f").ok().contains("world"));
+}

@@ -177,6 +177,7 @@ impl Filesystem {
         if has_credentials {
             // Commit earlier writes before the new ACL applies (cp -p, install).
             self.commit_of_same_process(caller, number).await?;
+            self.handles.files_of(number).iter().for_each(|file| file.file.lock().mode_changed());
         }
         let type_bits = match inode.view {
             InodeView::Directory | InodeView::AsDirectory => libc::S_IFDIR,

@@ -12,8 +12,8 @@ use crate::open_file::handle_table::FileHandle;
 use crate::view::inode_table::Inode;
 
 impl Filesystem {
-    /// Sets the data of a file. If the ACL denies that to the open that created the file, the ACL
-    /// is changed meanwhile.
+    /// Sets the data of a file. If the ACL denies that to an open file that overrides the mode,
+    /// the ACL is changed meanwhile.
     pub(super) async fn commit_as_creator(
         &self,
         handle: &FileHandle,
@@ -22,7 +22,7 @@ impl Filesystem {
     ) -> Result<CommittedValue, CommitError> {
         let committing = || commit(&self.znodes, &inode.path, pending, self.limit_of(inode));
         let result = committing().await;
-        let may_open = handle.file.lock().is_creator() && !self.settings.identities.is_empty();
+        let may_open = handle.file.lock().overrides_mode() && !self.settings.identities.is_empty();
         let is_refused = matches!(
             &result,
             Err(CommitError::Service(error)) if error.code() == Some(ErrorCode::NoAuth)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use fuser::Errno;
 use znodefs::client::{Error, Operations};
 use znodefs::wire::Response;
-use znodefs::{Acl, ErrorCode, Stat, Zxid, path};
+use znodefs::{Acl, ErrorCode, Permissions, Stat, Zxid, path};
 
 use super::create::parse_new;
 use super::remove::existing_name;
@@ -17,7 +17,7 @@ use super::rename_plan::{
 };
 use super::{Directory, Filesystem};
 use crate::kernel::caller::Caller;
-use crate::metadata::{Metadata, nanoseconds, natural_time};
+use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::FileName;
 use crate::open_file::handle_table::Unsettled;
 use crate::service::errno;
@@ -153,7 +153,7 @@ impl Filesystem {
         let replaced = self.view.lock().inodes.find(to.parent, &to.shown).cloned();
         let saved = self.save_content(replaced);
         let operations = match &target {
-            Some(target) if view.is_leaf() && self.view_of(to, target) == view => {
+            Some(target) if self.takes_data(to, target, view) => {
                 replace_file(&sources[0], &to.path, &target.stat, renamer)
             }
             target => {
@@ -164,7 +164,7 @@ impl Filesystem {
         let operations = operations.map_err(|_: NotOne| Errno::EXDEV)?;
         // If the target's data is set, its znode remains the same.
         let is_set = matches!(operations.first(), Some(RenameOperation::Set { .. }));
-        if let Some(target) = target.as_mut().filter(|_| is_set) {
+        if let Some(target) = target.as_mut().filter(|_| is_set && view == InodeView::File) {
             self.restrict_target(&to.path, target, &sources[0]).await;
         }
         let before = self.znodes.service().last_zxid();
@@ -198,6 +198,16 @@ impl Filesystem {
         Ok(true)
     }
 
+    /// Returns whether a target remains the same znode and gets the data of a source with this view.
+    /// Our own read-only files are deleted instead, since their ACL forbids a `setData`.
+    fn takes_data(&self, to: &NamedZnode, target: &Znode, view: InodeView) -> bool {
+        let rights = self.settings.identities.rights(&target.acl).owner;
+        let is_read_only = !self.settings.identities.is_empty()
+            && rights.intersects(Permissions::ADMIN)
+            && !rights.intersects(Permissions::WRITE);
+        view.is_leaf() && self.view_of(to, target) == view && !is_read_only
+    }
+
     /// Gives inodes their new paths. Returns the replaced and the moved inode.
     fn move_inodes(
         &self,
@@ -221,13 +231,12 @@ impl Filesystem {
     /// Removes the permissions that the source lacks from a target before it gets the source's data.
     /// A multi cannot change an ACL, and a later change would let other users read a secret first.
     async fn restrict_target(&self, path: &str, target: &mut Znode, source: &MovedZnode) {
-        let Some(mode) = Metadata::of(&source.acl).mode else { return };
-        let before = u32::from(self.ownership(&target.acl, false).permissions);
-        if before & !mode & 0o044 == 0 || target.acl.is_empty() {
+        let permissions = |acl: &[Acl]| u32::from(self.ownership(acl, false).permissions);
+        let (before, wanted) = (permissions(&target.acl), permissions(&source.acl));
+        if before & !wanted & 0o044 == 0 || target.acl.is_empty() {
             return;
         }
-        let mode = Some(mode & (libc::S_IFMT | before));
-        let acl = Metadata { mode, ..Metadata::of(&target.acl) }.stored_in(&target.acl);
+        let acl = self.with_mode(&target.acl, libc::S_IFREG | before & (wanted | 0o700));
         // If the mode cannot be stored, `store_moved` logs that.
         if self.znodes.set_acl(path, acl.clone(), Some(target.stat.aversion)).await.is_ok() {
             target.acl = acl.into();
