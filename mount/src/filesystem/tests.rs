@@ -1,5 +1,6 @@
 //! Tests of the operations on an in-memory tree, with concurrent changes by other clients.
 
+mod appends;
 mod comparison;
 mod creator;
 mod lifetimes;
@@ -252,23 +253,6 @@ async fn an_append_follows_concurrent_changes() {
     mount.tree.before(OpCode::SetData, |tree| tree.set("/log", "aXY"));
     mount.close(handle).await.unwrap();
     assert_eq!(mount.tree.data("/log").as_deref(), Some("aXYb"));
-}
-
-#[tokio::test]
-async fn an_append_with_a_lost_reply_is_not_repeated() {
-    let mount = Mount::new();
-    mount.tree.create("/log", Some("a"));
-    for lost in [true, false] {
-        let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
-        mount.write(handle, 0, "b").await.unwrap();
-        if lost {
-            mount.tree.lose_reply(OpCode::SetData);
-        } else {
-            mount.tree.lose_request(OpCode::SetData);
-        }
-        mount.close(handle).await.unwrap();
-    }
-    assert_eq!(mount.tree.data("/log").as_deref(), Some("abb"));
 }
 
 #[tokio::test]

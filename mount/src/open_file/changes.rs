@@ -56,7 +56,7 @@ impl Changes {
 
     /// Returns whether appending is the only change.
     pub fn is_append(&self) -> bool {
-        self.keep.is_none() && self.extents.is_empty()
+        self.has_appended() && self.keep.is_none() && self.extents.is_empty()
     }
 
     /// Returns whether the result depends on the existing value.

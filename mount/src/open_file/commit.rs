@@ -124,6 +124,8 @@ fn check_losses(losses: u32, data: &Bytes) -> Result<(), CommitError> {
 /// A conditional `setData`.
 struct CommitAttempt {
     result: Bytes,
+    /// The offset of the new bytes in `result`, if the change only appends.
+    appended_at: Option<usize>,
     version: i32,
     /// How many requests were lost with their connections. They may have succeeded.
     losses: u32,
@@ -147,7 +149,8 @@ impl CommitAttempt {
             return Err(CommitError::TooLarge);
         }
         let result = changes.apply(&base.data).into();
-        Ok(CommitAttempt { result, version: base.version, losses: 0 })
+        let appended_at = changes.is_append().then_some(base.data.len());
+        Ok(CommitAttempt { result, appended_at, version: base.version, losses: 0 })
     }
 
     async fn make(&mut self, znodes: &Znodes, path: &str) -> Result<CommitOutcome, CommitError> {
@@ -162,11 +165,27 @@ impl CommitAttempt {
                 let (data, stat) = znodes.get_data(path, false).await?;
                 let ours = stat.version == next_version(self.version)
                     && data.as_ref() == Some(&self.result);
-                Ok(if ours { self.done(stat) } else { CommitOutcome::Overtaken })
+                Ok(match data.filter(|data| ours || self.was_appended_to(data)) {
+                    Some(data) => CommitOutcome::Done(CommittedValue {
+                        value: Value { data, version: stat.version },
+                        stat,
+                    }),
+                    None => CommitOutcome::Overtaken,
+                })
             }
             Err(Error::Service { code: ErrorCode::BadVersion, .. }) => Ok(CommitOutcome::Overtaken),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns whether `data` is the result of this append and later ones. Bytes that occur again may
+    /// be another client's, and appending them twice is better than losing them.
+    fn was_appended_to(&self, data: &[u8]) -> bool {
+        let Some(appended) = self.appended_at.map(|start| &self.result[start..]) else {
+            return false;
+        };
+        data.starts_with(&self.result)
+            && data.windows(appended.len()).filter(|part| *part == appended).nth(1).is_none()
     }
 
     fn done(&self, stat: Stat) -> CommitOutcome {
