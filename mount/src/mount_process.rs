@@ -309,6 +309,7 @@ impl<'a> RunningMount<'a> {
     }
 
     async fn close(self) {
+        within_limit("committing open files", self.kernel.served.commit_at_stop()).await;
         within_limit("closing the session", self.client.close()).await;
         if let Some(replica) = self.replica {
             within_limit("stopping the replica", replica.stop()).await;

@@ -409,6 +409,11 @@ impl OpenFile {
         !self.changes.need_value()
     }
 
+    /// Returns whether appending is the only pending change.
+    pub fn is_appending(&self) -> bool {
+        self.changes.is_append()
+    }
+
     /// Returns whether the next commit is a [`Commit::Modify`].
     pub fn is_modifying(&self) -> bool {
         self.is_changed() && !self.is_truncating() && !self.replaces() && !self.is_conditional()

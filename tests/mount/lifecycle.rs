@@ -1,5 +1,7 @@
 //! Starting and stopping a mount, and outages of its server.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -177,4 +179,17 @@ fn data_in_use_by_another_replica_is_rejected() {
     let data = data.display().to_string();
     let ran = mount_in_background(&directory, &["--listen", &listen, "--embedded", &data]);
     ran.says_only(1, &[&data]);
+}
+
+#[test]
+fn a_stopping_mount_commits_open_logs_but_no_partial_values() {
+    let server = Znoded::start();
+    let mut mount = Mount::of(&server.address(), &[]);
+    mount.sh("echo old | tee log config").ok();
+    let mut log = File::options().append(true).open(mount.join("log")).unwrap();
+    let mut config = File::create(mount.join("config")).unwrap();
+    log.write_all(b"line\n").unwrap();
+    config.write_all(b"half").unwrap();
+    assert!(mount.stop(Signal::SIGTERM).success());
+    assert_eq!(Mount::of(&server.address(), &[]).sh("cat log config").ok(), "old\nline\nold\n");
 }

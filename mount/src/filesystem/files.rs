@@ -364,6 +364,18 @@ impl Filesystem {
         drop(unsettled);
     }
 
+    /// Commits appends to files that are still open when the mount stops. Other changes may be half
+    /// of a value, so their loss is only logged.
+    pub async fn commit_at_stop(&self) {
+        for file in self.handles.changed_files() {
+            let is_appending = file.file.lock().is_appending();
+            let is_committed = is_appending && self.commit(&file).await.is_ok();
+            if !is_committed && let Ok(inode) = self.inode(file.inode) {
+                tracing::warn!(path = %inode.path, "file still open; uncommitted changes lost");
+            }
+        }
+    }
+
     /// Commits all pending changes of an open file with one `setData`.
     pub async fn commit(&self, handle: &FileHandle) -> Result<(), Errno> {
         self.commit_in_order(handle, is_passing).await.map_err(Errno::from)

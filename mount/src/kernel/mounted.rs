@@ -27,6 +27,7 @@ pub struct Watching {
 
 /// A tree that is served until the caller unmounts it.
 pub struct Served {
+    filesystem: Arc<Filesystem>,
     finished: watch::Receiver<bool>,
     helper: Option<Arc<ReplayHelper>>,
 }
@@ -79,7 +80,7 @@ impl Served {
     ) -> io::Result<Served> {
         let (finish, finished) = watch::channel(false);
         let replaying = helper.as_ref().map(|_| runtime.spawn(replayer::run(filesystem.clone())));
-        let served = Served { finished, helper };
+        let served = Served { filesystem: filesystem.clone(), finished, helper };
         std::thread::Builder::new().name("fuse".into()).spawn(move || {
             if let Err(error) = session.run() {
                 tracing::error!(%error, "FUSE connection failed");
@@ -92,6 +93,11 @@ impl Served {
             finish.send_replace(true);
         })?;
         Ok(served)
+    }
+
+    /// Commits appends to files that are still open. Call it before closing the session.
+    pub async fn commit_at_stop(&self) {
+        self.filesystem.commit_at_stop().await;
     }
 
     /// Stops replay, which would keep the mount busy.
