@@ -62,8 +62,9 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   fsname=NAME              source shown in /proc/mounts (the server list)
   subtype=NAME             type shown there: fuse.NAME (znodefs)
   log=FILE, debug          same as --log-file and -vv
-  default_permissions and auto_unmount are always on, as are nosuid and nodev. Options of mount(8),
-  fstab and systemd (_netdev, nofail, noauto, user, x-systemd.*, noatime, ...) are ignored.
+  auto_unmount, nosuid and nodev are always on; default_permissions is on if other users have
+  access. Options of mount(8), fstab and systemd (_netdev, nofail, noauto, user, x-systemd.*,
+  noatime, ...) are ignored.
 
 Examples:
   znode-mount --embedded ~/.local/share/znodefs ~/tree    a tree of your own
