@@ -159,6 +159,8 @@ fn zookeeper_2725_an_ephemeral_znode_makes_a_session_global() {
         let mut moved =
             WireClient::connect_with(&ensemble.address(next), &request).expect("an answer");
         assert_eq!(moved.session_id, request.session_id, "the whole ensemble knows it");
+        // The request named no zxid, so this member may lag.
+        moved.call(&Request::Sync { path: "/" }).expect("a sync");
         let path = if number == 0 { &first } else { &second };
         let owner = moved.stat(path).expect("the ephemeral znode").ephemeral_owner;
         assert_eq!(owner, request.session_id);

@@ -154,12 +154,12 @@ fn capabilities_override_permissions(world: &World) {
     compare(
         world,
         r#"
-sh('chmod 755 .; echo secret > f; chmod 4600 f; install -m 711 /bin/true program')
+sh('chmod 755 .; echo secret > f; chmod 600 f; install -m 711 /bin/true program')
 user = 'setpriv --reuid 1 --regid 1 --clear-groups'
 for capability in 'kill', 'dac_read_search', 'dac_override', 'fowner', 'chown':
     for command in './program', 'cat f', ': >> f', 'chmod u+x f', 'chown 2 f':
         sh(f'{user} --inh-caps +{capability} --ambient-caps +{capability} sh -c "{command}" || echo no')
-sh(f'stat -c %a,%u f; {user} unshare -r cat f || echo no')
+sh(f'chmod u+s f; chown 3 f; stat -c %a f; {user} unshare -r cat f || echo no')
 "#,
     );
 }
