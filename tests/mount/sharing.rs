@@ -179,3 +179,11 @@ fn modes_that_are_acls_neither_block_nor_expose_replacements() {
     assert_eq!(mount.sh(script).ok(), expected);
     assert!(!mount.sh("getfattr -n user.znode.acl f").ok().contains("world"));
 }
+
+#[test]
+fn listings_follow_local_changes_of_unreadable_files() {
+    let (server, directory) = (Znoded::start(), Directory::new());
+    let mount = shared_mount(&server, &directory, "");
+    let script = "mkdir d; cd d; touch a; ls; umask 777; : > b; ls; rm -f b; ls";
+    assert_eq!(mount.sh(script).ok(), "a\na\nb\na\n");
+}

@@ -92,7 +92,12 @@ impl KernelView {
 
     /// Returns the moment as of which a znode is known after a local change requested at `moment`,
     /// unless there were other changes.
-    pub fn after_own(&self, asked: Moment, znode: &str) -> Option<Moment> {
+    pub fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
+        if !self.has_changed(asked, znode) {
+            // No event reports a znode that the mount may not read, but listings are outdated.
+            self.journal.note(znode);
+            return None;
+        }
         self.journal.after_own(asked, znode)
     }
 
@@ -103,7 +108,7 @@ impl KernelView {
 
     /// Records that a znode was deleted here by a request of that moment.
     pub fn note_absent(&mut self, asked: Moment, znode: &str) {
-        if let Some(as_of) = self.journal.after_own(asked, znode) {
+        if let Some(as_of) = self.after_own(asked, znode) {
             self.absent.put(znode.into(), as_of);
         }
     }
