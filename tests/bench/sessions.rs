@@ -1,7 +1,8 @@
-//! The cost of sessions on one replica with and without TLS, and on an ensemble with and without local
-//! sessions: `scripts/bench sessions [COUNT]`.
+//! The cost of sessions on one replica with and without TLS, and on an ensemble with and without
+//! local sessions: `scripts/bench sessions [COUNT]`.
 //!
-//! The clients run on the same machine, so the replica's processor time says more than the duration.
+//! The clients run on the same machine, so the replica's processor time says more than the
+//! duration.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,6 @@
-//! Latency of one write at a time and pipelined throughput, with three replicas on this machine. Several
-//! programs are measured in alternating rounds, since the speed of a shared machine changes.
+//! Latency of one write at a time and pipelined throughput, with three replicas on this machine.
+//! Several programs are measured in alternating rounds, since the speed of a shared machine
+//! changes.
 //!
 //! `scripts/bench write [ZNODED...]`; `TMPDIR=/dev/shm` measures without a disk.
 

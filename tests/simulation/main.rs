@@ -1,5 +1,5 @@
-//! Deterministic simulation of ensembles: a fixed number of seeds, and the proof that the simulator finds
-//! mutations. `scripts/simulate` runs any number of seeds.
+//! Deterministic simulation of ensembles: a fixed number of seeds, and the proof that the simulator
+//! finds mutations. `scripts/simulate` runs any number of seeds.
 
 #![allow(missing_docs, reason = "a test")]
 

@@ -1,5 +1,5 @@
-//! Connections, links and their faults. Participants have a number and an incarnation. Nodes have the
-//! lowest numbers.
+//! Connections, links and their faults. Participants have a number and an incarnation. Nodes have
+//! the lowest numbers.
 
 use crate::network::{Arrival, Side, Wire};
 use crate::replica::world::World;

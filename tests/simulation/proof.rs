@@ -1,5 +1,5 @@
-//! Proves that the simulator detects bugs: runs each mutation with ordinary random faults until a seed
-//! detects it. A seed only counts if it passes without the mutation.
+//! Proves that the simulator detects bugs: runs each mutation with ordinary random faults until a
+//! seed detects it. A seed only counts if it passes without the mutation.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -51,8 +51,8 @@ impl Proof {
     }
 }
 
-/// Runs every mutation until it is detected, and prints the results. Returns whether a mutation was not
-/// detected, or a seed fails without any.
+/// Runs every mutation until it is detected, and prints the results. Returns whether a mutation was
+/// not detected, or a seed fails without any.
 #[allow(clippy::disallowed_methods, reason = "reports the elapsed real time")]
 pub fn prove(seeds: Range<u64>, limits: Limits, jobs: usize) -> bool {
     let mutations = Mutation::all();

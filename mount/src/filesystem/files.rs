@@ -248,8 +248,8 @@ impl Filesystem {
         }
     }
 
-    /// Sets whether the next `WRITE` appends, which fcntl(2) can change. Returns the file if it must be
-    /// committed before that write.
+    /// Sets whether the next `WRITE` appends, which fcntl(2) can change. Returns the file if it
+    /// must be committed before that write.
     pub fn set_append(&self, handle: u64, append: bool) -> Option<Arc<FileHandle>> {
         self.handles.file(handle).filter(|file| {
             let mut file = file.file.lock();
@@ -272,8 +272,8 @@ impl Filesystem {
         })
     }
 
-    /// Returns whether every change is committed before its call returns: with `O_SYNC` or `-o sync`,
-    /// and for removed files, which need no server.
+    /// Returns whether every change is committed before its call returns: with `O_SYNC` or `-o
+    /// sync`, and for removed files, which need no server.
     pub(super) fn commits_at_once(&self, file: &FileHandle) -> bool {
         file.synchronous || self.settings.sync || file.file.lock().is_detached()
     }

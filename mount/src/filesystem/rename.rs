@@ -198,8 +198,8 @@ impl Filesystem {
         Ok(true)
     }
 
-    /// Returns whether a target remains the same znode and gets the data of a source with this view.
-    /// Our own read-only files are deleted instead, since their ACL forbids a `setData`.
+    /// Returns whether a target remains the same znode and gets the data of a source with this
+    /// view. Our own read-only files are deleted instead, since their ACL forbids a `setData`.
     fn takes_data(&self, to: &NamedZnode, target: &Znode, view: InodeView) -> bool {
         let rights = self.settings.identities.rights(&target.acl).owner;
         let is_read_only = !self.settings.identities.is_empty()
@@ -228,8 +228,9 @@ impl Filesystem {
         (replaced, view.inodes.find(to.parent, &to.shown).map(|inode| inode.number))
     }
 
-    /// Removes the permissions that the source lacks from a target before it gets the source's data.
-    /// A multi cannot change an ACL, and a later change would let other users read a secret first.
+    /// Removes the permissions that the source lacks from a target before it gets the source's
+    /// data. A multi cannot change an ACL, and a later change would let other users read a secret
+    /// first.
     async fn restrict_target(&self, path: &str, target: &mut Znode, source: &MovedZnode) {
         let permissions = |acl: &[Acl]| u32::from(self.ownership(acl, false).permissions);
         let (before, wanted) = (permissions(&target.acl), permissions(&source.acl));

@@ -205,8 +205,8 @@ fn is_storable(name: &OsStr) -> bool {
     !name.as_encoded_bytes().starts_with(b"system.")
 }
 
-/// Returns the error for an attribute that a file does not have. After `ENOTSUP`, `ls -l` stops asking
-/// for the POSIX ACL and the SELinux label of every file.
+/// Returns the error for an attribute that a file does not have. After `ENOTSUP`, `ls -l` stops
+/// asking for the POSIX ACL and the SELinux label of every file.
 fn missing(name: &OsStr) -> Errno {
     if is_storable(name) && name != "security.selinux" { Errno::ENODATA } else { Errno::ENOTSUP }
 }

@@ -178,8 +178,8 @@ impl CommitAttempt {
         }
     }
 
-    /// Returns whether `data` is the result of this append and later ones. Bytes that occur again may
-    /// be another client's, and appending them twice is better than losing them.
+    /// Returns whether `data` is the result of this append and later ones. Bytes that occur again
+    /// may be another client's, and appending them twice is better than losing them.
     fn was_appended_to(&self, data: &[u8]) -> bool {
         let Some(appended) = self.appended_at.map(|start| &self.result[start..]) else {
             return false;

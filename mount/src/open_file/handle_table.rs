@@ -32,8 +32,8 @@ pub struct FileHandle {
     pub synchronous: bool,
     /// Whether exceeding the size limit was logged.
     pub is_limit_logged: AtomicBool,
-    /// Whether the program opened it under another name (`NAME@eph`), so that the kernel reports its
-    /// changes under that name.
+    /// Whether the program opened it under another name (`NAME@eph`), so that the kernel reports
+    /// its changes under that name.
     pub has_other_name: AtomicBool,
 }
 
@@ -288,8 +288,8 @@ impl HandleTable {
         {
             return own;
         }
-        // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the process
-        // reads several values, the longest cuts none of them short.
+        // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the
+        // process reads several values, the longest cuts none of them short.
         readers.filter(|(thread, _)| is_thread_of(*process, *thread)).map(|(_, held)| held).max()
     }
 

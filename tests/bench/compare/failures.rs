@@ -1,4 +1,5 @@
-//! Throughput over time while servers are killed and started again, as in figure 8 of the ZooKeeper paper.
+//! Throughput over time while servers are killed and started again, as in figure 8 of the ZooKeeper
+//! paper.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! Measures the limit of the load generator with a server that answers without doing anything. It needs processor
-//! time too, so the limit is a little higher.
+//! Measures the limit of the load generator with a server that answers without doing anything. It
+//! needs processor time too, so the limit is a little higher.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

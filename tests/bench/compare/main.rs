@@ -1,9 +1,9 @@
-//! Compares three `znoded` with three Apache ZooKeeper on this machine, in alternating rounds and with one load
-//! generator: `scripts/bench compare`.
+//! Compares three `znoded` with three Apache ZooKeeper on this machine, in alternating rounds and
+//! with one load generator: `scripts/bench compare`.
 //!
-//! Every server waits for its disk, and the virtual machines are warmed up. `workload.rs` is the load generator,
-//! `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it, `results.rs` collects the
-//! values, `plots.rs` draws them.
+//! Every server waits for its disk, and the virtual machines are warmed up. `workload.rs` is the
+//! load generator, `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it,
+//! `results.rs` collects the values, `plots.rs` draws them.
 
 mod failures;
 mod idle_server;

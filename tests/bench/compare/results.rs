@@ -1,4 +1,5 @@
-//! The measured values, and the reports made of them: a table, a CSV file, plots and the page of the guide.
+//! The measured values, and the reports made of them: a table, a CSV file, plots and the page of
+//! the guide.
 
 use std::fmt::Write;
 use std::fs;

@@ -1,5 +1,5 @@
-//! The load generator: clients of the Rust library that each keep many requests in flight. The requests are those of
-//! the ZooKeeper paper: reads and writes of 1 KiB.
+//! The load generator: clients of the Rust library that each keep many requests in flight. The
+//! requests are those of the ZooKeeper paper: reads and writes of 1 KiB.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Speed of a mount compared with tmpfs, with a FUSE file system that does nothing else than answer
 //! (`memory_fs`), and with a client that sends the same changes itself: `scripts/bench mount`.
 //!
-//! Several programs are measured in alternating rounds, since the speed of a shared machine changes.
-//! Prints medians, and writes `target/bench/mount.csv` and `target/bench/mount.svg`.
+//! Several programs are measured in alternating rounds, since the speed of a shared machine
+//! changes. Prints medians, and writes `target/bench/mount.csv` and `target/bench/mount.svg`.
 
 mod chart;
 mod memory_fs;

@@ -119,8 +119,8 @@ impl World {
         match found {
             // The inode may have another path by the time of its attributes.
             Ok(_) if renamed.is_none() || mount.renames(path) != renamed => {}
-            // The file was removed or replaced after its name was looked up. Its size is that of the
-            // last value that the mount has seen.
+            // The file was removed or replaced after its name was looked up. Its size is that of
+            // the last value that the mount has seen.
             Ok(found) if found.nlink == 0 => {
                 if !self.ensemble.history.has_changed_after(path, began.seen) {
                     let detail = format!("mount {} saw {path} as removed again", mount.number);

@@ -5,8 +5,8 @@ use znodefs_server::harness::{DiskOperation, Fault};
 
 use super::world::{Happening, World};
 
-/// No bits are corrupted within this distance of the end of the last log file, or in a longer last write:
-/// it would look like a write interrupted by a power failure.
+/// No bits are corrupted within this distance of the end of the last log file, or in a longer last
+/// write: it would look like a write interrupted by a power failure.
 const TAIL_LENGTH: usize = 2_048;
 
 impl World {

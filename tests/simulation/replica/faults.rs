@@ -133,7 +133,8 @@ impl World {
         }
     }
 
-    /// In half of the cases also pauses the leader, which then does not know how long it was isolated.
+    /// In half of the cases also pauses the leader, which then does not know how long it was
+    /// isolated.
     fn isolate_leader(&mut self) {
         if let Some(leader) = self.leader() {
             self.isolate(leader);

@@ -115,7 +115,8 @@ pub struct Node {
     pub crash_point: CrashPoint,
     /// The additional delay of each sync in microseconds.
     pub slowness_us: u64,
-    /// The length in bytes of the entries that its log has not written yet, and of the longest write.
+    /// The length in bytes of the entries that its log has not written yet, and of the longest
+    /// write.
     pub unwritten: usize,
     pub longest_write: usize,
     /// Whether the data on its disk was damaged.

@@ -143,8 +143,8 @@ impl Plan {
         if limits.small { plan.with_small_clients() } else { plan }
     }
 
-    /// Lets members fail more often than clients write, so that most of the time is spent on elections
-    /// and synchronization.
+    /// Lets members fail more often than clients write, so that most of the time is spent on
+    /// elections and synchronization.
     fn with_small_clients(mut self) -> Plan {
         let mut random = Random::new(self.seed ^ 0x0073_6d61_6c6c);
         self.voters = random.pick(&[3, 3, 3, 3, 5, 5, 5, 1, 2, 7]);

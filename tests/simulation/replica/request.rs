@@ -248,8 +248,8 @@ impl World {
     /// Returns a random request.
     pub fn some_request(&mut self, client: usize) -> ClientRequest {
         if self.plan.limits.small && client % 2 == 1 {
-            // An isolated leader steps down once a write is not acknowledged. Without writes, only the
-            // confirmation of a sync prevents stale reads.
+            // An isolated leader steps down once a write is not acknowledged. Without writes, only
+            // the confirmation of a sync prevents stale reads.
             return match self.client_random.percent(50) {
                 true => ClientRequest::Sync,
                 false => self.some_read_of(client),
