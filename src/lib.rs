@@ -7,6 +7,7 @@
 
 // These macros panic if the output cannot be written. Use `program::output` and `program::log`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
+#![warn(unreachable_pub)]
 
 pub mod calendar;
 pub mod client;

@@ -16,13 +16,13 @@ pub trait Timer: Send + Sync + 'static {
 }
 
 /// The timer based on the system's clocks.
-pub struct SystemTimer {
+pub(crate) struct SystemTimer {
     start: Instant,
 }
 
 impl SystemTimer {
     #[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
-    pub fn start() -> SystemTimer {
+    pub(crate) fn start() -> SystemTimer {
         SystemTimer { start: Instant::now() }
     }
 }

@@ -14,7 +14,7 @@ mod creator;
 mod directories;
 mod files;
 mod lifetime;
-pub mod listing;
+pub(crate) mod listing;
 mod locking;
 mod mount_options;
 mod outage;
@@ -64,11 +64,12 @@ use listing::DirectoryListing;
 
 pub use attributes::AttributeChange;
 pub use create::Opened;
-pub use directories::{ListingValidity, Space};
+pub use directories::ListingValidity;
+pub(crate) use directories::Space;
 pub use files::{ReadNow, WrittenNow};
 pub use mount_options::{CACHED_BYTES_MAX_DEFAULT, MountOptions};
 pub use rename::RenameKind;
-pub use status::Statistics;
+pub(crate) use status::Statistics;
 pub use validity::Validity;
 
 /// The recommended length of reads and writes in bytes.
@@ -81,13 +82,13 @@ const LISTINGS_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 const CREATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The permission bits for access checks.
-pub mod want {
+pub(crate) mod want {
     /// Read, or list.
-    pub const READ: u16 = 4;
+    pub(crate) const READ: u16 = 4;
     /// Write, or create and delete.
-    pub const WRITE: u16 = 2;
+    pub(crate) const WRITE: u16 = 2;
     /// Search.
-    pub const SEARCH: u16 = 1;
+    pub(crate) const SEARCH: u16 = 1;
 }
 
 /// How the tree is shown.
@@ -637,7 +638,7 @@ impl Filesystem {
 
 /// Returns the maximum length of a value that fits into a request of `request_length_max` bytes for
 /// the znode at `path`.
-pub fn value_length_max(request_length_max: usize, path: &str) -> usize {
+pub(crate) fn value_length_max(request_length_max: usize, path: &str) -> usize {
     /// Header, lengths, version, stat.
     const OVERHEAD: usize = 128;
     /// Space for all but very long paths, so that the limit is usually the same.

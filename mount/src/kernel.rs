@@ -3,13 +3,13 @@
 //! to repeat remote changes on the mountpoint for their inotify events. The simulator implements it
 //! too.
 
-pub mod cacheable;
-pub mod caller;
-pub mod fuse;
-pub mod interruption;
-pub mod mounted;
-pub mod notify;
-pub mod recent_lookups;
+pub(crate) mod cacheable;
+pub(crate) mod caller;
+pub(crate) mod fuse;
+pub(crate) mod interruption;
+pub(crate) mod mounted;
+pub(crate) mod notify;
+pub(crate) mod recent_lookups;
 
 use std::future::Future;
 use std::io;
@@ -54,14 +54,14 @@ pub trait Kernel: Send + Sync + 'static {
 }
 
 /// The kernel of this machine, through the mount's device and the helper process.
-pub struct MountedKernel {
+pub(crate) struct MountedKernel {
     notifier: Arc<KernelNotifier>,
     helper: Arc<ReplayHelper>,
 }
 
 impl MountedKernel {
     /// Connects a device with the helper for the same mountpoint.
-    pub fn new(notifier: KernelNotifier, helper: Arc<ReplayHelper>) -> MountedKernel {
+    pub(crate) fn new(notifier: KernelNotifier, helper: Arc<ReplayHelper>) -> MountedKernel {
         MountedKernel { notifier: Arc::new(notifier), helper }
     }
 

@@ -4,7 +4,7 @@
 //!
 //! All of them are ephemeral, so the servers delete them if the mount dies.
 
-pub mod process;
+pub(crate) mod process;
 
 use std::collections::HashMap;
 
@@ -13,11 +13,11 @@ use znodefs::{SessionId, Stat, Zxid};
 
 /// Identifies an entry of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct LifetimeId(u64);
+pub(crate) struct LifetimeId(u64);
 
 /// A znode to be deleted, unless it was replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doomed {
+pub(crate) struct Doomed {
     pub path: String,
     /// The session that owned it.
     pub session: SessionId,
@@ -28,14 +28,14 @@ pub struct Doomed {
 
 impl Doomed {
     /// Returns whether a znode with this stat is the one to delete.
-    pub fn is(&self, found: &Stat) -> bool {
+    pub(crate) fn is(&self, found: &Stat) -> bool {
         found.ephemeral_owner == self.session && self.czxid.is_none_or(|own| own == found.czxid)
     }
 }
 
 /// The znodes that this mount must delete.
 #[derive(Debug, Default)]
-pub struct LifetimeTable {
+pub(crate) struct LifetimeTable {
     last: u64,
     znodes: HashMap<LifetimeId, Doomed>,
     /// The entries that end with an open file.
@@ -45,7 +45,7 @@ pub struct LifetimeTable {
 impl LifetimeTable {
     /// Adds a new ephemeral znode. Entries of earlier sessions are removed, since their znodes no
     /// longer exist.
-    pub fn begin(&mut self, path: &str, stat: &Stat) -> LifetimeId {
+    pub(crate) fn begin(&mut self, path: &str, stat: &Stat) -> LifetimeId {
         let session = stat.ephemeral_owner;
         self.znodes.retain(|_, znode| znode.session == session);
         self.of_handles.retain(|_, id| self.znodes.contains_key(id));
@@ -57,26 +57,26 @@ impl LifetimeTable {
     }
 
     /// Ends the znode with this open file at the latest.
-    pub fn bind(&mut self, id: LifetimeId, handle: u64) {
+    pub(crate) fn bind(&mut self, id: LifetimeId, handle: u64) {
         if self.znodes.contains_key(&id) {
             self.of_handles.insert(handle, id);
         }
     }
 
     /// Removes an entry whose time has come. Returns `None` if it has already ended.
-    pub fn end(&mut self, id: LifetimeId) -> Option<Doomed> {
+    pub(crate) fn end(&mut self, id: LifetimeId) -> Option<Doomed> {
         self.znodes.remove(&id)
     }
 
     /// Removes the entry of a closed file.
-    pub fn closed(&mut self, handle: u64) -> Option<Doomed> {
+    pub(crate) fn closed(&mut self, handle: u64) -> Option<Doomed> {
         let id = self.of_handles.remove(&handle)?;
         self.end(id)
     }
 
     /// Moves the entries at and below `from` after a rename that created their znodes again.
     /// `created` maps paths to the new stats, except for those whose replies were lost.
-    pub fn moved(&mut self, from: &str, to: &str, created: &HashMap<String, Stat>) {
+    pub(crate) fn moved(&mut self, from: &str, to: &str, created: &HashMap<String, Stat>) {
         for znode in self.znodes.values_mut().filter(|znode| is_within(&znode.path, from)) {
             let path = format!("{to}{}", &znode.path[from.len()..]);
             znode.czxid = created.get(&path).map(|stat| stat.czxid);
@@ -85,7 +85,7 @@ impl LifetimeTable {
     }
 
     /// Removes the entry of a znode that this mount has deleted.
-    pub fn deleted(&mut self, path: &str) {
+    pub(crate) fn deleted(&mut self, path: &str) {
         self.znodes.retain(|_, znode| znode.path != path);
         self.of_handles.retain(|_, id| self.znodes.contains_key(id));
     }

@@ -1,8 +1,8 @@
 //! Acquires and releases the locks of local processes. Each waits in a [`LockQueue`] as a separate
 //! task; [`crate::locks::table`] records who holds what.
 
-pub mod path;
-pub mod table;
+pub(crate) mod path;
+pub(crate) mod table;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ type ZnodeLockQueue = LockQueue<Znodes>;
 
 /// All locks of the mount. Clones share them.
 #[derive(Clone)]
-pub struct Locks {
+pub(crate) struct Locks {
     /// Operations with paths from the real root.
     znodes: Znodes,
     shared: Arc<SharedLocks>,
@@ -72,7 +72,7 @@ struct SharedLocks {
 
 impl Locks {
     /// Creates an empty table. `on_lost` is called with the open files whose lock was lost.
-    pub fn new(znodes: &Znodes, on_lost: impl Fn(&[u64]) + Send + Sync + 'static) -> Locks {
+    pub(crate) fn new(znodes: &Znodes, on_lost: impl Fn(&[u64]) + Send + Sync + 'static) -> Locks {
         let host = nix::sys::utsname::uname()
             .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
         let shared = SharedLocks {
@@ -85,17 +85,17 @@ impl Locks {
     }
 
     /// Returns whether any local owner has locked a file.
-    pub fn is_locked(&self, inode: u64) -> bool {
+    pub(crate) fn is_locked(&self, inode: u64) -> bool {
         self.shared.table.lock().is_locked(inode)
     }
 
     /// Returns whether an owner has locked any part of a file.
-    pub fn holds(&self, key: LockKey) -> bool {
+    pub(crate) fn holds(&self, key: LockKey) -> bool {
         self.shared.table.lock().holds(key)
     }
 
     /// Returns the open files that an owner has used for its locks of a file.
-    pub fn handles_of(&self, key: LockKey) -> Vec<u64> {
+    pub(crate) fn handles_of(&self, key: LockKey) -> Vec<u64> {
         self.shared.table.lock().handles_of(key)
     }
 
@@ -113,7 +113,7 @@ impl Locks {
     ///
     /// `EAGAIN` if another owner holds a lock and the request does not wait, `EINTR` if the waiting
     /// thread got a signal, or the error of the servers.
-    pub async fn lock(&self, znode_path: &str, request: LockRequest) -> Result<(), Errno> {
+    pub(crate) async fn lock(&self, znode_path: &str, request: LockRequest) -> Result<(), Errno> {
         let LockRequest { key, handle, range, mode, process, waiting } = request;
         let plan = self.shared.table.lock().plan(key, handle, range, mode);
         let shared_before = match plan {
@@ -154,7 +154,7 @@ impl Locks {
     }
 
     /// Unlocks a range. When this returns, others can acquire the lock.
-    pub async fn unlock(&self, znode_path: &str, key: LockKey, range: Range) {
+    pub(crate) async fn unlock(&self, znode_path: &str, key: LockKey, range: Range) {
         let unlocked = self.shared.table.lock().unlock(key, range);
         match unlocked {
             Unlocked::Nothing => {}
@@ -164,22 +164,22 @@ impl Locks {
     }
 
     /// Removes an owner's locks of a file. Pass the result to [`Locks::release`].
-    pub fn take(&self, key: LockKey) -> Option<LockTicket> {
+    pub(crate) fn take(&self, key: LockKey) -> Option<LockTicket> {
         self.shared.table.lock().unlock_all(key)
     }
 
     /// Removes the locks that only this closed file held. Pass the results to [`Locks::release`].
-    pub fn take_of_closed(&self, handle: u64) -> Vec<LockTicket> {
+    pub(crate) fn take_of_closed(&self, handle: u64) -> Vec<LockTicket> {
         self.shared.table.lock().closed(handle)
     }
 
     /// Deletes a contender, so that the next one gets the lock.
-    pub async fn release(&self, held: LockTicket) {
+    pub(crate) async fn release(&self, held: LockTicket) {
         leave(&self.znodes, held).await;
     }
 
     /// Returns a lock that currently conflicts with a request.
-    pub async fn obstacle(
+    pub(crate) async fn obstacle(
         &self,
         znode_path: &str,
         key: LockKey,

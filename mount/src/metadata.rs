@@ -5,7 +5,7 @@
 //! `digest:znodefs;mode=100600;uid=1000:x`. So it is created, moved and deleted with the znode,
 //! needs no additional request, and does not affect other clients.
 
-pub mod permission;
+pub(crate) mod permission;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -26,11 +26,11 @@ const PREFIX: &str = "znodefs;";
 const SUFFIX: &str = ":x";
 
 /// The maximum length of all extended attributes of a znode, as on ext4.
-pub const XATTRS_LENGTH_MAX: usize = 4096;
+pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 
 /// The stored metadata of a znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Metadata {
+pub(crate) struct Metadata {
     /// The file type and permissions, as in `st_mode`.
     pub mode: Option<u32>,
     pub uid: Option<u32>,
@@ -44,7 +44,7 @@ pub struct Metadata {
 /// Times set by a program, in nanoseconds since 1970. The modification time is valid until the
 /// znode changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Times {
+pub(crate) struct Times {
     pub modified: i128,
     pub accessed: i128,
     /// The znode's version when the times were set.
@@ -55,7 +55,7 @@ pub struct Times {
 
 impl Metadata {
     /// Returns the metadata stored in an ACL.
-    pub fn of(acl: &[Acl]) -> Metadata {
+    pub(crate) fn of(acl: &[Acl]) -> Metadata {
         let mut metadata = Metadata::default();
         let fields = acl.iter().find_map(fields).unwrap_or_default();
         let mut times = Times { modified: 0, accessed: 0, version: 0, cversion: 0 };
@@ -86,12 +86,12 @@ impl Metadata {
     }
 
     /// Returns an ACL without stored metadata.
-    pub fn without(acl: &[Acl]) -> Vec<Acl> {
+    pub(crate) fn without(acl: &[Acl]) -> Vec<Acl> {
         acl.iter().filter(|entry| fields(entry).is_none()).cloned().collect()
     }
 
     /// Returns an ACL with this metadata, replacing existing metadata.
-    pub fn stored_in(&self, acl: &[Acl]) -> Vec<Acl> {
+    pub(crate) fn stored_in(&self, acl: &[Acl]) -> Vec<Acl> {
         let mut acl = Metadata::without(acl);
         if *self != Metadata::default() {
             let id = format!("{PREFIX}{}{SUFFIX}", self.fields());
@@ -123,18 +123,18 @@ impl Metadata {
     }
 
     /// Returns the total length of the extended attributes.
-    pub fn xattrs_length(&self) -> usize {
+    pub(crate) fn xattrs_length(&self) -> usize {
         self.xattrs.iter().map(|(name, value)| name.len() + value.len()).sum()
     }
 
     /// Returns whether the znode is a symbolic link, whose target is the znode's data.
-    pub fn is_link(&self) -> bool {
+    pub(crate) fn is_link(&self) -> bool {
         self.mode.is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFLNK)
     }
 
     /// Returns the stored permission bits, adapted to the znode's current type: a file may have
     /// become a directory, which readers may also search, and directories have the file `@data`.
-    pub fn permissions(&self, is_directory: bool) -> Option<u16> {
+    pub(crate) fn permissions(&self, is_directory: bool) -> Option<u16> {
         let mode = self.mode?;
         let permissions = (mode & 0o7777) as u16;
         let was_directory = mode & libc::S_IFMT == libc::S_IFDIR;
@@ -146,7 +146,7 @@ impl Metadata {
     }
 
     /// Returns the modification and access times of a znode.
-    pub fn times(&self, stat: &Stat, is_directory: bool) -> (SystemTime, SystemTime) {
+    pub(crate) fn times(&self, stat: &Stat, is_directory: bool) -> (SystemTime, SystemTime) {
         let natural = natural_time(stat, is_directory);
         let Some(times) = self.times else { return (natural, natural) };
         // Reads do not update the access time.
@@ -164,14 +164,14 @@ impl Metadata {
 /// Returns the time of a znode without stored times. ZooKeeper counts changes of the children but
 /// does not date them, so each adds a microsecond, which programs that compare directory times
 /// notice. Changes are less frequent than that, so the time does not run ahead of the clock.
-pub fn natural_time(stat: &Stat, is_directory: bool) -> SystemTime {
+pub(crate) fn natural_time(stat: &Stat, is_directory: bool) -> SystemTime {
     let time = time_of(i128::from(stat.mtime) * 1_000_000);
     let changes = if is_directory { stat.cversion as u32 } else { 0 };
     time + Duration::from_micros(changes.into())
 }
 
 /// Returns a time in nanoseconds since 1970.
-pub fn nanoseconds(time: SystemTime) -> i128 {
+pub(crate) fn nanoseconds(time: SystemTime) -> i128 {
     match time.duration_since(UNIX_EPOCH) {
         Ok(since) => since.as_nanos() as i128,
         Err(before) => -(before.duration().as_nanos() as i128),

@@ -6,7 +6,7 @@
 //! text selects its meaning. Additional ones belong to the znode's name, so a znode with a reserved
 //! name is shown with one more `@`.
 
-pub mod suffix;
+pub(crate) mod suffix;
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -20,14 +20,14 @@ use crate::naming::suffix::{Suffix, SuffixError};
 pub const NAME_LENGTH_MAX: usize = 255;
 
 /// The file with a directory's data.
-pub const DATA: &str = "@data";
+pub(crate) const DATA: &str = "@data";
 
 /// The directory with status files at the root.
-pub const STATUS: &str = "@status";
+pub(crate) const STATUS: &str = "@status";
 
 /// The meaning of a file name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FileName {
+pub(crate) enum FileName {
     /// The znode with this name.
     Znode(String),
     /// The znode with this name, as a directory (`NAME@dir`).
@@ -41,7 +41,7 @@ pub enum FileName {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NameError {
+pub(crate) enum NameError {
     /// Longer than [`NAME_LENGTH_MAX`].
     #[error("name longer than {NAME_LENGTH_MAX} bytes")]
     TooLong,
@@ -91,7 +91,7 @@ fn cut(name: &str, at_root: bool) -> Option<Cut<'_>> {
 /// Returns the file name of a znode, or `None` if it is too long or invalid: the kernel rejects a
 /// whole listing that contains a name with a slash. `at_root` tells whether the parent is the
 /// mount's root.
-pub fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
+pub(crate) fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
     if !is_znode_name(znode_name) {
         return None;
     }
@@ -105,7 +105,7 @@ pub fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
 }
 
 /// Parses a file name. `at_root` tells whether its directory is the mount's root.
-pub fn parse(file_name: &OsStr, at_root: bool) -> Result<FileName, NameError> {
+pub(crate) fn parse(file_name: &OsStr, at_root: bool) -> Result<FileName, NameError> {
     if file_name.len() > NAME_LENGTH_MAX {
         return Err(NameError::TooLong);
     }
@@ -152,7 +152,7 @@ fn is_znode_name(name: &str) -> bool {
 
 /// Encodes all bytes except ASCII letters, digits and `-._~`, like
 /// `urllib.parse.quote(…, safe="")`.
-pub fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
+pub(crate) fn percent_encode(bytes: &[u8]) -> PercentEncode<'_> {
     const ENCODED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     percent_encoding::percent_encode(bytes, ENCODED)

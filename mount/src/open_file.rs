@@ -2,9 +2,9 @@
 //! the caller supplies values and performs commits. The tests show the sequences of closes that the
 //! kernel really sends.
 
-pub mod changes;
-pub mod commit;
-pub mod handle_table;
+pub(crate) mod changes;
+pub(crate) mod commit;
+pub(crate) mod handle_table;
 
 use bytes::Bytes;
 

@@ -5,18 +5,19 @@
 //! [`helper`], its management in [`process`]. The file system decides what to replay and how to
 //! answer the helper's requests.
 
-pub mod helper;
-pub mod process;
-pub mod replayer;
+pub(crate) mod helper;
+pub(crate) mod process;
+pub(crate) mod replayer;
 
-pub use helper::{HELPER_NAME, is_helper, run};
+pub(crate) use helper::HELPER_NAME;
+pub use helper::{is_helper, run};
 pub use process::ReplayHelper;
 
 /// The number of commands that the helper executes in parallel, each in a different directory.
-pub const WORKERS: usize = 16;
+pub(crate) const WORKERS: usize = 16;
 
 /// The file handle of all files that the helper opens, which need no state.
-pub const HELPER_HANDLE: u64 = u64::MAX;
+pub(crate) const HELPER_HANDLE: u64 = u64::MAX;
 
 /// An operation in a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,9 @@
 //! The mount's interface to a ZooKeeper session. Implemented by the client and by an in-memory tree
 //! for tests. Independent of files.
 
-pub mod client;
-pub mod errno;
-pub mod events;
+pub(crate) mod client;
+pub(crate) mod errno;
+pub(crate) mod events;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -62,7 +62,7 @@ pub trait Service: Send + Sync + 'static {
 
 /// The typed [`Operations`] of the mount's session, with a request counter.
 #[derive(Clone)]
-pub struct Znodes {
+pub(crate) struct Znodes {
     service: Arc<dyn Service>,
     clock: Arc<dyn Timer>,
     is_absolute: bool,
@@ -72,21 +72,21 @@ pub struct Znodes {
 
 impl Znodes {
     /// Creates the operations of a session.
-    pub fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Znodes {
+    pub(crate) fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Znodes {
         Znodes { service, clock, is_absolute: false, sent: Arc::default() }
     }
 
     /// Returns the number of requests sent.
-    pub fn sent(&self) -> u64 {
+    pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
 
     /// Returns the same operations with paths from the real root.
-    pub fn at_real_root(&self) -> Znodes {
+    pub(crate) fn at_real_root(&self) -> Znodes {
         Znodes { is_absolute: true, ..self.clone() }
     }
 
-    pub fn service(&self) -> &dyn Service {
+    pub(crate) fn service(&self) -> &dyn Service {
         &*self.service
     }
 }
@@ -113,7 +113,7 @@ impl Operations for Znodes {
 
 /// A znode to create.
 #[derive(Clone, Debug)]
-pub struct NewZnode<'a> {
+pub(crate) struct NewZnode<'a> {
     /// The requested path.
     pub path: &'a str,
     /// The data; `None` is null.
@@ -127,7 +127,7 @@ pub struct NewZnode<'a> {
 
 impl<'a> NewZnode<'a> {
     /// Returns the request that creates it.
-    pub fn record(&self) -> CreateRequest<'a> {
+    pub(crate) fn record(&self) -> CreateRequest<'a> {
         let NewZnode { path, data, acl, mode, ttl_ms } = self.clone();
         CreateRequest::new(path, data, acl, mode, ttl_ms)
     }

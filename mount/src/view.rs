@@ -7,20 +7,20 @@
 //! and records that the kernel knows it. The tables are in the modules below. `filesystem` operates
 //! on znodes and drives this state machine.
 
-pub mod announced;
+pub(crate) mod announced;
 mod directory_times;
-pub mod echo;
+pub(crate) mod echo;
 mod expiring;
-pub mod inode_table;
+pub(crate) mod inode_table;
 mod invalidation;
-pub mod journal;
-pub mod remote_changes;
-pub mod replay;
-pub mod tasks;
+pub(crate) mod journal;
+pub(crate) mod remote_changes;
+pub(crate) mod replay;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 mod validity;
-pub mod value_cache;
+pub(crate) mod value_cache;
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -80,7 +80,7 @@ pub enum ViewInput<'a> {
 
 /// An action to take before any later reply is processed. It never waits for a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ViewEffect {
+pub(crate) enum ViewEffect {
     /// Invalidate something that the kernel has cached.
     Forget(Forget),
     /// Wake the task that calls [`KernelView::next_task`].
@@ -89,7 +89,7 @@ pub enum ViewEffect {
 
 /// The settings of a [`KernelView`].
 #[derive(Clone, Debug, Default)]
-pub struct ViewOptions {
+pub(crate) struct ViewOptions {
     /// The authenticated identities. Servers report only changes of znodes that they may read.
     pub identities: ProvedIdentities,
     /// Whether the mount shows the whole tree, which includes the znode that mounts use internally.
@@ -99,7 +99,7 @@ pub struct ViewOptions {
 }
 
 /// The state machine of what the kernel knows about the tree.
-pub struct KernelView {
+pub(crate) struct KernelView {
     /// The inodes that the kernel holds.
     pub inodes: InodeTable,
     /// The state that was reported to local programs.
@@ -147,7 +147,7 @@ struct Due {
 
 impl KernelView {
     /// Creates the view of a kernel that knows only the root.
-    pub fn new(root: Znode, options: ViewOptions) -> KernelView {
+    pub(crate) fn new(root: Znode, options: ViewOptions) -> KernelView {
         KernelView {
             inodes: InodeTable::new(root),
             announced: Announced::default(),
@@ -170,7 +170,12 @@ impl KernelView {
     }
 
     /// Processes the next input and appends the resulting effects.
-    pub fn step(&mut self, now: Duration, event: ViewInput<'_>, effects: &mut Vec<ViewEffect>) {
+    pub(crate) fn step(
+        &mut self,
+        now: Duration,
+        event: ViewInput<'_>,
+        effects: &mut Vec<ViewEffect>,
+    ) {
         let mut decided = Vec::new();
         match event {
             ViewInput::Submitted { request_id, request } => {
@@ -204,13 +209,13 @@ impl KernelView {
     }
 
     /// Starts reporting remote changes to local programs.
-    pub fn start_announcing(&mut self) {
+    pub(crate) fn start_announcing(&mut self) {
         self.announced.hold(&"/".into());
         self.is_announcing = true;
     }
 
     /// Allows the kernel to cache replies.
-    pub fn start_caching(&mut self, has_epochs: bool) {
+    pub(crate) fn start_caching(&mut self, has_epochs: bool) {
         self.has_epochs = has_epochs;
         self.is_caching = true;
     }
@@ -303,7 +308,7 @@ impl KernelView {
     }
 
     /// Records that the steps of a plan have announced a remote change.
-    pub fn note_replayed(
+    pub(crate) fn note_replayed(
         &mut self,
         znode: &str,
         remote: &PendingChange,
@@ -348,14 +353,14 @@ impl KernelView {
     }
 
     /// Records that a new local directory has no children, so that it need not be listed.
-    pub fn note_empty(&mut self, directory: &str) {
+    pub(crate) fn note_empty(&mut self, directory: &str) {
         if self.is_announcing {
             self.announced.hold_empty(directory);
         }
     }
 
     /// Records that the kernel looks up the inode of a name, and counts the lookup.
-    pub fn look_up(
+    pub(crate) fn look_up(
         &mut self,
         parent: u64,
         name: &str,
@@ -371,12 +376,12 @@ impl KernelView {
     }
 
     /// Returns whether the kernel holds a new directory to be listed since the last call.
-    pub fn take_survey(&mut self) -> bool {
+    pub(crate) fn take_survey(&mut self) -> bool {
         std::mem::take(&mut self.due.survey)
     }
 
     /// Records that the inodes at and below a path have moved there.
-    pub fn note_moved(&mut self, path: &str) {
+    pub(crate) fn note_moved(&mut self, path: &str) {
         if !self.is_announcing {
             return;
         }
@@ -389,7 +394,7 @@ impl KernelView {
 
     /// Processes the kernel's forget of `lookups` of an inode. During an outage the inode is
     /// remembered, since the kernel then looks up every name again.
-    pub fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
+    pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         let Some(inode) = self.inodes.forget(number, lookups) else { return };
         self.removed.remove(&number);
         let is_directory = |inode: &Inode| inode.view.is_directory();
@@ -404,13 +409,13 @@ impl KernelView {
 
     /// Returns the last known inode of a name, even if the kernel has forgotten it during an
     /// outage.
-    pub fn last_known(&self, parent: u64, name: &str) -> Option<&Inode> {
+    pub(crate) fn last_known(&self, parent: u64, name: &str) -> Option<&Inode> {
         let forgotten = || self.forgotten.get(&(parent, name.into()));
         self.inodes.find(parent, name).or_else(forgotten)
     }
 
     /// Returns whether a name is neither listed nor reported because only mounts use it.
-    pub fn is_hidden(&self, directory: &str, name: &str) -> bool {
+    pub(crate) fn is_hidden(&self, directory: &str, name: &str) -> bool {
         name == OWN_ZNODE && directory == "/" && self.options.is_whole_tree
     }
 }

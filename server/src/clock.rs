@@ -27,19 +27,19 @@ const CLOCK_EPOCH_MAX: i64 = 1 << 30;
 /// than any epoch that clients have seen, even if that history was lost.
 ///
 /// An epoch is the upper half of a zxid, a positive 64-bit number, and so must stay below 2^31.
-pub fn epoch_at(wall_ms: i64) -> Epoch {
+pub(crate) fn epoch_at(wall_ms: i64) -> Epoch {
     Epoch((wall_ms / 1_000 - EPOCHS_SINCE).clamp(0, CLOCK_EPOCH_MAX) as u32)
 }
 
 #[derive(Debug)]
-pub struct SystemClock {
+pub(crate) struct SystemClock {
     start: Instant,
 }
 
 impl SystemClock {
     /// Creates a clock whose monotonic time starts at 0.
     #[allow(clippy::disallowed_methods, reason = "the source of time for all others")]
-    pub fn new() -> SystemClock {
+    pub(crate) fn new() -> SystemClock {
         SystemClock { start: Instant::now() }
     }
 }

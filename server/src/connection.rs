@@ -29,26 +29,26 @@ use crate::metrics::{LatencyMeter, Metrics, SentPackets};
 pub struct ConnectionId(pub u64);
 
 /// The identities of a connection, shared with its requests.
-pub type Identities = Arc<[Identity]>;
+pub(crate) type Identities = Arc<[Identity]>;
 
 /// The number of unsent bytes above which no more requests of a client are read or answered.
-pub const OUTBOX_SOFT_LIMIT: usize = 1 << 20;
+pub(crate) const OUTBOX_SOFT_LIMIT: usize = 1 << 20;
 
 /// The estimated size of the replies to queued requests above which no more requests are read. The
 /// reply to an applied write cannot wait until the client has read earlier replies.
-pub const PENDING_REPLY_BYTES_LIMIT: usize = 1 << 20;
+pub(crate) const PENDING_REPLY_BYTES_LIMIT: usize = 1 << 20;
 
 /// The number of unsent bytes of events above which the connection is closed.
-pub const OUTBOX_HARD_LIMIT: usize = 64 << 20;
+pub(crate) const OUTBOX_HARD_LIMIT: usize = 64 << 20;
 
 /// The smallest amount by which a connection's share of the buffer memory grows.
 const SHARE_STEP: usize = 256 << 10;
 
 /// The number of pending requests of a connection above which no more are read.
-pub const PENDING_COUNT_LIMIT: usize = 2048;
+pub(crate) const PENDING_COUNT_LIMIT: usize = 2048;
 
 /// The size of the pending requests of a connection above which no more are read.
-pub const PENDING_BYTES_LIMIT: usize = 4 << 20;
+pub(crate) const PENDING_BYTES_LIMIT: usize = 4 << 20;
 
 /// An undecoded request.
 #[derive(Clone, Debug)]

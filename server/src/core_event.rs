@@ -13,7 +13,7 @@ use crate::link::quorum_port::PortEvent;
 use crate::persistence::LogEvent;
 
 /// Sessions grouped by the time until they expire, in milliseconds.
-pub type SessionBuckets = Vec<(u64, Vec<SessionId>)>;
+pub(crate) type SessionBuckets = Vec<(u64, Vec<SessionId>)>;
 
 pub enum CoreEvent {
     /// A client sent its ConnectRequest.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::clock::{Clock, SystemClock};
 
 /// Fills a buffer with random bytes.
-pub type RandomSource = dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync;
+pub(crate) type RandomSource = dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync;
 
 /// Sources of time and randomness, which tests replace.
 #[derive(Clone)]

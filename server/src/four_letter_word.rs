@@ -15,7 +15,7 @@ use crate::shared_state::SharedState;
 use crate::status::ReplicaRole;
 
 /// The implemented words.
-pub const WORDS: [&str; 17] = [
+pub(crate) const WORDS: [&str; 17] = [
     "conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "isro", "mntr", "ruok", "srst", "srvr",
     "stat", "stmk", "wchc", "wchp", "wchs",
 ];
@@ -25,7 +25,7 @@ const SET_TRACE_MASK: &str = "stmk";
 
 /// Returns the word at the start of a connection's input once it is complete with its argument.
 /// There is no ambiguity, because a word would be an invalid frame length.
-pub fn find(input: &[u8], shared: &SharedState) -> WordStart {
+pub(crate) fn find(input: &[u8], shared: &SharedState) -> WordStart {
     let Some(first) = input.first_chunk::<4>() else { return WordStart::Incomplete };
     let Some(word) = WORDS.into_iter().find(|word| word.as_bytes() == first) else {
         return WordStart::Other;
@@ -40,7 +40,7 @@ pub fn find(input: &[u8], shared: &SharedState) -> WordStart {
 }
 
 /// The meaning of the first bytes of a connection.
-pub enum WordStart {
+pub(crate) enum WordStart {
     /// More input is needed.
     Incomplete,
     /// A word with its argument, which is 0 for words without one.
@@ -50,15 +50,15 @@ pub enum WordStart {
 
 /// The first line of the answer while the replica does not serve clients. Monitoring programs
 /// compare it literally.
-pub const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
+pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
 /// The version for clients and monitoring, which parse the number.
-pub fn version() -> String {
+pub(crate) fn version() -> String {
     format!("3.9.0-znodefs-{}, built on Rust", env!("CARGO_PKG_VERSION"))
 }
 
 /// Answers a word that came on the connection `asking`, and counts both.
-pub async fn answer(
+pub(crate) async fn answer(
     (word, argument): (&str, i64),
     shared: &SharedState,
     asking: &Connection,
@@ -134,7 +134,7 @@ macro_rules! line {
 mod long;
 mod monitor;
 
-pub use long::{Gone, StreamedAnswer};
+pub(crate) use long::{Gone, StreamedAnswer};
 pub(crate) use long::{
     WatchGrouping, expiring_sessions, memory_for_list, memory_for_watches, watches_text,
 };

@@ -9,14 +9,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::metrics::{Limit, Metrics};
 
 /// Maximum identities of a connection, including its address; further `auth` requests fail.
-pub const IDENTITIES_MAX: usize = 32;
+pub(crate) const IDENTITIES_MAX: usize = 32;
 
 /// Maximum length of the credential in an `auth` request, in bytes.
-pub const CREDENTIAL_LENGTH_MAX: usize = 1024;
+pub(crate) const CREDENTIAL_LENGTH_MAX: usize = 1024;
 
 /// Bytes of requests and replies that a connection may buffer before it needs a share of
 /// [`LimitSettings::buffer_bytes`].
-pub const FREE_BUFFER_BYTES: usize = 64 << 10;
+pub(crate) const FREE_BUFFER_BYTES: usize = 64 << 10;
 
 /// Allocation unit of [`Buffers`] in bytes.
 const UNIT: usize = 1 << 10;

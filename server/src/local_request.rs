@@ -28,7 +28,7 @@ const WATCHES_PART_XID: i32 = i32::MIN;
 
 /// Which queued requests to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pace {
+pub(crate) enum Pace {
     /// Requests with small replies, while there is space for them.
     WhileThereIsRoom,
     /// All, because the write after them is about to be applied.
@@ -36,13 +36,13 @@ pub enum Pace {
 }
 
 /// Returns the watcher id of a connection.
-pub fn watcher(connection: &Connection) -> WatcherId {
+pub(crate) fn watcher(connection: &Connection) -> WatcherId {
     WatcherId { connection: connection.id.0, address: connection.address_number }
 }
 
 /// Returns the opcode if the core must answer it, because it is a write or waits for writes. In
 /// read-only mode, that is only `closeSession`.
-pub fn needs_core(op_code: i32, read_only: bool) -> Option<OpCode> {
+pub(crate) fn needs_core(op_code: i32, read_only: bool) -> Option<OpCode> {
     use OpCode::*;
     let op_code = OpCode::from_code(op_code)?;
     match op_code {
@@ -59,7 +59,7 @@ fn needs_quorum(op_code: OpCode) -> bool {
 }
 
 /// Returns whether a request may access watches. May return true for requests that do not.
-pub fn may_touch_watches(op_code: i32, body: &[u8]) -> bool {
+pub(crate) fn may_touch_watches(op_code: i32, body: &[u8]) -> bool {
     use OpCode::*;
     match OpCode::from_code(op_code) {
         // The last byte is the watch flag.
@@ -70,12 +70,12 @@ pub fn may_touch_watches(op_code: i32, body: &[u8]) -> bool {
 }
 
 /// Returns whether an opcode lists children.
-pub fn is_listing(op_code: i32) -> bool {
+pub(crate) fn is_listing(op_code: i32) -> bool {
     matches!(OpCode::from_code(op_code), Some(OpCode::GetChildren | OpCode::GetChildren2))
 }
 
 /// The parameters of a request that lists children.
-pub struct AskedListing<'r> {
+pub(crate) struct AskedListing<'r> {
     pub path: &'r str,
     pub watch: bool,
     /// Whether the reply includes the stat.
@@ -83,7 +83,7 @@ pub struct AskedListing<'r> {
 }
 
 /// Decodes a request that lists children. Returns `None` for malformed and other requests.
-pub fn listing(request: &RawRequest) -> Option<AskedListing<'_>> {
+pub(crate) fn listing(request: &RawRequest) -> Option<AskedListing<'_>> {
     let op_code = OpCode::from_code(request.op_code)?;
     match Request::decode(op_code, &mut Decoder::new(&request.body)).ok()? {
         Request::GetChildren { path, watch } => {
@@ -98,7 +98,7 @@ pub fn listing(request: &RawRequest) -> Option<AskedListing<'_>> {
 
 /// Estimates the length of the reply in bytes. Treats a request that takes long like one with a
 /// large reply, because the core must answer neither.
-pub fn reply_length(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
+pub(crate) fn reply_length(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
     use OpCode::*;
     let Some(op_code) = OpCode::from_code(request.op_code) else { return 0 };
     match op_code {
@@ -114,7 +114,7 @@ pub fn reply_length(tree: &DataTree, session_id: SessionId, request: &RawRequest
 
 /// Estimates how long a request holds the locks, as the number of bytes that could be copied in
 /// this time.
-pub fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
+pub(crate) fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
     let length = request.body.len();
     match OpCode::from_code(request.op_code) {
         Some(OpCode::GetEphemerals) => length + 8 * tree.ephemerals_length(session_id),
@@ -124,14 +124,14 @@ pub fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> 
 }
 
 /// Returns whether a request must be passed to [`split_watches`].
-pub fn is_long_set_watches(op_code: i32, body: &[u8]) -> bool {
+pub(crate) fn is_long_set_watches(op_code: i32, body: &[u8]) -> bool {
     body.len() > WATCHES_PART_LENGTH
         && matches!(OpCode::from_code(op_code), Some(OpCode::SetWatches | OpCode::SetWatches2))
 }
 
 /// Splits a long `setWatches` into parts, so that the locks are held only briefly. Only the last
 /// part has a reply. A client that loses its connection in between sends the whole request again.
-pub fn split_watches(
+pub(crate) fn split_watches(
     header: RequestHeader,
     body: Bytes,
     parts: &mut VecDeque<(RequestHeader, Bytes)>,
@@ -174,7 +174,7 @@ pub fn split_watches(
 
 /// Answers queued requests until one must wait for the core, for space or, with
 /// [`Pace::WhileThereIsRoom`], for the connection's task.
-pub fn answer_queued(
+pub(crate) fn answer_queued(
     tree: &DataTree,
     watches: &mut WatchManager,
     connection: &Connection,
@@ -199,11 +199,11 @@ pub fn answer_queued(
 
 /// The reply to a request needs so many bytes of memory that the connection does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NeedsRoom(pub usize);
+pub(crate) struct NeedsRoom(pub usize);
 
 /// Answers a request with a record of at most `room` bytes. Requires `watches` if
 /// [`may_touch_watches`] returns true.
-pub fn answer(
+pub(crate) fn answer(
     tree: &DataTree,
     watches: Option<&mut WatchManager>,
     connection: &Connection,

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use crate::persistence::LogStatistics;
 
-pub use distribution::{Distribution, Summary};
+pub(crate) use distribution::{Distribution, Summary};
 
 /// A number that grows until it is reset.
 #[derive(Debug, Default)]

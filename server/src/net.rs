@@ -1,14 +1,14 @@
 //! The client port: accepts connections, reads requests from sockets and writes the contents of the
 //! outboxes. `local_request` and `replica` process the requests.
 
-pub mod address;
-pub mod client_connection;
+pub(crate) mod address;
+pub(crate) mod client_connection;
 mod connection_task;
-pub mod listeners;
+pub(crate) mod listeners;
 mod login;
 pub(crate) mod newcomers;
 mod peer_user;
-pub mod registry;
+pub(crate) mod registry;
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 
 use crate::config::client_tls::PortSecurity;
 use crate::shared_state::SharedState;
-pub use address::bind;
+pub(crate) use address::bind;
 use registry::Refusal;
 
 /// How long a new connection waits for the descriptor of the one that it replaces.
@@ -29,7 +29,11 @@ const REPLACEMENT_LIMIT: Duration = Duration::from_millis(100);
 
 /// Accepts clients until [`Listeners::end`](listeners::Listeners::end). Must be called inside a
 /// tokio runtime.
-pub fn take_clients(listener: TcpListener, security: PortSecurity, shared: &Arc<SharedState>) {
+pub(crate) fn take_clients(
+    listener: TcpListener,
+    security: PortSecurity,
+    shared: &Arc<SharedState>,
+) {
     let listener = Arc::new(listener);
     let task = tokio::spawn(accept(Arc::clone(&listener), security, Arc::clone(shared)));
     shared.listeners.add(listener, task.abort_handle());
@@ -38,7 +42,7 @@ pub fn take_clients(listener: TcpListener, security: PortSecurity, shared: &Arc<
 /// Accepts clients on `address` instead of other addresses with the same port. Existing connections
 /// stay open. Fails without a change if this machine does not have the address. Must be called
 /// inside a tokio runtime.
-pub fn move_clients(address: SocketAddr, shared: &Arc<SharedState>) -> io::Result<()> {
+pub(crate) fn move_clients(address: SocketAddr, shared: &Arc<SharedState>) -> io::Result<()> {
     bind(SocketAddr::new(address.ip(), 0))?;
     shared.listeners.end(address.port());
     let listener = bind(address)?.listen(shared.config.listen_backlog)?;

@@ -22,7 +22,7 @@ const DELAY_MAX: Duration = Duration::from_secs(3);
 type FileContents = Vec<Option<Vec<u8>>>;
 
 /// A configuration made of files.
-pub struct Reloaded<T> {
+pub(crate) struct Reloaded<T> {
     load: Box<dyn Fn() -> Result<T, String> + Send + Sync>,
     current: RwLock<Arc<T>>,
     watching: Option<AbortHandle>,
@@ -53,7 +53,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     }
 
     /// Returns the configuration for new connections.
-    pub fn current(&self) -> Arc<T> {
+    pub(crate) fn current(&self) -> Arc<T> {
         Arc::clone(&self.current.read())
     }
 

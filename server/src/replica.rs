@@ -19,7 +19,7 @@ mod role_state;
 mod session_addresses;
 mod sessions;
 mod snapshot_pace;
-pub mod snapshot_task;
+pub(crate) mod snapshot_task;
 mod submitted;
 
 use std::collections::VecDeque;

@@ -93,12 +93,12 @@ pub(super) struct DeliveryHandler {
 }
 
 impl DeliveryHandler {
-    pub fn new(shared: Arc<ClientState>, sink: Box<dyn Sink>) -> DeliveryHandler {
+    pub(crate) fn new(shared: Arc<ClientState>, sink: Box<dyn Sink>) -> DeliveryHandler {
         DeliveryHandler { shared, sink, server: None }
     }
 
     /// Takes the requests submitted since the last call.
-    pub fn take_batch(&self) -> Option<RequestBatch<Completion>> {
+    pub(crate) fn take_batch(&self) -> Option<RequestBatch<Completion>> {
         self.shared.request_queue.take()
     }
 }

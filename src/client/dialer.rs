@@ -31,7 +31,7 @@ pub(super) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
 
 impl Attempts {
     /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
-    pub fn note(&self, server: &str, reason: &str) {
+    pub(crate) fn note(&self, server: &str, reason: &str) {
         let in_progress = |reason: &str| reason == RESOLVING || reason == CONNECTING;
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match attempts.iter_mut().find(|(known, _)| known == server) {
@@ -41,7 +41,7 @@ impl Attempts {
         }
     }
 
-    pub fn list(&self) -> Vec<(String, String)> {
+    pub(crate) fn list(&self) -> Vec<(String, String)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -80,7 +80,7 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    pub fn new(
+    pub(crate) fn new(
         hosts: HostList,
         attempts: Attempts,
         tls: Option<ClientTls>,
@@ -100,20 +100,20 @@ impl Dialer {
         }
     }
 
-    pub fn hosts(&mut self) -> &mut HostList {
+    pub(crate) fn hosts(&mut self) -> &mut HostList {
         &mut self.hosts
     }
 
     /// Returns how long a server may take to accept a connection, and again to answer the connect
     /// request. The time of a round is split among all addresses, so that unresponsive servers
     /// leave time for the others.
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         let count = u32::try_from(self.address_count + self.lookups.len()).unwrap_or(u32::MAX);
         (self.round_timeout / count.max(1)).max(TIMEOUT_MIN)
     }
 
     /// Drops all other attempts after a session is established, and sets the time for later rounds.
-    pub fn settle(&mut self, round_timeout: Duration) {
+    pub(crate) fn settle(&mut self, round_timeout: Duration) {
         self.round_timeout = round_timeout;
         self.lookups = JoinSet::new();
         self.connects = JoinSet::new();
@@ -123,7 +123,7 @@ impl Dialer {
     }
 
     /// Waits for the next attempt to finish. Unresponsive servers do not delay others.
-    pub async fn next(&mut self) -> Dialed {
+    pub(crate) async fn next(&mut self) -> Dialed {
         loop {
             let is_due = self.start_at <= Instant::now();
             if is_due {

@@ -20,17 +20,17 @@ pub(super) struct HostList {
 }
 
 /// Host and port of a server, with its index in the list.
-pub type IndexedServer = (usize, (String, u16));
+pub(crate) type IndexedServer = (usize, (String, u16));
 
 impl HostList {
-    pub fn new(mut servers: Vec<(String, u16)>, seed: u64) -> HostList {
+    pub(crate) fn new(mut servers: Vec<(String, u16)>, seed: u64) -> HostList {
         let mut random = fastrand::Rng::with_seed(seed);
         random.shuffle(&mut servers);
         HostList { servers, next: 0, preferred: None, rounds: 0, random }
     }
 
     /// Returns the pause before the next round, and the servers to try in it.
-    pub fn round(&mut self) -> (Duration, Vec<IndexedServer>) {
+    pub(crate) fn round(&mut self) -> (Duration, Vec<IndexedServer>) {
         let server = |index: usize| (index, self.servers[index].clone());
         if let Some(index) = self.preferred.take() {
             return (Duration::ZERO, vec![server(index)]);
@@ -49,26 +49,26 @@ impl HostList {
         Duration::from_micros(half_micros + self.random.u64(..=half_micros))
     }
 
-    pub fn servers(&self) -> &[(String, u16)] {
+    pub(crate) fn servers(&self) -> &[(String, u16)] {
         &self.servers
     }
 
     /// Tries only this server in the next round, without a pause.
-    pub fn prefer(&mut self, index: usize) {
+    pub(crate) fn prefer(&mut self, index: usize) {
         self.preferred = (index < self.servers.len()).then_some(index);
     }
 
     /// Starts the next round after this server, which accepted a connection.
-    pub fn used(&mut self, index: usize) {
+    pub(crate) fn used(&mut self, index: usize) {
         self.next = (index + 1) % self.servers.len().max(1);
     }
 
     /// Resets the backoff after a stable connection.
-    pub fn reset_backoff(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.rounds = 0;
     }
 
-    pub fn shuffle<T>(&mut self, addresses: &mut [T]) {
+    pub(crate) fn shuffle<T>(&mut self, addresses: &mut [T]) {
         self.random.shuffle(addresses);
     }
 }

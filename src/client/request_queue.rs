@@ -93,7 +93,7 @@ struct QueuedRequest {
 }
 
 impl RequestQueue {
-    pub fn new(chroot: Option<String>, frame_length_max: usize) -> RequestQueue {
+    pub(crate) fn new(chroot: Option<String>, frame_length_max: usize) -> RequestQueue {
         RequestQueue {
             chroot: chroot.unwrap_or_default(),
             frame_length_max,
@@ -102,7 +102,7 @@ impl RequestQueue {
         }
     }
 
-    pub fn frame_length_max(&self) -> usize {
+    pub(crate) fn frame_length_max(&self) -> usize {
         self.frame_length_max
     }
 
@@ -111,12 +111,12 @@ impl RequestQueue {
     }
 
     /// Queues a request whose paths are relative to the chroot.
-    pub fn submit(&self, request: &Request<'_>) -> PendingResponse {
+    pub(crate) fn submit(&self, request: &Request<'_>) -> PendingResponse {
         self.submit_below(&self.chroot, request)
     }
 
     /// Queues a request whose paths are absolute.
-    pub fn submit_absolute(&self, request: &Request<'_>) -> PendingResponse {
+    pub(crate) fn submit_absolute(&self, request: &Request<'_>) -> PendingResponse {
         self.submit_below("", request)
     }
 
@@ -144,24 +144,24 @@ impl RequestQueue {
     }
 
     /// Queues a request to close the session and rejects all later requests.
-    pub fn close(&self) -> PendingResponse {
+    pub(crate) fn close(&self) -> PendingResponse {
         let pending = self.submit(&Request::CloseSession);
         self.reject_all(Error::Closed);
         pending
     }
 
     /// Rejects all further requests with this error, unless an earlier call has set one.
-    pub fn reject_all(&self, error: Error) {
+    pub(crate) fn reject_all(&self, error: Error) {
         self.lock().closed.get_or_insert(error);
     }
 
     /// Waits until the queue may have requests.
-    pub async fn submitted(&self) {
+    pub(crate) async fn submitted(&self) {
         self.submitted.notified().await;
     }
 
     /// Takes all queued requests; `None` if the queue is empty.
-    pub fn take(&self) -> Option<RequestBatch<Completion>> {
+    pub(crate) fn take(&self) -> Option<RequestBatch<Completion>> {
         let (bytes, queued) = {
             let mut queue = self.lock();
             if queue.queued.is_empty() {

@@ -38,12 +38,12 @@ pub(super) enum LoginStep {
 
 impl SaslLogin {
     /// Begins a login, whose first token is empty. `nonce` must be unpredictable.
-    pub fn new(credential: Bytes, nonce: String) -> SaslLogin {
+    pub(crate) fn new(credential: Bytes, nonce: String) -> SaslLogin {
         SaslLogin { credential: Secret(credential), nonce, proof: None }
     }
 
     /// Takes a token of the server.
-    pub fn take(&mut self, token: &[u8]) -> LoginStep {
+    pub(crate) fn take(&mut self, token: &[u8]) -> LoginStep {
         if let Some(proof) = &self.proof {
             return if proof.is_given_by(token) { LoginStep::Done } else { LoginStep::Failed };
         }

@@ -58,7 +58,7 @@ pub(super) struct SessionConfig {
 }
 
 impl SessionConfig {
-    pub fn new(servers: &ConnectString, options: &ClientOptions) -> SessionConfig {
+    pub(crate) fn new(servers: &ConnectString, options: &ClientOptions) -> SessionConfig {
         SessionConfig {
             // The protocol has 31 bits for the timeout.
             session_timeout: options.session_timeout.min(Duration::from_millis(i32::MAX as u64)),
@@ -130,7 +130,7 @@ pub(super) struct ClientSession<T> {
 }
 
 impl<T> ClientSession<T> {
-    pub fn new(config: SessionConfig, auth: Vec<(String, Bytes)>) -> ClientSession<T> {
+    pub(crate) fn new(config: SessionConfig, auth: Vec<(String, Bytes)>) -> ClientSession<T> {
         let (sasl, auth): (Vec<_>, _) =
             auth.into_iter().partition(|(scheme, _)| scheme == sasl_login::SCHEME);
         ClientSession {
@@ -161,7 +161,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Returns the final error once the session is over.
-    pub fn over(&self) -> Option<&Error> {
+    pub(crate) fn over(&self) -> Option<&Error> {
         match &self.phase {
             SessionPhase::Over(error) => Some(error),
             _ => None,
@@ -169,20 +169,20 @@ impl<T> ClientSession<T> {
     }
 
     /// Returns whether the session is attached and all credentials were accepted.
-    pub fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.is_attached() && !self.auth_in_flight.iter().any(Option::is_none)
     }
 
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.is_attached() && self.is_read_only
     }
 
-    pub fn is_attached(&self) -> bool {
+    pub(crate) fn is_attached(&self) -> bool {
         matches!(self.phase, SessionPhase::Attached)
     }
 
     /// Sends the connect request on a new connection. The server must answer within `timeout`.
-    pub fn connection_opened(&mut self, now: Duration, timeout: Duration) {
+    pub(crate) fn connection_opened(&mut self, now: Duration, timeout: Duration) {
         self.phase = SessionPhase::Handshaking { started: now, timeout };
         let request = ConnectRequest {
             protocol_version: 0,
@@ -198,7 +198,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Sends requests, or queues them for the next connection.
-    pub fn submit(
+    pub(crate) fn submit(
         &mut self,
         batch: RequestBatch<T>,
         now: Duration,
@@ -245,7 +245,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Handles received bytes. On an error, the caller must drop the connection.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         input: &mut BytesMut,
         now: Duration,
@@ -431,7 +431,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Handles a lost connection or a failed connection attempt.
-    pub fn connection_lost(
+    pub(crate) fn connection_lost(
         &mut self,
         reason: &str,
         now: Duration,
@@ -544,7 +544,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Returns when to call [`tick`](Self::tick).
-    pub fn deadline(&self) -> Option<Duration> {
+    pub(crate) fn deadline(&self) -> Option<Duration> {
         let deadline = match self.phase {
             SessionPhase::Over(_) => return None,
             SessionPhase::Handshaking { started, timeout }
@@ -566,7 +566,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Handles expired deadlines and sends pings. On an error, the caller must drop the connection.
-    pub fn tick(
+    pub(crate) fn tick(
         &mut self,
         now: Duration,
         handler: &mut impl SessionHandler<T>,
@@ -603,7 +603,12 @@ impl<T> ClientSession<T> {
     }
 
     /// Ends the session and fails all requests with `error`.
-    pub fn end(&mut self, error: Error, state: SessionState, handler: &mut impl SessionHandler<T>) {
+    pub(crate) fn end(
+        &mut self,
+        error: Error,
+        state: SessionState,
+        handler: &mut impl SessionHandler<T>,
+    ) {
         let was_over = self.over().is_some();
         self.phase = SessionPhase::Over(error.clone());
         if was_over {

@@ -44,7 +44,7 @@ impl WatchRegistry {
         &mut self.paths[kind as usize]
     }
 
-    pub fn insert(&mut self, kind: SetWatchesKind, path: &str) {
+    pub(crate) fn insert(&mut self, kind: SetWatchesKind, path: &str) {
         let paths = self.of(kind);
         if !paths.contains(path) {
             paths.insert(path.into());
@@ -52,7 +52,7 @@ impl WatchRegistry {
     }
 
     /// Removes the one-shot watches that an event triggered.
-    pub fn fired(&mut self, event: &WatchedEvent) {
+    pub(crate) fn fired(&mut self, event: &WatchedEvent) {
         let triggered: &[SetWatchesKind] = match event.event_type {
             EventType::NodeCreated | EventType::NodeDataChanged => {
                 &[SetWatchesKind::Data, SetWatchesKind::Exists]
@@ -69,7 +69,7 @@ impl WatchRegistry {
     }
 
     /// Removes the watches that a `removeWatches` request removed.
-    pub fn remove(&mut self, path: &str, watcher_type: WatcherType) {
+    pub(crate) fn remove(&mut self, path: &str, watcher_type: WatcherType) {
         let removed: &[SetWatchesKind] = match watcher_type {
             WatcherType::Children => &[SetWatchesKind::Children],
             WatcherType::Data => &[SetWatchesKind::Data, SetWatchesKind::Exists],
@@ -83,7 +83,7 @@ impl WatchRegistry {
     }
 
     /// Removes all one-shot watches, after their session ended.
-    pub fn clear_one_shot(&mut self) {
+    pub(crate) fn clear_one_shot(&mut self) {
         for kind in [SetWatchesKind::Data, SetWatchesKind::Exists, SetWatchesKind::Children] {
             self.of(kind).clear();
         }
@@ -92,7 +92,7 @@ impl WatchRegistry {
     /// Appends the requests that set all watches again. The server then reports changes since
     /// `relative_zxid`. Uses `SetWatches2` only if there are persistent watches, since old servers
     /// lack it.
-    pub fn put_set_watches(&self, out: &mut BytesMut, relative_zxid: Zxid) {
+    pub(crate) fn put_set_watches(&self, out: &mut BytesMut, relative_zxid: Zxid) {
         let fresh = || WatchSets { relative_zxid, ..WatchSets::default() };
         let (mut sets, mut length) = (fresh(), 0);
         for kind in KINDS {

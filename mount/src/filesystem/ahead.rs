@@ -36,7 +36,7 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// An entry that may be accessed.
 #[derive(Clone, Debug)]
-pub struct PrefetchEntry {
+pub(crate) struct PrefetchEntry {
     /// The file name.
     pub name: Arc<str>,
     /// The znode's path.
@@ -46,7 +46,7 @@ pub struct PrefetchEntry {
 }
 
 /// A pending request or its answer.
-pub struct Asked {
+pub(crate) struct Asked {
     /// The ACL and the stat.
     pub answer: ReplyFuture<PendingReply, (Vec<Acl>, Stat)>,
     /// As in [`PrefetchEntry`].
@@ -71,7 +71,7 @@ struct PrefetchDirectory {
 }
 
 /// The directories by inode.
-pub struct Ahead(Mutex<LruCache<u64, PrefetchDirectory>>);
+pub(crate) struct Ahead(Mutex<LruCache<u64, PrefetchDirectory>>);
 
 impl Default for Ahead {
     fn default() -> Ahead {

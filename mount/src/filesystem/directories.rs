@@ -54,7 +54,7 @@ impl Space {
 
 /// The number of znodes in the tree.
 #[derive(Default)]
-pub struct ZnodeCount {
+pub(crate) struct ZnodeCount {
     /// Whether the servers do not report it.
     unknown: AtomicBool,
     /// The last number reported.

@@ -21,11 +21,11 @@ pub struct DirectoryEntry {
 }
 
 /// The number of entries whose types are requested at once.
-pub const BATCH: usize = 512;
+pub(crate) const BATCH: usize = 512;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub(crate) struct Item {
     /// The file name.
     pub name: String,
     /// The znode's name; `None` for the directory's own data.
@@ -36,7 +36,7 @@ pub struct Item {
 
 /// The type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EntryKind {
+pub(crate) enum EntryKind {
     /// Unknown.
     Unknown,
     /// It was deleted since the names were read.
@@ -47,7 +47,7 @@ pub enum EntryKind {
 
 /// The names in a directory.
 #[derive(Clone, Debug, Default)]
-pub struct DirectoryListing {
+pub(crate) struct DirectoryListing {
     /// The entries except `.` and `..`.
     pub items: Vec<Item>,
     /// When they were requested.
@@ -57,7 +57,7 @@ pub struct DirectoryListing {
 impl DirectoryListing {
     /// Creates the listing for these children. `has_data` adds `@data`. Also returns the names that
     /// are too long.
-    pub fn new(
+    pub(crate) fn new(
         children: Vec<String>,
         has_data: bool,
         at_root: bool,
@@ -81,7 +81,7 @@ impl DirectoryListing {
 
     /// Returns the entries from `start` whose types must be determined next, or none if that of
     /// `start` is known.
-    pub fn unknown_from(&self, start: usize) -> std::ops::Range<usize> {
+    pub(crate) fn unknown_from(&self, start: usize) -> std::ops::Range<usize> {
         match self.items.get(start) {
             Some(Item { kind: EntryKind::Unknown, .. }) => {
                 start..start.saturating_add(BATCH).min(self.items.len())

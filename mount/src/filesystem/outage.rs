@@ -20,14 +20,14 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// The current outage.
 #[derive(Debug, Default)]
-pub struct Outage {
+pub(crate) struct Outage {
     /// When it was first noticed.
     since: Mutex<Option<Duration>>,
 }
 
 /// Which last known states may be returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Memory {
+pub(crate) enum Memory {
     /// Those without later reported changes.
     Current,
     /// All.

@@ -22,7 +22,7 @@ use crate::view::{ViewEffect, ViewInput};
 
 /// Receivers of changes.
 #[derive(Default)]
-pub struct ChangeReceivers {
+pub(crate) struct ChangeReceivers {
     kernel: OnceLock<Arc<dyn Kernel>>,
     /// Wakes the replayer when a task may be ready to start.
     noted: Notify,

@@ -10,15 +10,15 @@ use crate::metadata::{Metadata, Times, nanoseconds};
 use crate::service::NewZnode;
 
 /// The maximum number of znodes to move.
-pub const ZNODES_MAX: usize = 1000;
+pub(crate) const ZNODES_MAX: usize = 1000;
 
 /// The maximum length of the operations in bytes, whatever the servers accept. The rest of the
 /// frame is for headers and the chroot.
-pub const LENGTH_MAX: usize = FRAME_LENGTH_MAX_DEFAULT - 4096;
+pub(crate) const LENGTH_MAX: usize = FRAME_LENGTH_MAX_DEFAULT - 4096;
 
 /// A znode to be moved.
 #[derive(Clone, Debug)]
-pub struct MovedZnode {
+pub(crate) struct MovedZnode {
     /// Its path.
     pub path: String,
     /// Its data.
@@ -30,14 +30,14 @@ pub struct MovedZnode {
 }
 
 impl MovedZnode {
-    pub fn is_directory(&self) -> bool {
+    pub(crate) fn is_directory(&self) -> bool {
         self.stat.num_children > 0 || self.data.is_none()
     }
 
     /// Returns the metadata to store with the new znode, which will have this version and cversion,
     /// since a rename keeps times. `now` is the natural time of the new znode in nanoseconds since
     /// 1970.
-    pub fn metadata(&self, version: i32, cversion: i32, now: i128) -> Metadata {
+    pub(crate) fn metadata(&self, version: i32, cversion: i32, now: i128) -> Metadata {
         /// Times not older than this are not stored, so that files published with a rename need no
         /// metadata.
         const AGE_MAX: i128 = 2_000_000_000;
@@ -56,7 +56,7 @@ impl MovedZnode {
 
 /// The session and time of a rename.
 #[derive(Clone, Copy, Debug)]
-pub struct Renamer {
+pub(crate) struct Renamer {
     /// The mount's session.
     pub session: SessionId,
     /// In nanoseconds since 1970.
@@ -65,7 +65,7 @@ pub struct Renamer {
 
 /// Why a rename cannot be a single multi. A copy is possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotOne {
+pub(crate) enum NotOne {
     /// Too many znodes or bytes.
     TooLarge,
     /// An ephemeral znode of another session, which cannot be created here.
@@ -74,7 +74,7 @@ pub enum NotOne {
 
 /// An operation of a rename.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RenameOperation {
+pub(crate) enum RenameOperation {
     /// Creates a znode.
     Create { path: String, data: Option<Bytes>, acl: Vec<Acl>, ephemeral: bool },
     /// Sets data with any version.
@@ -85,7 +85,7 @@ pub enum RenameOperation {
 
 impl RenameOperation {
     /// Returns the request.
-    pub fn request(&self) -> Request<'_> {
+    pub(crate) fn request(&self) -> Request<'_> {
         match self {
             RenameOperation::Create { path, data, acl, ephemeral } => {
                 let mode = if *ephemeral { CreateMode::Ephemeral } else { CreateMode::Persistent };
@@ -125,7 +125,7 @@ impl RenameOperation {
 
 /// Moves a subtree. `sources` contains parents before their children. `replaced` is the stat of an
 /// empty directory at the new path, or of a file that cannot be replaced by setting its data.
-pub fn move_subtree(
+pub(crate) fn move_subtree(
     sources: &[MovedZnode],
     to: &str,
     replaced: Option<&Stat>,
@@ -162,7 +162,7 @@ pub fn move_subtree(
 
 /// Replaces a file. The target remains the same znode with its ACL and gets the source's data,
 /// unless exactly one of them is ephemeral.
-pub fn replace_file(
+pub(crate) fn replace_file(
     source: &MovedZnode,
     to: &str,
     target: &Stat,
@@ -179,7 +179,7 @@ pub fn replace_file(
 }
 
 /// Exchanges the data of two files.
-pub fn exchange_files(
+pub(crate) fn exchange_files(
     one: &MovedZnode,
     other: &MovedZnode,
 ) -> Result<Vec<RenameOperation>, NotOne> {
@@ -205,7 +205,7 @@ fn fits(operations: Vec<RenameOperation>) -> Result<Vec<RenameOperation>, NotOne
 }
 
 /// Returns the ACL of each created znode by path.
-pub fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (&str, &[Acl])> {
+pub(crate) fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (&str, &[Acl])> {
     operations.iter().filter_map(|operation| match operation {
         RenameOperation::Create { path, acl, .. } => Some((path.as_str(), acl.as_slice())),
         _ => None,
@@ -214,7 +214,7 @@ pub fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (&str, &
 
 /// Returns the new stat of each znode created or set by this transaction. ZooKeeper returns only
 /// the paths of znodes created in a multi, so their stats contain only what is certain.
-pub fn new_stats(
+pub(crate) fn new_stats(
     operations: &[RenameOperation],
     records: &[Response],
     zxid: Zxid,

@@ -23,9 +23,9 @@ use znodefs_core::txn::{Identity, Txn};
 use crate::service::{NewZnode, PendingReply, Service};
 
 /// The session of the mount under test.
-pub const OURS: SessionId = SessionId(0x11);
+pub(crate) const OURS: SessionId = SessionId(0x11);
 /// The session of another client.
-pub const THEIRS: SessionId = SessionId(0x22);
+pub(crate) const THEIRS: SessionId = SessionId(0x22);
 
 const OWNER: SessionOwner = SessionOwner(1);
 
@@ -52,11 +52,11 @@ enum Interlude {
 
 /// The service. Clones share the tree.
 #[derive(Clone)]
-pub struct TestTree(Arc<Mutex<State>>, EventHub);
+pub(crate) struct TestTree(Arc<Mutex<State>>, EventHub);
 
 impl TestTree {
     /// Creates an empty tree with two sessions.
-    pub fn new() -> TestTree {
+    pub(crate) fn new() -> TestTree {
         let options =
             RequestProcessorOptions { extended_types_enabled: true, ..Default::default() };
         let state = State {
@@ -75,7 +75,7 @@ impl TestTree {
     }
 
     /// Opens a session, which the mount uses after `OURS` has expired.
-    pub fn open_session(&self, session: SessionId) {
+    pub(crate) fn open_session(&self, session: SessionId) {
         let mut state = self.0.lock();
         let time_ms = state.time_ms;
         let txn = state.processor.prepare_create_session(session, 10_000, OWNER, time_ms).unwrap();
@@ -83,7 +83,7 @@ impl TestTree {
     }
 
     /// Expires the mount's session and replaces it.
-    pub fn renew_session(&self, session: SessionId) {
+    pub(crate) fn renew_session(&self, session: SessionId) {
         {
             let mut state = self.0.lock();
             let State { tree, processor, time_ms, session: old, .. } = &mut *state;
@@ -95,28 +95,28 @@ impl TestTree {
     }
 
     /// Authenticates the mount.
-    pub fn authenticate(&self, scheme: &str, id: &str) {
+    pub(crate) fn authenticate(&self, scheme: &str, id: &str) {
         let identity = Identity { scheme: scheme.into(), id: id.into() };
         self.0.lock().identities.push(identity);
     }
 
     /// Runs a function before the mount's next request of this type.
-    pub fn before(&self, op_code: OpCode, act: impl FnOnce(&TestTree) + Send + 'static) {
+    pub(crate) fn before(&self, op_code: OpCode, act: impl FnOnce(&TestTree) + Send + 'static) {
         self.0.lock().interludes.push_back((op_code, Interlude::Act(Box::new(act))));
     }
 
     /// Loses the reply to the mount's next request of this type.
-    pub fn lose_reply(&self, op_code: OpCode) {
+    pub(crate) fn lose_reply(&self, op_code: OpCode) {
         self.0.lock().interludes.push_back((op_code, Interlude::LoseReply));
     }
 
     /// Loses the mount's next request of this type.
-    pub fn lose_request(&self, op_code: OpCode) {
+    pub(crate) fn lose_request(&self, op_code: OpCode) {
         self.0.lock().interludes.push_back((op_code, Interlude::LoseRequest));
     }
 
     /// Returns the requests since the last call.
-    pub fn take_log(&self) -> Vec<String> {
+    pub(crate) fn take_log(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().log)
     }
 
@@ -126,42 +126,48 @@ impl TestTree {
     }
 
     /// Another client creates a znode.
-    pub fn create(&self, path: &str, data: Option<&str>) {
+    pub(crate) fn create(&self, path: &str, data: Option<&str>) {
         self.create_with(path, data, CreateMode::Persistent, Acl::open());
     }
 
     /// Another client creates a znode of this type.
-    pub fn create_with(&self, path: &str, data: Option<&str>, mode: CreateMode, acl: Vec<Acl>) {
+    pub(crate) fn create_with(
+        &self,
+        path: &str,
+        data: Option<&str>,
+        mode: CreateMode,
+        acl: Vec<Acl>,
+    ) {
         let data = data.map(|data| data.to_string().into());
         let new = NewZnode { path, data, acl, mode, ttl_ms: 0 };
         self.theirs(&Request::Create(new.record()));
     }
 
     /// Another client sets data.
-    pub fn set(&self, path: &str, data: &str) {
+    pub(crate) fn set(&self, path: &str, data: &str) {
         let data = Some(data.to_string().into());
         self.theirs(&Request::SetData { path, data, version: -1 });
     }
 
     /// Another client deletes a znode.
-    pub fn delete(&self, path: &str) {
+    pub(crate) fn delete(&self, path: &str) {
         self.theirs(&Request::Delete { path, version: -1 });
     }
 
     /// Returns a znode's data as text, if any.
-    pub fn data(&self, path: &str) -> Option<String> {
+    pub(crate) fn data(&self, path: &str) -> Option<String> {
         let state = self.0.lock();
         let node = state.tree.node(path).unwrap_or_else(|| panic!("no znode {path}"));
         node.data().map(|data| String::from_utf8(data.to_vec()).unwrap())
     }
 
     /// Returns a znode's stat, if it exists.
-    pub fn stat(&self, path: &str) -> Option<Stat> {
+    pub(crate) fn stat(&self, path: &str) -> Option<Stat> {
         Some(self.0.lock().tree.node(path)?.stat())
     }
 
     /// Returns a znode's ACL as text.
-    pub fn acl(&self, path: &str) -> String {
+    pub(crate) fn acl(&self, path: &str) -> String {
         Acl::format_list(self.0.lock().tree.node(path).unwrap().acl())
     }
 }

@@ -87,14 +87,14 @@ impl Caller {
 
 /// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
 /// cuts it after 15 bytes.
-pub fn read_proc(thread: u32, name: &str) -> Option<String> {
+pub(crate) fn read_proc(thread: u32, name: &str) -> Option<String> {
     let bytes = std::fs::read(format!("/proc/{thread}/{name}")).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns whether a thread belongs to a process. This takes a fraction of the time of reading
 /// `/proc`.
-pub fn is_thread_of(process: u32, thread: u32) -> bool {
+pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: signal 0 is not sent, only its target is looked up.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
     // EPERM: it was found, but belongs to another user.

@@ -42,7 +42,7 @@ use answer::{
 const WRITE_LENGTH_MAX: u32 = 1 << 20;
 
 /// Connects a [`Filesystem`] with the kernel.
-pub struct Adapter {
+pub(crate) struct Adapter {
     filesystem: Arc<Filesystem>,
     cacheable: Arc<CacheableRequests>,
     /// The process that repeats remote changes on the mountpoint.
@@ -52,7 +52,7 @@ pub struct Adapter {
 
 impl Adapter {
     /// Creates an adapter that runs its tasks on a runtime.
-    pub fn new(
+    pub(crate) fn new(
         filesystem: Arc<Filesystem>,
         runtime: Handle,
         helper: Option<Arc<ReplayHelper>>,

@@ -18,7 +18,7 @@ const EXIT_LOOKS_MAX: u32 = 50;
 
 /// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
 /// in another PID namespace.
-pub async fn interrupted(thread: u32) {
+pub(crate) async fn interrupted(thread: u32) {
     let mut was_pending_for_all = false;
     wait_for(thread, |signals, _| match signals.pending() {
         PendingSignal::No => {
@@ -36,7 +36,7 @@ pub async fn interrupted(thread: u32) {
 /// that a program handles do not count, since programs do not expect them to interrupt file
 /// operations. Also returns when the thread has been closing its files at exit for `EXIT_LOOKS_MAX`
 /// checks: it no longer gets signals and cannot use an error. Never returns for thread 0.
-pub async fn killed(thread: u32) {
+pub(crate) async fn killed(thread: u32) {
     let mut looks_at_exit = 0;
     wait_for(thread, |signals, stat| {
         looks_at_exit += u32::from(is_exiting(stat));

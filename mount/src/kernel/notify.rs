@@ -15,13 +15,13 @@ const EXPIRE_ONLY: u32 = 1;
 const INCREMENT_EPOCH: i32 = 8;
 
 #[derive(Debug)]
-pub struct KernelNotifier {
+pub(crate) struct KernelNotifier {
     device: File,
 }
 
 impl KernelNotifier {
     /// Takes a duplicate of the mount's open device.
-    pub fn new(device: OwnedFd) -> KernelNotifier {
+    pub(crate) fn new(device: OwnedFd) -> KernelNotifier {
         KernelNotifier { device: device.into() }
     }
 
@@ -30,7 +30,7 @@ impl KernelNotifier {
     /// # Errors
     ///
     /// `ENOENT` if the kernel does not know the inode.
-    pub fn invalidate_attributes(&self, inode: u64) -> io::Result<()> {
+    pub(crate) fn invalidate_attributes(&self, inode: u64) -> io::Result<()> {
         self.invalidate_inode(inode, -1)
     }
 
@@ -40,7 +40,7 @@ impl KernelNotifier {
     /// # Errors
     ///
     /// `ENOENT` if the kernel does not know the inode.
-    pub fn invalidate_listing(&self, inode: u64) -> io::Result<()> {
+    pub(crate) fn invalidate_listing(&self, inode: u64) -> io::Result<()> {
         self.invalidate_inode(inode, 0)
     }
 
@@ -55,7 +55,7 @@ impl KernelNotifier {
     /// # Errors
     ///
     /// `ENOENT` if the kernel does not know the name.
-    pub fn invalidate_entry(&self, parent: u64, name: &str) -> io::Result<()> {
+    pub(crate) fn invalidate_entry(&self, parent: u64, name: &str) -> io::Result<()> {
         self.send_entry(parent, name, 0)
     }
 
@@ -65,7 +65,7 @@ impl KernelNotifier {
     /// # Errors
     ///
     /// `ENOENT` if the kernel does not know the name.
-    pub fn expire_entry(&self, parent: u64, name: &str) -> io::Result<()> {
+    pub(crate) fn expire_entry(&self, parent: u64, name: &str) -> io::Result<()> {
         self.send_entry(parent, name, EXPIRE_ONLY)
     }
 
@@ -84,7 +84,7 @@ impl KernelNotifier {
     /// # Errors
     ///
     /// `EINVAL` before Linux 6.16.
-    pub fn increment_epoch(&self) -> io::Result<()> {
+    pub(crate) fn increment_epoch(&self) -> io::Result<()> {
         self.send(INCREMENT_EPOCH, &[])
     }
 

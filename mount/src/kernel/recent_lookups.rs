@@ -13,7 +13,7 @@ use crate::view::journal::Moment;
 const THREADS_MAX: usize = 256;
 
 /// The last lookup of each thread.
-pub struct RecentLookups {
+pub(crate) struct RecentLookups {
     lookups: Mutex<HashMap<u32, Lookup>>,
     age_max: Duration,
 }
@@ -26,12 +26,12 @@ struct Lookup {
 
 impl RecentLookups {
     /// Creates an empty table whose entries are valid for `age_max`.
-    pub fn new(age_max: Duration) -> RecentLookups {
+    pub(crate) fn new(age_max: Duration) -> RecentLookups {
         RecentLookups { lookups: Mutex::default(), age_max }
     }
 
     /// Records that a thread got the attributes of an inode, as of this moment.
-    pub fn note(&self, thread: u32, inode: u64, asked: Moment, now: Duration) {
+    pub(crate) fn note(&self, thread: u32, inode: u64, asked: Moment, now: Duration) {
         let mut lookups = self.lookups.lock();
         if lookups.len() >= THREADS_MAX {
             lookups.clear();
@@ -40,7 +40,7 @@ impl RecentLookups {
     }
 
     /// Returns whether the thread's entry is for this inode.
-    pub fn has(&self, thread: u32, inode: u64, now: Duration) -> bool {
+    pub(crate) fn has(&self, thread: u32, inode: u64, now: Duration) -> bool {
         self.lookups
             .lock()
             .get(&thread)
@@ -48,7 +48,7 @@ impl RecentLookups {
     }
 
     /// Removes the thread's entry if it is for this inode, and returns its moment.
-    pub fn take(&self, thread: u32, inode: u64, now: Duration) -> Option<Moment> {
+    pub(crate) fn take(&self, thread: u32, inode: u64, now: Duration) -> Option<Moment> {
         let taken = self.lookups.lock().remove(&thread)?;
         (taken.inode == inode && now.saturating_sub(taken.when) < self.age_max)
             .then_some(taken.asked)

@@ -13,7 +13,7 @@ use crate::kernel::caller::{Caller, read_proc};
 
 /// A process, identified by its pidfd even if its PID is reused.
 #[derive(Debug)]
-pub struct Process(AsyncFd<OwnedFd>);
+pub(crate) struct Process(AsyncFd<OwnedFd>);
 
 impl Process {
     /// Opens the process with this PID. Must be called within a Tokio runtime.
@@ -23,7 +23,7 @@ impl Process {
     /// `ESRCH` if the process does not exist. `EPERM` if it belongs to another user and the caller
     /// is not root, or if the caller is in another PID namespace. `EMFILE` and the like if no
     /// descriptor is available.
-    pub fn of_caller(caller: Caller, number: u32) -> Result<Process, Errno> {
+    pub(crate) fn of_caller(caller: Caller, number: u32) -> Result<Process, Errno> {
         if !shares_our_namespace(caller.thread) {
             return Err(Errno::EPERM);
         }
@@ -44,7 +44,7 @@ impl Process {
     }
 
     /// Waits until the process has ended, even if its parent has not waited for it.
-    pub async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         if let Err(error) = self.0.readable().await {
             // Only without a working runtime. Keep the znode: other clients may rely on it.
             tracing::error!(%error, "cannot wait for a process to exit");

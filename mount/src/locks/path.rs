@@ -4,14 +4,14 @@
 use crate::naming::percent_encode;
 
 /// The mount's own znode below the real root, which is not listed.
-pub const OWN_ZNODE: &str = "znodefs";
+pub(crate) const OWN_ZNODE: &str = "znodefs";
 
 /// The parent of the queues. Each locked file has one znode, whose children are the contenders.
-pub const LOCKS: &str = "/znodefs/locks";
+pub(crate) const LOCKS: &str = "/znodefs/locks";
 
 /// Returns the path of a file's queue, whose name is the file's percent-encoded path from the real
 /// root.
-pub fn lock_path(chroot: &str, znode_path: &str) -> String {
+pub(crate) fn lock_path(chroot: &str, znode_path: &str) -> String {
     let below_chroot = if znode_path == "/" && !chroot.is_empty() { "" } else { znode_path };
     format!("{LOCKS}/{}", percent_encode([chroot, below_chroot].concat().as_bytes()))
 }

@@ -20,11 +20,11 @@ pub struct LockKey {
 }
 
 /// The first and last byte, inclusive.
-pub type Range = (u64, u64);
+pub(crate) type Range = (u64, u64);
 
 /// The action that a lock request requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LockPlan {
+pub(crate) enum LockPlan {
     /// Nothing: the owner's locks already cover it.
     Covered,
     /// A new contender.
@@ -37,7 +37,7 @@ pub enum LockPlan {
 
 /// The action that an unlock requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unlocked {
+pub(crate) enum Unlocked {
     /// Nothing.
     Nothing,
     /// Delete the contender.
@@ -58,13 +58,19 @@ struct Owner {
 
 /// The locks of all owners.
 #[derive(Debug, Default)]
-pub struct LockTable {
+pub(crate) struct LockTable {
     owners: HashMap<LockKey, Owner>,
 }
 
 impl LockTable {
     /// Returns what an owner needs to lock a range, and records the lock if it is already covered.
-    pub fn plan(&mut self, key: LockKey, handle: u64, range: Range, mode: LockMode) -> LockPlan {
+    pub(crate) fn plan(
+        &mut self,
+        key: LockKey,
+        handle: u64,
+        range: Range,
+        mode: LockMode,
+    ) -> LockPlan {
         let Some(owner) = self.owners.get_mut(&key) else { return LockPlan::Acquire };
         let Some(held) = owner.held.clone() else { return LockPlan::Acquire };
         if mode == LockMode::Exclusive && held.mode == LockMode::Shared {
@@ -81,7 +87,7 @@ impl LockTable {
 
     /// Records that an owner's contender holds the lock, and returns the contender to delete: the
     /// replaced one, or the new one if the owner already has an equivalent.
-    pub fn granted(
+    pub(crate) fn granted(
         &mut self,
         key: LockKey,
         (handle, process): (u64, u32),
@@ -100,7 +106,7 @@ impl LockTable {
     }
 
     /// Unlocks a range.
-    pub fn unlock(&mut self, key: LockKey, range: Range) -> Unlocked {
+    pub(crate) fn unlock(&mut self, key: LockKey, range: Range) -> Unlocked {
         let Some(owner) = self.owners.get_mut(&key) else { return Unlocked::Nothing };
         owner.ranges.set(range, None);
         match (owner.ranges.strongest(), &owner.held) {
@@ -116,14 +122,14 @@ impl LockTable {
     }
 
     /// Removes all locks of an owner, and returns the contender to delete.
-    pub fn unlock_all(&mut self, key: LockKey) -> Option<LockTicket> {
+    pub(crate) fn unlock_all(&mut self, key: LockKey) -> Option<LockTicket> {
         self.owners.remove(&key)?.held
     }
 
     /// Removes the locks of owners that only used this open file, now that it is closed: flock(2)
     /// and open file description locks end with their file, and the kernel sends no unlock for the
     /// latter. Returns the contenders to delete.
-    pub fn closed(&mut self, handle: u64) -> Vec<LockTicket> {
+    pub(crate) fn closed(&mut self, handle: u64) -> Vec<LockTicket> {
         let is_owner_gone = |owner: &mut Owner| {
             let before = owner.handles.len();
             owner.handles.retain(|other| *other != handle);
@@ -134,23 +140,23 @@ impl LockTable {
     }
 
     /// Returns whether an owner has locked any part of a file.
-    pub fn holds(&self, key: LockKey) -> bool {
+    pub(crate) fn holds(&self, key: LockKey) -> bool {
         self.owners.contains_key(&key)
     }
 
     /// Returns whether any local owner has locked a part of a file.
-    pub fn is_locked(&self, inode: u64) -> bool {
+    pub(crate) fn is_locked(&self, inode: u64) -> bool {
         self.owners.keys().any(|key| key.inode == inode)
     }
 
     /// Returns the open files that an owner has used for its locks.
-    pub fn handles_of(&self, key: LockKey) -> Vec<u64> {
+    pub(crate) fn handles_of(&self, key: LockKey) -> Vec<u64> {
         self.owners.get(&key).map(|owner| owner.handles.clone()).unwrap_or_default()
     }
 
     /// Replaces the exclusive contender `from` with a shared one if that is still sufficient.
     /// Returns whether it did; the other contender must be deleted.
-    pub fn weakened(&mut self, key: LockKey, from: &str, to: LockTicket) -> bool {
+    pub(crate) fn weakened(&mut self, key: LockKey, from: &str, to: LockTicket) -> bool {
         let Some(owner) = self.owners.get_mut(&key) else { return false };
         let is_due = owner.ranges.strongest() == Some(LockMode::Shared);
         match &mut owner.held {
@@ -164,7 +170,7 @@ impl LockTable {
 
     /// Removes the locks of an owner whose contender was deleted by its session's end or another
     /// client. Returns the open files that it has used.
-    pub fn lost(&mut self, key: LockKey, contender: &str) -> Vec<u64> {
+    pub(crate) fn lost(&mut self, key: LockKey, contender: &str) -> Vec<u64> {
         let is_it =
             |owner: &Owner| owner.held.as_ref().is_some_and(|held| held.contender == contender);
         match self.owners.get(&key) {
@@ -176,12 +182,12 @@ impl LockTable {
     }
 
     /// Returns an owner's contender.
-    pub fn held(&self, key: LockKey) -> Option<&LockTicket> {
+    pub(crate) fn held(&self, key: LockKey) -> Option<&LockTicket> {
         self.owners.get(&key)?.held.as_ref()
     }
 
     /// Returns the process of a local contender.
-    pub fn process_of(&self, contender: &str) -> Option<u32> {
+    pub(crate) fn process_of(&self, contender: &str) -> Option<u32> {
         let is_it =
             |owner: &&Owner| owner.held.as_ref().is_some_and(|held| held.contender == contender);
         self.owners.values().find(is_it).map(|owner| owner.process)

@@ -12,7 +12,7 @@ const WRITE: Permissions =
 
 /// The permissions of the two classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rights {
+pub(crate) struct Rights {
     /// Permissions of the mount's identities.
     pub owner: Permissions,
     /// Permissions of everyone.
@@ -21,19 +21,19 @@ pub struct Rights {
 
 /// The authenticated identities of a session.
 #[derive(Clone, Debug, Default)]
-pub struct ProvedIdentities {
+pub(crate) struct ProvedIdentities {
     /// Scheme and ID, as in an ACL entry.
     proved: Vec<(String, String)>,
 }
 
 impl ProvedIdentities {
     /// Creates a list of identities with scheme and ID.
-    pub fn new(proved: Vec<(String, String)>) -> ProvedIdentities {
+    pub(crate) fn new(proved: Vec<(String, String)>) -> ProvedIdentities {
         ProvedIdentities { proved }
     }
 
     /// Returns whether the mount has no identity beyond that of everyone.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.proved.is_empty()
     }
 
@@ -54,7 +54,7 @@ impl ProvedIdentities {
     }
 
     /// Returns the permissions that an ACL grants to the two classes.
-    pub fn rights(&self, acl: &[Acl]) -> Rights {
+    pub(crate) fn rights(&self, acl: &[Acl]) -> Rights {
         let all_of = |entries: &mut dyn Iterator<Item = &Acl>| {
             entries.fold(Permissions::default(), |all, acl| all.union(acl.permissions))
         };
@@ -67,12 +67,12 @@ impl ProvedIdentities {
 
     /// Returns the ACL for a new znode with these permission bits. Without identities it is open to
     /// everyone, as with other clients.
-    pub fn acl_of_new(&self, mode: u32) -> Vec<Acl> {
+    pub(crate) fn acl_of_new(&self, mode: u32) -> Vec<Acl> {
         self.with_mode(&[], mode).unwrap_or_else(Acl::open)
     }
 
     /// Adds permissions for the mount's identity to an ACL, or returns `None` if that has no entry.
-    pub fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
+    pub(crate) fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
         let is_ours = |acl: &&mut Acl| {
             self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
         };
@@ -84,7 +84,7 @@ impl ProvedIdentities {
 
     /// Returns the ACL after a chmod, which changes the entries of the mount's identity and of
     /// everyone. Returns `None` without identities or changes.
-    pub fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
+    pub(crate) fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
         let (scheme, id) = self.proved.iter().find(|(scheme, _)| scheme != "super")?;
         let before = self.rights(acl);
         // The owner must remain able to change the ACL.
@@ -120,7 +120,7 @@ fn with_bits(permissions: Permissions, bits: u32) -> Permissions {
 
 impl Rights {
     /// Returns the permission bits. Files are not executable; readers of a directory may search it.
-    pub fn mode(self, directory: bool) -> u16 {
+    pub(crate) fn mode(self, directory: bool) -> u16 {
         let class = |permissions: Permissions| -> u16 {
             let read = permissions.intersects(Permissions::READ);
             let write = if directory {

@@ -7,7 +7,7 @@ use znodefs::CreateMode;
 
 /// How to create a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Suffix {
+pub(crate) struct Suffix {
     /// `@eph`: deleted with the session.
     pub ephemeral: bool,
     /// `@seq`: a counter is appended to the name.
@@ -23,7 +23,7 @@ pub struct Suffix {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SuffixError {
+pub(crate) enum SuffixError {
     /// `@foo`.
     #[error("unknown suffix: expected eph, seq, fd, pid=N, ttl=TIME or container")]
     Unknown,
@@ -56,7 +56,7 @@ const TIME_TO_LIVE_MS_MAX: u64 = (1 << 40) - 1;
 const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
 
 /// Returns whether a text is a list of suffixes, possibly with invalid values.
-pub fn is_suffix(text: &str) -> bool {
+pub(crate) fn is_suffix(text: &str) -> bool {
     text.split(',').all(|item| KEYS.contains(&item.split_once('=').map_or(item, |(key, _)| key)))
 }
 
@@ -66,7 +66,7 @@ impl Suffix {
     /// # Errors
     ///
     /// Unknown, duplicate or conflicting suffixes, and invalid values.
-    pub fn parse(text: &str) -> Result<Suffix, SuffixError> {
+    pub(crate) fn parse(text: &str) -> Result<Suffix, SuffixError> {
         let mut suffix = Suffix::default();
         for item in text.split(',') {
             match item.split_once('=').map_or((item, None), |(key, value)| (key, Some(value))) {
@@ -103,7 +103,7 @@ impl Suffix {
     }
 
     /// Returns whether the suffixes can be combined.
-    pub fn is_consistent(&self) -> bool {
+    pub(crate) fn is_consistent(&self) -> bool {
         let kinds = [self.is_ephemeral(), self.time_to_live.is_some(), self.container];
         let one_kind = kinds.iter().filter(|kind| **kind).count() <= 1;
         // ZooKeeper has no sequential containers.
@@ -111,12 +111,12 @@ impl Suffix {
     }
 
     /// Returns whether the znode is ephemeral.
-    pub fn is_ephemeral(&self) -> bool {
+    pub(crate) fn is_ephemeral(&self) -> bool {
         self.ephemeral || self.file_descriptor || self.process.is_some()
     }
 
     /// Returns the mode for the create request.
-    pub fn create_mode(&self) -> CreateMode {
+    pub(crate) fn create_mode(&self) -> CreateMode {
         match (self.is_ephemeral(), self.time_to_live.is_some(), self.sequential) {
             _ if self.container => CreateMode::Container,
             (true, _, false) => CreateMode::Ephemeral,
@@ -129,7 +129,7 @@ impl Suffix {
     }
 
     /// Returns the TTL in milliseconds, or 0.
-    pub fn time_to_live_ms(&self) -> i64 {
+    pub(crate) fn time_to_live_ms(&self) -> i64 {
         // `parse` allows no more than 40 bits.
         self.time_to_live.map_or(0, |time| time.as_millis() as i64)
     }

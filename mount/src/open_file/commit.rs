@@ -29,7 +29,7 @@ pub enum CommitError {
 
 /// A committed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommittedValue {
+pub(crate) struct CommittedValue {
     /// The value and its version.
     pub value: Value,
     /// The znode's stat after the commit.
@@ -38,7 +38,7 @@ pub struct CommittedValue {
 
 /// Commits changes to a znode. Retries after a lost connection if the result can be determined or
 /// does not matter.
-pub async fn commit(
+pub(crate) async fn commit(
     znodes: &Znodes,
     path: &str,
     commit: &Commit,
@@ -81,7 +81,7 @@ async fn replace(znodes: &Znodes, path: &str, data: &Bytes) -> Result<CommittedV
 }
 
 /// Applies changes to the newest value, starting with `base`, and retries after concurrent changes.
-pub async fn modify(
+pub(crate) async fn modify(
     znodes: &Znodes,
     path: &str,
     changes: &Changes,

@@ -100,7 +100,7 @@ impl LockMark {
 }
 
 /// An open directory.
-pub struct DirectoryHandle {
+pub(crate) struct DirectoryHandle {
     /// The inode that was opened.
     pub inode: u64,
     /// The listing, which is refreshed when a program reads from the start.
@@ -113,25 +113,29 @@ pub struct DirectoryHandle {
 
 impl DirectoryHandle {
     /// Creates the handle of an opened directory.
-    pub fn new(inode: u64, listing: Option<DirectoryListing>, is_kept: bool) -> DirectoryHandle {
+    pub(crate) fn new(
+        inode: u64,
+        listing: Option<DirectoryListing>,
+        is_kept: bool,
+    ) -> DirectoryHandle {
         let listing = tokio::sync::Mutex::new(listing);
         DirectoryHandle { inode, listing, is_kept, given: Mutex::default() }
     }
 
     /// Records that the kernel gets a listing read at this moment.
-    pub fn give(&self, taken: Moment) {
+    pub(crate) fn give(&self, taken: Moment) {
         *self.given.lock() = Some(taken);
     }
 
     /// Returns when the listing was read that the kernel may be caching.
-    pub fn given(&self) -> Option<Moment> {
+    pub(crate) fn given(&self) -> Option<Moment> {
         self.given.lock().filter(|_| self.is_kept)
     }
 }
 
 /// An open file or directory.
 #[derive(Clone)]
-pub enum Handle {
+pub(crate) enum Handle {
     /// A file of a znode.
     File(Arc<FileHandle>),
     /// A directory.
@@ -154,7 +158,7 @@ struct Tables {
 
 /// All open handles of the mount.
 #[derive(Default)]
-pub struct HandleTable {
+pub(crate) struct HandleTable {
     tables: Mutex<Tables>,
     has_unsettled: AtomicBool,
     changes: AtomicU64,
@@ -176,7 +180,7 @@ fn take_out<T>(open: &mut HashMap<u64, Vec<Arc<T>>>, inode: u64, closed: &Arc<T>
 
 impl HandleTable {
     /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
-    pub fn note_change(&self, file: &FileHandle, empties: bool) {
+    pub(crate) fn note_change(&self, file: &FileHandle, empties: bool) {
         let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         file.order.changed.store(number, Ordering::Relaxed);
         if empties {
@@ -185,7 +189,7 @@ impl HandleTable {
     }
 
     /// Adds a handle and returns its number.
-    pub fn insert(&self, handle: Handle) -> u64 {
+    pub(crate) fn insert(&self, handle: Handle) -> u64 {
         let mut tables = self.tables.lock();
         tables.last += 1;
         let number = tables.last;
@@ -203,12 +207,12 @@ impl HandleTable {
     }
 
     /// Returns a handle.
-    pub fn get(&self, number: u64) -> Option<Handle> {
+    pub(crate) fn get(&self, number: u64) -> Option<Handle> {
         self.tables.lock().handles.get(&number).cloned()
     }
 
     /// Returns the open file with this handle.
-    pub fn file(&self, number: u64) -> Option<Arc<FileHandle>> {
+    pub(crate) fn file(&self, number: u64) -> Option<Arc<FileHandle>> {
         match self.tables.lock().handles.get(&number) {
             Some(Handle::File(file)) => Some(file.clone()),
             _ => None,
@@ -216,7 +220,7 @@ impl HandleTable {
     }
 
     /// Removes a closed handle.
-    pub fn remove(&self, number: u64) -> Option<Handle> {
+    pub(crate) fn remove(&self, number: u64) -> Option<Handle> {
         let mut tables = self.tables.lock();
         let handle = tables.handles.remove(&number)?;
         match &handle {
@@ -228,22 +232,22 @@ impl HandleTable {
     }
 
     /// Returns a directory's handles.
-    pub fn directories_of(&self, inode: u64) -> Vec<Arc<DirectoryHandle>> {
+    pub(crate) fn directories_of(&self, inode: u64) -> Vec<Arc<DirectoryHandle>> {
         self.tables.lock().directories.get(&inode).cloned().unwrap_or_default()
     }
 
     /// Returns the number of open handles.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.tables.lock().handles.len()
     }
 
     /// Returns the open files of an inode.
-    pub fn files_of(&self, inode: u64) -> Vec<Arc<FileHandle>> {
+    pub(crate) fn files_of(&self, inode: u64) -> Vec<Arc<FileHandle>> {
         self.tables.lock().files.get(&inode).cloned().unwrap_or_default()
     }
 
     /// Returns the open files with uncommitted changes.
-    pub fn changed_files(&self) -> Vec<Arc<FileHandle>> {
+    pub(crate) fn changed_files(&self) -> Vec<Arc<FileHandle>> {
         let tables = self.tables.lock();
         let files = tables.files.values().flatten();
         files.filter(|file| file.file.lock().is_changed()).cloned().collect()
@@ -252,7 +256,7 @@ impl HandleTable {
     /// Returns the length of an open inode as its caller sees it, if that may differ from `length`,
     /// the length of the znode's value. `handle` is the open file that the caller has named, if
     /// any.
-    pub fn length_seen_by(
+    pub(crate) fn length_seen_by(
         &self,
         caller: Caller,
         handle: Option<u64>,
@@ -295,7 +299,7 @@ impl HandleTable {
 
     /// Returns whether a process that has an inode open may see another length than `length`, the
     /// length of the znode's value.
-    pub fn has_own_length(&self, inode: u64, length: usize) -> bool {
+    pub(crate) fn has_own_length(&self, inode: u64, length: usize) -> bool {
         let tables = self.tables.lock();
         let Some(files) = tables.files.get(&inode) else { return false };
         files.iter().any(|file| {
@@ -307,7 +311,7 @@ impl HandleTable {
 
     /// Returns the length of an inode including the pending changes of its open files, or the
     /// length of a deleted file that is still open. `length` is that of the znode's value.
-    pub fn pending_length(&self, inode: u64, length: usize) -> Option<usize> {
+    pub(crate) fn pending_length(&self, inode: u64, length: usize) -> Option<usize> {
         let tables = self.tables.lock();
         let files = tables.files.get(&inode)?;
         files.iter().rev().find_map(|file| file.file.lock().pending_length(length))
@@ -315,7 +319,7 @@ impl HandleTable {
 
     /// Registers a rename or the commit of a closed file. Call it before processing the kernel's
     /// next request, so that later opens wait for it.
-    pub fn unsettle(&self, inode: u64) -> Unsettled {
+    pub(crate) fn unsettle(&self, inode: u64) -> Unsettled {
         let (sender, receiver) = watch::channel(());
         self.tables.lock().unsettled.entry(inode).or_default().push(receiver);
         self.has_unsettled.store(true, Ordering::Release);
@@ -323,7 +327,7 @@ impl HandleTable {
     }
 
     /// Waits for the changes that [`HandleTable::unsettle`] has registered for this inode.
-    pub async fn settled(&self, inode: u64) {
+    pub(crate) async fn settled(&self, inode: u64) {
         for mut unsettled in self.pending_of(inode) {
             // The only event is the end of the channel.
             let _ = unsettled.changed().await;
@@ -331,7 +335,7 @@ impl HandleTable {
     }
 
     /// Returns whether no such change is pending.
-    pub fn is_settled(&self, inode: u64) -> bool {
+    pub(crate) fn is_settled(&self, inode: u64) -> bool {
         self.pending_of(inode).is_empty()
     }
 
@@ -349,7 +353,7 @@ impl HandleTable {
     }
 
     /// Waits until all closed files are committed.
-    pub async fn all_settled(&self) {
+    pub(crate) async fn all_settled(&self) {
         let inodes: Vec<u64> = self.tables.lock().unsettled.keys().copied().collect();
         for inode in inodes {
             self.settled(inode).await;

@@ -21,7 +21,7 @@ use nix::unistd::{Pid, UnlinkatFlags, getppid, gettid, setsid, symlinkat, unlink
 use super::{FRAME_LENGTH_MAX, HelperReply, HelperRequest, ReplayAction, ReplayCommand, WORKERS};
 
 /// The helper's process name, which also selects this role in `main`.
-pub const HELPER_NAME: &str = "znode-replay";
+pub(crate) const HELPER_NAME: &str = "znode-replay";
 
 /// Returns whether the arguments, including the program name, are those of a helper.
 pub fn is_helper(arguments: &[OsString]) -> bool {

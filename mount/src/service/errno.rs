@@ -7,7 +7,7 @@ use znodefs::client::Error;
 use crate::naming::NameError;
 
 /// Returns the errno for an error code.
-pub fn from_code(code: ErrorCode) -> Errno {
+pub(crate) fn from_code(code: ErrorCode) -> Errno {
     match code {
         ErrorCode::NoNode => Errno::ENOENT,
         ErrorCode::NodeExists => Errno::EEXIST,
@@ -44,7 +44,7 @@ pub fn from_code(code: ErrorCode) -> Errno {
 }
 
 /// Returns the errno for a failed request.
-pub fn from_service(error: &Error) -> Errno {
+pub(crate) fn from_service(error: &Error) -> Errno {
     match error {
         Error::Service { code, .. } | Error::MultiFailed { code, .. } => from_code(*code),
         Error::AuthFailed { .. } => from_code(ErrorCode::AuthFailed),
@@ -63,7 +63,7 @@ pub fn from_service(error: &Error) -> Errno {
 
 /// Returns the errno for creating a file with an invalid name. Looking up such a name returns
 /// ENOENT.
-pub fn from_name(error: NameError) -> Errno {
+pub(crate) fn from_name(error: NameError) -> Errno {
     match error {
         NameError::TooLong => Errno::ENAMETOOLONG,
         NameError::Invalid | NameError::Suffix(_) => Errno::EINVAL,

@@ -11,11 +11,11 @@ use znodefs::{Stat, Zxid, path};
 use crate::view::inode_table::InodeView;
 
 /// The maximum number of znodes to remember in all directories.
-pub const NAMES_MAX: usize = 1 << 18;
+pub(crate) const NAMES_MAX: usize = 1 << 18;
 
 /// The reported type of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AnnouncedKind {
+pub(crate) enum AnnouncedKind {
     #[default]
     Unknown,
     File,
@@ -24,19 +24,19 @@ pub enum AnnouncedKind {
 
 impl AnnouncedKind {
     /// Returns the type of a view.
-    pub fn of(is_directory: bool) -> AnnouncedKind {
+    pub(crate) fn of(is_directory: bool) -> AnnouncedKind {
         if is_directory { AnnouncedKind::Directory } else { AnnouncedKind::File }
     }
 
     /// Returns the view of this type. An unknown type counts as a file.
-    pub fn view(self) -> InodeView {
+    pub(crate) fn view(self) -> InodeView {
         if self == AnnouncedKind::Directory { InodeView::Directory } else { InodeView::File }
     }
 }
 
 /// A znode as programs know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Child {
+pub(crate) struct Child {
     /// The transaction that created it, or 0.
     pub czxid: Zxid,
     /// The transaction that last set its data, or 0.
@@ -46,13 +46,13 @@ pub struct Child {
 
 impl Child {
     /// Creates the entry of a znode with this stat.
-    pub fn new(stat: &Stat, kind: AnnouncedKind) -> Child {
+    pub(crate) fn new(stat: &Stat, kind: AnnouncedKind) -> Child {
         Child { czxid: stat.czxid, mzxid: stat.mzxid, kind }
     }
 
     /// Returns whether the znode was replaced. Unknown transactions count as reported up to
     /// `reported_up_to`.
-    pub fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+    pub(crate) fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.czxid {
             Zxid::ZERO => now.czxid > reported_up_to,
             known => known != now.czxid,
@@ -60,7 +60,7 @@ impl Child {
     }
 
     /// Returns whether the data was set since.
-    pub fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+    pub(crate) fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
         match self.mzxid {
             Zxid::ZERO => now.mzxid > reported_up_to,
             known => known != now.mzxid,
@@ -84,7 +84,7 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// The state reported to local programs.
 #[derive(Debug)]
-pub struct Announced {
+pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
     names_max: usize,
@@ -102,7 +102,7 @@ pub struct Announced {
 
 /// Missed changes as of some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Missed {
+pub(crate) struct Missed {
     /// Everything up to this transaction was reported.
     pub reported_up_to: Zxid,
     misses: u64,
@@ -116,7 +116,7 @@ impl Default for Announced {
 
 impl Announced {
     /// Creates an empty state that remembers at most `names_max` znodes.
-    pub fn new(names_max: usize) -> Announced {
+    pub(crate) fn new(names_max: usize) -> Announced {
         Announced {
             directories: BTreeMap::new(),
             names: 0,
@@ -129,7 +129,7 @@ impl Announced {
     }
 
     /// Records that the kernel holds a directory. Returns whether that is new.
-    pub fn hold(&mut self, directory: &Arc<str>) -> bool {
+    pub(crate) fn hold(&mut self, directory: &Arc<str>) -> bool {
         if self.directories.contains_key(directory) {
             return false;
         }
@@ -139,7 +139,7 @@ impl Announced {
     }
 
     /// Records that the kernel is about to hold an empty directory.
-    pub fn hold_empty(&mut self, directory: &str) {
+    pub(crate) fn hold_empty(&mut self, directory: &str) {
         let is_complete = self.reported_up_to.is_none();
         let known = self.directories.entry(directory.into());
         known
@@ -147,14 +147,14 @@ impl Announced {
     }
 
     /// Records that the kernel no longer holds a directory, or that it was deleted.
-    pub fn release(&mut self, directory: &str) {
+    pub(crate) fn release(&mut self, directory: &str) {
         if let Some(released) = self.directories.remove(directory) {
             self.names -= released.children.len();
         }
     }
 
     /// Returns the next directory to list. Pass the result to [`Announced::surveyed`].
-    pub fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
+    pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
         while let Some(directory) = self.unsurveyed.pop_front() {
             if self.directories.get(&directory).is_some_and(|known| !known.is_complete) {
                 return Some(directory);
@@ -164,7 +164,7 @@ impl Announced {
     }
 
     /// Records that a directory could not be listed. It is tried again a few times.
-    pub fn survey_failed(&mut self, directory: &Arc<str>) {
+    pub(crate) fn survey_failed(&mut self, directory: &Arc<str>) {
         let Some(known) = self.directories.get_mut(directory) else { return };
         known.attempts += 1;
         if known.attempts < ATTEMPTS_MAX {
@@ -174,7 +174,7 @@ impl Announced {
 
     /// Records all children of a directory if there is space. Those already known keep their
     /// reported state.
-    pub fn surveyed(&mut self, directory: &str, mut children: Vec<(String, Child)>) {
+    pub(crate) fn surveyed(&mut self, directory: &str, mut children: Vec<(String, Child)>) {
         let Some(known) = self.directories.get_mut(directory) else { return };
         if known.is_complete || self.reported_up_to.is_some() {
             return;
@@ -197,7 +197,7 @@ impl Announced {
 
     /// Records that a program has seen a znode. If all children of its directory are known, a new
     /// znode is still to be reported.
-    pub fn observe(&mut self, znode: &str, child: Child) {
+    pub(crate) fn observe(&mut self, znode: &str, child: Child) {
         let is_announced = self.reported_up_to.is_none_or(|reported| child.czxid <= reported)
             && !self.due.contains_key(znode);
         let Some((directory, name)) = self.place(znode) else { return };
@@ -212,18 +212,18 @@ impl Announced {
     }
 
     /// Records a difference found by a comparison, which is still to be reported.
-    pub fn found(&mut self, znode: &str, reported_up_to: Zxid) {
+    pub(crate) fn found(&mut self, znode: &str, reported_up_to: Zxid) {
         self.due.entry(znode.into()).or_insert(reported_up_to);
     }
 
     /// Returns the transaction up to which changes of a znode were reported, if some may have been
     /// missed.
-    pub fn missed_of(&self, znode: &str) -> Option<Zxid> {
+    pub(crate) fn missed_of(&self, znode: &str) -> Option<Zxid> {
         self.due.get(znode).copied().or(self.reported_up_to)
     }
 
     /// Records that a znode was reported in this state.
-    pub fn note(&mut self, znode: &str, child: Child) {
+    pub(crate) fn note(&mut self, znode: &str, child: Child) {
         self.due.remove(znode);
         let has_room = self.names < self.names_max;
         let Some((directory, name)) = self.place(znode) else { return };
@@ -239,7 +239,7 @@ impl Announced {
     }
 
     /// Records that a change of a znode's data was reported.
-    pub fn note_set(&mut self, znode: &str, mzxid: Zxid) {
+    pub(crate) fn note_set(&mut self, znode: &str, mzxid: Zxid) {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
         {
@@ -248,7 +248,7 @@ impl Announced {
     }
 
     /// Records that the deletion of a znode was reported, but not yet its successor.
-    pub fn note_replaced(&mut self, znode: &str) {
+    pub(crate) fn note_replaced(&mut self, znode: &str) {
         self.due.remove(znode);
         if let Some((directory, name)) = self.place(znode)
             && directory.children.remove(name).is_some()
@@ -258,7 +258,7 @@ impl Announced {
     }
 
     /// Records that the deletion of a znode was reported.
-    pub fn note_deleted(&mut self, znode: &str) {
+    pub(crate) fn note_deleted(&mut self, znode: &str) {
         self.due.remove(znode);
         if let Some((directory, name)) = self.place(znode)
             && directory.children.remove(name).is_some()
@@ -269,7 +269,7 @@ impl Announced {
     }
 
     /// Records that a znode has a child.
-    pub fn is_parent(&mut self, znode: &str) {
+    pub(crate) fn is_parent(&mut self, znode: &str) {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
         {
@@ -283,20 +283,20 @@ impl Announced {
     }
 
     /// Returns the reported state of a znode.
-    pub fn child(&self, znode: &str) -> Option<Child> {
+    pub(crate) fn child(&self, znode: &str) -> Option<Child> {
         let directory = self.directories.get(path::parent(znode)?)?;
         directory.children.get(path::name(znode)).copied()
     }
 
     /// Records that an event has reported a deletion of which programs were not notified yet.
-    pub fn outdate(&mut self, znode: &str) {
+    pub(crate) fn outdate(&mut self, znode: &str) {
         if let Some(directory) = self.directories.get_mut(znode) {
             directory.is_outdated = true;
         }
     }
 
     /// Returns whether all children of a znode's directory are known and it is not among them.
-    pub fn is_absent(&self, znode: &str) -> bool {
+    pub(crate) fn is_absent(&self, znode: &str) -> bool {
         let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
         self.reported_up_to.is_none()
             && !self.due.contains_key(znode)
@@ -308,32 +308,32 @@ impl Announced {
     }
 
     /// Returns the directories that the kernel holds.
-    pub fn directories(&self) -> Vec<Arc<str>> {
+    pub(crate) fn directories(&self) -> Vec<Arc<str>> {
         self.directories.keys().cloned().collect()
     }
 
     /// Returns the reported names in a directory, and whether they are complete.
-    pub fn names(&self, directory: &str) -> Option<(Vec<Box<str>>, bool)> {
+    pub(crate) fn names(&self, directory: &str) -> Option<(Vec<Box<str>>, bool)> {
         let known = self.directories.get(directory)?;
         Some((known.children.keys().cloned().collect(), known.is_complete))
     }
 
     /// Records that changes after this transaction are not reported.
-    pub fn miss(&mut self, reported_up_to: Zxid) {
+    pub(crate) fn miss(&mut self, reported_up_to: Zxid) {
         self.reported_up_to =
             Some(self.reported_up_to.map_or(reported_up_to, |known| known.min(reported_up_to)));
         self.misses += 1;
     }
 
     /// Returns the missed changes, if any.
-    pub fn missed(&self) -> Option<Missed> {
+    pub(crate) fn missed(&self) -> Option<Missed> {
         let reported_up_to = self.reported_up_to?;
         Some(Missed { reported_up_to, misses: self.misses })
     }
 
     /// Records that all changes missed up to a time were found. Returns false if more were missed
     /// meanwhile and the search must be repeated.
-    pub fn caught_up(&mut self, missed: Missed) -> bool {
+    pub(crate) fn caught_up(&mut self, missed: Missed) -> bool {
         if self.misses != missed.misses {
             return false;
         }
@@ -344,7 +344,7 @@ impl Announced {
     }
 
     /// Returns the number of znodes remembered.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.names
     }
 }

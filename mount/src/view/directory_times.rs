@@ -14,7 +14,7 @@ use super::journal::hash;
 const DIRECTORIES_MAX: usize = 1 << 16;
 
 /// The last changes of directories. Durations are times of the monotonic clock.
-pub struct DirectoryTimes {
+pub(crate) struct DirectoryTimes {
     /// By the hash of the path, since paths can be very long.
     directories: LruCache<u64, LastChange>,
     /// Changes before this time may be missing in `directories`.
@@ -31,25 +31,31 @@ struct LastChange {
 }
 
 impl DirectoryTimes {
-    pub fn new() -> DirectoryTimes {
+    pub(crate) fn new() -> DirectoryTimes {
         DirectoryTimes { directories: LruCache::unbounded(), complete_since: Duration::ZERO }
     }
 
     /// Records that an entry of a directory was created or deleted.
-    pub fn note(&mut self, directory: &str, now: Duration) {
+    pub(crate) fn note(&mut self, directory: &str, now: Duration) {
         let last = self.last_change(directory);
         (last.at, last.is_pending) = (now, true);
     }
 
     /// Records that events may have been lost until now.
-    pub fn missed(&mut self, now: Duration) {
+    pub(crate) fn missed(&mut self, now: Duration) {
         self.complete_since = now;
     }
 
     /// Returns a directory's stat with an `mtime` from which
     /// [`natural_time`](crate::metadata::natural_time) computes the time of its last change.
     /// `wall` is the time since 1970 at `now`.
-    pub fn date(&mut self, directory: &str, stat: Stat, now: Duration, wall: Duration) -> Stat {
+    pub(crate) fn date(
+        &mut self,
+        directory: &str,
+        stat: Stat,
+        now: Duration,
+        wall: Duration,
+    ) -> Stat {
         if stat.cversion == 0 {
             return stat;
         }

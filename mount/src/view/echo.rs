@@ -14,7 +14,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{CreateMode, EventType, Request};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ZnodeChangeKind {
+pub(crate) enum ZnodeChangeKind {
     Created,
     Deleted,
     /// Its data was set.
@@ -23,7 +23,7 @@ pub enum ZnodeChangeKind {
 
 impl ZnodeChangeKind {
     /// Converts the event of a persistent recursive watch. Returns `None` if it reports no change.
-    pub fn of(event_type: EventType) -> Option<ZnodeChangeKind> {
+    pub(crate) fn of(event_type: EventType) -> Option<ZnodeChangeKind> {
         match event_type {
             EventType::NodeCreated => Some(ZnodeChangeKind::Created),
             EventType::NodeDeleted => Some(ZnodeChangeKind::Deleted),
@@ -35,7 +35,7 @@ impl ZnodeChangeKind {
 
 /// A change reported by an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ZnodeChange {
+pub(crate) struct ZnodeChange {
     pub path: String,
     pub kind: ZnodeChangeKind,
     /// The zxid, if the server sends it.
@@ -46,14 +46,14 @@ pub struct ZnodeChange {
 
 impl ZnodeChange {
     /// Returns whether the change creates or deletes a name.
-    pub fn is_of_names(&self) -> bool {
+    pub(crate) fn is_of_names(&self) -> bool {
         self.kind != ZnodeChangeKind::Changed
     }
 }
 
 /// A change with a decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Decided {
+pub(crate) struct Decided {
     pub change: ZnodeChange,
     /// Whether it was made through this mount.
     pub is_own: bool,
@@ -104,14 +104,14 @@ struct Held {
 
 /// Decides which events are echoes.
 #[derive(Debug, Default)]
-pub struct EchoFilter {
+pub(crate) struct EchoFilter {
     writes: VecDeque<Write>,
     held: VecDeque<Held>,
 }
 
 impl EchoFilter {
     /// Returns whether a request can cause events.
-    pub fn is_write(request: &Request<'_>) -> bool {
+    pub(crate) fn is_write(request: &Request<'_>) -> bool {
         match request {
             Request::Create(_) | Request::Delete { .. } | Request::SetData { .. } => true,
             Request::Multi(operations) => operations.iter().any(EchoFilter::is_write),
@@ -120,7 +120,7 @@ impl EchoFilter {
     }
 
     /// Records a request. Call it before its reply can be delivered.
-    pub fn submitted(&mut self, request_id: u64, request: &Request<'_>) {
+    pub(crate) fn submitted(&mut self, request_id: u64, request: &Request<'_>) {
         let mut effects = Vec::new();
         add_effects(request, &mut effects);
         if !effects.is_empty() {
@@ -129,7 +129,7 @@ impl EchoFilter {
     }
 
     /// Processes an event, and adds all decided changes to `decided`.
-    pub fn event(&mut self, change: ZnodeChange, decided: &mut Vec<Decided>) {
+    pub(crate) fn event(&mut self, change: ZnodeChange, decided: &mut Vec<Decided>) {
         if let Some(zxid) = change.zxid {
             self.pass(zxid, decided);
         }
@@ -143,7 +143,12 @@ impl EchoFilter {
     }
 
     /// Processes a reply. `zxid` is the transaction of a successful write.
-    pub fn answered(&mut self, request_id: u64, zxid: Option<Zxid>, decided: &mut Vec<Decided>) {
+    pub(crate) fn answered(
+        &mut self,
+        request_id: u64,
+        zxid: Option<Zxid>,
+        decided: &mut Vec<Decided>,
+    ) {
         let index = self.writes.iter().position(|write| write.request_id == request_id);
         let Some(write) = index.and_then(|index| self.writes.remove(index)) else {
             return zxid.into_iter().for_each(|zxid| self.pass(zxid, decided));
@@ -181,13 +186,13 @@ impl EchoFilter {
     }
 
     /// Returns whether a pending write may have caused a change.
-    pub fn may_be_own(&self, change: &ZnodeChange) -> bool {
+    pub(crate) fn may_be_own(&self, change: &ZnodeChange) -> bool {
         let mut effects = self.writes.iter().flat_map(|write| &write.effects);
         effects.any(|effect| effect.causes(change))
     }
 
     /// Returns whether an event about a znode waits for a decision.
-    pub fn is_undecided(&self, znode: &str) -> bool {
+    pub(crate) fn is_undecided(&self, znode: &str) -> bool {
         self.held.iter().any(|held| held.change.path == znode)
     }
 

@@ -18,20 +18,20 @@ pub(super) struct Expiring {
 
 impl Expiring {
     /// Adds a name in a directory.
-    pub fn add(&mut self, directory: u64, name: String) {
+    pub(crate) fn add(&mut self, directory: u64, name: String) {
         self.noted += 1;
         self.names.entry(directory).or_default().push(name);
     }
 
     /// Returns a directory that no task is working on; give it to [`Expiring::take`].
-    pub fn next(&mut self) -> Option<u64> {
+    pub(crate) fn next(&mut self) -> Option<u64> {
         let directory = *self.names.keys().find(|directory| !self.busy.contains(directory))?;
         self.busy.insert(directory);
         Some(directory)
     }
 
     /// Returns the names of a directory to expire now. `None` ends the work on it.
-    pub fn take(&mut self, directory: u64) -> Option<Vec<String>> {
+    pub(crate) fn take(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.names.remove(&directory);
         if names.is_none() {
             self.busy.remove(&directory);
@@ -40,17 +40,17 @@ impl Expiring {
     }
 
     /// Records that the kernel has expired this many names.
-    pub fn expired(&mut self, count: usize) {
+    pub(crate) fn expired(&mut self, count: usize) {
         self.expired += count as u64;
     }
 
     /// Returns the number of names added so far if the kernel may still use one of them.
-    pub fn uncovered(&self) -> Option<u64> {
+    pub(crate) fn uncovered(&self) -> Option<u64> {
         (self.expired.max(self.covered) < self.noted).then_some(self.noted)
     }
 
     /// Records that a new epoch has invalidated the first `noted` names.
-    pub fn cover(&mut self, noted: u64) {
+    pub(crate) fn cover(&mut self, noted: u64) {
         self.covered = self.covered.max(noted);
     }
 }

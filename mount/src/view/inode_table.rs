@@ -24,11 +24,11 @@ type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 pub const ROOT: u64 = 1;
 
 /// Lower numbers are reserved for the root and the status files.
-pub const NUMBER_MIN: u64 = 1 << 10;
+pub(crate) const NUMBER_MIN: u64 = 1 << 10;
 
 /// The part of a znode that an inode shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum InodeView {
+pub(crate) enum InodeView {
     /// The data, as a regular file.
     File,
     /// The children, as a directory.
@@ -43,11 +43,11 @@ pub enum InodeView {
 
 impl InodeView {
     /// Returns whether it is a directory.
-    pub fn is_directory(self) -> bool {
+    pub(crate) fn is_directory(self) -> bool {
         matches!(self, InodeView::Directory | InodeView::AsDirectory)
     }
 
-    pub fn file_type(self) -> FileType {
+    pub(crate) fn file_type(self) -> FileType {
         match self {
             InodeView::Directory | InodeView::AsDirectory => FileType::Directory,
             InodeView::File | InodeView::Data => FileType::RegularFile,
@@ -57,19 +57,19 @@ impl InodeView {
 
     /// Returns whether it is a file or link under the znode's own name, which becomes a directory
     /// when the znode gets a child.
-    pub fn is_leaf(self) -> bool {
+    pub(crate) fn is_leaf(self) -> bool {
         matches!(self, InodeView::File | InodeView::Link)
     }
 
     /// Returns whether it has the znode's own name.
-    pub fn is_name(&self) -> bool {
+    pub(crate) fn is_name(&self) -> bool {
         matches!(self, InodeView::File | InodeView::Directory | InodeView::Link)
     }
 }
 
 /// The last known state of a znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Znode {
+pub(crate) struct Znode {
     pub stat: Stat,
     pub acl: Arc<[Acl]>,
     /// Whether the data is null, as opposed to empty; `None` if unknown.
@@ -79,14 +79,14 @@ pub struct Znode {
 impl Znode {
     /// Returns whether the stat does not determine the file type, because the data may be empty or
     /// null.
-    pub fn is_ambiguous(&self) -> bool {
+    pub(crate) fn is_ambiguous(&self) -> bool {
         self.stat.num_children == 0 && self.stat.data_length == 0 && self.null_data.is_none()
     }
 
     /// Returns how a znode is shown under its own name: as a directory if it has children or null
     /// data, otherwise as a file or symbolic link. While the kernel holds the inode (`held`), a
     /// directory remains one, so that `rm -rf` works.
-    pub fn view(&self, held: Option<&Inode>) -> InodeView {
+    pub(crate) fn view(&self, held: Option<&Inode>) -> InodeView {
         let stays = held.is_some_and(|inode| {
             inode.view == InodeView::Directory && inode.znode.stat.czxid == self.stat.czxid
         });
@@ -102,7 +102,7 @@ impl Znode {
 
 /// The state of an inode's znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub(crate) enum Presence {
     /// It is not known to be deleted.
     Live,
     /// It was removed or replaced through this mount. Open files remain usable.
@@ -113,7 +113,7 @@ pub enum Presence {
 
 /// An inode that the kernel holds.
 #[derive(Clone, Debug)]
-pub struct Inode {
+pub(crate) struct Inode {
     pub number: u64,
     /// The inode number of the parent directory, or its own for the root.
     pub parent: u64,
@@ -138,12 +138,12 @@ pub struct Inode {
 
 impl Inode {
     /// Returns the czxid, which distinguishes recreated znodes.
-    pub fn czxid(&self) -> Zxid {
+    pub(crate) fn czxid(&self) -> Zxid {
         self.znode.stat.czxid
     }
 
     /// Returns whether a change was reported that the last known state does not contain.
-    pub fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         let Stat { czxid, mzxid, pzxid, .. } = self.znode.stat;
         self.changed_after.is_some_and(|after| after >= czxid.max(mzxid).max(pzxid))
     }
@@ -163,7 +163,7 @@ impl Inode {
 }
 
 /// The inodes that the kernel holds.
-pub struct InodeTable {
+pub(crate) struct InodeTable {
     inodes: FastMap<u64, Inode>,
     /// By directory, the inode last returned for each name.
     names: FastMap<u64, FastMap<Arc<str>, u64>>,
@@ -173,7 +173,7 @@ pub struct InodeTable {
 
 impl InodeTable {
     /// Creates a table with only the root, which shows the znode `/`.
-    pub fn new(root: Znode) -> InodeTable {
+    pub(crate) fn new(root: Znode) -> InodeTable {
         let root = Inode {
             number: ROOT,
             parent: ROOT,
@@ -192,24 +192,24 @@ impl InodeTable {
     }
 
     /// Returns the inode with this number.
-    pub fn get(&self, number: u64) -> Option<&Inode> {
+    pub(crate) fn get(&self, number: u64) -> Option<&Inode> {
         self.inodes.get(&number)
     }
 
     /// Returns the inode last returned for a name.
-    pub fn find(&self, parent: u64, name: &str) -> Option<&Inode> {
+    pub(crate) fn find(&self, parent: u64, name: &str) -> Option<&Inode> {
         self.inodes.get(self.names.get(&parent)?.get(name)?)
     }
 
     /// Returns the inodes that show the existing znode at a path.
-    pub fn at_path(&self, path: &str) -> impl Iterator<Item = &Inode> {
+    pub(crate) fn at_path(&self, path: &str) -> impl Iterator<Item = &Inode> {
         let numbers = self.paths.get(path).into_iter().flatten();
         let inodes = numbers.filter_map(|number| self.inodes.get(number));
         inodes.filter(|inode| inode.presence == Presence::Live)
     }
 
     /// Records that the znode at a path, or one of its children, has changed after a transaction.
-    pub fn note_change(&mut self, path: &str, after: Zxid) {
+    pub(crate) fn note_change(&mut self, path: &str, after: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number) {
                 inode.changed_after = Some(after);
@@ -218,7 +218,7 @@ impl InodeTable {
     }
 
     /// Returns the numbers of the inodes that show existing znodes at and below a path, sorted.
-    pub fn within(&self, path: &str) -> Vec<u64> {
+    pub(crate) fn within(&self, path: &str) -> Vec<u64> {
         let is_within =
             |inode: &&Inode| inode.presence == Presence::Live && is_within(&inode.path, path);
         // Only directories need a search of all inodes.
@@ -231,13 +231,13 @@ impl InodeTable {
         numbers
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Inode> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Inode> {
         self.inodes.values()
     }
 
     /// Returns the path from the root to an inode, without slashes at its ends, or `None` if it has
     /// none.
-    pub fn shown_path(&self, number: u64) -> Option<String> {
+    pub(crate) fn shown_path(&self, number: u64) -> Option<String> {
         let mut names = Vec::new();
         let mut inode = self.get(number)?;
         while inode.number != ROOT {
@@ -253,7 +253,7 @@ impl InodeTable {
 
     /// Removes the name of an inode after a remote change. With `lives_on` the znode still exists
     /// but is shown as something else.
-    pub fn vanish(&mut self, number: u64, lives_on: bool) {
+    pub(crate) fn vanish(&mut self, number: u64, lives_on: bool) {
         self.detach(number, if lives_on { Presence::Live } else { Presence::Gone });
     }
 
@@ -276,13 +276,13 @@ impl InodeTable {
     }
 
     /// Returns the number of inodes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.inodes.len()
     }
 
     /// Returns the inode for a lookup that the kernel is about to get, and counts the lookup.
     /// Another znode or view with the same name is another inode.
-    pub fn look_up(
+    pub(crate) fn look_up(
         &mut self,
         parent: u64,
         name: &str,
@@ -337,7 +337,7 @@ impl InodeTable {
     }
 
     /// Returns the number of an entry in a listing, whether or not the kernel holds it.
-    pub fn number(&self, parent: u64, name: &str, view: InodeView, czxid: Zxid) -> u64 {
+    pub(crate) fn number(&self, parent: u64, name: &str, view: InodeView, czxid: Zxid) -> u64 {
         match self.find(parent, name) {
             Some(inode) if inode.view == view && inode.czxid() == czxid => inode.number,
             _ => self.free_number(derive_number(parent, name, view, czxid)),
@@ -354,7 +354,7 @@ impl InodeTable {
     }
 
     /// Forgets `lookups` of an inode. Returns it if these were the last.
-    pub fn forget(&mut self, number: u64, lookups: u64) -> Option<Inode> {
+    pub(crate) fn forget(&mut self, number: u64, lookups: u64) -> Option<Inode> {
         if number == ROOT {
             return None;
         }
@@ -371,7 +371,7 @@ impl InodeTable {
 
     /// Updates an inode's znode. `None` or another czxid means that the znode was deleted; the
     /// inode then keeps its last state.
-    pub fn update(&mut self, number: u64, seen: Option<Znode>) -> Option<&Inode> {
+    pub(crate) fn update(&mut self, number: u64, seen: Option<Znode>) -> Option<&Inode> {
         let inode = self.inodes.get_mut(&number)?;
         match seen {
             _ if inode.presence != Presence::Live => {}
@@ -383,7 +383,7 @@ impl InodeTable {
 
     /// Records that the kernel gets a listing read at this moment, or `None` if it is unknown which
     /// one it has cached.
-    pub fn listed(&mut self, number: u64, taken: Option<Moment>) {
+    pub(crate) fn listed(&mut self, number: u64, taken: Option<Moment>) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.listed = taken;
         }
@@ -391,7 +391,7 @@ impl InodeTable {
 
     /// Removes a name after a local change, and returns the number of its inode if the kernel holds
     /// it.
-    pub fn unlink(&mut self, parent: u64, name: &str) -> Option<u64> {
+    pub(crate) fn unlink(&mut self, parent: u64, name: &str) -> Option<u64> {
         let number = self.find(parent, name)?.number;
         self.detach(number, Presence::Unlinked);
         Some(number)
@@ -417,7 +417,7 @@ impl InodeTable {
     /// of the moved znodes. They were created again or, if a file replaced another one's data, the
     /// target remains with its own `acl`. Returns the number of the replaced inode if the kernel
     /// holds it.
-    pub fn rename(
+    pub(crate) fn rename(
         &mut self,
         from: (u64, &str),
         to: (u64, &str),
@@ -451,7 +451,7 @@ impl InodeTable {
     }
 
     /// Sets the ACL of a znode.
-    pub fn set_acl(&mut self, path: &str, acl: &Arc<[Acl]>) {
+    pub(crate) fn set_acl(&mut self, path: &str, acl: &Arc<[Acl]>) {
         for number in self.paths.get(path).into_iter().flatten() {
             let inode =
                 self.inodes.get_mut(number).filter(|inode| inode.presence == Presence::Live);
@@ -462,7 +462,7 @@ impl InodeTable {
     }
 
     /// Exchanges the names of two files whose data was exchanged.
-    pub fn exchange(&mut self, one: (u64, &str), other: (u64, &str)) {
+    pub(crate) fn exchange(&mut self, one: (u64, &str), other: (u64, &str)) {
         let numbers =
             [one, other].map(|(parent, name)| self.find(parent, name).map(|inode| inode.number));
         let [Some(first), Some(second)] = numbers else { return };

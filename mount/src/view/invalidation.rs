@@ -105,7 +105,7 @@ impl KernelView {
 
     /// Records that a znode was created here under another name than requested, so that programs
     /// that watch the directory are notified.
-    pub fn made_as(
+    pub(crate) fn made_as(
         &mut self,
         (parent, shown): (u64, &str),
         znode: &str,
@@ -122,7 +122,12 @@ impl KernelView {
     }
 
     /// Records that a file was changed here under another name than its own.
-    pub fn announce_own_change(&mut self, znode: &str, zxid: Zxid, effects: &mut Vec<ViewEffect>) {
+    pub(crate) fn announce_own_change(
+        &mut self,
+        znode: &str,
+        zxid: Zxid,
+        effects: &mut Vec<ViewEffect>,
+    ) {
         let after = Zxid(zxid.0 - 1);
         if self.is_announcing
             && self.changes.note(znode, ZnodeChangeKind::Changed, Some(zxid), after)
@@ -132,7 +137,7 @@ impl KernelView {
     }
 
     /// Makes the kernel look up these names in these directories again.
-    pub fn expire(&mut self, names: Vec<(u64, String)>, effects: &mut Vec<ViewEffect>) {
+    pub(crate) fn expire(&mut self, names: Vec<(u64, String)>, effects: &mut Vec<ViewEffect>) {
         if !names.is_empty() {
             effects.push(ViewEffect::Wake);
         }
@@ -143,7 +148,7 @@ impl KernelView {
 
     /// Invalidates the attributes of a znode after a change that no event reports, and replies to
     /// earlier requests.
-    pub fn forget_attributes(&mut self, znode: &str, effects: &mut Vec<ViewEffect>) {
+    pub(crate) fn forget_attributes(&mut self, znode: &str, effects: &mut Vec<ViewEffect>) {
         self.journal.note(znode);
         let inodes = self.inodes.at_path(znode);
         effects.extend(inodes.map(|inode| ViewEffect::Forget(Forget::Attributes(inode.number))));
@@ -165,18 +170,18 @@ impl KernelView {
 
     /// Returns the names of a directory that the kernel must look up again; `None` if there are no
     /// more.
-    pub fn names_to_expire(&mut self, directory: u64) -> Option<Vec<String>> {
+    pub(crate) fn names_to_expire(&mut self, directory: u64) -> Option<Vec<String>> {
         self.expiring.take(directory)
     }
 
     /// Records that the kernel has expired this many names.
-    pub fn names_expired(&mut self, count: usize) {
+    pub(crate) fn names_expired(&mut self, count: usize) {
         self.expiring.expired(count);
     }
 
     /// Returns all names, with their directories, if the kernel has no epochs and must expire them
     /// one by one.
-    pub fn names_to_drop(&self) -> Vec<(u64, String)> {
+    pub(crate) fn names_to_drop(&self) -> Vec<(u64, String)> {
         if self.has_epochs {
             return Vec::new();
         }
@@ -185,12 +190,12 @@ impl KernelView {
 
     /// Returns whether all names must be invalidated before the next reply to the kernel, since
     /// some are already invalid. Call [`KernelView::names_covered`] afterwards.
-    pub fn must_forget_names(&self) -> Option<u64> {
+    pub(crate) fn must_forget_names(&self) -> Option<u64> {
         self.expiring.uncovered().filter(|_| self.has_epochs)
     }
 
     /// Records that the kernel looks up again all names that were invalid by then.
-    pub fn names_covered(&mut self, noted: u64) {
+    pub(crate) fn names_covered(&mut self, noted: u64) {
         self.expiring.cover(noted);
     }
 }

@@ -20,7 +20,7 @@ type Touched = [u64; 3];
 
 /// The latest changes.
 #[derive(Debug, Default)]
-pub struct Journal {
+pub(crate) struct Journal {
     /// The number of changes so far.
     clock: u64,
     latest: VecDeque<Touched>,
@@ -31,12 +31,12 @@ pub(super) fn hash(path: &str) -> u64 {
 }
 
 impl Journal {
-    pub fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         Moment(self.clock)
     }
 
     /// Records that a znode was created, deleted or set.
-    pub fn note(&mut self, znode: &str) {
+    pub(crate) fn note(&mut self, znode: &str) {
         let parent = path::parent(znode).unwrap_or(znode);
         let above = path::parent(parent).unwrap_or(parent);
         if self.latest.len() == LENGTH_MAX {
@@ -47,19 +47,19 @@ impl Journal {
     }
 
     /// Records that changes are no longer reported. Everything requested before counts as changed.
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.latest.clear();
         self.clock += 1;
     }
 
     /// Returns whether a znode, its children or grandchildren may have changed since.
-    pub fn has_changed(&self, since: Moment, znode: &str) -> bool {
+    pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
         self.changes(since, znode) != Some(0)
     }
 
     /// Returns the current moment if the only change since was the caller's own, whose event
     /// precedes its reply. The znode is known as of that moment.
-    pub fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
         (self.changes(since, znode) == Some(1)).then_some(self.now())
     }
 

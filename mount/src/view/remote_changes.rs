@@ -9,12 +9,12 @@ use znodefs::{Zxid, path};
 use crate::view::echo::ZnodeChangeKind;
 
 /// The maximum number of znodes to remember. Beyond that, everything is compared with the servers.
-pub const ZNODES_MAX: usize = 1 << 16;
+pub(crate) const ZNODES_MAX: usize = 1 << 16;
 
 /// The changes of a znode since the last replay. Bursts are merged: only the first and last state
 /// matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PendingChange {
+pub(crate) struct PendingChange {
     /// Whether the znode existed before: the first creation or deletion was a deletion.
     pub was_there: bool,
     /// The last creation or deletion.
@@ -71,7 +71,7 @@ impl PendingChange {
 
 /// Changes of a directory to replay in this order.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ReplayBatch {
+pub(crate) struct ReplayBatch {
     /// The directory. Pass it to [`RemoteChanges::done`].
     pub directory: Arc<str>,
     /// The paths of znodes with their changes.
@@ -88,7 +88,7 @@ struct ChangeQueue {
 
 /// All changes to replay.
 #[derive(Debug, Default)]
-pub struct RemoteChanges {
+pub(crate) struct RemoteChanges {
     directories: HashMap<Arc<str>, ChangeQueue>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
@@ -102,7 +102,7 @@ fn directory_of(znode: &str) -> &str {
 impl RemoteChanges {
     /// Records a change of a znode after the transaction `after`. Returns false if there is no
     /// space.
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         znode: &str,
         kind: ZnodeChangeKind,
@@ -115,17 +115,17 @@ impl RemoteChanges {
     }
 
     /// Records that a znode's file type may have changed.
-    pub fn note_shape(&mut self, znode: &str, after: Zxid) -> bool {
+    pub(crate) fn note_shape(&mut self, znode: &str, after: Zxid) -> bool {
         self.put(znode, PendingChange { after, ..PendingChange::default() })
     }
 
     /// Records that a znode created here must be reported under its actual name.
-    pub fn note_announcement(&mut self, znode: &str, after: Zxid) -> bool {
+    pub(crate) fn note_announcement(&mut self, znode: &str, after: Zxid) -> bool {
         self.put(znode, PendingChange { is_announced: true, after, ..PendingChange::default() })
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.
-    pub fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         let compared = Some(reported_up_to);
         self.put(
             znode,
@@ -134,7 +134,7 @@ impl RemoteChanges {
     }
 
     /// Requeues a change that could not be replayed. Changes recorded meanwhile are newer.
-    pub fn put_back(&mut self, znode: &str, remote: PendingChange) -> bool {
+    pub(crate) fn put_back(&mut self, znode: &str, remote: PendingChange) -> bool {
         let newer = self.queue(znode).and_then(|queue| queue.changes.get(znode)).copied();
         let mut remote = remote;
         if let Some(newer) = newer {
@@ -176,7 +176,7 @@ impl RemoteChanges {
 
     /// Returns the next changes, at most `length_max` of one directory, which is then locked until
     /// they are done. The deletion of a directory follows the deletions of its entries.
-    pub fn take(&mut self, length_max: usize) -> Option<ReplayBatch> {
+    pub(crate) fn take(&mut self, length_max: usize) -> Option<ReplayBatch> {
         for _ in 0..self.ready.len() {
             let directory = self.ready.pop_front()?;
             let count = self.ready_length(&directory, length_max);
@@ -212,7 +212,7 @@ impl RemoteChanges {
     }
 
     /// Records that the changes of a directory were replayed.
-    pub fn done(&mut self, directory: &str) {
+    pub(crate) fn done(&mut self, directory: &str) {
         let Some(queue) = self.directories.get_mut(directory) else { return };
         queue.in_progress.clear();
         if queue.order.is_empty() {
@@ -223,7 +223,7 @@ impl RemoteChanges {
     }
 
     /// Returns whether a znode has changes to replay.
-    pub fn is_pending(&self, znode: &str) -> bool {
+    pub(crate) fn is_pending(&self, znode: &str) -> bool {
         self.queue(znode).is_some_and(|queue| {
             queue.changes.contains_key(znode) || queue.in_progress.contains(znode)
         })

@@ -17,7 +17,7 @@ use crate::replay::{ReplayAction, ReplayCommand};
 
 /// The intended effect of a pending command.
 #[derive(Clone, Debug)]
-pub enum Intent {
+pub(crate) enum Intent {
     /// The znode appears with this name.
     Appear(InodeView, Box<str>, Znode),
     /// Its data was set.
@@ -29,7 +29,7 @@ pub enum Intent {
 
 /// A command with the information to answer its requests.
 #[derive(Debug)]
-pub struct ReplayStep {
+pub(crate) struct ReplayStep {
     /// The inode of the directory.
     pub parent: u64,
     /// The command for the helper.
@@ -40,13 +40,13 @@ pub struct ReplayStep {
 
 impl KernelView {
     /// The known state of a znode to replay, and whether its `@data` is visible.
-    pub fn known_to_replay(&self, znode: &str) -> (Option<Znode>, bool) {
+    pub(crate) fn known_to_replay(&self, znode: &str) -> (Option<Znode>, bool) {
         let known = self.inodes.at_path(znode).next().map(|inode| inode.znode.clone());
         (known, self.inodes.at_path(znode).any(|inode| inode.view.is_directory()))
     }
 
     /// Returns the steps that update the kernel after a change of a znode.
-    pub fn plan(
+    pub(crate) fn plan(
         &self,
         znode: &str,
         remote: &PendingChange,
@@ -89,12 +89,12 @@ impl KernelView {
     }
 
     /// Starts to answer the requests of a step.
-    pub fn begin_step(&mut self, step: &ReplayStep) {
+    pub(crate) fn begin_step(&mut self, step: &ReplayStep) {
         let key = (step.parent, step.command.name.as_str().into());
         self.intents.insert(key, step.intent.clone());
     }
 
-    pub fn end_step(&mut self, step: &ReplayStep) {
+    pub(crate) fn end_step(&mut self, step: &ReplayStep) {
         self.intents.remove(&(step.parent, step.command.name.as_str().into()));
     }
 
@@ -106,7 +106,7 @@ impl KernelView {
     ///
     /// # Errors
     /// `ENOENT` for a name that is about to be created or that the kernel does not know.
-    pub fn replayed_lookup(&mut self, parent: u64, name: &str) -> Result<&Inode, Errno> {
+    pub(crate) fn replayed_lookup(&mut self, parent: u64, name: &str) -> Result<&Inode, Errno> {
         let intent = self.intent(parent, name);
         let known = self.inodes.find(parent, name).map(|known| {
             let view = known.view;
@@ -141,7 +141,7 @@ impl KernelView {
     ///
     /// # Errors
     /// `EBUSY` if the kernel knows a newer znode.
-    pub fn replayed_creation(
+    pub(crate) fn replayed_creation(
         &mut self,
         parent: u64,
         name: &str,
@@ -165,7 +165,7 @@ impl KernelView {
     ///
     /// # Errors
     /// `EBUSY`, which makes the kernel keep the name.
-    pub fn replayed_removal(&mut self, parent: u64, name: &str) -> Result<(), Errno> {
+    pub(crate) fn replayed_removal(&mut self, parent: u64, name: &str) -> Result<(), Errno> {
         let Some(Intent::Vanish { inode: Some(meant), lives_on, .. }) = self.intent(parent, name)
         else {
             return Err(Errno::EBUSY);
@@ -182,7 +182,7 @@ impl KernelView {
 
     /// `GETATTR` and `SETATTR` by the helper, which change nothing. The kernel may take the length
     /// from the reply, so it must be that of the reported value.
-    pub fn replayed_attributes(&mut self, number: u64) -> Option<&Inode> {
+    pub(crate) fn replayed_attributes(&mut self, number: u64) -> Option<&Inode> {
         let inode = self.inodes.get(number)?;
         if let Some(Intent::Modify(_, _, znode)) = self.intent(inode.parent, &inode.name)
             && inode.czxid() == znode.stat.czxid

@@ -10,7 +10,7 @@ use super::remote_changes::{PendingChange, ReplayBatch};
 
 /// A task of the replayer.
 #[derive(Debug)]
-pub enum Task {
+pub(crate) enum Task {
     /// Replay these changes.
     Replay(ReplayBatch),
     /// Announce in `@status/state` that the session's state has changed.
@@ -27,7 +27,7 @@ pub enum Task {
 
 /// The kinds of tasks that can be started.
 #[derive(Clone, Copy, Debug)]
-pub struct TaskCapacity {
+pub(crate) struct TaskCapacity {
     /// Another replay.
     pub replays: bool,
     /// Another listing.
@@ -37,7 +37,7 @@ pub struct TaskCapacity {
 impl KernelView {
     /// Returns the next task that can be started. `batch_max` limits the number of changes in a
     /// batch.
-    pub fn next_task(&mut self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
+    pub(crate) fn next_task(&mut self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
         if let Some(directory) = self.expiring.next() {
             return Some(Task::ExpireNames(directory));
         }
@@ -61,31 +61,31 @@ impl KernelView {
 
     /// Records that changes after a transaction are not reported individually, so that a comparison
     /// is needed.
-    pub fn missed_changes(&mut self, after: Zxid) {
+    pub(crate) fn missed_changes(&mut self, after: Zxid) {
         self.announced.miss(after);
         self.due.comparison = true;
     }
 
-    pub fn compare_again(&mut self) {
+    pub(crate) fn compare_again(&mut self) {
         self.due.comparison = true;
     }
 
     /// Records a difference found by a comparison. Returns false if the queue is full; retry
     /// after the next replay.
-    pub fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         self.announced.found(znode, reported_up_to);
         self.changes.note_compared(znode, reported_up_to)
     }
 
     /// Schedules another attempt to replay a change.
-    pub fn replay_again(&mut self, znode: &str, remote: PendingChange) {
+    pub(crate) fn replay_again(&mut self, znode: &str, remote: PendingChange) {
         if !self.changes.put_back(znode, remote) {
             self.missed_changes(remote.after);
         }
     }
 
     /// Records that a batch of a directory was replayed.
-    pub fn batch_done(&mut self, directory: &str) {
+    pub(crate) fn batch_done(&mut self, directory: &str) {
         self.changes.done(directory);
     }
 }

@@ -15,34 +15,40 @@ use crate::naming::{self, FileName};
 
 impl KernelView {
     /// Returns the current moment, to check the validity of replies to requests sent now.
-    pub fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         self.journal.now()
     }
 
     /// Returns whether caching is enabled.
-    pub fn is_caching(&self) -> bool {
+    pub(crate) fn is_caching(&self) -> bool {
         self.is_caching
     }
 
     /// Returns whether a znode, its children or grandchildren may have changed since.
-    pub fn has_changed(&self, since: Moment, znode: &str) -> bool {
+    pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
         self.journal.has_changed(since, znode)
     }
 
     /// Returns whether the reply to a request about a znode, sent at that moment, may be cached.
-    pub fn may_keep(&self, asked: Moment, znode: &str) -> bool {
+    pub(crate) fn may_keep(&self, asked: Moment, znode: &str) -> bool {
         self.is_caching && !self.has_changed(asked, znode)
     }
 
     /// Returns whether servers report changes of a znode and its children, which requires read
     /// permission.
-    pub fn is_reported(&self, inode: &Inode) -> bool {
+    pub(crate) fn is_reported(&self, inode: &Inode) -> bool {
         let rights = self.options.identities.rights(&inode.znode.acl);
         inode.number == ROOT || rights.owner.0 & Permissions::READ.0 != 0
     }
 
     /// Returns whether the kernel may cache the name by which an inode was looked up.
-    pub fn may_keep_name(&self, asked: Moment, parent: u64, name: &str, number: u64) -> bool {
+    pub(crate) fn may_keep_name(
+        &self,
+        asked: Moment,
+        parent: u64,
+        name: &str,
+        number: u64,
+    ) -> bool {
         self.inodes.get(number).is_some_and(|inode| {
             // With a suffix, the znode has another name.
             inode.parent == parent
@@ -53,7 +59,7 @@ impl KernelView {
     }
 
     /// Returns whether the kernel may cache an inode's attributes.
-    pub fn may_keep_attributes(&self, asked: Moment, number: u64) -> bool {
+    pub(crate) fn may_keep_attributes(&self, asked: Moment, number: u64) -> bool {
         self.inodes.get(number).is_some_and(|inode| {
             inode.presence == Presence::Live
                 && self.is_reported(inode)
@@ -62,7 +68,12 @@ impl KernelView {
     }
 
     /// Returns whether the kernel may cache that a name does not exist.
-    pub fn may_keep_absence(&self, asked: Moment, parent: u64, name: &std::ffi::OsStr) -> bool {
+    pub(crate) fn may_keep_absence(
+        &self,
+        asked: Moment,
+        parent: u64,
+        name: &std::ffi::OsStr,
+    ) -> bool {
         let directory = self.inodes.get(parent).filter(|inode| {
             self.has_epochs && inode.view.is_directory() && inode.presence == Presence::Live
         });
@@ -84,7 +95,7 @@ impl KernelView {
 
     /// Returns whether the state of an inode at a moment is still valid, as far as servers report
     /// changes.
-    pub fn is_current(&self, asked: Moment, number: u64) -> bool {
+    pub(crate) fn is_current(&self, asked: Moment, number: u64) -> bool {
         self.inodes
             .get(number)
             .is_some_and(|inode| self.is_reported(inode) && self.may_keep(asked, &inode.path))
@@ -92,7 +103,7 @@ impl KernelView {
 
     /// Returns the moment as of which a znode is known after a local change requested at `moment`,
     /// unless there were other changes.
-    pub fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
+    pub(crate) fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
         if !self.has_changed(asked, znode) {
             // No event reports a znode that the mount may not read, but listings are outdated.
             self.journal.note(znode);
@@ -102,19 +113,19 @@ impl KernelView {
     }
 
     /// Records a reply from memory: neither it nor earlier pending replies may be cached.
-    pub fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.journal.interrupt();
     }
 
     /// Records that a znode was deleted here by a request of that moment.
-    pub fn note_absent(&mut self, asked: Moment, znode: &str) {
+    pub(crate) fn note_absent(&mut self, asked: Moment, znode: &str) {
         if let Some(as_of) = self.after_own(asked, znode) {
             self.absent.put(znode.into(), as_of);
         }
     }
 
     /// Returns whether a znode was deleted here without later events.
-    pub fn is_known_absent(&mut self, znode: &str) -> bool {
+    pub(crate) fn is_known_absent(&mut self, znode: &str) -> bool {
         let as_of = self.absent.get(znode).copied();
         as_of.is_some_and(|as_of| self.may_keep(as_of, znode))
     }
@@ -122,7 +133,7 @@ impl KernelView {
     /// Returns whether a name in a directory is free, because all names there are known and no
     /// change of it was reported. No event reports a znode that its ACL hides from the mount, so
     /// only the servers know whether it can be created.
-    pub fn seems_free(&self, znode: &str) -> bool {
+    pub(crate) fn seems_free(&self, znode: &str) -> bool {
         self.is_caching
             && self.announced.is_absent(znode)
             && !self.changes.is_pending(znode)
@@ -131,21 +142,27 @@ impl KernelView {
     }
 
     /// Records that the servers have refused to create a znode because it exists.
-    pub fn note_existing(&mut self, znode: &str) {
+    pub(crate) fn note_existing(&mut self, znode: &str) {
         if self.seems_free(znode) {
             self.announced.note(znode, Child::default());
         }
     }
 
     /// Caches a value requested at a moment, unless it has changed since.
-    pub fn keep_value(&mut self, asked: Moment, inode: &Inode, value: CachedValue, now: Duration) {
+    pub(crate) fn keep_value(
+        &mut self,
+        asked: Moment,
+        inode: &Inode,
+        value: CachedValue,
+        now: Duration,
+    ) {
         if self.may_keep(asked, &inode.path) {
             self.values.insert(inode.path.clone(), value, now);
         }
     }
 
     /// Caches a value committed by a request of that moment, unless there were other changes.
-    pub fn keep_committed(
+    pub(crate) fn keep_committed(
         &mut self,
         asked: Moment,
         inode: &Inode,
@@ -164,7 +181,7 @@ impl KernelView {
     }
 
     /// Returns the cached value of an inode's znode if it is not older than `age_max`.
-    pub fn known_value(
+    pub(crate) fn known_value(
         &mut self,
         inode: &Inode,
         now: Duration,

@@ -19,7 +19,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A value with its stat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CachedValue {
+pub(crate) struct CachedValue {
     /// The data; `None` is null.
     pub data: Option<Bytes>,
     pub stat: Stat,
@@ -33,7 +33,7 @@ struct Kept {
 }
 
 /// Values by the path of their znode or another key.
-pub struct ValueCache<K: Hash + Eq> {
+pub(crate) struct ValueCache<K: Hash + Eq> {
     values: LruCache<K, Kept>,
     /// The used and the maximum number of bytes.
     size: usize,
@@ -46,11 +46,11 @@ fn cost(value: &CachedValue) -> usize {
 
 impl<K: Hash + Eq> ValueCache<K> {
     /// Creates an empty cache for this many bytes; 0 disables it.
-    pub fn new(size_max: usize) -> ValueCache<K> {
+    pub(crate) fn new(size_max: usize) -> ValueCache<K> {
         ValueCache { values: LruCache::unbounded(), size: 0, size_max }
     }
 
-    pub fn insert(&mut self, key: K, value: CachedValue, now: Duration) {
+    pub(crate) fn insert(&mut self, key: K, value: CachedValue, now: Duration) {
         let cost = cost(&value);
         self.remove(&key);
         if cost > self.size_max {
@@ -65,7 +65,11 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Returns a value that is up to date.
-    pub fn get<Q: Hash + Eq + ?Sized>(&mut self, key: &Q, now: Duration) -> Option<CachedValue>
+    pub(crate) fn get<Q: Hash + Eq + ?Sized>(
+        &mut self,
+        key: &Q,
+        now: Duration,
+    ) -> Option<CachedValue>
     where
         K: Borrow<Q>,
     {
@@ -73,7 +77,7 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Returns a value that is up to date and not older than `age_max`.
-    pub fn get_recent<Q: Hash + Eq + ?Sized>(
+    pub(crate) fn get_recent<Q: Hash + Eq + ?Sized>(
         &mut self,
         key: &Q,
         now: Duration,
@@ -88,7 +92,7 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Returns the last known value of any age without updating the LRU order.
-    pub fn peek<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&CachedValue>
+    pub(crate) fn peek<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&CachedValue>
     where
         K: Borrow<Q>,
     {
@@ -96,7 +100,7 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Returns the last known value of any age.
-    pub fn last<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<CachedValue>
+    pub(crate) fn last<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<CachedValue>
     where
         K: Borrow<Q>,
     {
@@ -104,7 +108,7 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Marks a value as outdated after a reported change.
-    pub fn outdate<Q: Hash + Eq + ?Sized>(&mut self, key: &Q)
+    pub(crate) fn outdate<Q: Hash + Eq + ?Sized>(&mut self, key: &Q)
     where
         K: Borrow<Q>,
     {
@@ -114,12 +118,12 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Marks all values as outdated, since changes are no longer reported.
-    pub fn outdate_all(&mut self) {
+    pub(crate) fn outdate_all(&mut self) {
         self.values.iter_mut().for_each(|(_, kept)| kept.is_current = false);
     }
 
     /// Removes a value and returns it.
-    pub fn remove<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<CachedValue>
+    pub(crate) fn remove<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<CachedValue>
     where
         K: Borrow<Q>,
     {
@@ -129,7 +133,7 @@ impl<K: Hash + Eq> ValueCache<K> {
     }
 
     /// Returns the number of bytes used.
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.size
     }
 }

@@ -6,6 +6,7 @@
 //! requests into transactions, and at [`tree`], which applies them.
 
 #![allow(missing_docs, reason = "used only in this repository")]
+#![warn(unreachable_pub)]
 
 pub mod authentication;
 pub mod codec;

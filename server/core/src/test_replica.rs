@@ -38,14 +38,14 @@ pub(crate) struct TestReplica {
 
 impl TestReplica {
     /// Creates a replica with the open sessions `SESSION` and `OTHER`.
-    pub fn new() -> TestReplica {
+    pub(crate) fn new() -> TestReplica {
         TestReplica::with_options(RequestProcessorOptions {
             extended_types_enabled: true,
             ..RequestProcessorOptions::default()
         })
     }
 
-    pub fn with_options(options: RequestProcessorOptions) -> TestReplica {
+    pub(crate) fn with_options(options: RequestProcessorOptions) -> TestReplica {
         let mut replica = TestReplica {
             tree: DataTree::new(1),
             processor: RequestProcessor::new(options, 2),
@@ -63,19 +63,19 @@ impl TestReplica {
         replica
     }
 
-    pub fn open_session(&mut self, session_id: SessionId) {
+    pub(crate) fn open_session(&mut self, session_id: SessionId) {
         let prepared = self.processor.prepare_create_session(session_id, 4000, OWNER, self.time_ms);
         self.queue(prepared.unwrap());
     }
 
-    pub fn close_session(&mut self, session_id: SessionId) {
+    pub(crate) fn close_session(&mut self, session_id: SessionId) {
         let prepared =
             self.processor.prepare_close_session(&self.tree, session_id, 0, self.time_ms);
         self.queue(prepared.unwrap());
     }
 
     /// Returns the paths of all expired znodes.
-    pub fn expired_nodes(&self, never_used_ms: i64) -> Vec<String> {
+    pub(crate) fn expired_nodes(&self, never_used_ms: i64) -> Vec<String> {
         let (mut paths, mut next) = (Vec::new(), Some(0));
         while let Some(first) = next {
             let (tree, times) = (&self.tree, &self.times);
@@ -86,19 +86,19 @@ impl TestReplica {
         paths
     }
 
-    pub fn queue(&mut self, txn: Txn) {
+    pub(crate) fn queue(&mut self, txn: Txn) {
         self.log.push(txn.clone());
         self.pending.push_back(txn);
     }
 
     /// Prepares a request without applying it.
-    pub fn prepare_as(&mut self, session_id: SessionId, request: &Request<'_>) -> Txn {
+    pub(crate) fn prepare_as(&mut self, session_id: SessionId, request: &Request<'_>) -> Txn {
         let mut body = BytesMut::new();
         request.encode(&mut body);
         self.prepare_raw(session_id, request.op_code(), body.freeze(), OWNER)
     }
 
-    pub fn prepare_raw(
+    pub(crate) fn prepare_raw(
         &mut self,
         session_id: SessionId,
         op_code: OpCode,
@@ -119,13 +119,13 @@ impl TestReplica {
     }
 
     /// Advances both clocks.
-    pub fn pass_time(&mut self, by_ms: i64) {
+    pub(crate) fn pass_time(&mut self, by_ms: i64) {
         self.time_ms += by_ms;
         self.times.advance(self.time_ms as u64, u64::MAX);
     }
 
     /// Applies the oldest prepared transaction.
-    pub fn apply_next(&mut self) -> Option<(Txn, Applied)> {
+    pub(crate) fn apply_next(&mut self) -> Option<(Txn, Applied)> {
         let txn = self.pending.pop_front()?;
         let events = &mut self.events;
         let applied = self.tree.apply(&txn, &mut |event| {
@@ -138,7 +138,7 @@ impl TestReplica {
         Some((txn, applied))
     }
 
-    pub fn apply_all(&mut self) -> Option<(Txn, Applied)> {
+    pub(crate) fn apply_all(&mut self) -> Option<(Txn, Applied)> {
         let mut last = None;
         while let Some(applied) = self.apply_next() {
             last = Some(applied);
@@ -147,7 +147,7 @@ impl TestReplica {
     }
 
     /// Prepares and applies a request, and decodes its reply.
-    pub fn write_as(
+    pub(crate) fn write_as(
         &mut self,
         session_id: SessionId,
         request: &Request<'_>,
@@ -158,15 +158,15 @@ impl TestReplica {
         reply(request.op_code(), &txn, &applied)
     }
 
-    pub fn write(&mut self, request: &Request<'_>) -> Result<Response, ErrorCode> {
+    pub(crate) fn write(&mut self, request: &Request<'_>) -> Result<Response, ErrorCode> {
         self.write_as(SESSION, request)
     }
 
-    pub fn read(&self, request: &Request<'_>) -> Result<Response, ErrorCode> {
+    pub(crate) fn read(&self, request: &Request<'_>) -> Result<Response, ErrorCode> {
         self.read_as(SESSION, &self.identities, request)
     }
 
-    pub fn read_as(
+    pub(crate) fn read_as(
         &self,
         session_id: SessionId,
         identities: &[Identity],
@@ -182,20 +182,20 @@ impl TestReplica {
         Ok(decode_reply(request.op_code(), out.freeze()))
     }
 
-    pub fn stat(&self, path: &str) -> Stat {
+    pub(crate) fn stat(&self, path: &str) -> Stat {
         self.tree.node(path).unwrap_or_else(|| panic!("{path} does not exist")).stat()
     }
 
-    pub fn last_zxid(&self) -> Zxid {
+    pub(crate) fn last_zxid(&self) -> Zxid {
         self.processor.last_zxid()
     }
 
-    pub fn take_events(&mut self) -> Vec<Event> {
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
     /// Creates a persistent znode.
-    pub fn make(&mut self, path: &str) {
+    pub(crate) fn make(&mut self, path: &str) {
         self.write(&create(path)).unwrap();
     }
 }

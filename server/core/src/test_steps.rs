@@ -82,7 +82,7 @@ pub(crate) fn list(place: usize) -> Vec<Acl> {
 }
 
 impl Operation {
-    pub fn to_request(&self) -> Request<'static> {
+    pub(crate) fn to_request(&self) -> Request<'static> {
         match *self {
             Operation::Create { path, mode, data: place, acl } => {
                 let ttl_ms = if mode.has_ttl() { 50 } else { 0 };
@@ -176,7 +176,7 @@ pub(crate) fn identities(as_me: bool) -> Vec<Identity> {
 }
 
 impl History {
-    pub fn new() -> History {
+    pub(crate) fn new() -> History {
         let mut history = History {
             replica: TestReplica::new(),
             sessions: [SessionId(0); 3],
@@ -189,12 +189,12 @@ impl History {
         history
     }
 
-    pub fn session(&self, place: usize) -> SessionId {
+    pub(crate) fn session(&self, place: usize) -> SessionId {
         self.sessions[place]
     }
 
     /// Executes a step and returns the transactions that it prepared.
-    pub fn step(&mut self, step: &Step) -> Vec<Txn> {
+    pub(crate) fn step(&mut self, step: &Step) -> Vec<Txn> {
         let before = self.replica.log.len();
         match step {
             Step::Operation { session, as_me, operation } => {

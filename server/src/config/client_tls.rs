@@ -73,7 +73,7 @@ impl Default for ClientTlsDraft {
 
 impl ClientTlsDraft {
     /// Applies a key from line `place`.
-    pub fn set(&mut self, key: &str, value: &str, place: &str) -> Result<(), String> {
+    pub(crate) fn set(&mut self, key: &str, value: &str, place: &str) -> Result<(), String> {
         match key {
             "ssl.clientAuth" => {
                 let known = ["none", "want", "need"];
@@ -100,7 +100,7 @@ impl ClientTlsDraft {
     }
 
     /// Completes the settings. The error is a missing key and a hint.
-    pub fn finish(
+    pub(crate) fn finish(
         self,
         secure_address: Option<HostPort>,
         client_port: PortSecurity,

@@ -78,7 +78,7 @@ impl Setting {
     }
 
     /// Finds a key; `None` if ZooKeeper does not have it either.
-    pub fn find(key: &str) -> Option<&'static Setting> {
+    pub(crate) fn find(key: &str) -> Option<&'static Setting> {
         let key = key.strip_prefix("zookeeper.").unwrap_or(key);
         let all = || implemented().chain(UNSUPPORTED);
         all().find(|setting| setting.key == key).or_else(|| all().find(|one| one.matches(key)))

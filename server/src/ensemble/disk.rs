@@ -54,7 +54,7 @@ pub(super) enum MemberDiskError {
 
 impl MemberDiskError {
     /// Whether the disk was full and nothing has changed.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         match self {
             MemberDiskError::Start(StartError::Storage(StorageError::Disk(error))) => {
                 error.is_full_before_change()
@@ -106,7 +106,7 @@ pub(super) struct MemberDisk {
 
 impl MemberDisk {
     /// Creates the disk from the recovered storage.
-    pub fn new(
+    pub(crate) fn new(
         shared: Arc<SharedState>,
         workers: Arc<dyn Workers>,
         disks: Disks,
@@ -140,17 +140,17 @@ impl MemberDisk {
     }
 
     /// Returns the ensemble's identity; `None` before it is known.
-    pub fn identity(&self) -> Option<&SharedIdentity> {
+    pub(crate) fn identity(&self) -> Option<&SharedIdentity> {
         self.identity.as_ref()
     }
 
     /// Returns log, snapshots and epochs; `None` before the member belongs to an ensemble.
-    pub fn backend(&mut self) -> Option<&mut StorageBackend> {
+    pub(crate) fn backend(&mut self) -> Option<&mut StorageBackend> {
         self.joined.as_mut()
     }
 
     /// Adopts the ensemble's identity durably.
-    pub fn adopt(&mut self, identity: SharedIdentity) -> Result<(), MemberDiskError> {
+    pub(crate) fn adopt(&mut self, identity: SharedIdentity) -> Result<(), MemberDiskError> {
         if self.identity.as_ref() == Some(&identity) {
             return Ok(());
         }
@@ -183,7 +183,10 @@ impl MemberDisk {
     ///
     /// A restart before that finds the configuration in the log as possibly uncommitted, which only
     /// delays the start.
-    pub fn save_configuration(&mut self, ensemble: &Ensemble) -> Result<(), MemberDiskError> {
+    pub(crate) fn save_configuration(
+        &mut self,
+        ensemble: &Ensemble,
+    ) -> Result<(), MemberDiskError> {
         self.unsaved_configuration = None;
         if let Some(reason) = self.write_configuration(ensemble)? {
             self.unsaved_configuration = Some(ensemble.clone());
@@ -193,7 +196,10 @@ impl MemberDisk {
     }
 
     /// Saves the members of the server lines. Ignores a full disk.
-    pub fn save_initial_configuration(&self, ensemble: &Ensemble) -> Result<(), MemberDiskError> {
+    pub(crate) fn save_initial_configuration(
+        &self,
+        ensemble: &Ensemble,
+    ) -> Result<(), MemberDiskError> {
         self.write_configuration(ensemble).map(drop)
     }
 
@@ -210,7 +216,7 @@ impl MemberDisk {
     }
 
     /// Retries to save a configuration after a full disk; returns whether nothing is left to save.
-    pub fn save_pending_configuration(&mut self) -> Result<bool, MemberDiskError> {
+    pub(crate) fn save_pending_configuration(&mut self) -> Result<bool, MemberDiskError> {
         if let Some(ensemble) = self.unsaved_configuration.take() {
             self.save_configuration(&ensemble)?;
         }
@@ -282,7 +288,7 @@ impl MemberDisk {
     }
 
     /// Drops all pending and later operations because the disk is full.
-    pub fn block(&mut self, reason: String) {
+    pub(crate) fn block(&mut self, reason: String) {
         self.pending.clear();
         if !std::mem::replace(&mut self.blocked, true) {
             self.newly_full = Some(reason);
@@ -290,12 +296,12 @@ impl MemberDisk {
     }
 
     /// Returns the reason once after the disk has become full.
-    pub fn take_newly_full(&mut self) -> Option<String> {
+    pub(crate) fn take_newly_full(&mut self) -> Option<String> {
         self.newly_full.take()
     }
 
     /// Whether `bytes` can be written.
-    pub fn has_space(&self, bytes: u64) -> bool {
+    pub(crate) fn has_space(&self, bytes: u64) -> bool {
         let mut disks = vec![&*self.disks.data];
         if self.disks.log.path() != self.disks.data.path() {
             disks.push(&*self.disks.log);
@@ -311,7 +317,7 @@ impl MemberDisk {
 
     /// Asks the log to resume after a full disk, which replies with an event. Returns `true` if
     /// there is no log.
-    pub fn resume(&mut self) -> bool {
+    pub(crate) fn resume(&mut self) -> bool {
         if let Some(backend) = &self.joined {
             backend.log().resume();
         }
@@ -320,7 +326,7 @@ impl MemberDisk {
 
     /// Accepts operations again; returns the durable state. `last` is the last transaction in the
     /// log.
-    pub fn unblock(&mut self, last: Zxid) -> OnDisk {
+    pub(crate) fn unblock(&mut self, last: Zxid) -> OnDisk {
         self.blocked = false;
         self.newly_full = None;
         let (accepted_epoch, current_epoch) = match &self.joined {
@@ -335,7 +341,7 @@ impl MemberDisk {
         OnDisk { accepted_epoch, current_epoch, last_logged: last, delivered }
     }
 
-    pub fn append(&mut self, ticket: DiskTicket, entries: &[LogEntry]) {
+    pub(crate) fn append(&mut self, ticket: DiskTicket, entries: &[LogEntry]) {
         let (Some(log), Some(last)) = (self.log(), entries.last()) else { return };
         let txns = entries.iter().map(|entry| (entry.zxid, entry.payload.clone())).collect();
         log.append(txns);
@@ -343,21 +349,21 @@ impl MemberDisk {
     }
 
     /// Truncates the log after `zxid`.
-    pub fn truncate(&mut self, ticket: DiskTicket, zxid: Zxid) {
+    pub(crate) fn truncate(&mut self, ticket: DiskTicket, zxid: Zxid) {
         let Some(log) = self.log() else { return };
         log.truncate(zxid);
         self.pending.push_back((ticket, PendingWork::Truncate));
     }
 
     /// Clears the log after installing a snapshot at `base`.
-    pub fn reset(&mut self, ticket: DiskTicket, generation: u64, base: Zxid) {
+    pub(crate) fn reset(&mut self, ticket: DiskTicket, generation: u64, base: Zxid) {
         let Some(log) = self.log() else { return };
         log.reset(generation, base);
         self.pending.push_back((ticket, PendingWork::Install));
     }
 
     /// Writes an epoch after everything queued before.
-    pub fn persist_epoch(&mut self, ticket: DiskTicket, kind: EpochKind, epoch: Epoch) {
+    pub(crate) fn persist_epoch(&mut self, ticket: DiskTicket, kind: EpochKind, epoch: Epoch) {
         let Some(backend) = self.joined.as_ref().filter(|_| !self.blocked) else { return };
         let (epochs, shared) = (backend.epochs(), Arc::clone(&self.shared));
         backend.log().barrier(Box::new(move || {
@@ -375,7 +381,7 @@ impl MemberDisk {
     }
 
     /// Records that everything up to `zxid` is committed. Errors are harmless.
-    pub fn record_committed(&self, zxid: Zxid) {
+    pub(crate) fn record_committed(&self, zxid: Zxid) {
         let (Some(backend), Some(file)) = (&self.joined, &self.committed) else { return };
         let generation = backend.snapshots().generation();
         let committed =
@@ -391,12 +397,12 @@ impl MemberDisk {
     }
 
     /// Returns the ticket of an epoch that has become durable.
-    pub fn epoch_durable(&mut self) -> Option<DiskTicket> {
+    pub(crate) fn epoch_durable(&mut self) -> Option<DiskTicket> {
         if self.blocked { None } else { self.done(PendingWork::Epoch) }
     }
 
     /// Processes a log event; the error is fatal.
-    pub fn on_log_event(&mut self, event: LogEvent) -> Result<DiskProgress, String> {
+    pub(crate) fn on_log_event(&mut self, event: LogEvent) -> Result<DiskProgress, String> {
         let done =
             |ticket: Option<DiskTicket>| ticket.map_or(DiskProgress::None, DiskProgress::Durable);
         match event {

@@ -24,7 +24,7 @@ pub(super) struct SharedIdentity {
 }
 
 impl SharedIdentity {
-    pub fn key(&self) -> PasswordKey {
+    pub(crate) fn key(&self) -> PasswordKey {
         PasswordKey(self.password_key)
     }
 }

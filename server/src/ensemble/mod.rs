@@ -10,19 +10,19 @@ mod disk;
 mod driver;
 #[cfg(test)]
 mod format_tests;
-pub mod log_read;
-pub mod member_io;
+pub(crate) mod log_read;
+pub(crate) mod member_io;
 pub(crate) mod membership;
 mod message;
 mod read_only;
 mod recovery;
-pub mod snapshot_transfer;
+pub(crate) mod snapshot_transfer;
 mod start;
-pub mod storage_backend;
+pub(crate) mod storage_backend;
 
 pub use driver::Driver;
 pub(crate) use start::start;
 pub use start::{RecoveredMember, assemble, recover, show_server_lines};
 
 /// The result of the core thread: a clean shutdown or a fatal error.
-pub type CoreResult = Result<(), String>;
+pub(crate) type CoreResult = Result<(), String>;

@@ -27,7 +27,7 @@ pub(super) struct ReadOnlyMode {
 
 impl ReadOnlyMode {
     /// Creates the state after a start.
-    pub fn new(enabled: bool, tick_ms: u64, tree_is_consistent: bool) -> ReadOnlyMode {
+    pub(crate) fn new(enabled: bool, tick_ms: u64, tree_is_consistent: bool) -> ReadOnlyMode {
         ReadOnlyMode {
             enabled,
             wait_ms: tick_ms.max(WAIT_MS_MIN),
@@ -40,12 +40,12 @@ impl ReadOnlyMode {
     }
 
     /// Whether the member serves reads only.
-    pub fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.serves
     }
 
     /// Updates the role. A leader without followers still counts as looking.
-    pub fn role_changed(&mut self, role: RoleKind, now_ms: u64) {
+    pub(crate) fn role_changed(&mut self, role: RoleKind, now_ms: u64) {
         match role {
             RoleKind::Looking => {
                 self.looking_since.get_or_insert(now_ms);
@@ -58,7 +58,7 @@ impl ReadOnlyMode {
     }
 
     /// Called when the member serves all clients: the tree is consistent then.
-    pub fn service_started(&mut self) {
+    pub(crate) fn service_started(&mut self) {
         self.looking_since = None;
         self.tree_is_consistent = true;
         self.record_now();
@@ -66,29 +66,29 @@ impl ReadOnlyMode {
 
     /// Called after installing a fuzzy snapshot, which is consistent only once the following
     /// transactions are applied.
-    pub fn tree_replaced(&mut self) {
+    pub(crate) fn tree_replaced(&mut self) {
         self.tree_is_consistent = false;
     }
 
     /// Starts read-only mode if it is due; returns whether it has started.
-    pub fn start_if_due(&mut self, role: RoleKind, now_ms: u64) -> bool {
+    pub(crate) fn start_if_due(&mut self, role: RoleKind, now_ms: u64) -> bool {
         let due = role == RoleKind::Looking && self.start_at_ms() <= now_ms;
         self.serves |= due;
         due
     }
 
     /// Stops read-only mode; returns whether it was active.
-    pub fn stop(&mut self) -> bool {
+    pub(crate) fn stop(&mut self) -> bool {
         std::mem::take(&mut self.serves)
     }
 
     /// Makes the next record due immediately.
-    pub fn record_now(&mut self) {
+    pub(crate) fn record_now(&mut self) {
         self.record_at_ms = 0;
     }
 
     /// Returns the last committed transaction if it has to be recorded now.
-    pub fn record(&mut self, delivered: Zxid, now_ms: u64) -> Option<Zxid> {
+    pub(crate) fn record(&mut self, delivered: Zxid, now_ms: u64) -> Option<Zxid> {
         let due = delivered > self.recorded && self.record_at_ms <= now_ms;
         if !due || !self.tree_is_consistent {
             return None;
@@ -99,7 +99,7 @@ impl ReadOnlyMode {
     }
 
     /// Returns the monotonic time of the next action in milliseconds.
-    pub fn next_due_ms(&self, delivered: Zxid) -> u64 {
+    pub(crate) fn next_due_ms(&self, delivered: Zxid) -> u64 {
         let is_new = self.tree_is_consistent && delivered > self.recorded;
         let record = if is_new { self.record_at_ms } else { u64::MAX };
         self.start_at_ms().min(record)

@@ -156,7 +156,7 @@ pub(super) enum TransferError {
 }
 
 impl TransferError {
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         matches!(self, TransferError::File(SnapshotError::Disk(error)) if error.is_full_before_change())
     }
 }
@@ -176,7 +176,7 @@ pub(super) struct ReceivedSnapshot {
 }
 
 impl IncomingSnapshot {
-    pub fn start(
+    pub(crate) fn start(
         connection: PeerConnectionId,
         zxid: Zxid,
         snapshots: &SnapshotFiles,
@@ -187,12 +187,12 @@ impl IncomingSnapshot {
         Ok(IncomingSnapshot { connection, writer, restorer: TreeRestorer::new(hash_seed) })
     }
 
-    pub fn add_block(&mut self, block: &Bytes) -> Result<(), TransferError> {
+    pub(crate) fn add_block(&mut self, block: &Bytes) -> Result<(), TransferError> {
         self.restorer.block(block)?;
         Ok(self.writer.write_block(block)?)
     }
 
-    pub fn finish(self) -> Result<ReceivedSnapshot, TransferError> {
+    pub(crate) fn finish(self) -> Result<ReceivedSnapshot, TransferError> {
         let IncomingSnapshot { connection, writer, restorer } = self;
         Ok(ReceivedSnapshot { connection, writer, tree: restorer.finish()? })
     }
@@ -201,7 +201,7 @@ impl IncomingSnapshot {
 impl ReceivedSnapshot {
     /// Installs the snapshot durably, which replaces the whole history on disk atomically, and
     /// returns the tree.
-    pub fn install(self) -> Result<(SnapshotInfo, DataTree), SnapshotError> {
+    pub(crate) fn install(self) -> Result<(SnapshotInfo, DataTree), SnapshotError> {
         let zxid = self.writer.zxid();
         // Later transactions in the fuzzy snapshot do not count, since they will be replayed.
         Ok((self.writer.finish(zxid)?, self.tree))

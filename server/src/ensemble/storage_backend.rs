@@ -71,7 +71,7 @@ pub trait Workers: Send + Sync {
 }
 
 /// Runs each worker on its own thread.
-pub struct Threads;
+pub(crate) struct Threads;
 
 impl Workers for Threads {
     fn start_log(&self, worker: LogWorker) -> io::Result<Option<LogThread>> {

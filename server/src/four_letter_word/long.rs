@@ -22,18 +22,18 @@ const PART_LENGTH: usize = 32 << 10;
 const AT_ONCE: usize = 1000;
 
 /// An answer that is sent in parts.
-pub struct StreamedAnswer {
+pub(crate) struct StreamedAnswer {
     pub(super) text: String,
     parts: mpsc::Sender<String>,
 }
 
 /// The client has disconnected.
 #[derive(Debug)]
-pub struct Gone;
+pub(crate) struct Gone;
 
 impl StreamedAnswer {
     /// Creates an empty answer and the receiver of its parts.
-    pub fn begin() -> (StreamedAnswer, mpsc::Receiver<String>) {
+    pub(crate) fn begin() -> (StreamedAnswer, mpsc::Receiver<String>) {
         let (parts, receiver) = mpsc::channel(1);
         (StreamedAnswer { text: String::new(), parts }, receiver)
     }

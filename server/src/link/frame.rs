@@ -2,7 +2,7 @@
 
 /// Version of the frames and the messages in them. Replicas with different versions reject each
 /// other in the handshake. `ensemble::format_tests` fails if a message changes without this number.
-pub const VERSION: u16 = 3;
+pub(crate) const VERSION: u16 = 3;
 
 /// Length of the header in bytes: magic number u16, version u16, payload length u32 and CRC-32C of
 /// the payload u32, all little-endian.
@@ -11,14 +11,14 @@ pub const HEADER_LENGTH: usize = 12;
 const MAGIC: u16 = 0x5a4c;
 
 /// The first byte of every frame in any version.
-pub const FIRST_BYTE: u8 = MAGIC.to_le_bytes()[0];
+pub(crate) const FIRST_BYTE: u8 = MAGIC.to_le_bytes()[0];
 
 /// The second byte of every frame.
-pub const SECOND_BYTE: u8 = MAGIC.to_le_bytes()[1];
+pub(crate) const SECOND_BYTE: u8 = MAGIC.to_le_bytes()[1];
 
 /// An error when decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FrameError {
+pub(crate) enum FrameError {
     #[error("invalid frame: not the protocol between replicas")]
     NotAFrame,
     #[error(
@@ -33,7 +33,7 @@ pub enum FrameError {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub(crate) struct Header {
     /// Length of the payload in bytes.
     pub length: usize,
     checksum: u32,
@@ -41,7 +41,7 @@ pub struct Header {
 
 impl Header {
     /// Decodes a header; rejects a length over `limit` before any allocation.
-    pub fn decode(bytes: &[u8; HEADER_LENGTH], limit: usize) -> Result<Header, FrameError> {
+    pub(crate) fn decode(bytes: &[u8; HEADER_LENGTH], limit: usize) -> Result<Header, FrameError> {
         let half = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
         let word = |at: usize| {
             u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
@@ -60,7 +60,7 @@ impl Header {
     }
 
     /// Checks the payload against the header.
-    pub fn check(&self, payload: &[u8]) -> Result<(), FrameError> {
+    pub(crate) fn check(&self, payload: &[u8]) -> Result<(), FrameError> {
         if crc32c::crc32c(payload) == self.checksum { Ok(()) } else { Err(FrameError::Checksum) }
     }
 }

@@ -14,8 +14,8 @@ use super::frame::{self, FrameError, HEADER_LENGTH, Header};
 use crate::foreign_protocol::Protocol;
 use crate::tls;
 
-pub use crate::persistence::EnsembleId;
-pub use znodefs_core::zab::ServerId;
+pub(crate) use crate::persistence::EnsembleId;
+pub(crate) use znodefs_core::zab::ServerId;
 
 /// One of the two ports of a replica for its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub(crate) enum HandshakeReply {
 
 /// An error that prevents a connection between replicas.
 #[derive(Debug, thiserror::Error)]
-pub enum HandshakeError {
+pub(crate) enum HandshakeError {
     #[error("rejected by the peer: {0}")]
     RejectedByPeer(String),
     #[error("{0}")]
@@ -121,7 +121,7 @@ fn describe(error: &io::Error) -> String {
 
 impl HandshakeError {
     /// Whether the peer was reached, so that retrying does not help.
-    pub fn is_rejection(&self) -> bool {
+    pub(crate) fn is_rejection(&self) -> bool {
         !matches!(
             self,
             HandshakeError::Io(_) | HandshakeError::TimedOut | HandshakeError::NoAddress
@@ -238,7 +238,7 @@ async fn receive<T: for<'de> Deserialize<'de>>(
 }
 
 /// Performs the handshake on an outgoing connection.
-pub async fn dial(
+pub(crate) async fn dial(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &Hello,
 ) -> Result<(), HandshakeError> {
@@ -255,7 +255,7 @@ pub async fn dial(
 
 /// Performs the handshake on an incoming connection. `object` returns further reasons to reject the
 /// peer.
-pub async fn accept(
+pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &Hello,
     object: impl Fn(&Hello) -> Option<String>,
@@ -278,11 +278,11 @@ pub async fn accept(
 }
 
 /// Reason to reject a replica that is not configured.
-pub fn not_configured(peer: ServerId) -> String {
+pub(crate) fn not_configured(peer: ServerId) -> String {
     format!("replica {} is not in this replica's configuration", peer.0)
 }
 
 /// Reason to reject a second replica with the same ID.
-pub fn id_conflict(id: ServerId) -> String {
+pub(crate) fn id_conflict(id: ServerId) -> String {
     format!("two replicas have the ID {}: set a unique number in each myid", id.0)
 }

@@ -18,7 +18,7 @@ use crate::net::address;
 const BACKLOG: u32 = 1024;
 
 /// Accepts connections of peers. Dropping it closes the sockets and all accepted connections.
-pub struct Listening {
+pub(crate) struct Listening {
     open: Mutex<Vec<ListeningSocket>>,
     runtime: Handle,
     accept: Box<dyn Fn(TcpListener, Arc<Notify>) -> JoinHandle<()> + Send + Sync>,
@@ -44,12 +44,12 @@ impl Listening {
 
     /// Returns the address of the first open socket.
     #[cfg(test)]
-    pub fn first(&self) -> SocketAddr {
+    pub(crate) fn first(&self) -> SocketAddr {
         self.open.lock().iter().find_map(|one| one.address).unwrap()
     }
 
     /// Starts to accept connections on another address; returns it with its port.
-    pub fn add(&self, address: SocketAddr) -> io::Result<SocketAddr> {
+    pub(crate) fn add(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let _inside = self.runtime.enter();
         let listener = address::bind(address)?.listen(BACKLOG)?;
         let address = listener.local_addr()?;
@@ -62,7 +62,7 @@ impl Listening {
     }
 
     /// Stops accepting connections on `port`; returns whether it was open.
-    pub fn end(&self, port: u16) -> bool {
+    pub(crate) fn end(&self, port: u16) -> bool {
         let mut open = self.open.lock();
         let ending = open.iter_mut().filter(|one| one.address.is_some_and(|at| at.port() == port));
         let mut ends = false;

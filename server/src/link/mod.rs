@@ -6,12 +6,12 @@
 //! connection are lost, and the protocol above starts over on the next one.
 
 mod endpoint;
-pub mod frame;
-pub mod handshake;
+pub(crate) mod frame;
+pub(crate) mod handshake;
 mod instances;
 mod listening;
 mod peer_connection;
-pub mod quorum_port;
+pub(crate) mod quorum_port;
 
 use std::collections::HashMap;
 use std::io;
@@ -25,9 +25,10 @@ use tokio::task::JoinHandle;
 
 use endpoint::{Endpoint, Host, Members, PeerStream};
 use handshake::Hello;
-pub use handshake::{EnsembleId, Plane, ServerId};
+pub use handshake::Plane;
+pub(crate) use handshake::{EnsembleId, ServerId};
 use instances::Instances;
-pub use listening::Listening;
+pub(crate) use listening::Listening;
 use peer_connection::SendQueue;
 
 use crate::tls::QuorumTls;
@@ -55,11 +56,11 @@ pub enum LinkEvent {
 }
 
 /// Receives link events. Called from the links' tasks, so it must not block.
-pub type LinkSink = Arc<dyn Fn(LinkEvent) + Send + Sync>;
+pub(crate) type LinkSink = Arc<dyn Fn(LinkEvent) + Send + Sync>;
 
 /// Options for the connections on a port.
 #[derive(Clone, Debug)]
-pub struct LinkOptions {
+pub(crate) struct LinkOptions {
     pub own_id: ServerId,
     /// The kind of port.
     pub plane: Plane,
@@ -78,7 +79,7 @@ pub struct LinkOptions {
 }
 
 /// The links of a replica on one port. Dropping it closes them.
-pub struct LinkSet {
+pub(crate) struct LinkSet {
     shared: Arc<SharedLinks>,
     listening: Listening,
 }
@@ -118,7 +119,7 @@ struct Link {
 
 impl LinkSet {
     /// Listens on `address`. [`set_peers`](LinkSet::set_peers) then starts the links.
-    pub fn start(
+    pub(crate) fn start(
         address: SocketAddr,
         options: LinkOptions,
         ensemble_id: Option<EnsembleId>,
@@ -134,13 +135,13 @@ impl LinkSet {
         Ok(LinkSet { shared, listening })
     }
 
-    pub fn listening(&self) -> &Listening {
+    pub(crate) fn listening(&self) -> &Listening {
         &self.listening
     }
 
     /// Sets the other replicas, each with its addresses `HOST:PORT`, and closes links to all
     /// others. Host names are resolved at every attempt.
-    pub fn set_peers(&self, peers: HashMap<ServerId, Vec<String>>) {
+    pub(crate) fn set_peers(&self, peers: HashMap<ServerId, Vec<String>>) {
         let mut state = self.shared.state.lock();
         let accepts_unknown = self.shared.endpoint.options.accepts_unknown;
         state.peers.retain(|id, peer| {
@@ -170,13 +171,13 @@ impl LinkSet {
     }
 
     /// Restricts connections to replicas of this ensemble.
-    pub fn set_ensemble_id(&self, ensemble_id: EnsembleId) {
+    pub(crate) fn set_ensemble_id(&self, ensemble_id: EnsembleId) {
         self.shared.endpoint.set_ensemble_id(ensemble_id);
     }
 
     /// Queues a message; returns `false` without a link. Closes the link if too many bytes are
     /// unsent.
-    pub fn send(&self, peer: ServerId, payload: &[u8]) -> bool {
+    pub(crate) fn send(&self, peer: ServerId, payload: &[u8]) -> bool {
         let state = self.shared.state.lock();
         let Some(link) = state.peers.get(&peer).and_then(|peer| peer.link.as_ref()) else {
             return false;
@@ -187,7 +188,7 @@ impl LinkSet {
     }
 
     /// Closes the link to a peer; reconnects immediately.
-    pub fn disconnect(&self, peer: ServerId, reason: &str) {
+    pub(crate) fn disconnect(&self, peer: ServerId, reason: &str) {
         let state = self.shared.state.lock();
         if let Some(link) = state.peers.get(&peer).and_then(|peer| peer.link.as_ref()) {
             link.queue.close(reason);

@@ -33,10 +33,10 @@ pub enum PortEvent {
 }
 
 /// Receives the port's events. Called from its tasks, so it must not block.
-pub type PortSink = Arc<dyn Fn(PortEvent) + Send + Sync>;
+pub(crate) type PortSink = Arc<dyn Fn(PortEvent) + Send + Sync>;
 
 /// The quorum port of a replica. Dropping it closes all connections.
-pub struct QuorumPort {
+pub(crate) struct QuorumPort {
     shared: Arc<SharedPort>,
     listening: Listening,
 }
@@ -61,7 +61,7 @@ struct PortState {
 
 impl QuorumPort {
     /// Listens on `address`. Established connections run on `core`.
-    pub fn start(
+    pub(crate) fn start(
         address: SocketAddr,
         options: LinkOptions,
         ensemble_id: Option<EnsembleId>,
@@ -80,22 +80,22 @@ impl QuorumPort {
         Ok(QuorumPort { shared, listening })
     }
 
-    pub fn listening(&self) -> &Listening {
+    pub(crate) fn listening(&self) -> &Listening {
         &self.listening
     }
 
     /// Sets the other replicas, each with its addresses `HOST:PORT`.
-    pub fn set_peers(&self, peers: HashMap<ServerId, Vec<String>>) {
+    pub(crate) fn set_peers(&self, peers: HashMap<ServerId, Vec<String>>) {
         self.shared.state.lock().peers = peers;
     }
 
     /// Restricts connections to replicas of this ensemble.
-    pub fn set_ensemble_id(&self, ensemble_id: EnsembleId) {
+    pub(crate) fn set_ensemble_id(&self, ensemble_id: EnsembleId) {
         self.shared.endpoint.set_ensemble_id(ensemble_id);
     }
 
     /// Connects to a peer. Replies with [`PortEvent::Connected`] or [`PortEvent::ConnectFailed`].
-    pub fn connect(&self, peer: ServerId) {
+    pub(crate) fn connect(&self, peer: ServerId) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn(async move {
             let addresses = shared.state.lock().peers.get(&peer).cloned().unwrap_or_default();
@@ -115,26 +115,26 @@ impl QuorumPort {
 
     /// Queues a message for the next [`flush`](QuorumPort::flush); returns `false` if the
     /// connection has ended. Closes it if too many bytes are unsent.
-    pub fn send(&self, connection: u64, payload: &[u8]) -> bool {
+    pub(crate) fn send(&self, connection: u64, payload: &[u8]) -> bool {
         let queue = self.shared.state.lock().connections.get(&connection).cloned();
         queue
             .is_some_and(|queue| queue.push(payload, self.shared.endpoint.options.unsent_bytes_max))
     }
 
     /// Sends all queued messages.
-    pub fn flush(&self) {
+    pub(crate) fn flush(&self) {
         self.shared.state.lock().connections.values().for_each(|queue| queue.send());
     }
 
     /// Closes a connection after writing all unsent messages.
-    pub fn disconnect(&self, connection: u64) {
+    pub(crate) fn disconnect(&self, connection: u64) {
         if let Some(queue) = self.shared.state.lock().connections.get(&connection) {
             queue.finish();
         }
     }
 
     /// Waits until at most `limit` bytes are unsent or the connection has ended.
-    pub async fn wait_for_space(&self, connection: u64, limit: usize) {
+    pub(crate) async fn wait_for_space(&self, connection: u64, limit: usize) {
         let queue = self.shared.state.lock().connections.get(&connection).cloned();
         if let Some(queue) = queue {
             queue.wait_for_space(limit).await;
@@ -142,13 +142,13 @@ impl QuorumPort {
     }
 
     /// Returns the tasks of the connections, which end after writing their unsent messages.
-    pub fn tasks(&self) -> TaskTracker {
+    pub(crate) fn tasks(&self) -> TaskTracker {
         self.shared.tasks.clone()
     }
 
     /// Starts a stream of messages, such as a snapshot. Other messages on the connection wait until
     /// the stream is dropped. Returns `None` if the connection has ended.
-    pub fn start_stream(&self, connection: u64) -> Option<FrameStream> {
+    pub(crate) fn start_stream(&self, connection: u64) -> Option<FrameStream> {
         let queue = self.shared.state.lock().connections.get(&connection).cloned()?;
         queue.start_stream();
         Some(FrameStream { queue, limit: self.shared.endpoint.options.unsent_bytes_max })
@@ -156,19 +156,19 @@ impl QuorumPort {
 }
 
 /// A stream of messages that takes precedence over others on its connection.
-pub struct FrameStream {
+pub(crate) struct FrameStream {
     queue: Arc<SendQueue>,
     limit: usize,
 }
 
 impl FrameStream {
     /// Queues a message once there is space; returns `false` if the connection has ended.
-    pub async fn send(&self, payload: &[u8]) -> bool {
+    pub(crate) async fn send(&self, payload: &[u8]) -> bool {
         self.queue.stream(payload, self.limit).await
     }
 
     /// Closes the connection because the stream cannot be completed.
-    pub fn abort(self, reason: &str) {
+    pub(crate) fn abort(self, reason: &str) {
         self.queue.close(reason);
     }
 }

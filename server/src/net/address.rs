@@ -15,7 +15,7 @@ const ATTEMPTS_PER_LINE: u32 = 10;
 
 /// Binds a socket with TCP keepalive. `0.0.0.0` and `::` both mean all IPv4 and IPv6 addresses, as
 /// in Java, or only IPv4 on a system without IPv6. Must be called inside a tokio runtime.
-pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     if !address.ip().is_unspecified() {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         return bind_socket(socket?, address);
@@ -54,7 +54,7 @@ async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Like `look_up`, for callers outside of the runtime.
-pub fn look_up_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn look_up_blocking(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     ipv4_first((host, port).to_socket_addrs()?)
 }
 
@@ -67,7 +67,7 @@ fn ipv4_first(found: impl Iterator<Item = SocketAddr>) -> io::Result<Vec<SocketA
 
 /// Resolves a host name, with retries until it succeeds. The DNS entry may be created only after
 /// the replica has started.
-pub async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
+pub(crate) async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
     for attempt in 0u32.. {
         match look_up(host, port).await {
             Ok(found) => {
@@ -89,7 +89,7 @@ pub async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
 /// Returns the addresses of a host once its port can be opened on all of them. After `retries`
 /// further attempts, fails with the address that cannot be opened. Resolves the name each time,
 /// because DNS may still return an old address.
-pub async fn resolve_to_listen(
+pub(crate) async fn resolve_to_listen(
     host: &str,
     port: u16,
     retries: Option<u32>,

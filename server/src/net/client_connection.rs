@@ -540,7 +540,7 @@ fn answer_in_room(
 
 /// Removes some watches of a closed connection, and returns whether there are more. Must be called
 /// repeatedly, so that the lock is held only briefly.
-pub fn remove_watches(shared: &SharedState, connection: &Connection) -> bool {
+pub(crate) fn remove_watches(shared: &SharedState, connection: &Connection) -> bool {
     let mut watches = shared.database.watches.lock();
     let watcher = local_request::watcher(connection);
     let more = watches.remove_watcher(watcher, REMOVED_WATCHES_MAX);

@@ -27,7 +27,7 @@ pub(super) struct Login {
 
 impl Login {
     /// Creates the state of a new connection, with the identities that need no credential.
-    pub fn new(config: &ServerConfig, connection: &Connection) -> Login {
+    pub(crate) fn new(config: &ServerConfig, connection: &Connection) -> Login {
         let address = authentication::ip_identity(connection.peer.ip());
         let identities: Identities = match config.skip_acl {
             true => Arc::from([address, Identity::superuser()]),
@@ -38,18 +38,18 @@ impl Login {
     }
 
     /// Returns the identities for requests that arrive now.
-    pub fn identities(&self) -> Identities {
+    pub(crate) fn identities(&self) -> Identities {
         Arc::clone(&self.identities)
     }
 
     /// Returns whether an operation changes this state.
-    pub fn handles(op_code: i32) -> bool {
+    pub(crate) fn handles(op_code: i32) -> bool {
         matches!(OpCode::from_code(op_code), Some(OpCode::Auth | OpCode::Sasl))
     }
 
     /// Returns whether a request is an attempt to guess a password: the superuser's, or that of a
     /// SASL user. These are delayed after failed ones.
-    pub fn is_guess(config: &ServerConfig, op_code: i32, body: &Bytes) -> bool {
+    pub(crate) fn is_guess(config: &ServerConfig, op_code: i32, body: &Bytes) -> bool {
         let Some(op_code @ (OpCode::Auth | OpCode::Sasl)) = OpCode::from_code(op_code) else {
             return false;
         };
@@ -65,7 +65,7 @@ impl Login {
 
     /// Returns whether a client may send other requests now. Otherwise answers the request and
     /// closes the connection.
-    pub fn admits(
+    pub(crate) fn admits(
         &self,
         connection: &Connection,
         request: &RawRequest,
@@ -85,7 +85,7 @@ impl Login {
 
     /// Answers a request that [`handles`](Self::handles) accepts. Closes the connection after a
     /// failure.
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         shared: &SharedState,
         connection: &Connection,
@@ -180,7 +180,7 @@ impl Login {
     }
 
     /// Adds identities, which apply to all later requests.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         shared: &SharedState,
         connection: &Connection,

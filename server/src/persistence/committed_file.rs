@@ -13,7 +13,7 @@ use znodefs::Zxid;
 use super::disk::{Disk, DiskError, DiskFile};
 use super::file_header::{EnsembleId, FileHeader, FileKind, HEADER_LENGTH};
 
-pub const COMMITTED_NAME: &str = "committed";
+pub(crate) const COMMITTED_NAME: &str = "committed";
 
 /// Flag: the log was not synced before the file was written (`forceSync=no`).
 const LOG_NOT_SYNCED: u32 = 1;
@@ -49,7 +49,7 @@ impl CommittedPosition {
     }
 }
 
-pub struct CommittedFile {
+pub(crate) struct CommittedFile {
     disk: Arc<dyn Disk>,
     ensemble_id: EnsembleId,
     file: Option<Box<dyn DiskFile>>,
@@ -57,12 +57,12 @@ pub struct CommittedFile {
 
 impl CommittedFile {
     /// Creates a writer; the first write opens the file.
-    pub fn new(disk: Arc<dyn Disk>, ensemble_id: EnsembleId) -> CommittedFile {
+    pub(crate) fn new(disk: Arc<dyn Disk>, ensemble_id: EnsembleId) -> CommittedFile {
         CommittedFile { disk, ensemble_id, file: None }
     }
 
     /// Overwrites the file in place; a crash may leave it torn.
-    pub fn write(&mut self, committed: CommittedPosition) -> Result<(), DiskError> {
+    pub(crate) fn write(&mut self, committed: CommittedPosition) -> Result<(), DiskError> {
         let header = FileHeader {
             kind: FileKind::Committed,
             flags: if committed.synced { 0 } else { LOG_NOT_SYNCED },

@@ -13,12 +13,16 @@ use super::snapshot::parse_snapshot_name;
 use crate::persistence::StorageError;
 
 /// Apache ZooKeeper's directory inside a dataDir.
-pub const APACHE_DIRECTORY_NAME: &str = "version-2";
+pub(crate) const APACHE_DIRECTORY_NAME: &str = "version-2";
 
 /// Opens and locks `data_dir/znodefs-1` and, for a separate log (`dataLogDir`),
 /// `log_dir/znodefs-1`. With `create`, creates missing directories. Creates nothing in rejected
 /// directories, since one may be the mount point of an unmounted file system.
-pub fn open(data_dir: &Path, log_dir: Option<&Path>, create: bool) -> Result<Disks, StorageError> {
+pub(crate) fn open(
+    data_dir: &Path,
+    log_dir: Option<&Path>,
+    create: bool,
+) -> Result<Disks, StorageError> {
     let log_dir = log_dir.filter(|log_dir| !is_same(log_dir, data_dir));
     let read_only = |directory: &Path| FileDisk::read_only(directory.join(DIRECTORY_NAME));
     let (data, log) = (read_only(data_dir), read_only(log_dir.unwrap_or(data_dir)));
@@ -46,14 +50,14 @@ pub fn open(data_dir: &Path, log_dir: Option<&Path>, create: bool) -> Result<Dis
 }
 
 /// Whether two paths refer to the same directory.
-pub fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     one == other
         || matches!((one.canonicalize(), other.canonicalize()), (Ok(one), Ok(other)) if one == other)
 }
 
 /// Returns the subdirectory with Apache ZooKeeper's snapshots or logs, if any. Ignores an empty
 /// one, which its packages create.
-pub fn apache_data(directory: &Path) -> Result<Option<PathBuf>, DiskError> {
+pub(crate) fn apache_data(directory: &Path) -> Result<Option<PathBuf>, DiskError> {
     let path = directory.join(APACHE_DIRECTORY_NAME);
     let entries = match fs::read_dir(&path) {
         Ok(entries) => entries,

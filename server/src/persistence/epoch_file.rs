@@ -18,7 +18,7 @@ use super::small_file::{self, SmallFileError};
 
 const ACCEPTED_EPOCH_NAME: &str = "acceptedEpoch";
 const CURRENT_EPOCH_NAME: &str = "currentEpoch";
-pub const IDENTITY_NAME: &str = "identity";
+pub(crate) const IDENTITY_NAME: &str = "identity";
 
 /// Header flag of currentEpoch.
 const DISTRUSTED: u32 = 1;

@@ -15,14 +15,14 @@ use tracing::{info, warn};
 use super::disk::{Disk, DiskError, DiskFile, DiskOperation};
 
 /// The directory inside a dataDir; the number is the version of its layout.
-pub const DIRECTORY_NAME: &str = "znodefs-1";
+pub(crate) const DIRECTORY_NAME: &str = "znodefs-1";
 
 /// Access for the owner only: the files contain all values regardless of ACLs, and the session key.
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// The lock file, which contains the holder's process ID.
-pub const LOCK_NAME: &str = "lock";
+pub(crate) const LOCK_NAME: &str = "lock";
 
 /// An error when opening a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +128,7 @@ impl FileDisk {
 }
 
 /// Creates a missing dataDir, accessible only to its owner, and its parents.
-pub fn create_data_dir(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn create_data_dir(data_dir: &Path) -> io::Result<()> {
     if let Some(parent) = data_dir.parent() {
         fs::create_dir_all(parent)?;
     }

@@ -20,13 +20,13 @@ use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
 /// Length of every header in bytes.
-pub const HEADER_LENGTH: usize = 64;
+pub(crate) const HEADER_LENGTH: usize = 64;
 
 /// The only format version that this program reads and writes.
-pub const FORMAT_VERSION: u32 = 1;
+pub(crate) const FORMAT_VERSION: u32 = 1;
 
 /// Length of a block's header in bytes: payload length and CRC32C, 4 bytes each.
-pub const BLOCK_HEADER_LENGTH: usize = 8;
+pub(crate) const BLOCK_HEADER_LENGTH: usize = 8;
 
 /// Random ID of an ensemble, stored in every file of its replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -9,10 +9,10 @@ use znodefs_core::session_id::ImportedSessions;
 use crate::persistence::file_header::{FileHeader, FileKind};
 use crate::persistence::{Disk, EnsembleId, EpochError, StorageError, small_file};
 
-pub const IMPORTED_SESSIONS_NAME: &str = "importedSessions";
+pub(crate) const IMPORTED_SESSIONS_NAME: &str = "importedSessions";
 
 /// Writes the file durably.
-pub fn write(
+pub(crate) fn write(
     disk: &dyn Disk,
     ensemble_id: EnsembleId,
     sessions: &ImportedSessions,
@@ -28,7 +28,7 @@ pub fn write(
 }
 
 /// Reads the file. Returns `None` if it is missing or invalid; the clients then need new sessions.
-pub fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<ImportedSessions> {
+pub(crate) fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<ImportedSessions> {
     let found =
         small_file::read(disk, IMPORTED_SESSIONS_NAME, FileKind::Identity, Some(ensemble_id));
     let sessions = match found {

@@ -26,18 +26,18 @@ use super::disk::{DiskError, DiskFile};
 use super::file_header::{EnsembleId, HEADER_LENGTH, u32_at, u64_at};
 
 /// Length of a record's header in bytes.
-pub const RECORD_HEADER_LENGTH: usize = 24;
+pub(crate) const RECORD_HEADER_LENGTH: usize = 24;
 
 /// Alignment of records in bytes.
-pub const ALIGNMENT: usize = 8;
+pub(crate) const ALIGNMENT: usize = 8;
 
 /// Maximum length of a payload in bytes.
-pub const PAYLOAD_LENGTH_MAX: usize = RECORD_LENGTH_MAX;
+pub(crate) const PAYLOAD_LENGTH_MAX: usize = RECORD_LENGTH_MAX;
 
 const READ_CHUNK_LENGTH: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordKind {
+pub(crate) enum RecordKind {
     Txn,
     /// Marks a clean shutdown; repeats the last zxid and has no payload.
     CleanShutdown,
@@ -45,7 +45,7 @@ pub enum RecordKind {
 
 /// A record without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordHeader {
+pub(crate) struct RecordHeader {
     /// Position in the file.
     pub offset: u64,
     /// Length of header and payload, without padding.
@@ -58,17 +58,17 @@ pub struct RecordHeader {
 
 impl RecordHeader {
     /// Returns the length including padding.
-    pub fn padded_length(&self) -> usize {
+    pub(crate) fn padded_length(&self) -> usize {
         self.length.next_multiple_of(ALIGNMENT)
     }
 
     /// Returns the position of the next record.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.offset + self.padded_length() as u64
     }
 
     /// Parses a header at `offset` of the file; `None` if it is implausible.
-    pub fn parse(bytes: &[u8], offset: u64) -> Option<RecordHeader> {
+    pub(crate) fn parse(bytes: &[u8], offset: u64) -> Option<RecordHeader> {
         if bytes.len() < RECORD_HEADER_LENGTH {
             return None;
         }
@@ -94,10 +94,10 @@ impl RecordHeader {
 
 /// Seed for the checksums of an ensemble's records.
 #[derive(Clone, Copy, Debug)]
-pub struct Salt(u32);
+pub(crate) struct Salt(u32);
 
 impl Salt {
-    pub fn new(ensemble_id: EnsembleId) -> Salt {
+    pub(crate) fn new(ensemble_id: EnsembleId) -> Salt {
         Salt(crc32c::crc32c(&ensemble_id.0))
     }
 
@@ -112,14 +112,14 @@ impl Salt {
     }
 
     /// Parses and checks the record at the start of `bytes`, at `offset` of the file.
-    pub fn record(self, bytes: &[u8], offset: u64) -> Option<RecordHeader> {
+    pub(crate) fn record(self, bytes: &[u8], offset: u64) -> Option<RecordHeader> {
         let header = RecordHeader::parse(bytes, offset)?;
         let record = bytes.get(..header.padded_length())?;
         (self.checksum(record, offset) == u32_at(record, 4)).then_some(header)
     }
 
     /// Fills in the distances and checksums of a batch that will be written at `offset`.
-    pub fn seal(self, batch: &mut [u8], offset: u64) {
+    pub(crate) fn seal(self, batch: &mut [u8], offset: u64) {
         let mut at = 0;
         while at < batch.len() {
             let length = (u32_at(batch, at) as usize).next_multiple_of(ALIGNMENT);
@@ -134,7 +134,7 @@ impl Salt {
 
 /// Appends a record to a batch, without checksum and distance (see [`Salt::seal`]). The payload
 /// must not exceed [`PAYLOAD_LENGTH_MAX`].
-pub fn push_record(batch: &mut Vec<u8>, zxid: Zxid, kind: RecordKind, payload: &[u8]) {
+pub(crate) fn push_record(batch: &mut Vec<u8>, zxid: Zxid, kind: RecordKind, payload: &[u8]) {
     let length = RECORD_HEADER_LENGTH + payload.len();
     let mut header = [0; RECORD_HEADER_LENGTH];
     header[..4].copy_from_slice(&(length as u32).to_le_bytes());
@@ -147,12 +147,12 @@ pub fn push_record(batch: &mut Vec<u8>, zxid: Zxid, kind: RecordKind, payload: &
 }
 
 /// Whether `next` can directly follow `previous`. Zxids have no gaps within an epoch.
-pub fn may_follow(previous: Zxid, next: Zxid) -> bool {
+pub(crate) fn may_follow(previous: Zxid, next: Zxid) -> bool {
     if previous.epoch() == next.epoch() { previous.next() == Some(next) } else { previous < next }
 }
 
 /// Reads a segment's records in order through a bounded buffer.
-pub struct RecordReader {
+pub(crate) struct RecordReader {
     file: Box<dyn DiskFile>,
     salt: Salt,
     /// The reader ignores all bytes from here on.
@@ -168,19 +168,19 @@ pub struct RecordReader {
 
 impl RecordReader {
     /// Creates a reader that starts after the header and ignores bytes from `limit` on.
-    pub fn new(file: Box<dyn DiskFile>, salt: Salt, limit: u64) -> RecordReader {
+    pub(crate) fn new(file: Box<dyn DiskFile>, salt: Salt, limit: u64) -> RecordReader {
         let offset = HEADER_LENGTH as u64;
         let buffer = Vec::new();
         RecordReader { file, salt, limit, offset, buffer, buffer_offset: offset, payload: 0..0 }
     }
 
     /// Returns the position of the next record, or of the invalid one at which the reader stopped.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
     /// Continues at `offset`, which must not be before the last record read.
-    pub fn skip_to(&mut self, offset: u64) {
+    pub(crate) fn skip_to(&mut self, offset: u64) {
         if offset > self.buffer_offset + self.buffer.len() as u64 {
             self.buffer.clear();
             self.buffer_offset = offset;
@@ -190,7 +190,7 @@ impl RecordReader {
     }
 
     /// Reads the next record; `None` if it is invalid or the log ends.
-    pub fn step(&mut self) -> Result<Option<RecordHeader>, DiskError> {
+    pub(crate) fn step(&mut self) -> Result<Option<RecordHeader>, DiskError> {
         if !self.fill(RECORD_HEADER_LENGTH)? {
             return Ok(None);
         }
@@ -208,11 +208,11 @@ impl RecordReader {
     }
 
     /// Returns the payload of the last record read.
-    pub fn payload(&self) -> &[u8] {
+    pub(crate) fn payload(&self) -> &[u8] {
         &self.buffer[self.payload.clone()]
     }
 
-    pub fn into_file(self) -> Box<dyn DiskFile> {
+    pub(crate) fn into_file(self) -> Box<dyn DiskFile> {
         self.file
     }
 

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use znodefs::Zxid;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Segment {
+pub(crate) struct Segment {
     /// The file name, `log.<zxid of the first record in hexadecimal>`.
     pub name: String,
     /// The last transaction before the segment.
@@ -15,7 +15,7 @@ pub struct Segment {
 
 /// A consistent view of the durable log.
 #[derive(Clone, Debug, Default)]
-pub struct LogView {
+pub(crate) struct LogView {
     /// Oldest first. Only the last is written to.
     pub segments: Vec<Segment>,
     /// The last durable transaction; for an empty log, the one before its start.
@@ -26,38 +26,38 @@ pub struct LogView {
 
 /// The shared list of segments.
 #[derive(Clone, Debug, Default)]
-pub struct LogIndex(Arc<Mutex<LogView>>);
+pub(crate) struct LogIndex(Arc<Mutex<LogView>>);
 
 impl LogIndex {
-    pub fn view(&self) -> LogView {
+    pub(crate) fn view(&self) -> LogView {
         self.0.lock().clone()
     }
 
     /// Calls `act` under the lock; `act` must not do I/O.
-    pub fn with<T>(&self, act: impl FnOnce(&mut LogView) -> T) -> T {
+    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut LogView) -> T) -> T {
         act(&mut self.0.lock())
     }
 }
 
 impl LogView {
     /// Returns the last transaction before the log; all later ones are in it.
-    pub fn base(&self) -> Zxid {
+    pub(crate) fn base(&self) -> Zxid {
         self.segments.first().map_or(self.last, |segment| segment.previous)
     }
 
     /// Returns the last transaction of the segment at `position`.
-    pub fn last_of(&self, position: usize) -> Zxid {
+    pub(crate) fn last_of(&self, position: usize) -> Zxid {
         self.segments.get(position + 1).map_or(self.last, |next| next.previous)
     }
 }
 
 /// Returns the name of a segment from its first transaction.
-pub fn segment_name(first: Zxid) -> String {
+pub(crate) fn segment_name(first: Zxid) -> String {
     format!("log.{:x}", first.0)
 }
 
 /// Parses the first transaction from a segment's name; `None` for any other file.
-pub fn parse_segment_name(name: &str) -> Option<Zxid> {
+pub(crate) fn parse_segment_name(name: &str) -> Option<Zxid> {
     let digits = name.strip_prefix("log.")?;
     let zxid = u64::from_str_radix(digits, 16).ok()?;
     Some(Zxid(zxid as i64))

@@ -18,13 +18,13 @@ use super::small_file;
 use crate::persistence::StorageError;
 
 /// The file next to the log segments.
-pub const LOG_IDENTITY_NAME: &str = "log-identity";
+pub(crate) const LOG_IDENTITY_NAME: &str = "log-identity";
 /// The file next to the snapshots.
-pub const LOG_DIRECTORY_NAME: &str = "dataLogDir";
+pub(crate) const LOG_DIRECTORY_NAME: &str = "dataLogDir";
 
 /// The recorded location of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogLocation {
+pub(crate) struct LogLocation {
     /// Absolute path of the directory.
     pub directory: String,
     moves: u64,
@@ -46,7 +46,7 @@ fn absolute(disk: &dyn Disk) -> String {
 }
 
 /// Reads the recorded location of the log; `None` if it was always in the dataDir.
-pub fn read(data: &dyn Disk) -> Result<Option<LogLocation>, StorageError> {
+pub(crate) fn read(data: &dyn Disk) -> Result<Option<LogLocation>, StorageError> {
     let found = small_file::read(data, LOG_DIRECTORY_NAME, FileKind::Identity, None);
     let Some((header, payload)) = found.map_err(EpochError::from)? else { return Ok(None) };
     let payload: LocationPayload = codec::decode(&payload).map_err(|source| {
@@ -72,7 +72,7 @@ fn newest_segment(disk: &dyn Disk) -> Result<Option<Zxid>, DiskError> {
 
 /// Checks that `log` contains the log of the dataDir `data`, or that no log exists yet. Read-only;
 /// the directories may not exist.
-pub fn check(data: &dyn Disk, log: &dyn Disk) -> Result<(), StorageError> {
+pub(crate) fn check(data: &dyn Disk, log: &dyn Disk) -> Result<(), StorageError> {
     let path = |disk: &dyn Disk| disk.path().display().to_string();
     let elsewhere = |last: String| match last == absolute(log) {
         true => Err(StorageError::LogNotThere { data: path(data), log: path(log) }),
@@ -104,7 +104,7 @@ pub fn check(data: &dyn Disk, log: &dyn Disk) -> Result<(), StorageError> {
 }
 
 /// Durably records that the log is in `log`. Call it after [`check`].
-pub fn record(data: &dyn Disk, log: &dyn Disk, id: EnsembleId) -> Result<(), StorageError> {
+pub(crate) fn record(data: &dyn Disk, log: &dyn Disk, id: EnsembleId) -> Result<(), StorageError> {
     let (location, moves) = (read(data)?, read_moves(log)?);
     let directory = absolute(log);
     let moves = match (&location, moves) {

@@ -100,7 +100,7 @@ pub struct LogStatistics {
 }
 
 /// Work that must start only after everything queued before it is durable.
-pub type BarrierWork = Box<dyn FnOnce() -> Result<(), LogThreadError> + Send>;
+pub(crate) type BarrierWork = Box<dyn FnOnce() -> Result<(), LogThreadError> + Send>;
 
 enum LogCommand {
     Barrier(BarrierWork),
@@ -120,7 +120,7 @@ struct CommandQueue {
 
 /// Called on the log thread with each event, and with whether the log has no more work. Must not
 /// block.
-pub type OnLogEvent = Box<dyn Fn(LogEvent, bool) + Send>;
+pub(crate) type OnLogEvent = Box<dyn Fn(LogEvent, bool) + Send>;
 
 /// Sends requests to the log thread. Cheap to clone; no method blocks.
 #[derive(Clone)]

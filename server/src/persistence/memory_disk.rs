@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use super::disk::{Disk, DiskError, DiskFile, DiskOperation};
 
 /// Length of the sectors that the disk writes atomically, in bytes.
-pub const SECTOR_LENGTH: usize = 512;
+pub(crate) const SECTOR_LENGTH: usize = 512;
 
 /// A disk in memory; clones share it.
 #[derive(Clone)]

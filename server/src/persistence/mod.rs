@@ -7,19 +7,19 @@
 
 pub(crate) mod committed_file;
 pub(crate) mod directories;
-pub mod disk;
+pub(crate) mod disk;
 pub(crate) mod epoch_file;
 pub(crate) mod file_disk;
-pub mod file_header;
+pub(crate) mod file_header;
 pub(crate) mod imported_sessions_file;
 mod log_error;
 pub(crate) mod log_format;
 pub(crate) mod log_index;
 pub(crate) mod log_location;
 mod log_reader;
-pub mod log_thread;
+pub(crate) mod log_thread;
 #[cfg(any(test, feature = "harness"))]
-pub mod memory_disk;
+pub(crate) mod memory_disk;
 mod purge;
 pub(crate) mod small_file;
 pub(crate) mod snapshot;
@@ -38,12 +38,12 @@ pub(crate) use log_error::LogError;
 pub(crate) use log_reader::LogReader;
 pub(crate) use log_thread::{LogEvent, LogHandle, LogStatistics, LogThread, LogWorker};
 #[cfg(test)]
-pub use memory_disk::MemoryDisk;
+pub(crate) use memory_disk::MemoryDisk;
 pub(crate) use purge::purge;
 pub(crate) use snapshot::{SnapshotError, SnapshotInfo, SnapshotReader};
 pub(crate) use snapshot_files::{SnapshotFiles, SnapshotWriter};
 pub use storage::{Storage, StorageOptions, StorageParts};
-pub use storage_error::StorageError;
+pub(crate) use storage_error::StorageError;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use super::snapshot_files::SnapshotFiles;
 
 /// The number of files removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Purged {
+pub(crate) struct Purged {
     pub snapshots: usize,
     pub segments: usize,
 }
@@ -20,7 +20,7 @@ pub struct Purged {
 /// background thread.
 ///
 /// After an error the remaining files are still consistent.
-pub fn purge(
+pub(crate) fn purge(
     snapshots: &SnapshotFiles,
     log: &LogReader,
     keep: usize,

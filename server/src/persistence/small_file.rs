@@ -25,7 +25,7 @@ pub enum SmallFileError {
 }
 
 /// Replaces the file `name` atomically and durably.
-pub fn replace(
+pub(crate) fn replace(
     disk: &dyn Disk,
     name: &str,
     header: &FileHeader,
@@ -45,7 +45,7 @@ pub fn replace(
 }
 
 /// Reads the file `name`; `None` if it does not exist.
-pub fn read(
+pub(crate) fn read(
     disk: &dyn Disk,
     name: &str,
     kind: FileKind,

@@ -36,7 +36,7 @@ pub(super) const FLAG_INSTALLED: u32 = 1;
 pub(super) const CHUNK_LENGTH: usize = 1 << 20;
 
 /// Maximum length of a block in bytes.
-pub const BLOCK_LENGTH_MAX: usize = 64 << 20;
+pub(crate) const BLOCK_LENGTH_MAX: usize = 64 << 20;
 
 /// An error when reading or writing a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -72,12 +72,12 @@ pub struct SnapshotInfo {
     pub length: u64,
 }
 
-pub fn snapshot_name(zxid: Zxid) -> String {
+pub(crate) fn snapshot_name(zxid: Zxid) -> String {
     format!("snapshot.{:x}", zxid.0)
 }
 
 /// Parses the zxid from a snapshot's name; `None` for any other file.
-pub fn parse_snapshot_name(name: &str) -> Option<Zxid> {
+pub(crate) fn parse_snapshot_name(name: &str) -> Option<Zxid> {
     let digits = name.strip_prefix("snapshot.")?;
     Some(Zxid(u64::from_str_radix(digits, 16).ok()? as i64))
 }

@@ -14,7 +14,7 @@ use super::file_header::EnsembleId;
 use super::log_reader::LogReader;
 use super::snapshot::{SnapshotError, SnapshotInfo, SnapshotReader, parse_snapshot_name};
 use writer::SnapshotSource;
-pub use writer::SnapshotWriter;
+pub(crate) use writer::SnapshotWriter;
 
 /// The snapshots in a directory; cheap to clone.
 #[derive(Clone)]

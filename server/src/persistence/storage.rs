@@ -53,7 +53,7 @@ impl StorageOptions {
 }
 
 /// An error of a callback that restores or replays.
-pub type CallerError = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type CallerError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The open files of a replica.
 pub struct Storage {
@@ -255,7 +255,7 @@ impl Storage {
 }
 
 /// Like [`Storage::restore`], for a running replica that rebuilds its tree.
-pub fn restore<T>(
+pub(crate) fn restore<T>(
     snapshots: &SnapshotFiles,
     log: &LogReader,
     mut load: impl FnMut(&mut SnapshotReader) -> Result<T, CallerError>,
@@ -289,7 +289,7 @@ pub fn restore<T>(
 }
 
 /// Like [`Storage::replay_after`], for a running replica that rebuilds its tree.
-pub fn replay_after(
+pub(crate) fn replay_after(
     log: &LogReader,
     zxid: Zxid,
     mut apply: impl FnMut(Zxid, &[u8]) -> Result<(), CallerError>,

@@ -8,10 +8,10 @@ use znodefs_core::request_processor::SavedWriteTimes;
 use crate::persistence::file_header::{FileHeader, FileKind};
 use crate::persistence::{Disk, EnsembleId, EpochError, StorageError, small_file};
 
-pub const WRITE_TIMES_NAME: &str = "writeTimes";
+pub(crate) const WRITE_TIMES_NAME: &str = "writeTimes";
 
 /// Replaces the file atomically.
-pub fn write(
+pub(crate) fn write(
     disk: &dyn Disk,
     ensemble_id: EnsembleId,
     times: &SavedWriteTimes,
@@ -27,7 +27,7 @@ pub fn write(
 }
 
 /// Reads the file. Returns `None` if it is missing or invalid; all TTLs start over then.
-pub fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<SavedWriteTimes> {
+pub(crate) fn read(disk: &dyn Disk, ensemble_id: EnsembleId) -> Option<SavedWriteTimes> {
     let found = small_file::read(disk, WRITE_TIMES_NAME, FileKind::Identity, Some(ensemble_id));
     let times = match found {
         Ok(found) => codec::decode(&found?.1).map_err(|error| error.to_string()),

@@ -40,12 +40,17 @@ struct Operation<'a> {
 }
 
 impl AuditTrail {
-    pub fn new(log: Arc<AuditLog>) -> AuditTrail {
+    pub(crate) fn new(log: Arc<AuditLog>) -> AuditTrail {
         AuditTrail { log, pending: HashMap::new() }
     }
 
     /// Adds a request whose transaction will follow.
-    pub fn add(&mut self, connection: &Connection, session_id: SessionId, request: &WriteRequest) {
+    pub(crate) fn add(
+        &mut self,
+        connection: &Connection,
+        session_id: SessionId,
+        request: &WriteRequest,
+    ) {
         if request.op_code != OpCode::CloseSession {
             let pending = Pending::new(connection, session_id, request);
             self.pending.entry(connection.id).or_default().push_back(pending);
@@ -53,7 +58,7 @@ impl AuditTrail {
     }
 
     /// Records a request that fails without a transaction.
-    pub fn refused(
+    pub(crate) fn refused(
         &self,
         connection: &Connection,
         session_id: SessionId,
@@ -64,7 +69,7 @@ impl AuditTrail {
     }
 
     /// Records a transaction of one of this replica's clients.
-    pub fn applied(&mut self, txn: &Txn, applied: &Applied) {
+    pub(crate) fn applied(&mut self, txn: &Txn, applied: &Applied) {
         let connection = ConnectionId(txn.origin.connection);
         match &txn.body {
             TxnBody::CloseSession { ephemerals } => return self.session_ended(txn, ephemerals),
@@ -99,7 +104,7 @@ impl AuditTrail {
     }
 
     /// Leader: records a transaction that no client requested.
-    pub fn applied_own(&self, txn: &Txn) {
+    pub(crate) fn applied_own(&self, txn: &Txn) {
         match &txn.body {
             TxnBody::CloseSession { ephemerals } => self.session_ended(txn, ephemerals),
             TxnBody::Change(TxnChange::Delete { path }) => self.log.write_own(AuditEntry {
@@ -125,7 +130,7 @@ impl AuditTrail {
     }
 
     /// Records that the outcome of all pending requests is unknown.
-    pub fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         let mut pending: Vec<_> = self.pending.drain().collect();
         pending.sort_unstable_by_key(|(connection, _)| *connection);
         for pending in pending.into_iter().flat_map(|(_, queue)| queue) {

@@ -26,13 +26,13 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl ForwardedRequest {
-    pub fn encode(&self) -> Result<Bytes, CodecError> {
+    pub(crate) fn encode(&self) -> Result<Bytes, CodecError> {
         let mut bytes = Vec::with_capacity(64 + self.body.len());
         codec::encode_into(self, &mut bytes)?;
         Ok(bytes.into())
     }
 
-    pub fn decode(payload: &[u8]) -> Result<ForwardedRequest, CodecError> {
+    pub(crate) fn decode(payload: &[u8]) -> Result<ForwardedRequest, CodecError> {
         codec::decode(payload)
     }
 }
@@ -54,7 +54,7 @@ struct Known {
 impl ForwardedIdentities {
     /// Returns the identities for a request, or `None` if the learner has not sent any for this
     /// connection. Remembers them for later requests if the session is open.
-    pub fn resolve(
+    pub(crate) fn resolve(
         &mut self,
         server: u8,
         request: &ForwardedRequest,
@@ -73,11 +73,11 @@ impl ForwardedIdentities {
         Some(identities.clone())
     }
 
-    pub fn remove(&mut self, session_id: SessionId) {
+    pub(crate) fn remove(&mut self, session_id: SessionId) {
         self.sessions.remove(&session_id);
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.sessions.clear();
     }
 }

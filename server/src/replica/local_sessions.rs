@@ -27,12 +27,12 @@ pub(super) struct LocalSessions {
 }
 
 impl LocalSessions {
-    pub fn new(tick_ms: u64) -> LocalSessions {
+    pub(crate) fn new(tick_ms: u64) -> LocalSessions {
         LocalSessions { open: SessionTracker::new(tick_ms), upgrading: HashMap::new() }
     }
 
     /// Renews all sessions after an election. Those whose transaction was lost are local again.
-    pub fn resume(&mut self, tree: &DataTree, now_ms: u64) {
+    pub(crate) fn resume(&mut self, tree: &DataTree, now_ms: u64) {
         for (session_id, (timeout_ms, since_ms)) in self.upgrading.drain() {
             // After its timeout, a session may be missing because it expired before a snapshot.
             if tree.session_timeout_ms(session_id).is_none() && now_ms < since_ms + timeout_ms {
@@ -42,12 +42,12 @@ impl LocalSessions {
         self.open.restart_all(now_ms);
     }
 
-    pub fn contains(&self, session_id: SessionId) -> bool {
+    pub(crate) fn contains(&self, session_id: SessionId) -> bool {
         self.open.contains(session_id) || self.upgrading.contains_key(&session_id)
     }
 
     /// Removes a session that has ended or belongs to the ensemble now.
-    pub fn remove(&mut self, session_id: SessionId) {
+    pub(crate) fn remove(&mut self, session_id: SessionId) {
         self.open.remove(session_id);
         self.upgrading.remove(&session_id);
     }

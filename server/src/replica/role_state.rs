@@ -79,7 +79,7 @@ struct Rejecting {
 const NO_SESSION: &str = "session expired or unknown";
 
 impl RoleState {
-    pub fn new() -> RoleState {
+    pub(crate) fn new() -> RoleState {
         RoleState {
             role: ServingRole::NotServing,
             submitted: SubmittedRequests::default(),

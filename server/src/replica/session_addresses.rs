@@ -15,18 +15,18 @@ pub(super) struct SessionAddresses {
 
 impl SessionAddresses {
     /// Returns the number of open sessions of an address.
-    pub fn count(&self, address: IpAddr) -> usize {
+    pub(crate) fn count(&self, address: IpAddr) -> usize {
         self.counts.get(&address).copied().unwrap_or_default()
     }
 
-    pub fn add(&mut self, session_id: SessionId, address: IpAddr) {
+    pub(crate) fn add(&mut self, session_id: SessionId, address: IpAddr) {
         if self.addresses.insert(session_id, address).is_none() {
             *self.counts.entry(address).or_default() += 1;
         }
     }
 
     /// Removes an ended session.
-    pub fn remove(&mut self, session_id: SessionId) {
+    pub(crate) fn remove(&mut self, session_id: SessionId) {
         let Some(address) = self.addresses.remove(&session_id) else { return };
         if let Some(count) = self.counts.get_mut(&address) {
             *count -= 1;
@@ -37,7 +37,7 @@ impl SessionAddresses {
     }
 
     /// Removes all sessions that are no longer open.
-    pub fn retain(&mut self, is_open: impl Fn(SessionId) -> bool) {
+    pub(crate) fn retain(&mut self, is_open: impl Fn(SessionId) -> bool) {
         let ended: Vec<SessionId> =
             self.addresses.keys().copied().filter(|session_id| !is_open(*session_id)).collect();
         ended.into_iter().for_each(|session_id| self.remove(session_id));

@@ -21,20 +21,20 @@ pub(super) struct SnapshotPace {
 }
 
 impl SnapshotPace {
-    pub fn new(seed: u64) -> SnapshotPace {
+    pub(crate) fn new(seed: u64) -> SnapshotPace {
         let (txns_due, bytes_due) = (u64::MAX, u64::MAX);
         let (txns, bytes, running, begun_us) = (0, 0, false, 0);
         let random = fastrand::Rng::with_seed(seed);
         SnapshotPace { txns, bytes, txns_due, bytes_due, running, begun_us, random }
     }
 
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.txns >= self.txns_due || self.bytes >= self.bytes_due
     }
 
     /// Resets the counters when a snapshot begins. The next one is due at a random point in the
     /// second half of each limit, so that replicas do not write snapshots at the same time.
-    pub fn begin(&mut self, config: &ServerConfig, tree_size: u64) {
+    pub(crate) fn begin(&mut self, config: &ServerConfig, tree_size: u64) {
         self.txns = 0;
         self.bytes = 0;
         self.txns_due = match config.snapshot_txns {

@@ -146,7 +146,7 @@ impl Drop for SnapshotTask {
 
 /// Removes old snapshots and the log files that only they need. Logs errors, since the next call
 /// retries.
-pub fn purge_old(snapshots: &SnapshotFiles, log: &LogReader, snapshots_kept: usize) {
+pub(crate) fn purge_old(snapshots: &SnapshotFiles, log: &LogReader, snapshots_kept: usize) {
     if let Err(error) = purge(snapshots, log, snapshots_kept) {
         warn!(%error, "cannot remove old snapshots and logs");
     }

@@ -25,7 +25,7 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub fn of(connection: &Arc<Connection>, request: &WriteRequest) -> Origin {
+    pub(crate) fn of(connection: &Arc<Connection>, request: &WriteRequest) -> Origin {
         Origin {
             connection: Arc::clone(connection),
             xid: request.request.xid,
@@ -99,12 +99,17 @@ pub(super) struct SubmittedRequests {
 
 impl SubmittedRequests {
     /// Appends a request to the queue of a connection.
-    pub fn push(&mut self, connection: ConnectionId, submission: Submission) {
+    pub(crate) fn push(&mut self, connection: ConnectionId, submission: Submission) {
         self.queues.entry(connection).or_default().submissions.push_back(submission);
     }
 
     /// Appends a `sync` to the queue of a connection and returns its token.
-    pub fn push_sync(&mut self, connection: ConnectionId, origin: Origin, record: Bytes) -> u64 {
+    pub(crate) fn push_sync(
+        &mut self,
+        connection: ConnectionId,
+        origin: Origin,
+        record: Bytes,
+    ) -> u64 {
         let queue = self.queues.entry(connection).or_default();
         queue.submissions.push_back(Submission::Sync { origin, record, confirmed: false });
         queue.syncs = true;
@@ -115,7 +120,7 @@ impl SubmittedRequests {
 
     /// Returns the identities to send with the next request of a connection, or `None` if the
     /// leader already knows them.
-    pub fn identities_to_send(
+    pub(crate) fn identities_to_send(
         &mut self,
         connection: ConnectionId,
         identities: &Identities,
@@ -128,18 +133,18 @@ impl SubmittedRequests {
         Some(Arc::clone(identities))
     }
 
-    pub fn next_token(&mut self) -> u64 {
+    pub(crate) fn next_token(&mut self) -> u64 {
         self.last_token += 1;
         self.last_token
     }
 
     /// Returns whether the next request of a connection must wait for a `sync`.
-    pub fn is_held(&self, connection: ConnectionId) -> bool {
+    pub(crate) fn is_held(&self, connection: ConnectionId) -> bool {
         self.queues.get(&connection).is_some_and(|queue| queue.syncs)
     }
 
     /// Marks a `sync` as completed and returns its connection.
-    pub fn confirm(&mut self, token: u64) -> Option<ConnectionId> {
+    pub(crate) fn confirm(&mut self, token: u64) -> Option<ConnectionId> {
         let connection = self.syncs.remove(&token)?;
         let queue = self.queues.get_mut(&connection)?;
         for submission in &mut queue.submissions {
@@ -152,7 +157,11 @@ impl SubmittedRequests {
 
     /// Takes the client that waits for the transaction of request `xid`, or 0 for a new session.
     /// Returns `None` if this is not the next request of the connection.
-    pub fn take_write(&mut self, connection: ConnectionId, xid: i32) -> Option<WaitingClient> {
+    pub(crate) fn take_write(
+        &mut self,
+        connection: ConnectionId,
+        xid: i32,
+    ) -> Option<WaitingClient> {
         let queue = self.queues.get_mut(&connection)?;
         let submission = queue.submissions.pop_front_if(|submission| match submission {
             Submission::Write(WaitingClient::ForTxn(origin)) => origin.xid == xid,
@@ -166,7 +175,7 @@ impl SubmittedRequests {
     }
 
     /// Takes the next request of a connection that can be answered without a transaction.
-    pub fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
+    pub(crate) fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
         let queue = self.queues.get_mut(&connection)?;
         let submission = queue.submissions.pop_front_if(|submission| match submission {
             Submission::Sync { confirmed, .. } => *confirmed,
@@ -185,7 +194,7 @@ impl SubmittedRequests {
     }
 
     /// Takes the requests that waited for an answered `sync`.
-    pub fn take_held(&mut self, connection: ConnectionId) -> Vec<WriteRequest> {
+    pub(crate) fn take_held(&mut self, connection: ConnectionId) -> Vec<WriteRequest> {
         let Some(queue) = self.queues.get_mut(&connection) else { return Vec::new() };
         let mut held = Vec::new();
         while !queue.syncs && matches!(queue.submissions.front(), Some(Submission::Held(_))) {
@@ -198,7 +207,7 @@ impl SubmittedRequests {
 
     /// Refuses everything that waits: the disk is full. Returns the connections that can be
     /// answered now, in order, and those that get no session.
-    pub fn refuse_all(&mut self) -> (Vec<ConnectionId>, Vec<Arc<Connection>>) {
+    pub(crate) fn refuse_all(&mut self) -> (Vec<ConnectionId>, Vec<Arc<Connection>>) {
         let mut without_session = Vec::new();
         self.syncs.clear();
         for queue in self.queues.values_mut() {
@@ -229,12 +238,12 @@ impl SubmittedRequests {
     }
 
     /// Removes a connection and returns the number of its pending requests.
-    pub fn remove(&mut self, connection: ConnectionId) -> usize {
+    pub(crate) fn remove(&mut self, connection: ConnectionId) -> usize {
         self.queues.remove(&connection).map_or(0, |queue| queue.requests())
     }
 
     /// Removes all connections and returns the number of pending requests.
-    pub fn clear(&mut self) -> usize {
+    pub(crate) fn clear(&mut self) -> usize {
         self.syncs.clear();
         self.queues.drain().map(|(_, queue)| queue.requests()).sum()
     }

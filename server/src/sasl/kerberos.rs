@@ -28,7 +28,7 @@ pub(super) struct KerberosService {
 
 impl KerberosService {
     /// Loads the key of a principal, such as `zookeeper/host.example@EXAMPLE.COM`.
-    pub fn load(keytab: &Path, principal: &str) -> Result<KerberosService, String> {
+    pub(crate) fn load(keytab: &Path, principal: &str) -> Result<KerberosService, String> {
         // The library does not check who can read it.
         open_private(keytab).map_err(|reason| format!("keytab {}: {reason}", keytab.display()))?;
         let name =
@@ -52,7 +52,7 @@ impl KerberosService {
     }
 
     /// Begins the exchange of a connection.
-    pub fn begin(&self) -> KerberosExchange {
+    pub(crate) fn begin(&self) -> KerberosExchange {
         KerberosExchange {
             context: ServerCtx::new(Some(self.key.clone())),
             realm: self.realm.clone(),
@@ -89,7 +89,7 @@ pub(crate) enum KerberosAnswer {
 
 impl KerberosExchange {
     /// Takes the next token of the client.
-    pub fn take(&mut self, token: &[u8]) -> Result<KerberosAnswer, String> {
+    pub(crate) fn take(&mut self, token: &[u8]) -> Result<KerberosAnswer, String> {
         let failed = |error: libgssapi::error::Error| error.to_string();
         match self.step {
             KerberosStep::Ticket => {

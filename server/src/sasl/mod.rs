@@ -240,7 +240,7 @@ pub(crate) enum SaslRejection {
 
 impl SaslExchange {
     /// Takes the next token of a client.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         users: &SaslUsers,
         connection: ConnectionId,

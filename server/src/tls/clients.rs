@@ -108,12 +108,12 @@ fn warn_of_expiry(key_store: &StoreFile, chain: &[CertificateDer<'_>]) {
 
 /// Returns the subject of a verified certificate, which is the client's identity; `None` without
 /// one.
-pub fn identity(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn identity(certificate: &CertificateDer<'_>) -> Option<String> {
     subject_of(certificate).filter(|subject| !subject.is_empty())
 }
 
 /// Describes a failed handshake with a client; `None` if TLS did not cause it.
-pub fn describe(error: &std::io::Error) -> Option<String> {
+pub(crate) fn describe(error: &std::io::Error) -> Option<String> {
     Some(match errors::of(error)? {
         Error::NoCertificatesPresented => {
             "the client sent no certificate (ssl.clientAuth=none would admit it)".into()

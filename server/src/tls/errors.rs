@@ -10,7 +10,7 @@ const MIXED_KEYS: &str = "one side has a certificate (sslQuorum), the other a se
                           (quorum.secretFile): configure the same on both";
 
 /// Describes an error if TLS caused it.
-pub fn describe(error: &io::Error) -> Option<String> {
+pub(crate) fn describe(error: &io::Error) -> Option<String> {
     errors::of(error).map(describe_tls)
 }
 

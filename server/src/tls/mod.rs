@@ -2,11 +2,11 @@
 //! and checks the files before the replica starts, and reloads changed certificates. `link` and
 //! `net` make the connections.
 
-pub mod clients;
-pub mod errors;
+pub(crate) mod clients;
+pub(crate) mod errors;
 mod secret;
 mod subject;
-pub mod verify;
+pub(crate) mod verify;
 mod version_one;
 
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::config::tls::{QuorumCertificates, QuorumKeys, QuorumTlsConfig};
 use crate::reload::{Reloaded, Watched};
 use verify::PeerVerifier;
-pub use znodefs::tls::TlsError;
+pub(crate) use znodefs::tls::TlsError;
 use znodefs::tls::describe_own as describe_unusable;
 use znodefs::tls::store::{Credentials, authorities, credentials};
 
 /// TLS between replicas with mutual authentication.
-pub struct QuorumTls {
+pub(crate) struct QuorumTls {
     /// Whether to dial other replicas with TLS.
     pub dials: bool,
     /// Whether to accept replicas without TLS.
@@ -36,7 +36,7 @@ pub struct QuorumTls {
 }
 
 /// The configurations for both directions.
-pub struct Ends {
+pub(crate) struct Ends {
     /// For incoming connections.
     pub acceptor: TlsAcceptor,
     /// For outgoing connections.
@@ -51,7 +51,7 @@ impl std::fmt::Debug for QuorumTls {
 
 impl QuorumTls {
     /// Loads the files, and watches them if configured. Must be called inside a tokio runtime.
-    pub fn load(config: &QuorumTlsConfig) -> Result<Arc<QuorumTls>, TlsError> {
+    pub(crate) fn load(config: &QuorumTlsConfig) -> Result<Arc<QuorumTls>, TlsError> {
         let watched = match &config.keys {
             QuorumKeys::Certificates(files) if files.reload => Some(Watched {
                 paths: vec![files.key_store.path.clone(), files.trust_store.path.clone()],
@@ -71,18 +71,18 @@ impl QuorumTls {
 
     /// Whether to dial a peer again without TLS if it rejects TLS: only while a secret is being
     /// introduced.
-    pub fn falls_back_to_plaintext(&self) -> bool {
+    pub(crate) fn falls_back_to_plaintext(&self) -> bool {
         self.accepts_plaintext && matches!(self.keys, QuorumKeys::Secret(_))
     }
 
     /// Whether to verify the certificate of an incoming connection against the host of the peer's
     /// `server.N` line. Impossible with a shared secret.
-    pub fn verifies_dialler(&self) -> bool {
+    pub(crate) fn verifies_dialler(&self) -> bool {
         matches!(&self.keys, QuorumKeys::Certificates(files) if files.verify_dialler)
     }
 
     /// Returns the configurations for new connections.
-    pub fn ends(&self) -> Arc<Ends> {
+    pub(crate) fn ends(&self) -> Arc<Ends> {
         self.ends.current()
     }
 

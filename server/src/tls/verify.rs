@@ -16,7 +16,7 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use znodefs::tls::errors;
 
 /// Parses the host of `HOST:PORT` as the name in a certificate.
-pub fn host_of(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+pub(crate) fn host_of(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_string())
@@ -24,7 +24,10 @@ pub fn host_of(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError
 
 /// Checks that a certificate is for the host of one of `addresses`, each `HOST:PORT`. The error
 /// lists the hosts in the certificate.
-pub fn is_for_any(certificate: &CertificateDer<'_>, addresses: &[String]) -> Result<(), String> {
+pub(crate) fn is_for_any(
+    certificate: &CertificateDer<'_>,
+    addresses: &[String],
+) -> Result<(), String> {
     let certificate =
         ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
     let mut names = "an unknown host".to_string();

@@ -33,7 +33,7 @@ pub(super) struct VersionOne<'a> {
 
 impl<'a> VersionOne<'a> {
     /// Returns `None` for other versions and malformed certificates.
-    pub fn parse(certificate: &'a [u8]) -> Option<VersionOne<'a>> {
+    pub(crate) fn parse(certificate: &'a [u8]) -> Option<VersionOne<'a>> {
         let [signed, outer_algorithm, signature] = <[AnyRef<'_>; 3]>::from_der(certificate).ok()?;
         // Later versions have more fields.
         let [serial, algorithm, issuer, validity, _subject, public_key] =
@@ -53,7 +53,7 @@ impl<'a> VersionOne<'a> {
     }
 
     /// Checks the validity, then the signature.
-    pub fn verify(
+    pub(crate) fn verify(
         &self,
         roots: &RootCertStore,
         now: UnixTime,

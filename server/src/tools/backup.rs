@@ -35,7 +35,7 @@ const ATTEMPTS: usize = 5;
 
 /// Arguments of `znoded backup`.
 #[derive(Debug, Args)]
-pub struct BackupArguments {
+pub(crate) struct BackupArguments {
     /// The dataDir or zoo.cfg of a replica, running or not, or the admin server of a running one as
     /// http://HOST:PORT
     #[arg(value_name = "DIR|URL")]
@@ -55,7 +55,7 @@ pub struct BackupArguments {
 
 /// Arguments of `znoded restore`.
 #[derive(Debug, Args)]
-pub struct RestoreArguments {
+pub(crate) struct RestoreArguments {
     /// A backup, or a snapshot file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -110,7 +110,7 @@ pub(crate) struct Backup {
 }
 
 /// Runs `znoded backup`.
-pub fn run_backup(arguments: &BackupArguments) -> Result<(), ToolError> {
+pub(crate) fn run_backup(arguments: &BackupArguments) -> Result<(), ToolError> {
     let file = &arguments.file;
     refuse_existing(file)?;
     let backup = if download::is_url(&arguments.path) {
@@ -257,7 +257,7 @@ fn load(file: &Path) -> Result<(SnapshotInfo, DataTree), ToolError> {
 }
 
 /// Runs `znoded restore`.
-pub fn run_restore(arguments: &RestoreArguments) -> Result<(), ToolError> {
+pub(crate) fn run_restore(arguments: &RestoreArguments) -> Result<(), ToolError> {
     let (info, mut tree) = load(&arguments.file)?;
     if info.newest > info.zxid {
         return Err(ToolError::Failed(format!(

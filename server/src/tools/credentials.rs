@@ -10,7 +10,7 @@ use super::error::ToolError;
 
 /// Arguments for credentials, shared by the tools.
 #[derive(Debug, Default, Args)]
-pub struct CredentialArguments {
+pub(crate) struct CredentialArguments {
     /// Authenticate to a running ensemble, for example with digest:user:password (visible to other
     /// users of this machine; prefer --credentials)
     #[arg(long = "auth", value_name = "SCHEME:CREDENTIAL")]
@@ -23,7 +23,7 @@ pub struct CredentialArguments {
 
 impl CredentialArguments {
     /// Returns all credentials, those of the file last.
-    pub fn all(&self) -> Result<Vec<(String, Bytes)>, ToolError> {
+    pub(crate) fn all(&self) -> Result<Vec<(String, Bytes)>, ToolError> {
         let mut all = self.auth.clone();
         if let Some(path) = &self.credentials {
             let read = Credential::read_file(path);
@@ -33,7 +33,7 @@ impl CredentialArguments {
     }
 
     /// Returns the first `user:password` of the scheme `digest`.
-    pub fn digest(&self) -> Result<Bytes, ToolError> {
+    pub(crate) fn digest(&self) -> Result<Bytes, ToolError> {
         let digest = self.all()?.into_iter().find(|(scheme, _)| scheme == "digest");
         digest.map(|(_, credential)| credential).ok_or_else(|| {
             let reason = "the admin server requires authentication: add --credentials FILE with a line digest:USER:PASSWORD";

@@ -11,7 +11,7 @@ use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 
 /// Returns the paths that a transaction changes.
-pub fn changed_paths(txn: &Txn) -> Vec<&str> {
+pub(crate) fn changed_paths(txn: &Txn) -> Vec<&str> {
     match &txn.body {
         TxnBody::CloseSession { ephemerals } => ephemerals.iter().map(String::as_str).collect(),
         TxnBody::Change(change) => changed_path(change).into_iter().collect(),
@@ -32,13 +32,13 @@ fn changed_path(change: &TxnChange) -> Option<&str> {
 }
 
 /// Whether `path` is `prefix` or a descendant of it.
-pub fn is_below(path: &str, prefix: &str) -> bool {
+pub(crate) fn is_below(path: &str, prefix: &str) -> bool {
     let prefix = prefix.trim_end_matches('/');
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Formats a transaction as one line.
-pub fn text(txn: &Txn, with_data: bool) -> String {
+pub(crate) fn text(txn: &Txn, with_data: bool) -> String {
     let mut line = format!("{}  {}", txn.zxid, format_time(txn.time_ms));
     // Writing to a string cannot fail.
     if txn.session_id.0 != 0 {
@@ -97,7 +97,7 @@ fn change_text(change: &TxnChange, with_data: bool) -> String {
 }
 
 /// Formats a value, or only its length.
-pub fn data_text(data: Option<&[u8]>, with_data: bool) -> String {
+pub(crate) fn data_text(data: Option<&[u8]>, with_data: bool) -> String {
     match data {
         None => "null".to_owned(),
         Some(data) if with_data => match std::str::from_utf8(data) {
@@ -121,7 +121,7 @@ fn error_name(code: i32) -> String {
 }
 
 /// Formats a transaction as JSON.
-pub fn json(txn: &Txn, with_data: bool) -> Value {
+pub(crate) fn json(txn: &Txn, with_data: bool) -> Value {
     let mut value = json!({
         "kind": "txn",
         "zxid": txn.zxid.to_string(),
@@ -135,7 +135,7 @@ pub fn json(txn: &Txn, with_data: bool) -> Value {
 }
 
 /// Adds the fields of one object to another.
-pub fn merge(into: &mut Value, from: Value) {
+pub(crate) fn merge(into: &mut Value, from: Value) {
     if let (Value::Object(into), Value::Object(from)) = (into, from) {
         into.extend(from);
     }
@@ -186,7 +186,7 @@ fn change_json(change: &TxnChange, with_data: bool) -> Value {
 }
 
 /// Returns the fields for a znode's kind, decoded from its stored owner.
-pub fn owner_json(stored: i64) -> Value {
+pub(crate) fn owner_json(stored: i64) -> Value {
     match OwnerKind::from_stored(stored) {
         OwnerKind::Persistent => json!({}),
         OwnerKind::Ephemeral(session) => json!({"ephemeral_owner": session.to_string()}),
@@ -196,7 +196,7 @@ pub fn owner_json(stored: i64) -> Value {
 }
 
 /// Returns the fields for a value: its length and, if requested, the value.
-pub fn data_json(data: Option<&[u8]>, with_data: bool) -> Value {
+pub(crate) fn data_json(data: Option<&[u8]>, with_data: bool) -> Value {
     let mut value = json!({"data_length": data.map(<[u8]>::len)});
     if let Some(data) = data
         && with_data

@@ -23,12 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const ERROR_LENGTH_MAX: usize = 4 << 10;
 
 /// Whether the source of a backup is an admin server.
-pub fn is_url(source: &Path) -> bool {
+pub(crate) fn is_url(source: &Path) -> bool {
     source.to_string_lossy().starts_with("http://")
 }
 
 /// Downloads a backup from `source`, `http://HOST:PORT`, to a new file.
-pub fn download(source: &str, credential: &[u8], file: &Path) -> Result<(), ToolError> {
+pub(crate) fn download(source: &str, credential: &[u8], file: &Path) -> Result<(), ToolError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

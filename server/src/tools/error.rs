@@ -36,7 +36,7 @@ impl ToolError {
     }
 }
 
-pub fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
+pub(crate) fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
     ToolError::Failed(format!("cannot write {}: {error}", file.display()))
 }
 

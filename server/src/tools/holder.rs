@@ -8,7 +8,7 @@ use crate::persistence::file_disk::LOCK_NAME;
 
 /// Returns the process ID that holds the lock of a replica's directory, if visible to this user.
 /// Reads `/proc/locks`: taking the lock to test it could keep a replica from starting.
-pub fn holder(directory: &Path) -> Option<String> {
+pub(crate) fn holder(directory: &Path) -> Option<String> {
     let lock = directory.join(LOCK_NAME);
     let inode = fs::metadata(&lock).ok()?.ino().to_string();
     let pid = fs::read_to_string(&lock).ok()?;

@@ -32,7 +32,7 @@ const ATTEMPTS_WHILE_IN_USE: usize = 3;
 
 /// Arguments of `znoded inspect`.
 #[derive(Debug, Args)]
-pub struct InspectArguments {
+pub(crate) struct InspectArguments {
     /// Data directories, zoo.cfg files, log files, snapshots or backups, also of Apache ZooKeeper
     #[arg(value_name = "DIR|FILE", required = true)]
     paths: Vec<PathBuf>,
@@ -95,7 +95,7 @@ fn parse_zxid(text: &str) -> Result<Zxid, String> {
 }
 
 /// Runs `znoded inspect`.
-pub fn run(arguments: &InspectArguments) -> Result<(), ToolError> {
+pub(crate) fn run(arguments: &InspectArguments) -> Result<(), ToolError> {
     let mut inspection = Inspection { arguments, out: Output::new(arguments.json), problems: 0 };
     for path in &arguments.paths {
         inspection.path(path)?;

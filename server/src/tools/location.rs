@@ -12,7 +12,7 @@ use crate::persistence::{Disk, FileDisk, log_location};
 
 /// A replica's directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Location {
+pub(crate) struct Location {
     pub data_dir: PathBuf,
     /// The dataLogDir, if the log has a separate directory.
     pub log_dir: Option<PathBuf>,
@@ -22,7 +22,7 @@ pub struct Location {
 
 /// The directories of a location, opened as disks.
 #[derive(Clone)]
-pub struct LocationDisks {
+pub(crate) struct LocationDisks {
     /// Holds identity, epochs and snapshots.
     pub data: Arc<dyn Disk>,
     /// Holds the log; may be the same disk.
@@ -32,7 +32,7 @@ pub struct LocationDisks {
 impl Location {
     /// Finds the data named by `path`: a dataDir, the directory inside it, or a zoo.cfg. Without
     /// `log_dir`, uses the dataLogDir of the configuration or of the replica's last start.
-    pub fn find(path: &Path, log_dir: Option<&Path>) -> Result<Location, ToolError> {
+    pub(crate) fn find(path: &Path, log_dir: Option<&Path>) -> Result<Location, ToolError> {
         let mut location = Location::named(path)?;
         if let Some(log_dir) = log_dir {
             location.log_dir = Some(log_dir.to_owned());
@@ -55,7 +55,7 @@ impl Location {
     }
 
     /// Like [`Location::find`], but accepts a directory without data.
-    pub fn named(path: &Path) -> Result<Location, ToolError> {
+    pub(crate) fn named(path: &Path) -> Result<Location, ToolError> {
         let standalone = |data_dir: &Path| Location {
             data_dir: data_dir.to_owned(),
             log_dir: None,
@@ -87,17 +87,17 @@ impl Location {
     }
 
     /// Returns the directory of identity, epochs and snapshots.
-    pub fn data_path(&self) -> PathBuf {
+    pub(crate) fn data_path(&self) -> PathBuf {
         self.data_dir.join(DIRECTORY_NAME)
     }
 
     /// Returns the directory of the log.
-    pub fn log_path(&self) -> PathBuf {
+    pub(crate) fn log_path(&self) -> PathBuf {
         self.log_dir.as_ref().unwrap_or(&self.data_dir).join(DIRECTORY_NAME)
     }
 
     /// Opens the directories for reading, without locks.
-    pub fn read_only(&self) -> LocationDisks {
+    pub(crate) fn read_only(&self) -> LocationDisks {
         LocationDisks {
             data: Arc::new(FileDisk::read_only(self.data_path())),
             log: Arc::new(FileDisk::read_only(self.log_path())),
@@ -105,7 +105,7 @@ impl Location {
     }
 
     /// Opens the directories and locks them until the disks are dropped.
-    pub fn locked(&self) -> Result<LocationDisks, ToolError> {
+    pub(crate) fn locked(&self) -> Result<LocationDisks, ToolError> {
         let data: Arc<dyn Disk> = Arc::new(FileDisk::open(&self.data_dir)?);
         let log = match &self.log_dir {
             Some(log_dir) => Arc::new(FileDisk::open(log_dir)?),
@@ -115,12 +115,12 @@ impl Location {
     }
 
     /// Returns the ID of the process that uses the data.
-    pub fn holder(&self) -> Option<String> {
+    pub(crate) fn holder(&self) -> Option<String> {
         holder(&self.data_path()).or_else(|| holder(&self.log_path()))
     }
 
     /// Formats the location as command-line arguments.
-    pub fn as_arguments(&self) -> String {
+    pub(crate) fn as_arguments(&self) -> String {
         let data_dir = self.data_dir.display();
         match &self.log_dir {
             Some(log_dir) => format!("--log-dir {} {data_dir}", log_dir.display()),

@@ -16,7 +16,7 @@ use crate::persistence::{Disk, DiskError};
 
 /// A contiguous run of valid transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TxnRun {
+pub(crate) struct TxnRun {
     pub first: Zxid,
     pub last: Zxid,
     pub count: u64,
@@ -28,7 +28,7 @@ pub struct TxnRun {
 
 /// The contents of a segment after its last valid record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SegmentEnd {
+pub(crate) enum SegmentEnd {
     /// The marker of a clean shutdown.
     Clean,
     /// Nothing, or preallocated space.
@@ -41,7 +41,7 @@ pub enum SegmentEnd {
 
 /// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SegmentHeader {
+pub(crate) enum SegmentHeader {
     /// It is valid.
     Whole(FileHeader),
     /// Its checksum is wrong; only the file name shows the segment's position.
@@ -52,7 +52,7 @@ pub enum SegmentHeader {
 
 /// The result of scanning a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScannedSegment {
+pub(crate) struct ScannedSegment {
     pub name: String,
     /// Length of the file in bytes.
     pub length: u64,
@@ -67,7 +67,7 @@ pub struct ScannedSegment {
 
 impl ScannedSegment {
     /// Returns the header if it is valid.
-    pub fn whole_header(&self) -> Option<&FileHeader> {
+    pub(crate) fn whole_header(&self) -> Option<&FileHeader> {
         match &self.header {
             SegmentHeader::Whole(header) => Some(header),
             _ => None,
@@ -75,14 +75,14 @@ impl ScannedSegment {
     }
 
     /// Returns the run that a replica would read, if any.
-    pub fn readable(&self) -> Option<&TxnRun> {
+    pub(crate) fn readable(&self) -> Option<&TxnRun> {
         self.whole_header()?;
         self.runs.first().filter(|run| run.offset == HEADER_LENGTH as u64)
     }
 
     /// Returns the runs that were durable. In the newest segment, records after a torn write never
     /// were.
-    pub fn durable_runs(&self, is_newest: bool) -> &[TxnRun] {
+    pub(crate) fn durable_runs(&self, is_newest: bool) -> &[TxnRun] {
         let is_torn = is_newest && matches!(self.ending, SegmentEnd::Torn { .. });
         match self.readable() {
             Some(_) if is_torn => &self.runs[..1],
@@ -92,23 +92,23 @@ impl ScannedSegment {
     }
 
     /// Returns the last transaction that a replica would read, or the one before the segment.
-    pub fn last(&self) -> Option<Zxid> {
+    pub(crate) fn last(&self) -> Option<Zxid> {
         let previous = self.whole_header().map(|header| header.zxid);
         self.readable().map(|run| run.last).or(previous)
     }
 
     /// Counts the transactions that a replica would read.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.readable().map_or(0, |run| run.count)
     }
 
     /// Counts the valid transactions after the damage.
-    pub fn count_after_damage(&self) -> u64 {
+    pub(crate) fn count_after_damage(&self) -> u64 {
         self.runs.iter().map(|run| run.count).sum::<u64>() - self.count()
     }
 
     /// Returns the offset and description of the damage, if any.
-    pub fn damage(&self) -> Option<(u64, String)> {
+    pub(crate) fn damage(&self) -> Option<(u64, String)> {
         match (&self.header, &self.ending) {
             (SegmentHeader::Damaged, _) if !self.runs.is_empty() => {
                 Some((0, "invalid header".to_owned()))
@@ -120,7 +120,7 @@ impl ScannedSegment {
 }
 
 /// A transaction found by a scan.
-pub struct ScannedTxn<'a> {
+pub(crate) struct ScannedTxn<'a> {
     pub record: RecordHeader,
     /// The encoded transaction.
     pub payload: &'a [u8],
@@ -130,7 +130,7 @@ pub struct ScannedTxn<'a> {
 
 /// Reads a whole segment and calls `visit` for every transaction. `ensemble_id` replaces that of a
 /// damaged header.
-pub fn scan(
+pub(crate) fn scan(
     disk: &dyn Disk,
     name: &str,
     ensemble_id: Option<EnsembleId>,

@@ -29,13 +29,13 @@ mod zookeeper;
 
 use clap::Subcommand;
 
-pub use error::ToolError;
+pub(crate) use error::ToolError;
 #[cfg(feature = "harness")]
 pub use zookeeper::read_zookeeper_directory;
 
 /// A subcommand with its arguments.
 #[derive(Debug, Subcommand)]
-pub enum Tool {
+pub(crate) enum Tool {
     /// Show and check a dataDir, log file, snapshot or backup; read-only, also while the replica
     /// runs
     Inspect(inspect::InspectArguments),
@@ -53,7 +53,7 @@ pub enum Tool {
     Export(zookeeper::export::ExportArguments),
 }
 
-pub fn run(tool: &Tool) -> Result<(), ToolError> {
+pub(crate) fn run(tool: &Tool) -> Result<(), ToolError> {
     match tool {
         Tool::Inspect(arguments) => inspect::run(arguments),
         Tool::Repair(arguments) => repair::run(arguments),

@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const DELETIONS_MAX: usize = 500;
 
 /// The ensemble to restore into.
-pub struct RestoreTarget {
+pub(crate) struct RestoreTarget {
     pub servers: String,
     pub auth: Vec<(String, Bytes)>,
     /// Whether to delete all existing znodes first.
@@ -34,7 +34,7 @@ pub struct RestoreTarget {
 
 /// Summary of a restore.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct RestoreSummary {
+pub(crate) struct RestoreSummary {
     pub znodes: usize,
     /// Number of ephemeral znodes skipped.
     pub ephemerals: usize,
@@ -45,7 +45,10 @@ pub struct RestoreSummary {
 }
 
 /// Creates the znodes of `tree` in a running ensemble.
-pub fn restore(tree: &DataTree, target: &RestoreTarget) -> Result<RestoreSummary, ToolError> {
+pub(crate) fn restore(
+    tree: &DataTree,
+    target: &RestoreTarget,
+) -> Result<RestoreSummary, ToolError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

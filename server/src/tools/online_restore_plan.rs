@@ -6,7 +6,7 @@ use znodefs::{Acl, CreateMode, path};
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind, QUOTA_PATH, is_built_in};
 
 /// The name of znodes that only advance a counter.
-pub const TEMPORARY_NAME: &str = "znodefs-restore";
+pub(crate) const TEMPORARY_NAME: &str = "znodefs-restore";
 /// Maximum creations in one transaction, and its approximate maximum length in bytes.
 const CREATIONS_MAX: usize = 500;
 const BATCH_LENGTH_MAX: usize = 256 << 10;
@@ -17,7 +17,7 @@ const COUNT_MAX: usize = 200_000;
 
 /// A znode to create.
 #[derive(Debug)]
-pub struct RestoredZnode<'a> {
+pub(crate) struct RestoredZnode<'a> {
     pub path: String,
     pub data: Option<&'a [u8]>,
     pub acl: &'a [Acl],
@@ -28,17 +28,17 @@ pub struct RestoredZnode<'a> {
 
 /// A sequence counter to advance by `count`.
 #[derive(Debug, PartialEq, Eq)]
-pub struct CounterAdvance {
+pub(crate) struct CounterAdvance {
     pub parent: String,
     pub count: usize,
 }
 
 /// A range of znodes to create in one transaction.
-pub type ZnodeRange = Range<usize>;
+pub(crate) type ZnodeRange = Range<usize>;
 
 /// The steps of an online restore, in order.
 #[derive(Debug, Default)]
-pub struct RestorePlan<'a> {
+pub(crate) struct RestorePlan<'a> {
     /// Znodes to create, parents first.
     pub nodes: Vec<RestoredZnode<'a>>,
     pub counters: Vec<CounterAdvance>,
@@ -51,7 +51,7 @@ pub struct RestorePlan<'a> {
 }
 
 /// Plans the restore of `tree`.
-pub fn plan(tree: &DataTree) -> RestorePlan<'_> {
+pub(crate) fn plan(tree: &DataTree) -> RestorePlan<'_> {
     let mut plan = RestorePlan::default();
     for top in ["/", QUOTA_PATH] {
         let Some(node) = tree.node(top) else { continue };
@@ -107,7 +107,7 @@ fn new_znode(path: String, node: NodeRef<'_>) -> RestoredZnode<'_> {
 }
 
 /// Divides the znodes into batches, in order.
-pub fn batches(nodes: &[RestoredZnode<'_>]) -> Vec<ZnodeRange> {
+pub(crate) fn batches(nodes: &[RestoredZnode<'_>]) -> Vec<ZnodeRange> {
     let mut batches: Vec<ZnodeRange> = Vec::new();
     let mut length = 0;
     for (index, node) in nodes.iter().enumerate() {

@@ -22,7 +22,7 @@ const OTHER_SOURCES: &str = "restore a backup with `znoded restore`, or empty th
 
 /// Damage to a file or directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub(crate) struct Damage {
     pub file: PathBuf,
     /// Offset in bytes; `None` if the damage concerns the whole file.
     pub offset: Option<u64>,
@@ -31,7 +31,7 @@ pub struct Damage {
 
 /// The change to the log. All lists of segments start with the oldest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RepairAction {
+pub(crate) enum RepairAction {
     /// The replica starts, or is empty.
     Nothing,
     /// Move segments away that a snapshot replaces.
@@ -46,7 +46,7 @@ pub enum RepairAction {
 
 /// The recoverable state of a replica and how to get there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RepairPlan {
+pub(crate) struct RepairPlan {
     /// The history's generation.
     pub generation: u64,
     /// The snapshot to start from; `None` for the empty tree.
@@ -68,12 +68,12 @@ pub struct RepairPlan {
 
 impl RepairPlan {
     /// Whether the repair loses durable transactions.
-    pub fn loses(&self) -> bool {
+    pub(crate) fn loses(&self) -> bool {
         self.newest_known > self.end || self.accepts_loss
     }
 
     /// Whether no repair is needed.
-    pub fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.action == RepairAction::Nothing && self.damages.is_empty()
     }
 }
@@ -97,7 +97,7 @@ struct Chain<'a> {
 }
 
 /// Plans the repair of a surveyed replica.
-pub fn plan(survey: &Survey, disks: &LocationDisks) -> RepairPlan {
+pub(crate) fn plan(survey: &Survey, disks: &LocationDisks) -> RepairPlan {
     let chain = chain(survey);
     let known = newest_known(&chain.segments, &chain.snapshots);
     let mut damages: Vec<Damage> =

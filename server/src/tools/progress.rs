@@ -5,11 +5,11 @@ use std::io::Read;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A progress bar on standard error; hidden unless that is a terminal.
-pub struct Progress(ProgressBar);
+pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     /// Creates a bar that counts steps.
-    pub fn new(what: &'static str, steps: usize) -> Progress {
+    pub(crate) fn new(what: &'static str, steps: usize) -> Progress {
         let bar = ProgressBar::with_draw_target(
             Some(steps as u64),
             // indicatif hides it unless standard error is a terminal.
@@ -24,7 +24,7 @@ impl Progress {
     }
 
     /// Creates a bar that counts bytes; `None` if the total is unknown.
-    pub fn bytes(what: &'static str, length: Option<u64>) -> Progress {
+    pub(crate) fn bytes(what: &'static str, length: Option<u64>) -> Progress {
         let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
         let template = "{msg} [{bar:30}] {bytes}/{total_bytes} {elapsed}";
         if let Ok(style) = ProgressStyle::with_template(template) {
@@ -34,16 +34,16 @@ impl Progress {
         Progress(bar)
     }
 
-    pub fn advance(&self, length: u64) {
+    pub(crate) fn advance(&self, length: u64) {
         self.0.inc(length);
     }
 
     /// Wraps a reader so that reading advances the bar.
-    pub fn reading<R: Read>(&self, source: R) -> impl Read + use<R> {
+    pub(crate) fn reading<R: Read>(&self, source: R) -> impl Read + use<R> {
         self.0.wrap_read(source)
     }
 
-    pub fn step(&self) {
+    pub(crate) fn step(&self) {
         self.0.inc(1);
     }
 }

@@ -19,7 +19,7 @@ use crate::persistence::file_disk::DIRECTORY_NAME;
 
 /// Arguments of `znoded recover`.
 #[derive(Debug, Args)]
-pub struct RecoverArguments {
+pub(crate) struct RecoverArguments {
     /// The dataDir or zoo.cfg of the stopped replica with the newest data
     #[arg(value_name = "DIR")]
     path: PathBuf,
@@ -38,7 +38,7 @@ pub struct RecoverArguments {
 }
 
 /// Runs `znoded recover`.
-pub fn run(arguments: &RecoverArguments) -> Result<(), ToolError> {
+pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), ToolError> {
     let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
     let disks = location.locked()?;
     let survey = Survey::take(&disks)?;

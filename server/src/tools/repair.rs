@@ -27,7 +27,7 @@ const CHUNK_LENGTH: usize = 1 << 20;
 
 /// Arguments of `znoded repair`.
 #[derive(Debug, Args)]
-pub struct RepairArguments {
+pub(crate) struct RepairArguments {
     /// The dataDir or zoo.cfg of a stopped replica
     #[arg(value_name = "DIR")]
     path: PathBuf,
@@ -48,13 +48,13 @@ pub struct RepairArguments {
 
 impl RepairArguments {
     /// Whether the command may change files.
-    pub fn changes_files(&self) -> bool {
+    pub(crate) fn changes_files(&self) -> bool {
         self.yes
     }
 }
 
 /// Runs `znoded repair`.
-pub fn run(arguments: &RepairArguments) -> Result<(), ToolError> {
+pub(crate) fn run(arguments: &RepairArguments) -> Result<(), ToolError> {
     let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
     let disks = location.locked()?;
     let survey = Survey::take(&disks)?;
@@ -181,7 +181,7 @@ fn action_text(plan: &RepairPlan) -> String {
 }
 
 /// Describes the lost transactions.
-pub fn loss(plan: &RepairPlan, lost: &LostTxns) -> String {
+pub(crate) fn loss(plan: &RepairPlan, lost: &LostTxns) -> String {
     let (end, newest) = (plan.end, plan.newest_known);
     if newest <= end {
         return "transactions lost by the disk that the other replicas have not sent again"

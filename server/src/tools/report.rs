@@ -19,7 +19,7 @@ macro_rules! say {
 pub(super) use say;
 
 /// Writes one line unless an earlier write failed.
-pub fn line(text: impl Display) {
+pub(crate) fn line(text: impl Display) {
     if FAILURE.get().is_none()
         && let Err(error) = output::print(format_args!("{text}\n"))
     {
@@ -29,7 +29,7 @@ pub fn line(text: impl Display) {
 
 /// Reports an output error after a tool has finished. It is fatal if the output was the tool's only
 /// purpose, and a warning otherwise.
-pub fn end(is_output_only: bool) -> Result<(), ToolError> {
+pub(crate) fn end(is_output_only: bool) -> Result<(), ToolError> {
     let Some(error) = FAILURE.get() else { return Ok(()) };
     let error = ToolError::Output(io::Error::new(error.kind(), error.to_string()));
     match is_output_only {

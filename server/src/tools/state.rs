@@ -32,7 +32,7 @@ const BLOCK_LENGTH: usize = 256 << 10;
 const PATHS_NAMED_MAX: usize = 20;
 
 /// Rebuilds the tree as of the plan's last transaction.
-pub fn rebuild(
+pub(crate) fn rebuild(
     survey: &Survey,
     plan: &RepairPlan,
     disks: &LocationDisks,
@@ -91,7 +91,7 @@ fn each_txn(
 
 /// Transactions after a plan's end, which a repair loses.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct LostTxns {
+pub(crate) struct LostTxns {
     /// Those that can still be read.
     pub readable: BTreeSet<Zxid>,
     /// Some of the paths that they change.
@@ -101,7 +101,7 @@ pub struct LostTxns {
 }
 
 /// Finds the transactions that a repair would lose.
-pub fn lost(
+pub(crate) fn lost(
     survey: &Survey,
     plan: &RepairPlan,
     disks: &LocationDisks,
@@ -126,7 +126,7 @@ pub fn lost(
 /// Closes all sessions, deletes their ephemeral znodes and clears the list of members, in
 /// transactions of `epoch`. The members of the new ensemble come from its configuration files.
 /// Returns the numbers of sessions and ephemeral znodes.
-pub fn end_sessions(tree: &mut DataTree, epoch: Epoch) -> (usize, usize) {
+pub(crate) fn end_sessions(tree: &mut DataTree, epoch: Epoch) -> (usize, usize) {
     let ephemerals_count = tree.ephemerals_count();
     let mut sessions: BTreeSet<SessionId> = tree.sessions_with_ephemerals().collect();
     sessions.extend(tree.sessions().map(|session| session.session_id));
@@ -148,7 +148,7 @@ pub fn end_sessions(tree: &mut DataTree, epoch: Epoch) -> (usize, usize) {
 }
 
 /// Writes a tree into a snapshot.
-pub fn write_snapshot(mut writer: SnapshotWriter, tree: &DataTree) -> Result<(), ToolError> {
+pub(crate) fn write_snapshot(mut writer: SnapshotWriter, tree: &DataTree) -> Result<(), ToolError> {
     let mut cursor = SnapshotCursor::new(tree);
     let mut block = Vec::with_capacity(BLOCK_LENGTH * 2);
     loop {
@@ -164,7 +164,7 @@ pub fn write_snapshot(mut writer: SnapshotWriter, tree: &DataTree) -> Result<(),
 }
 
 /// The contents of a new data directory.
-pub struct NewDirectory<'a> {
+pub(crate) struct NewDirectory<'a> {
     pub data_dir: &'a Path,
     pub identity: ReplicaIdentity,
     /// Both acceptedEpoch and currentEpoch.
@@ -176,7 +176,7 @@ pub struct NewDirectory<'a> {
 
 /// Installs a new data directory atomically. Returns the new path of the previous directory, if
 /// any, whose lock the caller must hold.
-pub fn install(new: &NewDirectory<'_>) -> Result<Option<PathBuf>, ToolError> {
+pub(crate) fn install(new: &NewDirectory<'_>) -> Result<Option<PathBuf>, ToolError> {
     let stamp = timestamp::for_names(timestamp::now_ms());
     let staging = new.data_dir.join(format!("znodefs-new-{stamp}-{}", std::process::id()));
     let installed = build(new, &staging).and_then(|disk| {
@@ -231,7 +231,7 @@ fn exchange(one: &Path, other: &Path) -> io::Result<()> {
 
 /// Gives `path` to the owner of `like` when running as root, since the replica may run as another
 /// user.
-pub fn give_to_owner_of(like: &Path, path: &Path) -> Result<(), ToolError> {
+pub(crate) fn give_to_owner_of(like: &Path, path: &Path) -> Result<(), ToolError> {
     if !nix::unistd::geteuid().is_root() {
         return Ok(());
     }
@@ -250,7 +250,7 @@ pub fn give_to_owner_of(like: &Path, path: &Path) -> Result<(), ToolError> {
 }
 
 /// Generates a random ensemble ID.
-pub fn new_ensemble_id() -> Result<EnsembleId, ToolError> {
+pub(crate) fn new_ensemble_id() -> Result<EnsembleId, ToolError> {
     let mut id = [0; 16];
     getrandom::fill(&mut id)
         .map_err(|error| ToolError::Failed(format!("cannot generate an ensemble ID: {error}")))?;

@@ -37,7 +37,7 @@ const SMALL_FILES: [&str; 10] = [
 ];
 
 /// The state of a replica's files.
-pub struct Survey {
+pub(crate) struct Survey {
     /// `None` if the file does not exist.
     pub identity: Result<Option<ReplicaIdentity>, String>,
     pub epochs: Result<Epochs, String>,
@@ -53,7 +53,7 @@ pub struct Survey {
 
 /// The epochs of a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Epochs {
+pub(crate) struct Epochs {
     pub accepted: Epoch,
     /// currentEpoch; 0 if it is distrusted.
     pub current: Epoch,
@@ -63,7 +63,7 @@ pub struct Epochs {
 
 /// A snapshot file.
 #[derive(Clone, Debug)]
-pub struct SurveyedSnapshot {
+pub(crate) struct SurveyedSnapshot {
     pub name: String,
     /// Length in bytes.
     pub length: u64,
@@ -72,7 +72,7 @@ pub struct SurveyedSnapshot {
 
 /// Whether a snapshot can be used.
 #[derive(Clone, Debug)]
-pub enum SnapshotState {
+pub(crate) enum SnapshotState {
     /// All checksums are correct and the blocks form a tree.
     Whole(SnapshotInfo, TreeSize),
     Damaged(String),
@@ -82,7 +82,7 @@ pub enum SnapshotState {
 
 /// The size of a tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TreeSize {
+pub(crate) struct TreeSize {
     /// Number of znodes, including those that the service creates itself.
     pub znodes: u64,
     pub ephemerals: u64,
@@ -92,7 +92,7 @@ pub struct TreeSize {
 }
 
 impl TreeSize {
-    pub fn of(tree: &DataTree) -> TreeSize {
+    pub(crate) fn of(tree: &DataTree) -> TreeSize {
         TreeSize {
             znodes: tree.node_count() as u64 - 1,
             ephemerals: tree.ephemerals_count() as u64,
@@ -104,7 +104,7 @@ impl TreeSize {
 
 impl SurveyedSnapshot {
     /// Returns the header of a valid snapshot.
-    pub fn info(&self) -> Option<&SnapshotInfo> {
+    pub(crate) fn info(&self) -> Option<&SnapshotInfo> {
         match &self.state {
             SnapshotState::Whole(info, _) => Some(info),
             _ => None,
@@ -114,7 +114,7 @@ impl SurveyedSnapshot {
 
 impl Survey {
     /// Reads all files. Fails only on I/O errors.
-    pub fn take(disks: &LocationDisks) -> Result<Survey, ToolError> {
+    pub(crate) fn take(disks: &LocationDisks) -> Result<Survey, ToolError> {
         let identity = ReplicaIdentity::read(&*disks.data).map_err(|error| error.to_string());
         let ensemble_id = identity.as_ref().ok().copied().flatten().map(|one| one.ensemble_id);
         let epochs = match ensemble_id {
@@ -163,7 +163,7 @@ impl Survey {
     }
 
     /// Returns the ensemble ID if the identity is readable.
-    pub fn ensemble_id(&self) -> Option<EnsembleId> {
+    pub(crate) fn ensemble_id(&self) -> Option<EnsembleId> {
         self.identity.as_ref().ok().copied().flatten().map(|identity| identity.ensemble_id)
     }
 }
@@ -178,7 +178,7 @@ fn present<T>(read: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
 }
 
 /// Reads and checks a snapshot, which must belong to `ensemble_id` if given.
-pub fn read_snapshot(
+pub(crate) fn read_snapshot(
     disk: &Arc<dyn Disk>,
     name: &str,
     ensemble_id: Option<EnsembleId>,
@@ -195,7 +195,7 @@ pub fn read_snapshot(
 
 /// An error when loading a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum LoadError {
+pub(crate) enum LoadError {
     #[error(transparent)]
     Disk(DiskError),
     #[error("{0}")]
@@ -216,7 +216,7 @@ impl From<SnapshotError> for LoadError {
 }
 
 /// Loads the tree of a snapshot.
-pub fn load_snapshot(
+pub(crate) fn load_snapshot(
     disk: &Arc<dyn Disk>,
     name: &str,
     ensemble_id: Option<EnsembleId>,
@@ -248,7 +248,7 @@ fn own_ensemble_id(disk: &dyn Disk, name: &str) -> Result<EnsembleId, LoadError>
 }
 
 /// Returns the newest transaction that any segment or snapshot mentions.
-pub fn newest_known(segments: &[&ScannedSegment], snapshots: &[&SnapshotInfo]) -> Zxid {
+pub(crate) fn newest_known(segments: &[&ScannedSegment], snapshots: &[&SnapshotInfo]) -> Zxid {
     let runs = segments.iter().enumerate().flat_map(|(position, segment)| {
         segment.durable_runs(position + 1 == segments.len()).iter().map(|run| run.last)
     });

@@ -6,13 +6,13 @@ use znodefs::calendar;
 
 /// Returns the current Unix time in milliseconds.
 #[allow(clippy::disallowed_methods, reason = "timestamps for output and file names")]
-pub fn now_ms() -> i64 {
+pub(crate) fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Formats a Unix time for file names, such as `20260131T120000Z`.
-pub fn for_names(time_ms: i64) -> String {
+pub(crate) fn for_names(time_ms: i64) -> String {
     let (year, month, day) = calendar::date(time_ms);
     let (hour, minute, second, _) = calendar::time_of_day(time_ms);
     format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")

@@ -17,36 +17,36 @@ use crate::zxid::{SessionId, Zxid};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub async fn in_time<F: Future>(future: F) -> F::Output {
+pub(crate) async fn in_time<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(TEST_TIMEOUT, future).await.expect("timed out")
 }
 
-pub struct FakeServer {
+pub(crate) struct FakeServer {
     listener: TcpListener,
 }
 
 impl FakeServer {
-    pub async fn start() -> FakeServer {
+    pub(crate) async fn start() -> FakeServer {
         FakeServer { listener: TcpListener::bind("127.0.0.1:0").await.unwrap() }
     }
 
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.listener.local_addr().unwrap()
     }
 
-    pub fn connect_string(&self) -> ConnectString {
+    pub(crate) fn connect_string(&self) -> ConnectString {
         self.address().to_string().parse().unwrap()
     }
 
     /// Accepts a connection without reading the connect request.
-    pub async fn accept(&self) -> FakeConnection {
+    pub(crate) async fn accept(&self) -> FakeConnection {
         let (stream, _) = in_time(self.listener.accept()).await.unwrap();
         stream.set_nodelay(true).unwrap();
         FakeConnection { stream, input: BytesMut::new() }
     }
 
     /// Accepts a connection and grants this session.
-    pub async fn accept_session(&self, session_id: i64) -> (FakeConnection, ConnectRequest) {
+    pub(crate) async fn accept_session(&self, session_id: i64) -> (FakeConnection, ConnectRequest) {
         let mut connection = self.accept().await;
         let greeting = connection.greeting().await;
         connection.welcome(session_id, greeting.timeout_ms).await;
@@ -54,13 +54,13 @@ impl FakeServer {
     }
 }
 
-pub struct FakeConnection {
+pub(crate) struct FakeConnection {
     stream: TcpStream,
     input: BytesMut,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Received {
+pub(crate) struct Received {
     pub xid: i32,
     pub op_code: OpCode,
     pub path: String,
@@ -80,12 +80,12 @@ impl FakeConnection {
         }
     }
 
-    pub async fn greeting(&mut self) -> ConnectRequest {
+    pub(crate) async fn greeting(&mut self) -> ConnectRequest {
         let frame = self.frame().await.unwrap();
         ConnectRequest::decode(&mut Decoder::new(&frame)).unwrap()
     }
 
-    pub async fn welcome(&mut self, session_id: i64, timeout_ms: i32) {
+    pub(crate) async fn welcome(&mut self, session_id: i64, timeout_ms: i32) {
         let session_id = SessionId(session_id);
         let password = Bytes::from_static(b"0123456789abcdef");
         let read_only = Some(false);
@@ -94,7 +94,7 @@ impl FakeConnection {
         self.send_frame(|out| response.encode(out)).await;
     }
 
-    pub async fn refuse_session(&mut self) {
+    pub(crate) async fn refuse_session(&mut self) {
         self.send_frame(|out| ConnectResponse::invalid_session(Some(false)).encode(out)).await;
     }
 
@@ -104,13 +104,13 @@ impl FakeConnection {
         self.send(&out).await;
     }
 
-    pub async fn send(&mut self, bytes: &[u8]) {
+    pub(crate) async fn send(&mut self, bytes: &[u8]) {
         // Fails if the client has closed the connection, as it does in some tests.
         let _ = in_time(self.stream.write_all(bytes)).await;
     }
 
     /// Reads a request other than a ping; `None` at the end of the stream.
-    pub async fn request(&mut self) -> Option<Received> {
+    pub(crate) async fn request(&mut self) -> Option<Received> {
         loop {
             let received = self.any_request().await?;
             if received.op_code != OpCode::Ping {
@@ -119,7 +119,7 @@ impl FakeConnection {
         }
     }
 
-    pub async fn any_request(&mut self) -> Option<Received> {
+    pub(crate) async fn any_request(&mut self) -> Option<Received> {
         let frame = self.frame().await?;
         let mut decoder = Decoder::new(&frame);
         let header = RequestHeader::decode(&mut decoder).unwrap();
@@ -134,21 +134,21 @@ impl FakeConnection {
     }
 
     /// Reads a request, checks that it is this operation, and returns its xid.
-    pub async fn expect(&mut self, op_code: OpCode, path: &str) -> i32 {
+    pub(crate) async fn expect(&mut self, op_code: OpCode, path: &str) -> i32 {
         let received = self.request().await.expect("a request");
         assert_eq!((received.op_code, received.path.as_str()), (op_code, path));
         received.xid
     }
 
-    pub async fn reply(&mut self, xid: i32, zxid: i64, record: &Response) {
+    pub(crate) async fn reply(&mut self, xid: i32, zxid: i64, record: &Response) {
         self.send(&reply(xid, zxid, record)).await;
     }
 
-    pub async fn fail(&mut self, xid: i32, zxid: i64, error: i32) {
+    pub(crate) async fn fail(&mut self, xid: i32, zxid: i64, error: i32) {
         self.send_frame(|out| ReplyHeader { xid, zxid: Zxid(zxid), error }.encode(out)).await;
     }
 
-    pub async fn event(&mut self, zxid: i64, event: EventType, path: &str) {
+    pub(crate) async fn event(&mut self, zxid: i64, event: EventType, path: &str) {
         self.send_frame(|out| {
             ReplyHeader { xid: xid::NOTIFICATION, zxid: Zxid(zxid), error: 0 }.encode(out);
             put_watcher_event(out, event, KeeperState::SYNC_CONNECTED, path);
@@ -157,13 +157,13 @@ impl FakeConnection {
     }
 
     /// Waits until the client closes the connection.
-    pub async fn closed(&mut self) {
+    pub(crate) async fn closed(&mut self) {
         while self.frame().await.is_some() {}
     }
 }
 
 /// Encodes a reply.
-pub fn reply(xid: i32, zxid: i64, record: &Response) -> Bytes {
+pub(crate) fn reply(xid: i32, zxid: i64, record: &Response) -> Bytes {
     let mut out = BytesMut::new();
     put_frame(&mut out, |out| {
         ReplyHeader { xid, zxid: Zxid(zxid), error: 0 }.encode(out);

@@ -24,12 +24,12 @@ struct Window {
 }
 
 impl<P: Clone + Eq + Hash> Limiter<P> {
-    pub fn new() -> Limiter<P> {
+    pub(crate) fn new() -> Limiter<P> {
         Limiter { windows: HashMap::new(), has_suppressed: false }
     }
 
     /// Counts a line and returns whether `place` may log it.
-    pub fn admits(&mut self, place: P, now: Duration) -> bool {
+    pub(crate) fn admits(&mut self, place: P, now: Duration) -> bool {
         let fresh = Window { began: now, written: 0, suppressed: 0 };
         let window = self.windows.entry(place).or_insert(fresh);
         if now >= window.began + WINDOW && window.suppressed == 0 {
@@ -45,13 +45,13 @@ impl<P: Clone + Eq + Hash> Limiter<P> {
     }
 
     /// Returns whether there are suppressed lines to [report](Self::take_report).
-    pub fn has_suppressed(&self) -> bool {
+    pub(crate) fn has_suppressed(&self) -> bool {
         self.has_suppressed
     }
 
     /// Returns the places whose window has ended, with the number of suppressed lines, and resets
     /// them.
-    pub fn take_report(&mut self, now: Duration) -> Vec<(P, u64)> {
+    pub(crate) fn take_report(&mut self, now: Duration) -> Vec<(P, u64)> {
         if !self.has_suppressed {
             return Vec::new();
         }

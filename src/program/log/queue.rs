@@ -49,7 +49,7 @@ impl std::fmt::Debug for LogQueue {
 
 impl LogQueue {
     /// Starts the thread that writes to `sink`, for the rest of the process.
-    pub fn start(sink: LogSink, name: &'static str) -> io::Result<Arc<LogQueue>> {
+    pub(crate) fn start(sink: LogSink, name: &'static str) -> io::Result<Arc<LogQueue>> {
         let state = QueueState {
             lines: VecDeque::new(),
             length: 0,
@@ -75,7 +75,7 @@ impl LogQueue {
 
     /// Returns whether this place in the source may log another line. Debug and trace lines are not
     /// limited, since the operator asked for them.
-    pub fn admits(&self, metadata: &Metadata<'_>) -> bool {
+    pub(crate) fn admits(&self, metadata: &Metadata<'_>) -> bool {
         if *metadata.level() > Level::INFO {
             return true;
         }
@@ -91,7 +91,7 @@ impl LogQueue {
     }
 
     /// Adds a line, including its newline.
-    pub fn push(&self, level: Level, text: Vec<u8>) {
+    pub(crate) fn push(&self, level: Level, text: Vec<u8>) {
         let mut state = self.lock();
         if state.length + text.len() > QUEUED_BYTES_MAX {
             state.lost += 1;
@@ -104,7 +104,7 @@ impl LogQueue {
     }
 
     /// Waits until all lines are written, up to `timeout`.
-    pub fn flush(&self, timeout: Duration) {
+    pub(crate) fn flush(&self, timeout: Duration) {
         let is_pending = |state: &mut QueueState| state.is_writing || !state.lines.is_empty();
         let waited = self.changed.wait_timeout_while(self.lock(), timeout, is_pending);
         drop(waited);

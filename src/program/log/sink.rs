@@ -34,7 +34,7 @@ enum Destination {
 }
 
 impl LogSink {
-    pub fn open(target: &LogTarget, program: &'static CStr) -> io::Result<LogSink> {
+    pub(crate) fn open(target: &LogTarget, program: &'static CStr) -> io::Result<LogSink> {
         let output = match target {
             LogTarget::StandardError => Destination::StandardError,
             LogTarget::Syslog => {
@@ -47,7 +47,7 @@ impl LogSink {
     }
 
     /// Opens the file again if it was renamed or deleted, as logrotate does.
-    pub fn reopen_if_moved(&mut self) {
+    pub(crate) fn reopen_if_moved(&mut self) {
         let Destination::File(file, path) = &mut self.output else { return };
         let identity = |metadata: std::fs::Metadata| (metadata.dev(), metadata.ino());
         let (opened, named) =
@@ -60,7 +60,7 @@ impl LogSink {
         }
     }
 
-    pub fn write_line(&mut self, line: &Line) -> Result<(), Errno> {
+    pub(crate) fn write_line(&mut self, line: &Line) -> Result<(), Errno> {
         let stderr = io::stderr();
         let descriptor = match &self.output {
             // Bypass the lock of the standard library, since other threads may wait for it.

@@ -80,7 +80,7 @@ fn is_ephemeral(state: &Option<NodeState>) -> bool {
 }
 
 impl OutstandingChanges {
-    pub fn new(hash_seed: u64) -> OutstandingChanges {
+    pub(crate) fn new(hash_seed: u64) -> OutstandingChanges {
         OutstandingChanges {
             records: Slab::new(),
             index: HashTable::new(),
@@ -109,12 +109,12 @@ impl OutstandingChanges {
     }
 
     /// Returns the encoded length of the paths of all changed ephemeral znodes.
-    pub fn ephemerals_length(&self) -> usize {
+    pub(crate) fn ephemerals_length(&self) -> usize {
         self.ephemerals_length
     }
 
     /// Returns the number of changed ephemeral znodes of all sessions.
-    pub fn ephemerals_count(&self) -> usize {
+    pub(crate) fn ephemerals_count(&self) -> usize {
         self.ephemerals
     }
 
@@ -135,7 +135,7 @@ impl OutstandingChanges {
     }
 
     /// Returns the future state of a znode, or `None` if it will not exist.
-    pub fn node(&self, tree: &DataTree, path: &str) -> Option<NodeState> {
+    pub(crate) fn node(&self, tree: &DataTree, path: &str) -> Option<NodeState> {
         // Callers that cut "/a" at the slash pass "" for the root.
         let path = if path.is_empty() { "/" } else { path };
         match self.find(path).and_then(|number| self.record(number)) {
@@ -145,7 +145,7 @@ impl OutstandingChanges {
     }
 
     /// Returns whether the znode will exist.
-    pub fn exists(&self, tree: &DataTree, path: &str) -> bool {
+    pub(crate) fn exists(&self, tree: &DataTree, path: &str) -> bool {
         match self.find(path).and_then(|number| self.record(number)) {
             Some(record) => record.state.is_some(),
             None => tree.node(path).is_some(),
@@ -153,7 +153,7 @@ impl OutstandingChanges {
     }
 
     /// Records the state of a znode after a transaction.
-    pub fn set(&mut self, zxid: Zxid, path: &str, state: Option<NodeState>) {
+    pub(crate) fn set(&mut self, zxid: Zxid, path: &str, state: Option<NodeState>) {
         let path = if path.is_empty() { "/" } else { path };
         let number = match self.find(path) {
             Some(number) => {
@@ -211,7 +211,7 @@ impl OutstandingChanges {
     }
 
     /// Discards the changes of transactions up to `zxid`, which the tree contains now.
-    pub fn applied(&mut self, zxid: Zxid) {
+    pub(crate) fn applied(&mut self, zxid: Zxid) {
         while let Some(&(changed, number)) = self.order.front() {
             if changed > zxid {
                 return;
@@ -224,20 +224,20 @@ impl OutstandingChanges {
     }
 
     /// Begins a multi, whose changes can be undone.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.undo.clear();
         self.in_multi = true;
     }
 
     /// Keeps all changes since [`OutstandingChanges::begin`].
-    pub fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) {
         self.undo.clear();
         self.in_multi = false;
     }
 
     /// Undoes all changes since [`OutstandingChanges::begin`], including the counters of parents
     /// (ZOOKEEPER-1624).
-    pub fn roll_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         self.in_multi = false;
         while let Some(Undo { number, before }) = self.undo.pop() {
             self.order.pop_back();
@@ -252,7 +252,7 @@ impl OutstandingChanges {
     }
 
     /// Returns the paths of all changed znodes that a session will own.
-    pub fn pending_ephemerals(&self, kind: OwnerKind) -> Vec<String> {
+    pub(crate) fn pending_ephemerals(&self, kind: OwnerKind) -> Vec<String> {
         if self.ephemerals == 0 {
             return Vec::new();
         }
@@ -261,7 +261,7 @@ impl OutstandingChanges {
         owned.map(|record| record.path.to_string()).collect()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.records.clear();
         self.index.clear();
         self.order.clear();

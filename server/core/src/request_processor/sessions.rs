@@ -37,7 +37,7 @@ impl Sessions {
     /// Checks a request that arrived through `owner`. Fails with [`ErrorCode::SessionExpired`] if
     /// the session is not open, and with [`ErrorCode::SessionMoved`] if it has another owner. After
     /// a change of leader, the first request determines the owner.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         tree: &DataTree,
         session_id: SessionId,
@@ -64,7 +64,7 @@ impl Sessions {
     }
 
     /// Moves a session to another owner. Returns false if the session is not open.
-    pub fn set_owner(
+    pub(crate) fn set_owner(
         &mut self,
         tree: &DataTree,
         session_id: SessionId,
@@ -79,17 +79,17 @@ impl Sessions {
         }
     }
 
-    pub fn create(&mut self, session_id: SessionId, owner: SessionOwner) {
+    pub(crate) fn create(&mut self, session_id: SessionId, owner: SessionOwner) {
         self.open.insert(session_id, OpenSession { owner: Some(owner), closing: false });
     }
 
-    pub fn close(&mut self, zxid: Zxid, session_id: SessionId) {
+    pub(crate) fn close(&mut self, zxid: Zxid, session_id: SessionId) {
         self.open.entry(session_id).or_default().closing = true;
         self.closing.push_back((zxid, session_id));
     }
 
     /// Discards sessions whose end is applied.
-    pub fn applied(&mut self, zxid: Zxid) {
+    pub(crate) fn applied(&mut self, zxid: Zxid) {
         while let Some(&(closed, session_id)) = self.closing.front() {
             if closed > zxid {
                 return;
@@ -99,7 +99,7 @@ impl Sessions {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.open.clear();
         self.closing.clear();
     }

@@ -15,7 +15,7 @@ pub(super) struct AclId(pub u32);
 
 impl AclId {
     /// `world:anyone:cdrwa`, which is never removed.
-    pub const OPEN: AclId = AclId(0);
+    pub(crate) const OPEN: AclId = AclId(0);
 }
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ fn hash_of(state: &FixedState, list: &[Acl]) -> u64 {
 
 impl AclTable {
     /// Creates a table that holds only the open list.
-    pub fn new(hash_seed: u64) -> AclTable {
+    pub(crate) fn new(hash_seed: u64) -> AclTable {
         let mut table = AclTable {
             entries: Slab::new(),
             index: HashTable::new(),
@@ -50,21 +50,21 @@ impl AclTable {
         table
     }
 
-    pub fn list(&self, id: AclId) -> &Arc<[Acl]> {
+    pub(crate) fn list(&self, id: AclId) -> &Arc<[Acl]> {
         &self.entries[id.0 as usize].list
     }
 
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.index.len()
     }
 
     #[cfg(test)]
-    pub fn users(&self, id: AclId) -> u32 {
+    pub(crate) fn users(&self, id: AclId) -> u32 {
         self.entries[id.0 as usize].users
     }
 
     /// Returns the id of a list and counts one more user of it.
-    pub fn acquire(&mut self, list: &Arc<[Acl]>) -> AclId {
+    pub(crate) fn acquire(&mut self, list: &Arc<[Acl]>) -> AclId {
         let last = &self.entries[self.last.0 as usize];
         let is_last = Arc::ptr_eq(&last.list, list) || *last.list == **list;
         let id = if is_last { self.last } else { self.find_or_insert(list) };
@@ -92,7 +92,7 @@ impl AclTable {
     }
 
     /// Counts one user less, and removes the list after its last one.
-    pub fn release(&mut self, id: AclId) {
+    pub(crate) fn release(&mut self, id: AclId) {
         let entry = &mut self.entries[id.0 as usize];
         entry.users -= 1;
         if entry.users > 0 || id == AclId::OPEN {

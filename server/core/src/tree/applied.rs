@@ -38,7 +38,7 @@ pub enum Applied {
 }
 
 /// The result of one operation of a multi: the stat right after it, if it has one.
-pub type MultiApplied = Option<Stat>;
+pub(crate) type MultiApplied = Option<Stat>;
 
 /// Appends the record of the reply to a write, if it has one. Returns the error for the reply's
 /// header, after which no record follows.

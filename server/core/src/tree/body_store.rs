@@ -80,7 +80,7 @@ impl SizeClass {
 
 impl BodyStore {
     /// Stores the concatenation of two slices.
-    pub fn insert(&mut self, first: &[u8], second: &[u8]) -> Slot {
+    pub(crate) fn insert(&mut self, first: &[u8], second: &[u8]) -> Slot {
         let length = first.len() + second.len();
         if length > SLOT_LENGTH_MAX {
             let body = [first, second].concat().into_boxed_slice();
@@ -104,7 +104,7 @@ impl BodyStore {
     }
 
     #[inline]
-    pub fn get(&self, slot: Slot, length: usize) -> &[u8] {
+    pub(crate) fn get(&self, slot: Slot, length: usize) -> &[u8] {
         if length > SLOT_LENGTH_MAX {
             return &self.long[slot.0 as usize];
         }
@@ -116,7 +116,7 @@ impl BodyStore {
         &self.classes[class].chunks[chunk][start..start + length]
     }
 
-    pub fn get_mut(&mut self, slot: Slot, length: usize) -> &mut [u8] {
+    pub(crate) fn get_mut(&mut self, slot: Slot, length: usize) -> &mut [u8] {
         if length > SLOT_LENGTH_MAX {
             return &mut self.long[slot.0 as usize];
         }
@@ -128,7 +128,7 @@ impl BodyStore {
         &mut self.classes[class].chunks[chunk][start..start + length]
     }
 
-    pub fn remove(&mut self, slot: Slot, length: usize) {
+    pub(crate) fn remove(&mut self, slot: Slot, length: usize) {
         if length > SLOT_LENGTH_MAX {
             self.long.remove(slot.0 as usize);
             return;
@@ -141,7 +141,7 @@ impl BodyStore {
 
     /// Returns whether bodies of both lengths fit the same slot, so that one can replace the other
     /// in place.
-    pub fn share_slot(one: usize, other: usize) -> bool {
+    pub(crate) fn share_slot(one: usize, other: usize) -> bool {
         let short = one <= SLOT_LENGTH_MAX && other <= SLOT_LENGTH_MAX;
         one == other || (short && class_of(one) == class_of(other))
     }

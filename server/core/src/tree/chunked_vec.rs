@@ -23,11 +23,11 @@ fn split(place: u32) -> (usize, usize) {
 }
 
 impl<T> ChunkedVec<T> {
-    pub fn length(&self) -> u32 {
+    pub(crate) fn length(&self) -> u32 {
         self.length
     }
 
-    pub fn get(&self, place: u32) -> Option<&T> {
+    pub(crate) fn get(&self, place: u32) -> Option<&T> {
         let (chunk, place) = split(place);
         self.chunks.get(chunk)?.get(place)
     }
@@ -37,7 +37,7 @@ impl<T> ChunkedVec<T> {
     /// # Panics
     ///
     /// If there are already 2^32 - 1 elements.
-    pub fn push(&mut self, element: T) -> u32 {
+    pub(crate) fn push(&mut self, element: T) -> u32 {
         let place = self.length;
         assert!(place != u32::MAX, "more than 2^32 - 1 elements");
         if place as usize == self.chunks.len() * CHUNK_LENGTH {

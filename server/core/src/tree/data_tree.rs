@@ -33,7 +33,7 @@ const LEVEL_LENGTH: usize = 64;
 
 /// Returns the size of a path in the list of a closing session's ephemeral znodes, encoded or
 /// decoded, plus the cost of its deletion, in bytes that could be copied in the same time.
-pub fn ephemeral_length(path: &str) -> usize {
+pub(crate) fn ephemeral_length(path: &str) -> usize {
     let levels = path.bytes().filter(|&byte| byte == b'/').count();
     path.len() + levels * LEVEL_LENGTH + 32
 }

@@ -94,7 +94,7 @@ pub(super) struct NewNode<'a> {
 
 impl<'a> NewNode<'a> {
     /// Returns the fields of a znode that a transaction creates.
-    pub fn created(name: &'a str, data: Option<&'a [u8]>, zxid: Zxid, time_ms: i64) -> Self {
+    pub(crate) fn created(name: &'a str, data: Option<&'a [u8]>, zxid: Zxid, time_ms: i64) -> Self {
         NewNode {
             name,
             data,
@@ -144,21 +144,21 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the last component of the path, which is empty for the root.
-    pub fn name(self) -> &'a str {
+    pub(crate) fn name(self) -> &'a str {
         // Always valid UTF-8: `insert` stores the bytes of a `&str`.
         std::str::from_utf8(self.name_bytes()).unwrap_or_default()
     }
 
-    pub fn name_bytes(self) -> &'a [u8] {
+    pub(crate) fn name_bytes(self) -> &'a [u8] {
         &self.body()[..self.node.name_length()]
     }
 
     /// Returns the data, or `None` if it is null.
-    pub fn data(self) -> Option<&'a [u8]> {
+    pub(crate) fn data(self) -> Option<&'a [u8]> {
         (!self.node.data_is_null()).then(|| &self.body()[self.node.name_length()..])
     }
 
-    pub fn data_length(self) -> usize {
+    pub(crate) fn data_length(self) -> usize {
         self.node.data_length as usize
     }
 
@@ -166,31 +166,31 @@ impl<'a> NodeView<'a> {
         self.store.rares.get(self.node.rare)
     }
 
-    pub fn pzxid(self) -> Zxid {
+    pub(crate) fn pzxid(self) -> Zxid {
         self.rare().map_or(self.node.czxid, |rare| rare.pzxid)
     }
 
-    pub fn ephemeral_owner(self) -> i64 {
+    pub(crate) fn ephemeral_owner(self) -> i64 {
         self.rare().map_or(0, |rare| rare.ephemeral_owner)
     }
 
-    pub fn child_counter(self) -> i32 {
+    pub(crate) fn child_counter(self) -> i32 {
         self.rare().map_or(0, |rare| rare.child_counter)
     }
 
-    pub fn aversion(self) -> i32 {
+    pub(crate) fn aversion(self) -> i32 {
         self.rare().map_or(0, |rare| rare.aversion)
     }
 
-    pub fn num_children(self) -> i32 {
+    pub(crate) fn num_children(self) -> i32 {
         self.rare().map_or(0, |rare| rare.num_children)
     }
 
-    pub fn first_child(self) -> NodeNumber {
+    pub(crate) fn first_child(self) -> NodeNumber {
         self.rare().map_or(NONE, |rare| rare.first_child)
     }
 
-    pub fn below(self) -> Below {
+    pub(crate) fn below(self) -> Below {
         self.rare().map_or_else(Below::default, |rare| rare.below)
     }
 }
@@ -217,22 +217,22 @@ pub(super) struct NodeStore {
 
 impl NodeStore {
     /// Returns the number of znodes.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count as usize
     }
 
     /// Returns one more than the highest number ever used.
-    pub fn length(&self) -> u32 {
+    pub(crate) fn length(&self) -> u32 {
         self.nodes.length()
     }
 
     /// Returns the znode with a number, which must be in use.
-    pub fn view(&self, number: NodeNumber) -> NodeView<'_> {
+    pub(crate) fn view(&self, number: NodeNumber) -> NodeView<'_> {
         NodeView { store: self, node: &self[number] }
     }
 
     /// Returns the znode with a number, if it is in use.
-    pub fn get(&self, number: NodeNumber) -> Option<NodeView<'_>> {
+    pub(crate) fn get(&self, number: NodeNumber) -> Option<NodeView<'_>> {
         let node = self.nodes.get(number).filter(|node| !node.is_free())?;
         Some(NodeView { store: self, node })
     }
@@ -243,7 +243,7 @@ impl NodeStore {
     ///
     /// If there are more than 2^32 - 1 znodes, or if the name is longer than a gigabyte. Neither
     /// fits in memory or in a frame.
-    pub fn insert(&mut self, new: &NewNode<'_>) -> NodeNumber {
+    pub(crate) fn insert(&mut self, new: &NewNode<'_>) -> NodeNumber {
         assert!(new.name.len() <= NAME_LENGTH_MAX, "a znode's name is longer than a gigabyte");
         let data = new.data.unwrap_or_default();
         let is_plain = new.ephemeral_owner == 0
@@ -289,7 +289,7 @@ impl NodeStore {
     }
 
     /// Removes a znode that is already unlinked.
-    pub fn remove(&mut self, number: NodeNumber) {
+    pub(crate) fn remove(&mut self, number: NodeNumber) {
         let next = self.free.unwrap_or(NONE);
         let node = &mut self.nodes[number];
         self.bodies.remove(node.body, node.body_length());
@@ -304,7 +304,7 @@ impl NodeStore {
         self.count -= 1;
     }
 
-    pub fn set_data(&mut self, number: NodeNumber, data: Option<&[u8]>) {
+    pub(crate) fn set_data(&mut self, number: NodeNumber, data: Option<&[u8]>) {
         let (parent, replaced_length) = (self[number].parent, self[number].data_length);
         let node = &mut self.nodes[number];
         let bytes = data.unwrap_or_default();
@@ -338,7 +338,7 @@ impl NodeStore {
     }
 
     /// Returns the [`Rare`] fields of a znode, adding them if there are none.
-    pub fn rare_mut(&mut self, number: NodeNumber) -> &mut Rare {
+    pub(crate) fn rare_mut(&mut self, number: NodeNumber) -> &mut Rare {
         let place = match self[number].rare {
             NONE => {
                 let rare = Rare {
@@ -366,7 +366,7 @@ impl NodeStore {
     }
 
     /// Adds `child` at the front of its parent's list of children.
-    pub fn link(&mut self, parent: NodeNumber, child: NodeNumber) {
+    pub(crate) fn link(&mut self, parent: NodeNumber, child: NodeNumber) {
         let (name_length, count, data_length) = self.subtree(child);
         let rare = self.rare_mut(parent);
         let first = std::mem::replace(&mut rare.first_child, child);
@@ -395,7 +395,7 @@ impl NodeStore {
     }
 
     /// Removes `child` from its parent's list of children.
-    pub fn unlink(&mut self, child: NodeNumber) {
+    pub(crate) fn unlink(&mut self, child: NodeNumber) {
         let (parent, next, previous) = {
             let node = &self[child];
             (node.parent, node.next, node.previous)
@@ -419,7 +419,7 @@ impl NodeStore {
     }
 
     /// Iterates over the children of a znode, the newest first.
-    pub fn children(&self, parent: NodeNumber) -> impl Iterator<Item = NodeNumber> + '_ {
+    pub(crate) fn children(&self, parent: NodeNumber) -> impl Iterator<Item = NodeNumber> + '_ {
         let first = self.view(parent).first_child();
         std::iter::successors((first != NONE).then_some(first), |&child| {
             let next = self[child].next;

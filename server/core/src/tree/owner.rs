@@ -10,7 +10,7 @@ const TTL_MARK: u64 = 0xff00_0000_0000_0000;
 const RESERVED: u64 = 0x00ff_ff00_0000_0000;
 
 /// The longest time to live in milliseconds.
-pub const TTL_MS_MAX: i64 = (1 << 40) - 1;
+pub(crate) const TTL_MS_MAX: i64 = (1 << 40) - 1;
 
 /// The kind of a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

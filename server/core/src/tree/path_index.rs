@@ -19,14 +19,14 @@ pub(super) struct PathHasher {
 }
 
 impl PathHasher {
-    pub const ROOT_HASH: u32 = 0;
+    pub(crate) const ROOT_HASH: u32 = 0;
 
-    pub fn new(seed: u64) -> PathHasher {
+    pub(crate) fn new(seed: u64) -> PathHasher {
         PathHasher { seed }
     }
 
     /// Hashes the child `name` of a path with the hash `parent`.
-    pub fn child(&self, parent: u32, name: &[u8]) -> u32 {
+    pub(crate) fn child(&self, parent: u32, name: &[u8]) -> u32 {
         let parent = u64::from(parent).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut hasher = FixedState::with_seed(self.seed ^ parent).build_hasher();
         hasher.write(name);
@@ -34,7 +34,7 @@ impl PathHasher {
     }
 
     /// Hashes a path or any other string.
-    pub fn path(&self, path: &str) -> u32 {
+    pub(crate) fn path(&self, path: &str) -> u32 {
         if !path.starts_with('/') {
             // Not a path, but watches can be set on any string.
             return self.child(!PathHasher::ROOT_HASH, path.as_bytes());
@@ -64,13 +64,13 @@ pub(super) struct PathIndex {
 }
 
 impl PathIndex {
-    pub fn new(seed: u64, capacity: usize) -> PathIndex {
+    pub(crate) fn new(seed: u64, capacity: usize) -> PathIndex {
         let shards = (0..SHARDS).map(|_| HashTable::with_capacity(capacity / SHARDS)).collect();
         PathIndex { hasher: PathHasher::new(seed), shards }
     }
 
     /// Reserves capacity for a number of znodes.
-    pub fn reserve(&mut self, count: usize) {
+    pub(crate) fn reserve(&mut self, count: usize) {
         let hasher = |_: &NodeNumber| 0;
         for shard in &mut self.shards {
             if shard.is_empty() {
@@ -80,7 +80,7 @@ impl PathIndex {
     }
 
     /// Finds the znode with a path. Accepts any string.
-    pub fn find(&self, store: &NodeStore, path: &str) -> Option<NodeNumber> {
+    pub(crate) fn find(&self, store: &NodeStore, path: &str) -> Option<NodeNumber> {
         if path.len() <= 1 {
             return (path.is_empty() || path == "/").then_some(ROOT);
         }
@@ -93,7 +93,7 @@ impl PathIndex {
     }
 
     /// Finds a child of a znode by name.
-    pub fn find_child(
+    pub(crate) fn find_child(
         &self,
         store: &NodeStore,
         parent: NodeNumber,
@@ -108,14 +108,14 @@ impl PathIndex {
     }
 
     /// Adds a znode that is already linked to its parent. The root is never added.
-    pub fn insert(&mut self, store: &NodeStore, number: NodeNumber) {
+    pub(crate) fn insert(&mut self, store: &NodeStore, number: NodeNumber) {
         let hash = store[number].path_hash;
         let rehash = |&other: &NodeNumber| spread(store[other].path_hash);
         self.shards[shard_of(hash)].insert_unique(spread(hash), number, rehash);
     }
 
     /// Sorts znodes by table, so that adding them in this order uses the CPU cache well.
-    pub fn insertion_order(
+    pub(crate) fn insertion_order(
         &self,
         store: &NodeStore,
         numbers: impl Iterator<Item = NodeNumber> + Clone,
@@ -138,7 +138,11 @@ impl PathIndex {
 
     /// Adds a znode that is already linked to its parent. If the index already contains its path,
     /// returns the existing znode instead.
-    pub fn insert_or_find(&mut self, store: &NodeStore, child: NodeNumber) -> Option<NodeNumber> {
+    pub(crate) fn insert_or_find(
+        &mut self,
+        store: &NodeStore,
+        child: NodeNumber,
+    ) -> Option<NodeNumber> {
         let (hash, parent) = (store[child].path_hash, store[child].parent);
         let name = store.view(child).name_bytes();
         let matches = |&number: &NodeNumber| {
@@ -155,7 +159,7 @@ impl PathIndex {
         }
     }
 
-    pub fn remove(&mut self, store: &NodeStore, number: NodeNumber) {
+    pub(crate) fn remove(&mut self, store: &NodeStore, number: NodeNumber) {
         let hash = store[number].path_hash;
         let shard = &mut self.shards[shard_of(hash)];
         if let Ok(entry) = shard.find_entry(spread(hash), |&other| other == number) {

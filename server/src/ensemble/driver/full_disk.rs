@@ -31,16 +31,16 @@ pub(super) struct FullDisk {
 }
 
 impl FullDisk {
-    pub fn new() -> FullDisk {
+    pub(crate) fn new() -> FullDisk {
         FullDisk { check_at_ms: None, is_full: false, pause_ms: PAUSE_MS_MIN, over_at_ms: None }
     }
 
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
     /// Returns the monotonic time of the next check in milliseconds.
-    pub fn next_due_ms(&self) -> u64 {
+    pub(crate) fn next_due_ms(&self) -> u64 {
         self.check_at_ms.unwrap_or(u64::MAX)
     }
 

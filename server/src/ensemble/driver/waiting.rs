@@ -29,19 +29,19 @@ pub(super) struct WaitingReport {
 }
 
 impl WaitingReport {
-    pub fn set_peers(&mut self, peers: Peers) {
+    pub(crate) fn set_peers(&mut self, peers: Peers) {
         self.peers = peers;
         self.described = None;
     }
 
     /// Records a connection error.
-    pub fn not_reached(&mut self, peer: ServerId, reason: String) {
+    pub(crate) fn not_reached(&mut self, peer: ServerId, reason: String) {
         self.not_reached.insert(peer, reason);
         self.described = None;
     }
 
     /// Removes the connection error of a member.
-    pub fn reached(&mut self, peer: ServerId) {
+    pub(crate) fn reached(&mut self, peer: ServerId) {
         self.not_reached.remove(&peer);
         self.described = None;
     }

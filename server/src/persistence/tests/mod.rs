@@ -19,38 +19,38 @@ use super::disk::Disk;
 use super::txn_log::{TxnLog, TxnLogOptions};
 use super::{EnsembleId, LogError, MemoryDisk, StorageOptions};
 
-pub const ENSEMBLE: EnsembleId = EnsembleId([0x5a; 16]);
+pub(crate) const ENSEMBLE: EnsembleId = EnsembleId([0x5a; 16]);
 
 /// Returns options with small segments, so that tests need several.
-pub fn log_options() -> TxnLogOptions {
+pub(crate) fn log_options() -> TxnLogOptions {
     TxnLogOptions { preallocate: 4096, zero_ahead: 512, ..TxnLogOptions::new(ENSEMBLE) }
 }
 
-pub fn storage_options() -> StorageOptions {
+pub(crate) fn storage_options() -> StorageOptions {
     StorageOptions { preallocate: 4096, zero_ahead: 512, ..StorageOptions::new(1, Some(ENSEMBLE)) }
 }
 
-pub fn shared(disk: &MemoryDisk) -> Arc<dyn Disk> {
+pub(crate) fn shared(disk: &MemoryDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-pub fn zxid(counter: u32) -> Zxid {
+pub(crate) fn zxid(counter: u32) -> Zxid {
     Zxid::new(Epoch(1), counter)
 }
 
-pub fn open_log(disk: &MemoryDisk) -> Result<TxnLog, LogError> {
+pub(crate) fn open_log(disk: &MemoryDisk) -> Result<TxnLog, LogError> {
     TxnLog::open(shared(disk), log_options())
 }
 
 /// Returns the payload of transaction `counter`, whose length depends on the counter.
-pub fn payload(counter: u32) -> Vec<u8> {
+pub(crate) fn payload(counter: u32) -> Vec<u8> {
     let mut payload = vec![counter as u8; (counter as usize * 7) % 40];
     payload.extend_from_slice(&counter.to_le_bytes());
     payload
 }
 
 /// Appends transactions of epoch 1, one batch each.
-pub fn append_each(log: &mut TxnLog, counters: impl IntoIterator<Item = u32>) {
+pub(crate) fn append_each(log: &mut TxnLog, counters: impl IntoIterator<Item = u32>) {
     for counter in counters {
         log.append(zxid(counter), &payload(counter)).unwrap();
         log.write_and_sync().unwrap();
@@ -58,7 +58,7 @@ pub fn append_each(log: &mut TxnLog, counters: impl IntoIterator<Item = u32>) {
 }
 
 /// Returns the counters of all transactions in the log after checking their payloads.
-pub fn counters(log: &TxnLog) -> Result<Vec<u32>, LogError> {
+pub(crate) fn counters(log: &TxnLog) -> Result<Vec<u32>, LogError> {
     let reader = log.reader();
     let mut found = Vec::new();
     for record in reader.read_after(reader.base())? {
@@ -70,7 +70,7 @@ pub fn counters(log: &TxnLog) -> Result<Vec<u32>, LogError> {
 }
 
 /// Returns the names of the segments, oldest first.
-pub fn segment_names(disk: &MemoryDisk) -> Vec<String> {
+pub(crate) fn segment_names(disk: &MemoryDisk) -> Vec<String> {
     let mut names = disk.list().unwrap();
     names.retain(|name| name.starts_with("log."));
     names.sort_by_key(|name| i64::from_str_radix(&name[4..], 16).unwrap());

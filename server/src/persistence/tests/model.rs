@@ -8,11 +8,11 @@ use super::*;
 use crate::persistence::storage::{self, Storage};
 use crate::persistence::{SnapshotReader, StorageError, StorageParts, log_thread, purge};
 
-pub type Entry = (Zxid, Vec<u8>);
+pub(crate) type Entry = (Zxid, Vec<u8>);
 
 /// An operation on the storage.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Appends transactions with payloads of these lengths, without syncing.
     Append(Vec<usize>),
     /// Syncs the appended transactions.
@@ -36,9 +36,9 @@ pub enum Step {
 }
 
 /// The process must exit, because the state on disk is unknown.
-pub struct Stop;
+pub(crate) struct Stop;
 
-pub struct Model {
+pub(crate) struct Model {
     pub disk: MemoryDisk,
     parts: Option<StorageParts>,
     /// All transactions that may exist.
@@ -55,11 +55,11 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new(seed: u64) -> Model {
+    pub(crate) fn new(seed: u64) -> Model {
         Model::on(MemoryDisk::new(seed))
     }
 
-    pub fn on(disk: MemoryDisk) -> Model {
+    pub(crate) fn on(disk: MemoryDisk) -> Model {
         Model {
             disk,
             parts: None,
@@ -73,12 +73,12 @@ impl Model {
     }
 
     /// Returns the number of transactions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.history.len()
     }
 
     /// Runs the steps. When the process exits, restarts it or, with `crash`, the machine.
-    pub fn run(&mut self, steps: &[Step], crash: bool) {
+    pub(crate) fn run(&mut self, steps: &[Step], crash: bool) {
         for step in steps {
             if self.parts.is_none() || self.step(step).is_err() {
                 if crash {
@@ -90,7 +90,7 @@ impl Model {
     }
 
     /// Runs the steps until the process exits.
-    pub fn run_until_stop(&mut self, steps: &[Step]) {
+    pub(crate) fn run_until_stop(&mut self, steps: &[Step]) {
         for step in steps {
             if self.step(step).is_err() {
                 break;
@@ -99,7 +99,7 @@ impl Model {
         self.parts = None;
     }
 
-    pub fn step(&mut self, step: &Step) -> Result<(), Stop> {
+    pub(crate) fn step(&mut self, step: &Step) -> Result<(), Stop> {
         match step {
             Step::Append(lengths) => self.append(lengths),
             Step::Sync => self.sync(),
@@ -249,7 +249,7 @@ impl Model {
     }
 
     /// Restarts and checks the history; the start must succeed.
-    pub fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         if let Err(error) = self.start() {
             panic!("the start was refused: {error}");
         }
@@ -260,7 +260,7 @@ impl Model {
     }
 
     /// Starts, possibly with disk errors, and checks the history after success.
-    pub fn start(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn start(&mut self) -> Result<(), StorageError> {
         self.parts = None;
         let disk = shared(&self.disk);
         let storage = Storage::open(disk.clone(), disk, storage_options())?;
@@ -317,7 +317,7 @@ fn load(reader: &mut SnapshotReader) -> Result<Vec<Entry>, storage::CallerError>
 }
 
 /// Returns a sequence with every step at least twice.
-pub fn all_steps() -> Vec<Step> {
+pub(crate) fn all_steps() -> Vec<Step> {
     use Step::*;
     vec![
         Append(vec![10]),

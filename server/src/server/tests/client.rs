@@ -35,11 +35,11 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub fn error(&self) -> Option<ErrorCode> {
+    pub(crate) fn error(&self) -> Option<ErrorCode> {
         self.response.as_ref().err().copied()
     }
 
-    pub fn stat(self) -> Stat {
+    pub(crate) fn stat(self) -> Stat {
         match self.response.unwrap() {
             Response::Stat(stat)
             | Response::Created { stat, .. }
@@ -49,14 +49,14 @@ impl Reply {
         }
     }
 
-    pub fn data(self) -> Bytes {
+    pub(crate) fn data(self) -> Bytes {
         match self.response.unwrap() {
             Response::Data { data, .. } => data.unwrap(),
             other => panic!("no data in {other:?}"),
         }
     }
 
-    pub fn path(self) -> String {
+    pub(crate) fn path(self) -> String {
         match self.response.unwrap() {
             Response::Path(path) | Response::Created { path, .. } => path,
             other => panic!("no path in {other:?}"),
@@ -88,13 +88,16 @@ pub(crate) fn new_session() -> ConnectRequest {
 }
 
 impl TestClient {
-    pub async fn connect(address: SocketAddr) -> TestClient {
+    pub(crate) async fn connect(address: SocketAddr) -> TestClient {
         let client = TestClient::connect_with(address, &new_session()).await;
         client.expect("the replica closed the connection")
     }
 
     /// Sends a ConnectRequest. Returns `None` if the replica closes the connection without a reply.
-    pub async fn connect_with(address: SocketAddr, request: &ConnectRequest) -> Option<TestClient> {
+    pub(crate) async fn connect_with(
+        address: SocketAddr,
+        request: &ConnectRequest,
+    ) -> Option<TestClient> {
         let mut client = TestClient::open(address).await;
         let mut out = BytesMut::new();
         put_frame(&mut out, |out| request.encode(out));
@@ -103,7 +106,7 @@ impl TestClient {
     }
 
     /// Opens a connection without sending anything.
-    pub async fn open(address: SocketAddr) -> TestClient {
+    pub(crate) async fn open(address: SocketAddr) -> TestClient {
         TestClient {
             stream: TcpStream::connect(address).await.unwrap(),
             input: BytesMut::new(),
@@ -115,7 +118,7 @@ impl TestClient {
         }
     }
 
-    pub async fn read_connect_response(&mut self) -> Option<ConnectResponse> {
+    pub(crate) async fn read_connect_response(&mut self) -> Option<ConnectResponse> {
         let frame = self.receive_frame().await?;
         let response = ConnectResponse::decode(&mut Decoder::new(&frame)).unwrap();
         self.session_id = response.session_id;
@@ -125,7 +128,7 @@ impl TestClient {
     }
 
     /// Returns the ConnectRequest that resumes this client's session.
-    pub fn reconnect_request(&self) -> ConnectRequest {
+    pub(crate) fn reconnect_request(&self) -> ConnectRequest {
         ConnectRequest {
             session_id: self.session_id,
             password: Some(self.password.clone()),
@@ -133,13 +136,13 @@ impl TestClient {
         }
     }
 
-    pub async fn send_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) async fn send_bytes(&mut self, bytes: &[u8]) {
         // Receiving will detect a closed connection.
         let _ = self.stream.write_all(bytes).await;
     }
 
     /// Sends requests in a single write and returns the number of the first one.
-    pub async fn send(&mut self, requests: &[Request<'_>]) -> i32 {
+    pub(crate) async fn send(&mut self, requests: &[Request<'_>]) -> i32 {
         let first = self.next_xid;
         let mut out = BytesMut::new();
         for request in requests {
@@ -151,7 +154,7 @@ impl TestClient {
     }
 
     /// Receives the next frame, or `None` if the connection is closed.
-    pub async fn receive_frame(&mut self) -> Option<Bytes> {
+    pub(crate) async fn receive_frame(&mut self) -> Option<Bytes> {
         let receiving = async {
             loop {
                 if let Some(frame) = take_frame(&mut self.input, 256 << 20).unwrap() {
@@ -167,7 +170,7 @@ impl TestClient {
     }
 
     /// Receives the next reply to a request of this kind, and stores preceding events.
-    pub async fn receive(&mut self, request: &Request<'_>) -> Option<Reply> {
+    pub(crate) async fn receive(&mut self, request: &Request<'_>) -> Option<Reply> {
         loop {
             let frame = self.receive_frame().await?;
             let mut decoder = Decoder::new(&frame);
@@ -189,38 +192,38 @@ impl TestClient {
     }
 
     /// Sends a request and waits for its reply.
-    pub async fn call(&mut self, request: &Request<'_>) -> Reply {
+    pub(crate) async fn call(&mut self, request: &Request<'_>) -> Reply {
         let sent = self.send(std::slice::from_ref(request)).await;
         let reply = self.receive(request).await.expect("the replica closed the connection");
         assert_eq!(reply.header.xid, sent);
         reply
     }
 
-    pub async fn create(&mut self, path: &str, data: &'static str) -> Reply {
+    pub(crate) async fn create(&mut self, path: &str, data: &'static str) -> Reply {
         self.call(&create(path, data, CreateMode::Persistent)).await
     }
 
     /// Returns the types and paths of all events received before the reply to a ping.
-    pub async fn drain_events(&mut self) -> Vec<(EventType, String)> {
+    pub(crate) async fn drain_events(&mut self) -> Vec<(EventType, String)> {
         self.call(&Request::Ping).await;
         self.events.drain(..).map(|(_, event)| (event.event_type, event.path)).collect()
     }
 
     /// Returns whether the replica closes the connection without sending anything.
-    pub async fn is_closed_silently(&mut self) -> bool {
+    pub(crate) async fn is_closed_silently(&mut self) -> bool {
         self.receive_frame().await.is_none() && self.input.is_empty()
     }
 
     /// Returns whether the replica ends the connection without sending anything, and without a
     /// reset, which may discard replies that the client has not read.
-    pub async fn is_finished(&mut self) -> bool {
+    pub(crate) async fn is_finished(&mut self) -> bool {
         let reading = self.stream.read_buf(&mut self.input);
         let read = tokio::time::timeout(LIMIT, reading).await.expect("nothing came in time");
         matches!(read, Ok(0)) && self.input.is_empty()
     }
 
     /// Reads until the replica closes the connection.
-    pub async fn read_to_end(&mut self) -> String {
+    pub(crate) async fn read_to_end(&mut self) -> String {
         let mut text = Vec::new();
         let reading = self.stream.read_to_end(&mut text);
         tokio::time::timeout(LIMIT, reading).await.expect("nothing came in time").unwrap();

@@ -62,16 +62,16 @@ fn repeatable(clock: &Arc<ManualClock>) -> Environment {
 }
 
 impl TestServer {
-    pub async fn start() -> TestServer {
+    pub(crate) async fn start() -> TestServer {
         TestServer::start_with(config()).await
     }
 
-    pub async fn start_with(config: ServerConfig) -> TestServer {
+    pub(crate) async fn start_with(config: ServerConfig) -> TestServer {
         let clock = Arc::new(ManualClock::at(START_MS));
         TestServer::start_on(config, MemoryDisk::new(1), clock).await.unwrap()
     }
 
-    pub async fn start_on(
+    pub(crate) async fn start_on(
         config: ServerConfig,
         disk: MemoryDisk,
         clock: Arc<ManualClock>,
@@ -83,13 +83,13 @@ impl TestServer {
     }
 
     /// Shuts down and restarts on the same disk with another port.
-    pub async fn start_again(self) -> TestServer {
+    pub(crate) async fn start_again(self) -> TestServer {
         self.server.stop().await;
         TestServer::start_on(self.config, self.disk, self.clock).await.unwrap()
     }
 
     /// Simulates a power failure, which loses unsynced data or a part of it, and restarts.
-    pub async fn crash(self) -> TestServer {
+    pub(crate) async fn crash(self) -> TestServer {
         self.disk.crash();
         self.server.kill().await;
         TestServer::start_on(self.config, self.disk, self.clock).await.unwrap()
@@ -97,7 +97,7 @@ impl TestServer {
 
     /// Advances the clock in steps of a second, so that the replica does not seem to have been
     /// suspended.
-    pub async fn advance(&self, by: Duration) {
+    pub(crate) async fn advance(&self, by: Duration) {
         for _ in 0..by.as_secs() {
             self.clock.advance(Duration::from_secs(1));
             self.settle().await;
@@ -105,7 +105,7 @@ impl TestServer {
     }
 
     /// Waits until the core has finished all due work.
-    pub async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         for _ in 0..2 {
             let (sender, receiver) = tokio::sync::oneshot::channel();
             self.server.shared().mailbox.push(CoreEvent::DumpSessions(sender));
@@ -113,12 +113,12 @@ impl TestServer {
         }
     }
 
-    pub async fn client(&self) -> TestClient {
+    pub(crate) async fn client(&self) -> TestClient {
         TestClient::connect(self.server.address()).await
     }
 
     /// Returns whether a new client gets no session.
-    pub async fn refuses_a_client(&self) -> bool {
+    pub(crate) async fn refuses_a_client(&self) -> bool {
         TestClient::connect_with(self.server.address(), &client::new_session()).await.is_none()
     }
 }

@@ -26,7 +26,7 @@ struct SubtreeSize {
 }
 
 /// Lists the znodes, parents before children, children by name.
-pub fn list(
+pub(crate) fn list(
     tree: &DataTree,
     arguments: &InspectArguments,
     out: &mut Output,

@@ -7,18 +7,18 @@ use serde_json::Value;
 use crate::tools::error::ToolError;
 
 /// Buffered standard output in one of two formats.
-pub struct Output {
+pub(crate) struct Output {
     writer: BufWriter<Stdout>,
     is_json: bool,
 }
 
 impl Output {
-    pub fn new(is_json: bool) -> Output {
+    pub(crate) fn new(is_json: bool) -> Output {
         Output { writer: BufWriter::new(io::stdout()), is_json }
     }
 
     /// Writes one result; calls only the closure for the selected format.
-    pub fn item(
+    pub(crate) fn item(
         &mut self,
         json: impl FnOnce() -> Value,
         text: impl FnOnce() -> String,
@@ -31,14 +31,14 @@ impl Output {
     }
 
     /// Writes a line that JSON output omits.
-    pub fn text(&mut self, text: impl FnOnce() -> String) -> Result<(), ToolError> {
+    pub(crate) fn text(&mut self, text: impl FnOnce() -> String) -> Result<(), ToolError> {
         if !self.is_json {
             writeln!(self.writer, "{}", text())?;
         }
         Ok(())
     }
 
-    pub fn flush(&mut self) -> Result<(), ToolError> {
+    pub(crate) fn flush(&mut self) -> Result<(), ToolError> {
         Ok(self.writer.flush()?)
     }
 }

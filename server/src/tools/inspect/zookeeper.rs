@@ -17,7 +17,7 @@ use crate::tools::zookeeper::stream::{FileError, RecordStream};
 use crate::tools::zookeeper::{log, snapshot, state};
 
 /// Whether a directory belongs to a ZooKeeper server and contains no replica.
-pub fn is_server(path: &Path) -> bool {
+pub(crate) fn is_server(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name == APACHE_DIRECTORY_NAME)
         || !path.join(DIRECTORY_NAME).exists() && matches!(apache_data(path), Ok(Some(_)))
 }

@@ -4,7 +4,7 @@
 use znodefs_core::tree::{DataTree, NodeRef, ZOOKEEPER_PATH};
 
 /// Returns the digest of a tree.
-pub fn of_tree(tree: &DataTree) -> i64 {
+pub(crate) fn of_tree(tree: &DataTree) -> i64 {
     tree.nodes().map(|node| i64::from(of_node(node))).fold(0, i64::wrapping_add)
 }
 

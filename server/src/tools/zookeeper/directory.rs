@@ -15,7 +15,7 @@ const SERVER_CLASSES: [&str; 2] = ["QuorumPeerMain", "ZooKeeperServerMain"];
 
 /// A snapshot or log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DataFile {
+pub(crate) struct DataFile {
     /// The zxid in the name: the last one of a snapshot, the first one of a log.
     pub zxid: Zxid,
     pub path: PathBuf,
@@ -26,7 +26,7 @@ pub struct DataFile {
 
 impl DataFile {
     /// Finds a single file.
-    pub fn open(path: &Path) -> Result<DataFile, ToolError> {
+    pub(crate) fn open(path: &Path) -> Result<DataFile, ToolError> {
         let metadata = fs::metadata(path).map_err(|error| {
             ToolError::DataDirectory(format!("cannot read {}: {error}", path.display()))
         })?;
@@ -41,14 +41,14 @@ impl DataFile {
         })
     }
 
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 }
 
 /// The files of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerFiles {
+pub(crate) struct ServerFiles {
     pub data_dir: PathBuf,
     /// The dataLogDir, if the logs have a separate directory.
     pub log_dir: Option<PathBuf>,
@@ -65,7 +65,7 @@ pub struct ServerFiles {
 impl ServerFiles {
     /// Finds the files named by `path`: a dataDir, the directory `version-2` inside it, or a
     /// zoo.cfg.
-    pub fn find(path: &Path, log_dir: Option<&Path>) -> Result<ServerFiles, ToolError> {
+    pub(crate) fn find(path: &Path, log_dir: Option<&Path>) -> Result<ServerFiles, ToolError> {
         let location = Location::named(path)?;
         let is_inner = path.file_name().is_some_and(|name| name == APACHE_DIRECTORY_NAME);
         let data_dir = match path.parent() {
@@ -96,7 +96,7 @@ impl ServerFiles {
     }
 
     /// Fails if a file was written, added or removed since the files were found.
-    pub fn check_unchanged(&self) -> Result<(), ToolError> {
+    pub(crate) fn check_unchanged(&self) -> Result<(), ToolError> {
         if ServerFiles::read(self.data_dir.clone(), self.log_dir.clone())? == *self {
             return Ok(());
         }
@@ -107,13 +107,13 @@ impl ServerFiles {
     }
 
     /// Returns the highest epoch that the server has seen.
-    pub fn epoch(&self) -> Epoch {
+    pub(crate) fn epoch(&self) -> Epoch {
         self.accepted.max(self.current).unwrap_or_default()
     }
 
     /// Returns the ID of a process that uses the files, if this user can see it. ZooKeeper does not
     /// lock its directories, and opens a log only when it writes.
-    pub fn user(&self) -> Option<u32> {
+    pub(crate) fn user(&self) -> Option<u32> {
         let directories: Vec<&Path> =
             std::iter::once(&self.data_dir).chain(&self.log_dir).map(PathBuf::as_path).collect();
         let processes = fs::read_dir("/proc").ok()?.flatten();

@@ -22,7 +22,7 @@ use crate::tools::survey::TreeSize;
 
 /// Arguments of `znoded export`.
 #[derive(Debug, Args)]
-pub struct ExportArguments {
+pub(crate) struct ExportArguments {
     /// The dataDir or zoo.cfg of a stopped replica
     #[arg(value_name = "DATADIR")]
     path: PathBuf,
@@ -41,7 +41,7 @@ pub struct ExportArguments {
 }
 
 /// Runs `znoded export`.
-pub fn run(arguments: &ExportArguments) -> Result<(), ToolError> {
+pub(crate) fn run(arguments: &ExportArguments) -> Result<(), ToolError> {
     let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
     // Transactions that a running replica accepts meanwhile would be lost.
     let disks = location.locked()?;

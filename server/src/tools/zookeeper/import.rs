@@ -29,7 +29,7 @@ const PASSWORDS_VALID_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// Arguments of `znoded import`.
 #[derive(Debug, Args)]
-pub struct ImportArguments {
+pub(crate) struct ImportArguments {
     /// The dataDir or zoo.cfg of a stopped ZooKeeper server
     #[arg(value_name = "DIR")]
     path: PathBuf,
@@ -52,7 +52,7 @@ pub struct ImportArguments {
 }
 
 /// Runs `znoded import`.
-pub fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
+pub(crate) fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
     let files = ServerFiles::find(&arguments.path, arguments.log_dir.as_deref())?;
     refuse_used(&files)?;
     let location = create_target(&arguments.target)?;

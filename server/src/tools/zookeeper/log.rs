@@ -28,7 +28,7 @@ const SEARCHED_LENGTH_MAX: u64 = 256 << 20;
 
 /// The result of reading a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogSummary {
+pub(crate) struct LogSummary {
     pub first: Zxid,
     pub last: Zxid,
     pub count: u64,
@@ -40,7 +40,7 @@ pub struct LogSummary {
 
 /// Reads a log and passes each transaction to `visit` with its offset. A reason returned by `visit`
 /// makes the transaction invalid.
-pub fn read(
+pub(crate) fn read(
     path: &Path,
     progress: &Progress,
     mut visit: impl FnMut(u64, LoggedTxn) -> Result<(), String>,

@@ -9,38 +9,38 @@ use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 
 /// The only version of digests that this program compares.
-pub const DIGEST_VERSION: i32 = 2;
+pub(crate) const DIGEST_VERSION: i32 = 2;
 /// Length of an encoded digest: version and number.
 const DIGEST_LENGTH: usize = 12;
 
 /// The types of transactions, which are the opcodes of requests.
 mod kind {
-    pub const ERROR: i32 = -1;
-    pub const CREATE_SESSION: i32 = -10;
-    pub const CLOSE_SESSION: i32 = -11;
-    pub const CREATE: i32 = 1;
-    pub const DELETE: i32 = 2;
-    pub const SET_DATA: i32 = 5;
-    pub const SET_ACL: i32 = 7;
-    pub const CHECK: i32 = 13;
-    pub const MULTI: i32 = 14;
-    pub const CREATE2: i32 = 15;
-    pub const RECONFIG: i32 = 16;
-    pub const CREATE_CONTAINER: i32 = 19;
-    pub const DELETE_CONTAINER: i32 = 20;
-    pub const CREATE_TTL: i32 = 21;
+    pub(crate) const ERROR: i32 = -1;
+    pub(crate) const CREATE_SESSION: i32 = -10;
+    pub(crate) const CLOSE_SESSION: i32 = -11;
+    pub(crate) const CREATE: i32 = 1;
+    pub(crate) const DELETE: i32 = 2;
+    pub(crate) const SET_DATA: i32 = 5;
+    pub(crate) const SET_ACL: i32 = 7;
+    pub(crate) const CHECK: i32 = 13;
+    pub(crate) const MULTI: i32 = 14;
+    pub(crate) const CREATE2: i32 = 15;
+    pub(crate) const RECONFIG: i32 = 16;
+    pub(crate) const CREATE_CONTAINER: i32 = 19;
+    pub(crate) const DELETE_CONTAINER: i32 = 20;
+    pub(crate) const CREATE_TTL: i32 = 21;
 }
 
 /// A decoded transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedTxn {
+pub(crate) struct LoggedTxn {
     pub txn: Txn,
     /// The digest of the tree after the transaction, if the server computed digests.
     pub digest: Option<i64>,
 }
 
 /// Decodes a transaction that takes up all of `payload`.
-pub fn decode_txn(payload: &Bytes) -> Result<LoggedTxn, WireError> {
+pub(crate) fn decode_txn(payload: &Bytes) -> Result<LoggedTxn, WireError> {
     let decoder = &mut Decoder::new(payload);
     let session_id = SessionId(decoder.read_long()?);
     let xid = decoder.read_int()?;
@@ -142,7 +142,7 @@ fn change(
 }
 
 /// Decodes an access control list. Null stands for the open list.
-pub fn read_acl(decoder: &mut Decoder<'_>) -> Result<Arc<[Acl]>, WireError> {
+pub(crate) fn read_acl(decoder: &mut Decoder<'_>) -> Result<Arc<[Acl]>, WireError> {
     let list = decoder.read_vector(12, |decoder| {
         let permissions = Permissions(decoder.read_int()?);
         Ok(Acl { permissions, scheme: read_text(decoder)?, id: read_text(decoder)? })
@@ -151,7 +151,7 @@ pub fn read_acl(decoder: &mut Decoder<'_>) -> Result<Arc<[Acl]>, WireError> {
 }
 
 /// Decodes a string. Java encodes a character above U+FFFF as two surrogates of three bytes each.
-pub fn read_text(decoder: &mut Decoder<'_>) -> Result<String, WireError> {
+pub(crate) fn read_text(decoder: &mut Decoder<'_>) -> Result<String, WireError> {
     let bytes = decoder.read_buffer()?.unwrap_or_default();
     if let Ok(text) = std::str::from_utf8(&bytes) {
         return Ok(text.to_owned());

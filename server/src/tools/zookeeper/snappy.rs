@@ -11,7 +11,7 @@ const HEADER_LENGTH: usize = 16;
 const EXPANSION_MAX: usize = 32;
 
 /// Decompresses a stream.
-pub struct SnappyReader<R> {
+pub(crate) struct SnappyReader<R> {
     source: R,
     block: Vec<u8>,
     /// Position in the block.
@@ -20,7 +20,7 @@ pub struct SnappyReader<R> {
 }
 
 impl<R: Read> SnappyReader<R> {
-    pub fn new(source: R) -> SnappyReader<R> {
+    pub(crate) fn new(source: R) -> SnappyReader<R> {
         SnappyReader { source, block: Vec::new(), at: 0, has_begun: false }
     }
 

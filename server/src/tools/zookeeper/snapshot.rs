@@ -37,7 +37,7 @@ const DIGEST_TRAILER_LENGTH: usize = 8 + 4 + 8 + SEAL_LENGTH;
 const ZXID_TRAILER_LENGTH: usize = 8 + SEAL_LENGTH;
 
 /// The contents of a snapshot.
-pub struct ZooKeeperSnapshot {
+pub(crate) struct ZooKeeperSnapshot {
     /// The state at `zxid`. Some znodes may reflect later transactions.
     pub tree: DataTree,
     /// The last transaction that is completely contained.
@@ -66,7 +66,7 @@ struct StoredZnode {
 }
 
 /// Reads a snapshot and checks it. `zxid` is that of its name.
-pub fn read(mut stream: RecordStream, zxid: Zxid) -> Result<ZooKeeperSnapshot, FileError> {
+pub(crate) fn read(mut stream: RecordStream, zxid: Zxid) -> Result<ZooKeeperSnapshot, FileError> {
     let magic = stream
         .read(|decoder| Ok((decoder.read_int()?, decoder.read_int()?, decoder.read_long()?)))?;
     if (magic.0, magic.1) != (MAGIC, VERSION) {
@@ -231,7 +231,7 @@ impl<W: Write> SealedWriter<W> {
 
 /// Writes the state of a tree in which no transaction is in progress, with both trailers: ZooKeeper
 /// 3.9 does not start without them.
-pub fn write(tree: &DataTree, out: impl Write) -> io::Result<()> {
+pub(crate) fn write(tree: &DataTree, out: impl Write) -> io::Result<()> {
     let mut out = SealedWriter { out, checksum: Adler32::new() };
     let mut record = BytesMut::new();
     record.put_i32(MAGIC);

@@ -18,7 +18,7 @@ use crate::tools::error::ToolError;
 use crate::tools::progress::Progress;
 
 /// The state of a server.
-pub struct RebuiltState {
+pub(crate) struct RebuiltState {
     pub tree: DataTree,
     /// Number of transactions after the snapshot.
     pub replayed: u64,
@@ -36,7 +36,10 @@ struct NewestSnapshot {
 
 /// Rebuilds the newest state. `accepts_damage` ends the history before the first damage instead of
 /// failing.
-pub fn rebuild(files: &ServerFiles, accepts_damage: bool) -> Result<RebuiltState, ToolError> {
+pub(crate) fn rebuild(
+    files: &ServerFiles,
+    accepts_damage: bool,
+) -> Result<RebuiltState, ToolError> {
     let length = files.snapshots.first().into_iter().chain(&files.logs).map(|file| file.length);
     let progress = Progress::bytes("reading", Some(length.sum()));
     let base = newest_snapshot(files, &progress)?;

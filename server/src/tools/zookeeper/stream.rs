@@ -17,7 +17,7 @@ use crate::tools::progress::Progress;
 const CHUNK_LENGTH: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub(crate) enum FileError {
     #[error("cannot read {}: {source}", file.display())]
     Read { file: PathBuf, source: io::Error },
     /// The offset counts uncompressed bytes.
@@ -36,7 +36,7 @@ fn decompress(path: &Path, file: impl Read + 'static) -> Box<dyn Read> {
 }
 
 /// The records of one file.
-pub struct RecordStream {
+pub(crate) struct RecordStream {
     path: PathBuf,
     source: Box<dyn Read>,
     /// Unread contents from `offset`.
@@ -48,14 +48,14 @@ pub struct RecordStream {
 
 impl RecordStream {
     /// Opens a file, which may be compressed. Reading it advances `progress`.
-    pub fn open(path: &Path, progress: &Progress) -> Result<RecordStream, FileError> {
+    pub(crate) fn open(path: &Path, progress: &Progress) -> Result<RecordStream, FileError> {
         let file =
             File::open(path).map_err(|source| FileError::Read { file: path.to_owned(), source })?;
         Ok(RecordStream::new(path, decompress(path, progress.reading(file))))
     }
 
     /// Reads from `source`; `path` is for messages.
-    pub fn new(path: &Path, source: Box<dyn Read>) -> RecordStream {
+    pub(crate) fn new(path: &Path, source: Box<dyn Read>) -> RecordStream {
         RecordStream {
             path: path.to_owned(),
             source,
@@ -67,25 +67,25 @@ impl RecordStream {
     }
 
     /// Returns the position of the next record in uncompressed bytes.
-    pub fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
     /// Returns the Adler-32 of everything read so far.
-    pub fn checksum(&self) -> i64 {
+    pub(crate) fn checksum(&self) -> i64 {
         i64::from(self.checksum.finish())
     }
 
-    pub fn damaged(&self, reason: impl ToString) -> FileError {
+    pub(crate) fn damaged(&self, reason: impl ToString) -> FileError {
         self.damaged_at(self.offset, reason)
     }
 
-    pub fn damaged_at(&self, offset: u64, reason: impl ToString) -> FileError {
+    pub(crate) fn damaged_at(&self, offset: u64, reason: impl ToString) -> FileError {
         FileError::Damaged { file: self.path.clone(), offset, reason: reason.to_string() }
     }
 
     /// Reads one record. `decode` may be called again with more bytes.
-    pub fn read<T>(
+    pub(crate) fn read<T>(
         &mut self,
         decode: impl Fn(&mut Decoder<'_>) -> Result<T, WireError>,
     ) -> Result<T, FileError> {
@@ -93,7 +93,7 @@ impl RecordStream {
     }
 
     /// Like [`RecordStream::read`], but returns `None` if the file ends before the record does.
-    pub fn try_read<T>(
+    pub(crate) fn try_read<T>(
         &mut self,
         decode: impl Fn(&mut Decoder<'_>) -> Result<T, WireError>,
     ) -> Result<Option<T>, FileError> {
@@ -116,7 +116,7 @@ impl RecordStream {
     }
 
     /// Reads everything that is left, which must be short.
-    pub fn rest(&mut self) -> Result<Bytes, FileError> {
+    pub(crate) fn rest(&mut self) -> Result<Bytes, FileError> {
         while self.buffer.len() <= CHUNK_LENGTH && self.fill()? {}
         Ok(self.buffer.clone())
     }

@@ -7,29 +7,29 @@ pub(super) const NONE: u32 = u32::MAX;
 pub(super) struct Slab<T>(::slab::Slab<T>);
 
 impl<T> Slab<T> {
-    pub fn new() -> Slab<T> {
+    pub(crate) fn new() -> Slab<T> {
         Slab(::slab::Slab::new())
     }
 
-    pub fn insert(&mut self, record: T) -> u32 {
+    pub(crate) fn insert(&mut self, record: T) -> u32 {
         self.0.insert(record) as u32
     }
 
-    pub fn remove(&mut self, number: u32) {
+    pub(crate) fn remove(&mut self, number: u32) {
         self.0.remove(number as usize);
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub fn get(&self, number: u32) -> Option<&T> {
+    pub(crate) fn get(&self, number: u32) -> Option<&T> {
         self.0.get(number as usize)
     }
 
     /// Returns the records with `max` numbers from `first` on, or `None` if there are no such
     /// numbers.
-    pub fn part(&self, first: usize, max: usize) -> Option<impl Iterator<Item = &T>> {
+    pub(crate) fn part(&self, first: usize, max: usize) -> Option<impl Iterator<Item = &T>> {
         let numbers = first..self.0.capacity();
         (!numbers.is_empty()).then(|| numbers.take(max).filter_map(|number| self.0.get(number)))
     }
