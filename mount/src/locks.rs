@@ -112,15 +112,18 @@ impl Locks {
     /// # Errors
     ///
     /// `EAGAIN` if another owner holds a lock and the request does not wait, `EINTR` if the waiting
-    /// thread got a signal, or the error of the servers.
+    /// thread got a signal, `ESTALE` if the lock was lost during a downgrade, or the error
+    /// of the servers.
     pub(crate) async fn lock(&self, znode_path: &str, request: LockRequest) -> Result<(), Errno> {
         let LockRequest { key, handle, range, mode, process, waiting } = request;
         let plan = self.shared.table.lock().plan(key, handle, range, mode);
         let shared_before = match plan {
             LockPlan::Covered => return Ok(()),
             LockPlan::Weaken(held) => {
-                self.start_to_weaken(self.queue(znode_path, process), key, held);
-                return Ok(());
+                let session = held.session;
+                self.weaken(self.queue(znode_path, process), key, held).await;
+                let is_kept = self.holds(key) && self.znodes.service().session_id() == session;
+                return if is_kept { Ok(()) } else { Err(Errno::ESTALE) };
             }
             LockPlan::Acquire => None,
             LockPlan::Upgrade(held) => Some(held),
@@ -159,7 +162,7 @@ impl Locks {
         match unlocked {
             Unlocked::Nothing => {}
             Unlocked::Release(held) => leave(&self.znodes, held).await,
-            Unlocked::Weaken(held) => self.start_to_weaken(self.queue(znode_path, 0), key, held),
+            Unlocked::Weaken(held) => self.weaken(self.queue(znode_path, 0), key, held).await,
         }
     }
 
@@ -222,22 +225,19 @@ impl Locks {
 
     /// Replaces an exclusive contender with a shared one, unless another exclusive contender would
     /// get the lock in between. In that case the exclusive one remains, which only delays other
-    /// readers.
-    fn start_to_weaken(&self, queue: ZnodeLockQueue, key: LockKey, old: LockTicket) {
-        let locks = self.clone();
-        let entering = queue.enter(LockMode::Shared);
-        tokio::spawn(async move {
-            let Ok(new) = queue.entered(entering, || false).await else { return };
-            let may = queue.may_replace(&new, &old).await.unwrap_or(false);
-            let is_replaced =
-                may && locks.shared.table.lock().weakened(key, &old.contender, new.clone());
-            if is_replaced {
-                locks.start_to_guard(queue, key, new);
-                leave(&locks.znodes, old).await;
-            } else {
-                leave(&locks.znodes, new).await;
-            }
-        });
+    /// readers. The owner must wait for this: its next request would conflict with the contender
+    /// that is not in the table.
+    async fn weaken(&self, queue: ZnodeLockQueue, key: LockKey, old: LockTicket) {
+        let Ok(new) = queue.entered(queue.enter(LockMode::Shared), || false).await else { return };
+        let may = queue.may_replace(&new, &old).await.unwrap_or(false);
+        let is_replaced =
+            may && self.shared.table.lock().weakened(key, &old.contender, new.clone());
+        if is_replaced {
+            self.start_to_guard(queue, key, new);
+            leave(&self.znodes, old).await;
+        } else {
+            leave(&self.znodes, new).await;
+        }
     }
 
     /// Returns the errno of a failed attempt, and logs missing permissions once.

@@ -188,6 +188,21 @@ fn the_lock_or_fsync_of_another_process_does_not_publish_half_a_value(world: &Wo
     assert_eq!(world.sh(script).ok(), "old\nnew\n");
 }
 
+fn a_lock_that_became_shared_admits_readers_and_an_upgrade_at_once(world: &World) {
+    compare(
+        world,
+        r#"
+with open('f', 'w+') as file, open('f') as reader:
+    for round in range(50):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(file, fcntl.LOCK_SH)
+        if round % 2:
+            fcntl.flock(reader, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            fcntl.flock(reader, fcntl.LOCK_UN)
+"#,
+    );
+}
+
 on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     fcntl_can_set_and_clear_append_mode,
     a_truncation_at_open_does_not_erase_later_writes,
@@ -201,4 +216,5 @@ on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     capabilities_override_permissions,
     a_truncation_erases_earlier_writes_that_are_closed_later,
     the_lock_or_fsync_of_another_process_does_not_publish_half_a_value,
+    a_lock_that_became_shared_admits_readers_and_an_upgrade_at_once,
 ];
