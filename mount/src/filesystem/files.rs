@@ -272,8 +272,8 @@ impl Filesystem {
         })
     }
 
-    /// Returns whether every change is committed before its call returns: with `O_SYNC` or `-o
-    /// sync`, and for removed files, which need no server.
+    /// Returns whether every change is committed before its call returns: with `O_SYNC` or
+    /// `-o sync`, and for removed files, which need no server.
     pub(super) fn commits_at_once(&self, file: &FileHandle) -> bool {
         file.synchronous || self.settings.sync || file.file.lock().is_detached()
     }
@@ -307,7 +307,9 @@ impl Filesystem {
     pub fn flush_now(&self, caller: Caller, handle: u64) -> Option<Arc<FileHandle>> {
         let file = self.handles.file(handle)?;
         if !file.file.lock().is_changed() {
-            return None;
+            // Another process may have started the commit, which close must wait for.
+            let is_committing = file.committing.try_lock().is_err();
+            return is_committing.then_some(file);
         }
         let process = caller.process();
         let is_last = || !caller.has_open(file.inode);

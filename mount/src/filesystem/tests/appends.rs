@@ -1,4 +1,4 @@
-//! Appends while connections are lost.
+//! Appends while connections are lost or slow.
 
 use super::*;
 
@@ -29,4 +29,16 @@ async fn an_append_with_a_lost_reply_is_recognized_before_the_appends_of_others(
     mount.tree.before(OpCode::SetData, |tree| tree.set("/log", "first,ours,theirs"));
     mount.close(handle).await.unwrap();
     assert_eq!(mount.tree.data("/log").as_deref(), Some("first,ours,theirs"));
+}
+
+#[tokio::test]
+async fn close_waits_for_a_commit_that_another_process_has_started() {
+    let mount = Mount::new();
+    mount.tree.create("/log", Some(""));
+    let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+    let file = mount.filesystem.handles.file(handle).unwrap();
+    let committing = file.committing.lock().await;
+    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_some());
+    drop(committing);
+    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_none());
 }
