@@ -86,6 +86,12 @@ fn an_empty_read_only_replica_does_not_expire_sessions_of_the_ensemble() {
 }
 
 #[test]
+fn a_replica_whose_only_snapshot_is_damaged_does_not_start_empty() {
+    let violation = run(3696, None, Limits::SMALL, Detail::Nothing).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
+#[test]
 fn one_seed_is_one_run() {
     for limits in [SHORT, Limits::SMALL] {
         let run = || run(1, None, limits, Detail::Last);

@@ -65,6 +65,11 @@ impl SnapshotFiles {
         Ok(found)
     }
 
+    /// Returns the highest zxid in the names of the snapshots, valid or not.
+    pub(super) fn newest_name(&self) -> Result<Option<Zxid>, SnapshotError> {
+        Ok(self.disk.list()?.iter().filter_map(|name| parse_snapshot_name(name)).max())
+    }
+
     /// Starts a snapshot of this replica's state, in which every transaction up to `zxid` is
     /// durable and applied.
     pub fn create(&self, zxid: Zxid) -> Result<SnapshotWriter, SnapshotError> {

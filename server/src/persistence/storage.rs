@@ -424,7 +424,10 @@ fn check_consistency(
             return Ok(());
         }
     }
-    let is_complete = generation == 0 && base == Zxid::ZERO;
+    // After an installation or a restore, a damaged snapshot may be the only trace of the data.
+    let damaged = if found.is_empty() && log.is_empty() { snapshots.newest_name()? } else { None };
+    let is_complete = generation == 0 && base == Zxid::ZERO && damaged.is_none();
+    let base = damaged.unwrap_or(base);
     if is_complete || found.iter().any(|info| info.zxid >= base) {
         return Ok(());
     }
