@@ -41,7 +41,8 @@ impl ForwardedRequest {
 /// its session.
 #[derive(Debug, Default)]
 pub(super) struct ForwardedIdentities {
-    sessions: HashMap<SessionId, Known>,
+    /// One entry for each learner, since a request can arrive after its session has moved away.
+    sessions: HashMap<SessionId, Vec<Known>>,
 }
 
 #[derive(Debug)]
@@ -63,12 +64,13 @@ impl ForwardedIdentities {
         let connection = request.connection;
         let Some(identities) = &request.identities else {
             let known = self.sessions.get(&request.session_id)?;
-            let is_same = known.server == server && known.connection == connection;
-            return is_same.then(|| known.identities.clone());
+            let known = known.iter().find(|known| known.server == server)?;
+            return (known.connection == connection).then(|| known.identities.clone());
         };
         if is_open {
-            let known = Known { server, connection, identities: identities.clone() };
-            self.sessions.insert(request.session_id, known);
+            let known = self.sessions.entry(request.session_id).or_default();
+            known.retain(|known| known.server != server);
+            known.push(Known { server, connection, identities: identities.clone() });
         }
         Some(identities.clone())
     }
@@ -117,7 +119,8 @@ mod tests {
         assert_eq!(user(2, &request(6, None)), None, "another connection of that replica");
         assert_eq!(user(3, &request(5, None)), None, "another replica's connection");
         assert_eq!(user(3, &request(5, Some("eve"))).as_deref(), Some("eve"));
-        assert_eq!(user(2, &request(5, None)), None, "the session has moved");
+        assert_eq!(user(2, &request(6, Some("late"))).as_deref(), Some("late"));
+        assert_eq!(user(3, &request(5, None)).as_deref(), Some("eve"), "after a late request");
         known.remove(SESSION);
         assert_eq!(known.resolve(3, &request(5, None), true), None);
         assert!(known.resolve(3, &request(5, Some("eve")), false).is_some());
