@@ -92,6 +92,11 @@ pub(crate) fn read_proc(thread: u32, name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// Returns the rest of the line that starts with `name` in a file of `/proc`.
+pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name))
+}
+
 /// Returns whether a thread belongs to a process. This takes a fraction of the time of reading
 /// `/proc`.
 pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
@@ -102,7 +107,7 @@ pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
 }
 
 fn groups(status: &str) -> impl Iterator<Item = u32> {
-    let line = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    let line = field(status, "Groups:").unwrap_or_default();
     line.split_whitespace().filter_map(|group| group.parse().ok())
 }
 
@@ -114,8 +119,8 @@ fn thread_group(status: &str) -> Option<u32> {
     number_of(status, "Tgid:", 10)?.try_into().ok()
 }
 
-fn number_of(text: &str, field: &str, radix: u32) -> Option<u64> {
-    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(field))?.trim(), radix).ok()
+fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
+    u64::from_str_radix(field(text, name)?.trim(), radix).ok()
 }
 
 #[cfg(test)]

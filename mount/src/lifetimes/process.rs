@@ -9,7 +9,7 @@ use std::os::fd::AsFd;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::kernel::caller::{Caller, read_proc};
+use crate::kernel::caller::{Caller, field, read_proc};
 
 /// A process, identified by its pidfd even if its PID is reused.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl Process {
             return Err(Errno::EPERM);
         }
         let pidfd = open(number)?;
-        let status = read_status(number).ok_or(Errno::ESRCH)?;
+        let status = read_proc(number, "status").ok_or(Errno::ESRCH)?;
         let owner = real_user(&status).ok_or(Errno::ESRCH)?;
         // The status read above is that of this process only if it is still running.
         if has_ended(&pidfd)? {
@@ -78,14 +78,11 @@ fn has_ended(pidfd: &OwnedFd) -> Result<bool, Errno> {
     Ok(ready > 0)
 }
 
-fn read_status(number: u32) -> Option<String> {
-    read_proc(number, "status")
-}
-
 /// Returns whether PIDs mean the same to a thread as to this process.
 fn shares_our_namespace(thread: u32) -> bool {
     // The thread is 0 if it has no PID in our namespace.
-    thread != 0 && read_status(thread).as_deref().is_some_and(|status| namespaces(status) == 1)
+    thread != 0
+        && read_proc(thread, "status").as_deref().is_some_and(|status| namespaces(status) == 1)
 }
 
 /// Returns the number of nested PID namespaces in which a thread has a PID.
@@ -96,10 +93,6 @@ fn namespaces(status: &str) -> usize {
 
 fn real_user(status: &str) -> Option<u32> {
     field(status, "Uid:")?.split_whitespace().next()?.parse().ok()
-}
-
-fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    status.lines().find_map(|line| line.strip_prefix(name))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl ConnectionRegistry {
         Ok(connection)
     }
 
-    /// Closes the oldest connection without a ConnectRequest. Returns false if there is none.
+    /// Closes the oldest connection without a ConnectRequest. Returns whether it found one.
     pub fn close_oldest_waiting(&self) -> bool {
         self.replace(&mut self.state.lock(), None)
     }
