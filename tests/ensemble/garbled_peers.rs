@@ -92,7 +92,7 @@ fn notification() -> Vec<u8> {
     let vote = Vote { epoch: Epoch(1), zxid: Zxid::new(Epoch(1), 1), leader: ServerId(3) };
     let data_state = DataState { initialized: true, has_data: true };
     let (state, configuration) = (PeerState::Looking, Default::default());
-    encoded(&Notification { state, round: 4, vote, data_state, configuration })
+    encoded(&Notification { state, round: 4, vote, data_state, configuration, proposed: None })
 }
 
 /// Applies one to four random mutations.

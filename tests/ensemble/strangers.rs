@@ -128,7 +128,7 @@ fn messages_of_another_protocol_version_are_reported_on_both_sides() {
     stream.write_all(&frame).expect("a frame");
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).expect("an answer, then the end");
-    let words = "speaks version 9 of the protocol between replicas, the other version 3";
+    let words = "speaks version 9 of the protocol between replicas, the other version 4";
     assert!(String::from_utf8_lossy(&answer).contains(words), "{answer:?}");
     wait_until_said(words, &[&|| ensemble.log_text(1)]);
 }
@@ -152,7 +152,7 @@ fn a_peer_with_another_protocol_version_is_reported() {
     let own_line = format!("server.2=127.0.0.1:{}:{}", free_port(), free_port());
     let replica = start_beside(&directory, 2, &[&line, &own_line]);
     wait_until_said(
-        "speaks version 9 of the protocol between replicas, the other version 3",
+        "speaks version 9 of the protocol between replicas, the other version 4",
         &[&|| replica.log_text()],
     );
 }

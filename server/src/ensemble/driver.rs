@@ -74,6 +74,8 @@ pub struct Driver {
     pub(super) listening: HashSet<String>,
     /// This replica's line in the committed configuration.
     pub(super) own_line: Option<Member>,
+    /// The line that a leader has last announced for itself.
+    leader_line: Option<Member>,
     /// The view of the ensemble last passed to the request processor.
     pub(super) shown: EnsembleView,
     status: ReplicaStatus,
@@ -119,6 +121,7 @@ impl Driver {
             is_member: parts.is_member,
             listening: parts.listening,
             own_line: None,
+            leader_line: None,
             shown: EnsembleView::default(),
             status: ReplicaStatus::default(),
             looking_since_us: None,
@@ -291,6 +294,7 @@ impl Driver {
             LinkEvent::Lost { peer, .. } => self.step(zab::Event::LinkDown(peer)),
             LinkEvent::Message { peer, payload } => match codec::decode(&payload) {
                 Ok(notification) => {
+                    self.learn_leader_address(peer, &notification);
                     self.step(zab::Event::Notification { from: peer, notification })
                 }
                 Err(error) => {

@@ -180,32 +180,25 @@ pub(super) fn one_line(ensemble: &Ensemble) -> String {
 /// Selects the quorum or election port of an address.
 pub(super) type PortOf = fn(&(String, u16, u16)) -> u16;
 
-/// Returns the other members of both active configurations with their addresses, the new ones
-/// first. A member's own line may contain `0.0.0.0`; use the line in this replica's file then.
-pub(super) fn peers(
-    config: &ServerConfig,
-    quorum: &QuorumVerifier,
+/// Returns the addresses of the other members, in the order of their lines. A member's own line may
+/// contain `0.0.0.0`; the line in this replica's file applies then.
+pub(super) fn peers<'a>(
+    config: &'a ServerConfig,
+    members: impl IntoIterator<Item = &'a Member>,
     port_of: PortOf,
 ) -> HashMap<ServerId, Vec<String>> {
-    let own = config.server_id;
     let mut peers: HashMap<ServerId, Vec<String>> = HashMap::new();
-    for ensemble in [quorum.last_seen(), quorum.committed()] {
-        for mut member in members_of(ensemble) {
-            if member.addresses.iter().any(|(host, ..)| is_any_address(host))
-                && let Some(line) = config.members.iter().find(|m| m.server_id == member.server_id)
-            {
-                member = line.clone();
-            }
-            let id = member.server_id;
-            if id == own {
-                continue;
-            }
-            let known = peers.entry(id).or_default();
-            for address in &member.addresses {
-                let address = format_address(&address.0, port_of(address));
-                if !known.contains(&address) {
-                    known.push(address);
-                }
+    for mut member in members.into_iter().filter(|member| member.server_id != config.server_id) {
+        if member.addresses.iter().any(|(host, ..)| is_any_address(host))
+            && let Some(line) = config.members.iter().find(|m| m.server_id == member.server_id)
+        {
+            member = line;
+        }
+        let known = peers.entry(member.server_id).or_default();
+        for address in &member.addresses {
+            let address = format_address(&address.0, port_of(address));
+            if !known.contains(&address) {
+                known.push(address);
             }
         }
     }

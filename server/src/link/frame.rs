@@ -2,7 +2,7 @@
 
 /// Version of the frames and the messages in them. Replicas with different versions reject each
 /// other in the handshake. `ensemble::format_tests` fails if a message changes without this number.
-pub(crate) const VERSION: u16 = 3;
+pub(crate) const VERSION: u16 = 4;
 
 /// Length of the header in bytes: magic number u16, version u16, payload length u32 and CRC-32C of
 /// the payload u32, all little-endian.

@@ -59,6 +59,7 @@ struct State {
     ensemble_id: Option<EnsembleId>,
     /// The ensemble that it belongs to.
     joined: Option<EnsembleId>,
+    quorum_ports: BTreeSet<ServerId>,
 }
 
 /// The environment of a member.
@@ -81,6 +82,11 @@ impl SimulatedIo {
     /// Returns the ensemble that peers must belong to.
     pub fn ensemble_id(&self) -> Option<EnsembleId> {
         self.state.lock().ensemble_id
+    }
+
+    /// Returns whether the member has the address of a peer's quorum port.
+    pub fn knows_quorum_port(&self, peer: ServerId) -> bool {
+        self.state.lock().quorum_ports.contains(&peer)
     }
 
     /// Sets the ensemble found at the start.
@@ -149,7 +155,8 @@ impl MemberIo for SimulatedIo {
     }
 
     fn set_peers(&self, peers: Peers) {
-        self.act(Action::SetPeers(peers.quorum.into_keys().collect()));
+        self.state.lock().quorum_ports = peers.quorum.into_keys().collect();
+        self.act(Action::SetPeers(peers.election.into_keys().collect()));
     }
 
     fn observe(&self, effect: &Effect) {

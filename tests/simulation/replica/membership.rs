@@ -152,8 +152,8 @@ impl World {
         self.knows(one, other) || self.knows(other, one)
     }
 
-    /// Returns whether a member knows another's address.
-    pub fn knows(&self, node: usize, other: usize) -> bool {
+    /// Returns whether a member knows another's election port.
+    fn knows(&self, node: usize, other: usize) -> bool {
         self.nodes[node].process.as_ref().is_some_and(|process| process.peers.contains(&other))
     }
 }

@@ -59,8 +59,8 @@ impl World {
         let delay = self.network.delay(&mut self.random);
         let Some(process) = self.process(from, life) else { return };
         let own = process.member_io.ensemble_id();
+        let unknown = !process.member_io.knows_quorum_port(Plan::id(to));
         let other = self.nodes[to].process.as_ref().map(|process| process.member_io.ensemble_id());
-        let unknown = !self.knows(from, to);
         let strangers = matches!((own, other), (Some(own), Some(Some(other))) if own != other);
         if other.is_none() || unknown || strangers || !self.network.is_connected(from, to) {
             let delay = delay + if other.is_none() { 0 } else { 100_000 };

@@ -378,12 +378,15 @@ impl Election {
             Zxid::ZERO => Ensemble::default(),
             _ => committed.clone(),
         };
+        let proposed = (self.state == PeerState::Leading && state.quorum.is_joint())
+            .then(|| Box::new(state.quorum.last_seen().clone()));
         let notification = Notification {
             state: peer_state,
             round: self.round,
             vote: self.vote,
             data_state: state.data_state(),
             configuration,
+            proposed,
         };
         state.effects.push(Effect::Notify { to, notification });
     }

@@ -73,6 +73,9 @@ pub struct Notification {
     /// The committed configuration, from which replicas learn about reconfigurations that they
     /// missed. Empty if the sender only knows the one in its configuration file.
     pub configuration: Ensemble,
+    /// A leader's uncommitted configuration, which may be the only source of its address. It does
+    /// not affect the receiver's quorums.
+    pub proposed: Option<Box<Ensemble>>,
 }
 
 /// The first message of a learner on a connection to its leader.

@@ -23,7 +23,8 @@
 //! - A replica that is **not a member** (one that joins or was removed) behaves like an observer.
 //!   It learns the committed configuration from election notifications.
 //! - During an election, a replica that is not a voter repeats the best vote it receives. A replica
-//!   with the transaction in its log may need votes of members that have not received it.
+//!   with the transaction in its log may need votes of members that have not received it. They
+//!   may not know its address either, so its notifications include the uncommitted configuration.
 //!
 //! After the commit, a quorum of the new configuration is enough: a quorum of the old one has the
 //! transaction, so a leader that still uses the old configuration finds a replica with a longer log

@@ -10,7 +10,7 @@ use znodefs::Zxid;
 use znodefs::client::format_address;
 use znodefs_core::membership::{HostPort, Member};
 use znodefs_core::request_processor::EnsembleView;
-use znodefs_core::zab::{Ensemble, QuorumVerifier, RoleKind, ServerId};
+use znodefs_core::zab::{Ensemble, Notification, QuorumVerifier, RoleKind, ServerId};
 
 use super::Driver;
 use crate::ensemble::CoreResult;
@@ -34,12 +34,7 @@ impl Driver {
 
     /// Applies a change of the configuration.
     pub(super) fn configure(&mut self, quorum: &QuorumVerifier) -> CoreResult {
-        let peers = Peers {
-            quorum: peers(&self.shared.config, quorum, |address| address.1),
-            election: peers(&self.shared.config, quorum, |address| address.2),
-        };
-        self.waiting.set_peers(peers.clone());
-        self.io.set_peers(peers);
+        self.set_peers(quorum);
         if let Some(own) = own_member(&self.shared.config, quorum) {
             self.listen(&own);
         }
@@ -72,6 +67,29 @@ impl Driver {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Passes the addresses of the other replicas to the network.
+    fn set_peers(&mut self, quorum: &QuorumVerifier) {
+        let config = &self.shared.config;
+        let members = [quorum.last_seen(), quorum.committed()].map(members_of).concat();
+        let peers = Peers {
+            quorum: peers(config, members.iter().chain(&self.leader_line), |address| address.1),
+            election: peers(config, &members, |address| address.2),
+        };
+        self.waiting.set_peers(peers.clone());
+        self.io.set_peers(peers);
+    }
+
+    /// Records the address of a leader that an uncommitted reconfiguration has added or moved. That
+    /// leader may need this replica for its quorum.
+    pub(super) fn learn_leader_address(&mut self, from: ServerId, notification: &Notification) {
+        let Some(proposed) = &notification.proposed else { return };
+        let line = members_of(proposed).into_iter().find(|member| member.server_id == from);
+        if line != self.leader_line {
+            self.leader_line = line;
+            self.set_peers(&self.zab.quorum().clone());
+        }
     }
 
     /// Closes ports that this replica's line no longer contains; keeps established connections.

@@ -179,6 +179,7 @@ pub(super) fn looking(round: u64, vote: Vote) -> Notification {
         vote,
         data_state: INITIALIZED,
         configuration: Ensemble::default(),
+        proposed: None,
     }
 }
 
