@@ -106,6 +106,9 @@ impl World {
 
     fn see(&mut self, node: usize, seen: Seen) {
         self.log.seen(self.agenda.now(), node, &seen);
+        if matches!(seen, Seen::Appended(_) | Seen::Leads) {
+            self.plan_interruption(node);
+        }
         let check = match seen {
             Seen::Appended(entries) => self.appended(node, &entries),
             Seen::Truncated(zxid) => {

@@ -19,10 +19,9 @@ const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 impl World {
     /// Injects a fault and schedules the next one.
     pub fn fault(&mut self) {
-        if self.is_healed() || self.counts.faults >= self.plan.limits.faults {
+        if !self.count_fault() {
             return;
         }
-        self.counts.faults += 1;
         let delay = self.fault_random.around(self.plan.fault_mean_us);
         self.agenda.schedule_in(delay, Happening::Fault);
         if self.plan.may_change() && self.fault_random.percent(self.plan.reconfiguration_percent) {
@@ -66,6 +65,38 @@ impl World {
             91..=93 => self.rot(node),
             94..=95 => self.misdirect(node),
             _ => self.free_all_ways(),
+        }
+    }
+
+    /// Counts a fault. Returns `false` if no more are allowed.
+    fn count_fault(&mut self) -> bool {
+        let is_allowed = !self.is_healed() && self.counts.faults < self.plan.limits.faults;
+        self.counts.faults += u64::from(is_allowed);
+        is_allowed
+    }
+
+    /// May schedule a fault if a node has an uncommitted reconfiguration. That state lasts for
+    /// milliseconds, so faults at random times rarely hit it.
+    pub fn plan_interruption(&mut self, node: usize) {
+        let Some(process) = &self.nodes[node].process else { return };
+        let is_joint = process.driver.zab().quorum().is_joint();
+        if self.plan.interrupts_reconfigurations && is_joint && self.fault_random.percent(30) {
+            let delay = self.fault_random.between(0, 4 * self.plan.latency.max_us + 2_000);
+            self.agenda.schedule_in(delay, Happening::Interrupt { node });
+        }
+    }
+
+    /// Injects the fault that [`World::plan_interruption`] has scheduled.
+    pub fn interrupt(&mut self, node: usize) {
+        if !self.count_fault() {
+            return;
+        }
+        self.disturb(self.agenda.now());
+        match self.fault_random.below(4) {
+            0 => self.crash(node, true),
+            1 => self.split(),
+            2 => self.crash_leader(),
+            _ => self.crash_all(),
         }
     }
 

@@ -91,6 +91,10 @@ pub enum Happening {
     Network(NetworkEvent),
     /// A fault or repair.
     Fault,
+    /// A fault during a reconfiguration that this node has in its log.
+    Interrupt {
+        node: usize,
+    },
     /// A disk has space again.
     Room {
         node: usize,
@@ -273,6 +277,7 @@ impl World {
             Happening::Watchdog { client } => self.client_looks_at_clock(client),
             Happening::Start { node } => self.start(node),
             Happening::Fault => self.fault(),
+            Happening::Interrupt { node } => self.interrupt(node),
             Happening::Room { node } => self.make_room(node),
             Happening::Heal => self.heal(),
             Happening::Inspect => self.inspect(),
