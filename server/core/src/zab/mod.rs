@@ -541,19 +541,20 @@ impl Zab {
         }
     }
 
-    /// Leaves the ensemble because the disk is full. A leader appoints a successor, and a single
-    /// voter continues to serve reads.
+    /// Leaves the ensemble because the disk is full. A leader appoints a successor, and continues
+    /// to serve reads if it is a quorum by itself.
     fn suspend(&mut self) -> Next {
         if let Role::Leading(leader) = &mut self.role
             && leader.is_established()
         {
             // Without a successor, the others hold an election.
             let _ = leader.appoint_successor(&mut self.state);
-        }
-        if self.state.serving && self.state.decides_alone() {
-            // No other replica could serve the clients.
-            self.state.serving = false;
-            self.state.effects.push(Effect::RefuseWrites);
+            // No other replica could serve the clients. A follower cannot take this path, since
+            // only the leader knows which sessions are open.
+            if self.state.serving && self.state.decides_alone() {
+                self.state.serving = false;
+                self.state.effects.push(Effect::RefuseWrites);
+            }
         }
         self.leave_role();
         self.role = Role::Suspended;

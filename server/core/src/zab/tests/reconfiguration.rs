@@ -144,6 +144,17 @@ fn an_observer_acknowledges_proposals_once_it_becomes_a_voter() {
 }
 
 #[test]
+fn a_follower_that_became_the_only_voter_stops_serving_when_its_disk_is_full() {
+    let mut replica = changeable(Replica::with_history(1, 3, 0), None);
+    replica.follow_to_broadcast();
+    replica.packet_and_sync(9, proposal(&[reconfiguration(2, 1, &[1], &[])]));
+    replica.packet(9, Packet::Commit { zxid: zxid(2, 1) });
+    assert_eq!(replica.zab.quorum().voters()[..], [server(1)]);
+    let effects = replica.step(Event::DiskFull);
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::StopServing)), "{effects:?}");
+}
+
+#[test]
 fn truncation_restores_the_old_configuration() {
     let old = Ensemble::new(Zxid::ZERO, (1..=3).map(ServerId), []);
     let recovered = recovered(2, 2, zxid(2, 2), zxid(2, 1));
