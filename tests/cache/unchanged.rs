@@ -1,6 +1,7 @@
 //! Accessing unchanged files sends no requests.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use znodefs_tests::{Backend, World, on_every_backend, wait_until};
@@ -42,11 +43,15 @@ fn repeated_reads_and_listings_send_no_requests(world: &World) {
 #[allow(clippy::disallowed_methods, reason = "tests how long replies are cached")]
 fn attributes_are_requested_at_most_once_a_second(world: &World) {
     prepare(world);
-    fs::metadata(world.path("d/f")).unwrap();
+    fs::read(world.path("d/f")).unwrap();
     let before = sent_when_quiet(&world.mount);
     let (start, mut looks) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(3) {
         assert_eq!(fs::metadata(world.path("d/f")).unwrap().len(), 6);
+        // Like Python, this calls fstat twice before it reads.
+        let file = fs::File::open(world.path("d/f")).unwrap();
+        assert_eq!([file.metadata().unwrap().len(), file.metadata().unwrap().len()], [6, 6]);
+        assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 6);
         looks += 1;
     }
     let asked = statistic(&world.mount, "requests_sent") - before;
