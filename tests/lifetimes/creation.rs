@@ -55,6 +55,7 @@ fn take(world: &World, what: &str) -> (String, bool, Kind) {
     let path = format!("/d/{}", names[0]);
     let (data, stat) = client.get(&path).unwrap();
     client.delete(&path).unwrap();
+    wait_until("the mount has seen the deletion", SOON, || !world.mount.join(&path[1..]).exists());
     (names[0].clone(), data.is_some(), kind(&stat))
 }
 

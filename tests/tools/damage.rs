@@ -25,6 +25,8 @@ pub fn filled() -> Znoded {
     let server = Znoded::start();
     let mut client = WireClient::connect(&server.address());
     (0..VALUES).for_each(|number| client.create(&path(number), Some(value(number).as_bytes())));
+    // Closing the session would append a transaction, which may or may not precede a kill.
+    client.abandon();
     server
 }
 
