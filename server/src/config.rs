@@ -2,7 +2,7 @@
 //! `myid`, and opens nothing else.
 //!
 //! `properties` parses the syntax, `keys` lists and interprets the keys, and
-//! `znodefs_core::membership` parses the members of an ensemble.
+//! `znodefs::wire::membership` parses the members of an ensemble.
 
 pub(crate) mod client_tls;
 #[cfg(test)]
@@ -23,8 +23,8 @@ use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 use client_tls::{ClientTlsConfig, PortSecurity};
 use properties::{FileLine, MalformedEscape, Property};
 use tls::QuorumTlsConfig;
+use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::authentication::AuthenticationSettings;
-use znodefs_core::membership::{HostPort, Member};
 use znodefs_core::zab::ServerId;
 
 use crate::audit::AuditTarget;

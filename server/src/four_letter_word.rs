@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use znodefs::OpCode;
-use znodefs_core::membership::parse_members;
+use znodefs::wire::membership::parse_members;
 use znodefs_core::tree::CONFIG_PATH;
 
 use crate::connection::{Connection, ConnectionStats, Outbox};

@@ -1,11 +1,11 @@
 //! `znode config`: prints the ensemble configuration in `/zookeeper/config`.
 
 use znodefs::client::{Client, ConnectString, Delivery, Operations};
+use znodefs::wire::membership::parse_line;
 
 use super::connector::{self, Connector};
 use super::failure::Failure;
 use super::output::{print_line, print_lines};
-use super::server_line::client_address;
 
 /// The znode with the ensemble configuration.
 pub const CONFIG_PATH: &str = "/zookeeper/config";
@@ -35,7 +35,8 @@ impl ConfigCommand {
         let text = config?;
         let mut out = std::io::stdout().lock();
         if self.connect {
-            let addresses: Vec<String> = text.lines().filter_map(client_address).collect();
+            let address = |line| parse_line(line).ok()?.connect_address(None);
+            let addresses: Vec<String> = text.lines().filter_map(address).collect();
             if addresses.is_empty() {
                 return Err(Failure::failed(format!(
                     "{CONFIG_PATH}: no member has a client address"

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use znodefs::client::{Operations, PORT_DEFAULT, format_address};
 use znodefs::tls::ClientTls;
+use znodefs::wire::membership::parse_line;
 use znodefs::{ErrorCode, Zxid};
 
 use super::config::{CONFIG_PATH, without_chroot};
 use super::connector::{self, Connector};
 use super::failure::print_message;
 use super::four_letter_word::four_letter_word;
-use super::server_line::{client_address, replica_host, server_number};
 
 /// The key of a server's ID in `mntr`.
 const SERVER_ID: &str = "zk_server_id";
@@ -203,10 +203,9 @@ fn parse_members(config: &str, port_default: u16) -> Vec<ConfiguredMember> {
 
 /// Parses a line of the configuration. `port_default` replaces a missing client address.
 fn parse_member(line: &str, port_default: u16) -> Option<ConfiguredMember> {
-    let id = server_number(line)?.to_string();
-    let guess = || Some(format_address(replica_host(line)?, port_default));
-    let address = client_address(line).or_else(guess)?;
-    Some(ConfiguredMember { id, address })
+    let member = parse_line(line).ok()?;
+    let address = member.connect_address(Some(port_default))?;
+    Some(ConfiguredMember { id: member.server_id.to_string(), address })
 }
 
 async fn query_all(

@@ -27,7 +27,6 @@ mod process_tree;
 mod reconfig;
 mod register;
 mod rm;
-mod server_line;
 mod set;
 mod signals;
 mod stat;
@@ -344,7 +343,7 @@ mod tests {
             (vec!["znode", "create", "-e", "-c", "/a"], "--container"),
             (vec!["znode", "reconfig"], "--add"),
             (vec!["znode", "reconfig", "--add", "4=a:1:2;3"], "server.N="),
-            (vec!["znode", "reconfig", "--remove", "0"], "0"),
+            (vec!["znode", "reconfig", "--remove", "256"], "256"),
             (vec!["znode", "reconfig", "--remove", "1", "--members", "f"], "--members"),
             (vec!["znode", "frobnicate"], "frobnicate"),
         ] {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use znodefs::client::{Client, Delivery, Error, Operations};
 use znodefs::tls::ClientTls;
+use znodefs::wire::membership::{Member, MemberRole, parse_line};
 use znodefs::{ErrorCode, Zxid};
 
 use super::arguments::parse_wait;
@@ -16,7 +17,6 @@ use super::connector::{self, Connector};
 use super::failure::{Failure, print_message};
 use super::four_letter_word::four_letter_word;
 use super::output::print_lines;
-use super::server_line::{client_address, is_observer, server_number};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -44,7 +44,6 @@ pub struct ReconfigCommand {
     add: Vec<String>,
     /// Remove members (repeatable)
     #[arg(long, value_name = "N,…", group = "change", value_delimiter = ',')]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..))]
     remove: Vec<u8>,
     /// Replace all members with the server.N=… lines of FILE, or of standard input for -. Required
     /// if they have groups
@@ -59,10 +58,7 @@ pub struct ReconfigCommand {
 }
 
 fn parse_server(text: &str) -> Result<String, String> {
-    if server_number(text).is_none() {
-        return Err("expected server.N=HOST:QUORUM_PORT:ELECTION_PORT[:ROLE];CLIENT_PORT".into());
-    }
-    if client_address(text).is_none() {
+    if parse_line(text)?.connect_address(None).is_none() {
         return Err("missing ;[CLIENT_HOST:]CLIENT_PORT at the end".into());
     }
     Ok(text.trim().to_string())
@@ -160,7 +156,7 @@ impl ReconfigCommand {
     async fn explain_no_quorum(&self, client: &Client, request: &ReconfigRequest) -> String {
         let current = config::read(client).await.unwrap_or_default();
         let mut voters = members_after(&current, request);
-        voters.retain(|_, line| !is_observer(line));
+        voters.retain(|_, member| member.votes());
         let not_serving = not_serving(&voters, request.tls.as_ref()).await;
         if not_serving.is_empty() {
             return "waiting for a quorum of the new members to catch up: all are serving, but some \
@@ -209,10 +205,10 @@ fn print_status(last: &mut String, status: String) {
 }
 
 /// Returns the members that are not serving clients, each with the reason.
-async fn not_serving(members: &BTreeMap<u8, String>, tls: Option<&ClientTls>) -> Vec<String> {
+async fn not_serving(members: &BTreeMap<u8, Member>, tls: Option<&ClientTls>) -> Vec<String> {
     let mut found = Vec::new();
-    for (number, line) in members {
-        let Some(address) = client_address(line) else {
+    for (number, member) in members {
+        let Some(address) = member.connect_address(None) else {
             found.push(format!("server.{number} (no client address)"));
             continue;
         };
@@ -268,7 +264,7 @@ fn read_members(file: &std::path::Path) -> Result<String, Failure> {
     };
     let text =
         text.map_err(|error| Failure::failed(format!("cannot read {}: {error}", file.display())))?;
-    if !text.lines().any(|line| server_number(line).is_some()) {
+    if !text.lines().any(|line| line.trim_start().starts_with("server.")) {
         let reason = format!("{}: no server.N=… line found", file.display());
         return Err(Failure::usage(reason));
     }
@@ -276,12 +272,12 @@ fn read_members(file: &std::path::Path) -> Result<String, Failure> {
 }
 
 /// Parses `server.N=…` lines into a map by number.
-fn by_number<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<u8, String> {
-    lines.filter_map(|line| Some((server_number(line)?, line.trim().to_string()))).collect()
+fn by_number<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<u8, Member> {
+    lines.flat_map(parse_line).map(|member| (member.server_id.byte(), member)).collect()
 }
 
 /// Returns the members after a request.
-fn members_after(current: &str, request: &ReconfigRequest) -> BTreeMap<u8, String> {
+fn members_after(current: &str, request: &ReconfigRequest) -> BTreeMap<u8, Member> {
     if let Some(members) = &request.members {
         return by_number(members.split(['\n', ',']));
     }
@@ -308,8 +304,8 @@ fn votes(config: &str) -> BTreeSet<String> {
 
 /// Returns whether a configuration has the numbers, roles and groups that a request leads to.
 fn is_done(current: &str, request: &ReconfigRequest) -> bool {
-    let shape = |members: BTreeMap<u8, String>| -> Vec<(u8, bool)> {
-        members.into_iter().map(|(number, line)| (number, is_observer(&line))).collect()
+    let shape = |members: BTreeMap<u8, Member>| -> Vec<(u8, MemberRole)> {
+        members.into_iter().map(|(number, member)| (number, member.role)).collect()
     };
     shape(by_number(current.lines())) == shape(members_after(current, request))
         && request.members.as_ref().is_none_or(|members| votes(members) == votes(current))
@@ -353,7 +349,7 @@ mod tests {
 
     #[test]
     fn invalid_members_and_versions_are_usage_errors() {
-        assert!(parse_server("server.4=a:1:2;3").is_ok());
+        assert!(parse_server("server.0=a:1:2;3").is_ok());
         for (text, named) in [("4=a:1:2;3", "server.N="), ("server.4=a:1:2", "CLIENT_PORT")] {
             assert!(parse_server(text).unwrap_err().contains(named), "{text}");
         }

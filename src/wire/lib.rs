@@ -12,6 +12,7 @@ pub mod digest_md5;
 mod error_code;
 mod frame;
 pub mod jute;
+pub mod membership;
 mod op_code;
 pub mod path;
 pub mod request;

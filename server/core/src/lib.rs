@@ -10,7 +10,6 @@
 
 pub mod authentication;
 pub mod codec;
-pub mod membership;
 #[cfg(any(test, feature = "mutations"))]
 pub mod mutation;
 pub mod request_processor;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Map, Value, json};
 use znodefs::client::format_address;
+use znodefs::wire::membership::{Member, member_lines, parse_members};
 use znodefs::{SessionId, Zxid};
-use znodefs_core::membership::{Member, member_lines, parse_members};
 use znodefs_core::zab::ServerId;
 
 use crate::connection::Connection;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use tracing::{debug, info, warn};
 use znodefs::Zxid;
+use znodefs::wire::membership::Member;
 use znodefs_core::Zab;
 use znodefs_core::codec;
-use znodefs_core::membership::Member;
 use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{self, PeerConnectionId, RoleKind};
 

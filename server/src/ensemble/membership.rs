@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use tracing::{info, warn};
 use znodefs::Zxid;
 use znodefs::client::format_address;
-use znodefs_core::membership::{self, Member, is_any_address, parse_members, parse_version};
+use znodefs::wire::membership::{Member, is_any_address, parse_members, parse_version};
 use znodefs_core::tree::{CONFIG_PATH, DataTree};
 use znodefs_core::txn;
 use znodefs_core::zab::{Ensemble, LogEntry, QuorumVerifier, ServerId};
@@ -39,7 +39,7 @@ fn parse_ensemble(version: Zxid, lines: &str) -> Ensemble {
         warn!(%version, %error, "invalid configuration");
         Vec::new()
     });
-    membership::ensemble(version, &members)
+    Ensemble::of_members(version, &members)
 }
 
 /// Returns the members of a configuration with their addresses.
@@ -57,7 +57,7 @@ pub(super) fn of_server_lines(config: &ServerConfig) -> Ensemble {
     }
     let mut members = config.members.clone();
     members.sort_by_key(|member| member.server_id);
-    membership::ensemble(Zxid::ZERO, &members)
+    Ensemble::of_members(Zxid::ZERO, &members)
 }
 
 /// The configurations recovered from disk.
@@ -127,7 +127,7 @@ fn read_from_tree(tree: &DataTree) -> Option<Ensemble> {
     let text = String::from_utf8(data).ok()?;
     let version = parse_version(&text).filter(|version| *version > Zxid::ZERO)?;
     let members = parse_members(&text).ok().filter(|members| !members.is_empty())?;
-    Some(membership::ensemble(version, &members))
+    Some(Ensemble::of_members(version, &members))
 }
 
 fn read(disks: &Disks, ensemble_id: EnsembleId) -> Result<Option<Ensemble>, StartError> {

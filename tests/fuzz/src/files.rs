@@ -5,9 +5,9 @@ use std::error::Error;
 use std::sync::Arc;
 
 use serde::Deserialize;
+use znodefs::wire::membership::parse_members;
 use znodefs::{Epoch, SessionId, Zxid};
 use znodefs_core::codec;
-use znodefs_core::membership::parse_members;
 use znodefs_core::tree::SnapshotCursor;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_server::ServerConfig;

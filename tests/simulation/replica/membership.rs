@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use znodefs::Zxid;
-use znodefs_core::membership::{Member, MemberRole, member_lines};
+use znodefs::wire::membership::{Member, MemberRole, member_lines};
 use znodefs_core::zab::ServerId;
 use znodefs_server::harness::LinkEvent;
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use znodefs::wire::membership::Member;
 use znodefs::{Epoch, Zxid};
-use znodefs_core::membership::Member;
 use znodefs_server::harness::{
     ClientConnection, Clock, Disk, Disks, Driver, Environment, LogWorker, MemoryDisk, SharedState,
     SnapshotTask, SnapshotTransfer, ensemble,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use znodefs_core::membership::{Member, MemberRole};
+use znodefs::wire::membership::{Member, MemberRole};
 use znodefs_core::zab::{self, GroupVote};
 use znodefs_server::ServerConfig;
 

@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 use tracing::{info, warn};
+use znodefs_wire::membership::{Member, conflict, member_lines, parse_line, parse_members};
 use znodefs_wire::{ErrorCode, Permissions, SessionId, Zxid};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor};
-use crate::membership::{Member, conflict, ensemble, member_lines, parse_line, parse_members};
 use crate::tree::{CONFIG_PATH, access};
 use crate::txn::{Txn, TxnBody, TxnOrigin};
-use crate::zab::ServerId;
+use crate::zab::{Ensemble, ServerId};
 
 /// The state of the ensemble as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,7 +157,7 @@ impl EnsembleView {
 
     /// Returns the voters that are not up to date if the others are no quorum.
     fn missing(&self, members: &[Member]) -> Vec<ServerId> {
-        let ensemble = ensemble(Zxid::ZERO, members);
+        let ensemble = Ensemble::of_members(Zxid::ZERO, members);
         match ensemble.has_quorum(|id| self.synced.contains(&id)) {
             true => Vec::new(),
             false => {

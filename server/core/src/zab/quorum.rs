@@ -5,52 +5,13 @@
 //! Zab paper (DSN 2011), section 2: "a quorum is a subset of processes such that any two quorums
 //! have a non-empty intersection".
 
-use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use znodefs_wire::Zxid;
-
-/// The id of a server: `myid`, or the N in `server.N`.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-#[serde(transparent)]
-pub struct ServerId(pub u32);
-
-impl fmt::Display for ServerId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl ServerId {
-    /// Returns the id as a byte, as in session ids and transactions.
-    pub fn byte(self) -> u8 {
-        self.0 as u8
-    }
-}
-
-impl FromStr for ServerId {
-    type Err = String;
-
-    /// Parses an id, which must fit into the high byte of session ids.
-    fn from_str(text: &str) -> Result<ServerId, String> {
-        let number = text.parse::<u8>().map(|number| ServerId(number.into()));
-        number.map_err(|_| format!("invalid server ID '{text}': expected a number from 0 to 255"))
-    }
-}
-
-/// The vote of a server in a hierarchical quorum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GroupVote {
-    /// The N of its `group.N` line.
-    pub group: u32,
-    /// The value of its `weight.N` line.
-    pub weight: u32,
-}
+pub use znodefs_wire::membership::{GroupVote, ServerId};
+use znodefs_wire::membership::{Member, member_lines};
 
 /// A configuration of the ensemble.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +42,20 @@ impl Ensemble {
         observers.sort_unstable();
         observers.dedup();
         Ensemble { version, voters, votes: Vec::new(), observers, description: Arc::default() }
+    }
+
+    /// Returns the configuration with these members.
+    pub fn of_members(version: Zxid, members: &[Member]) -> Ensemble {
+        let of = |voters: bool| {
+            let members = members.iter().filter(move |member| member.votes() == voters);
+            members.map(|member| member.server_id)
+        };
+        let ensemble = Ensemble::new(version, of(true), of(false)).described(member_lines(members));
+        let vote_of = |id: ServerId| members.iter().find(|one| one.server_id == id)?.vote;
+        match members.iter().any(|member| member.vote.is_some()) {
+            true => ensemble.grouped(|id| vote_of(id).unwrap_or(GroupVote { group: 0, weight: 0 })),
+            false => ensemble,
+        }
     }
 
     /// Divides the voters into groups.
@@ -490,5 +465,21 @@ mod tests {
         let ensemble = Ensemble::new(Zxid::ZERO, ids(&[2, 1, 2]), ids(&[2, 3]));
         assert_eq!(ensemble.voters(), ids(&[1, 2]));
         assert_eq!(ensemble.observers(), ids(&[3]));
+    }
+
+    #[test]
+    fn observers_and_participants_without_weight_have_no_vote() {
+        let with = |groups: &str| {
+            let servers = "server.1=a:1:2,server.2=b:1:2,server.3=c:1:2,server.4=d:1:2:observer";
+            let members = znodefs_wire::membership::parse_members(&format!("{servers},{groups}"));
+            Ensemble::of_members(Zxid::ZERO, &members.unwrap())
+        };
+        let ensemble = with("group.1=1:2,group.2=3,weight.2=0");
+        assert_eq!(ensemble.voters(), [1, 3].map(ServerId));
+        assert_eq!(ensemble.observers(), [2, 4].map(ServerId));
+        assert!(!ensemble.has_quorum(|id| id.0 == 1) && ensemble.has_quorum(|id| id.0 != 2));
+        let ensemble = with("group.1=1,group.2=2:3:4,weight.4=9");
+        assert_eq!(ensemble.voters().len(), 3);
+        assert!(ensemble.has_quorum(|id| id.0 < 4));
     }
 }

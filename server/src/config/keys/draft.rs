@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use znodefs_core::membership::{
+use znodefs::wire::membership::{
     GroupLines, HostPort, Member, MemberRole, conflict, is_any_address,
 };
 

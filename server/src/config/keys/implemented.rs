@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use znodefs_core::membership::MemberRole;
+use znodefs::wire::membership::MemberRole;
 
 use super::super::FourLetterWords;
 use super::super::properties::Property;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tracing::{info, warn};
 use znodefs::Zxid;
 use znodefs::client::format_address;
-use znodefs_core::membership::{HostPort, Member};
+use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{Ensemble, Notification, QuorumVerifier, RoleKind, ServerId};
 

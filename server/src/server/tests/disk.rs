@@ -159,7 +159,7 @@ async fn the_error_for_a_port_in_use_contains_the_address() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_line_with_the_address_of_another_machine_is_an_error() {
-    use znodefs_core::membership::Member;
+    use znodefs::wire::membership::Member;
     use znodefs_core::zab::ServerId;
     let mut config = config();
     config.server_id = ServerId(1);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use znodefs::Zxid;
-use znodefs_core::membership::{Member, MemberRole, parse_members};
+use znodefs::wire::membership::{Member, MemberRole, parse_members};
 use znodefs_core::txn::{self, Txn, TxnBody};
 use znodefs_core::zab::LogEntry;
 

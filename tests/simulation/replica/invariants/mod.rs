@@ -11,8 +11,8 @@ pub mod sessions;
 pub mod states;
 pub mod watches;
 
+use znodefs::wire::membership::Member;
 use znodefs::{Epoch, Zxid};
-use znodefs_core::membership::Member;
 
 use membership::Membership;
 use order::Order;

@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use znodefs::wire::EventType;
+use znodefs::wire::membership::parse_version;
 use znodefs::{Stat, Zxid, path};
-use znodefs_core::membership::parse_version;
 use znodefs_core::tree::{CONFIG_PATH, DataTree};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 use znodefs_server::ServerConfig;

@@ -1,9 +1,9 @@
 //! The checks of `reconfig` requests and the resulting configurations.
 
+use znodefs_wire::membership::parse_members;
 use znodefs_wire::{ErrorCode, SessionId, Zxid};
 use znodefs_wire::{Request, Response};
 
-use crate::membership::parse_members;
 use crate::request_processor::{EnsembleView, RequestProcessorOptions};
 use crate::test_replica::*;
 use crate::txn::TxnBody;

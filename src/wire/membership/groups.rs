@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::Member;
-use crate::zab::{GroupVote, ServerId};
+use super::{GroupVote, Member, ServerId};
 
 /// The lines read so far.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +18,7 @@ impl GroupLines {
         key.starts_with("group.") || key.starts_with("weight.")
     }
 
+    /// Parses a line. Fails if a number is invalid or a server is already in a group.
     pub fn add(&mut self, key: &str, value: &str) -> Result<(), String> {
         let number = |text: &str| {
             let number = text.trim().parse::<u32>();
@@ -84,10 +84,7 @@ pub(super) fn lines(members: &[Member]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use znodefs_wire::Zxid;
-
-    use super::super::{ensemble, member_lines, parse_members};
-    use super::*;
+    use super::super::{member_lines, parse_members};
 
     const SERVERS: &str = "server.1=a:1:2:participant;3\nserver.2=b:1:2:participant;3\n\
                            server.3=c:1:2:participant;3\nserver.4=d:1:2:observer;3\n";
@@ -101,18 +98,6 @@ mod tests {
         assert!(lines.ends_with(&format!("observer;0.0.0.0:3\n{expected}")), "{lines}");
         assert_eq!(parse_members(&lines).unwrap(), members);
         assert_eq!(parse_members(&lines.replace('\n', ",")).unwrap(), members, "as in a request");
-        let ensemble = ensemble(Zxid::ZERO, &members);
-        assert_eq!(ensemble.voters(), [1, 3].map(ServerId), "a weight of 0 is no vote");
-        assert_eq!(ensemble.observers(), [2, 4].map(ServerId));
-        assert!(!ensemble.has_quorum(|id| id.0 == 1) && ensemble.has_quorum(|id| id.0 != 2));
-    }
-
-    #[test]
-    fn observers_in_groups_have_no_vote() {
-        let members = parse_members(&format!("{SERVERS}group.1=1\ngroup.2=2:3:4\nweight.4=9"));
-        let ensemble = ensemble(Zxid::ZERO, &members.unwrap());
-        assert_eq!(ensemble.voters().len(), 3);
-        assert!(ensemble.has_quorum(|id| id.0 < 4));
     }
 
     #[test]

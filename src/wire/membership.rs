@@ -1,16 +1,57 @@
 //! Parses and formats the members of an ensemble: `server.N=host:quorum:election[:role];client`,
-//! and the groups of a hierarchical quorum. No I/O, no name resolution.
+//! and the groups of a hierarchical quorum. `/zookeeper/config`, `reconfig` requests and
+//! configuration files share this format. No I/O, no name resolution.
 
 mod groups;
 
 use std::fmt;
 use std::net::IpAddr;
+use std::str::FromStr;
 
-use znodefs_wire::Zxid;
+use serde::{Deserialize, Serialize};
 
-use crate::zab::{Ensemble, GroupVote, ServerId};
+use crate::Zxid;
 
 pub use groups::GroupLines;
+
+/// The id of a server: `myid`, or the N in `server.N`.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(transparent)]
+pub struct ServerId(pub u32);
+
+impl fmt::Display for ServerId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl ServerId {
+    /// Returns the id as a byte, as in session ids and transactions.
+    pub fn byte(self) -> u8 {
+        self.0 as u8
+    }
+}
+
+impl FromStr for ServerId {
+    type Err = String;
+
+    /// Parses an id, which must fit into the high byte of session ids.
+    fn from_str(text: &str) -> Result<ServerId, String> {
+        let number = text.parse::<u8>().map(|number| ServerId(number.into()));
+        number.map_err(|_| format!("invalid server ID '{text}': expected a number from 0 to 255"))
+    }
+}
+
+/// The vote of a server in a hierarchical quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupVote {
+    /// The N of its `group.N` line.
+    pub group: u32,
+    /// The value of its `weight.N` line.
+    pub weight: u32,
+}
 
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +91,7 @@ pub struct HostPort {
 /// One `server.N` line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
+    /// The N in `server.N`.
     pub server_id: ServerId,
     /// The host, quorum port and election port in each network of the member.
     pub addresses: Vec<(String, u16, u16)>,
@@ -94,6 +136,16 @@ impl Member {
     pub fn votes(&self) -> bool {
         self.role == MemberRole::Participant && self.vote.is_none_or(|vote| vote.weight > 0)
     }
+
+    /// Returns the `HOST:PORT` to which clients connect; `None` if the line has only wildcard
+    /// addresses. `port_default` replaces a missing client address.
+    pub fn connect_address(&self, port_default: Option<u16>) -> Option<String> {
+        let client = self.client_address.as_ref();
+        let port = client.map(|client| client.port).or(port_default)?;
+        let replica_hosts = self.addresses.iter().map(|(host, ..)| host);
+        let mut hosts = client.map(|client| &client.host).into_iter().chain(replica_hosts);
+        hosts.find(|host| !is_any_address(host)).map(|host| format!("{}:{port}", bracketed(host)))
+    }
 }
 
 impl fmt::Display for Member {
@@ -114,11 +166,10 @@ impl fmt::Display for Member {
 /// Parses a `server.N=…` line.
 pub fn parse_line(line: &str) -> Result<Member, String> {
     let of_member = |reason: String| format!("'{}': {reason}", line.trim());
-    let (name, value) = line
-        .split_once('=')
-        .ok_or_else(|| of_member(format!("expected server.N=VALUE; VALUE: {EXPECTED}")))?;
-    let number = name.trim().strip_prefix("server.").unwrap_or_default().trim();
-    let server_id = number.parse().map_err(of_member)?;
+    let parts = line.trim().strip_prefix("server.").and_then(|rest| rest.split_once('='));
+    let (number, value) =
+        parts.ok_or_else(|| of_member(format!("expected server.N=VALUE; VALUE: {EXPECTED}")))?;
+    let server_id = number.trim().parse().map_err(of_member)?;
     Member::parse(server_id, value).map_err(of_member)
 }
 
@@ -139,20 +190,6 @@ pub fn parse_members(text: &str) -> Result<Vec<Member>, String> {
     }
     groups.apply(&mut members)?;
     Ok(members)
-}
-
-/// Returns the configuration with these members.
-pub fn ensemble(version: Zxid, members: &[Member]) -> Ensemble {
-    let of = |voters: bool| {
-        let members = members.iter().filter(move |member| member.votes() == voters);
-        members.map(|member| member.server_id)
-    };
-    let ensemble = Ensemble::new(version, of(true), of(false)).described(member_lines(members));
-    let vote_of = |id: ServerId| members.iter().find(|one| one.server_id == id)?.vote;
-    match members.iter().any(|member| member.vote.is_some()) {
-        true => ensemble.grouped(|id| vote_of(id).unwrap_or(GroupVote { group: 0, weight: 0 })),
-        false => ensemble,
-    }
 }
 
 fn is_version(line: &str) -> bool {
@@ -335,5 +372,19 @@ mod tests {
         }
         let message = Member::parse(ServerId(1), "h:1:2:king").unwrap_err();
         assert!(message.contains("participant or observer"), "{message}");
+    }
+
+    #[test]
+    fn clients_connect_to_the_first_host_that_is_not_a_wildcard() {
+        for (line, expected) in [
+            ("server.0=zoo1:2888:3888:participant;2181", Some("zoo1:2181")),
+            ("server.1=zoo1:1:2:observer;0.0.0.0:2182", Some("zoo1:2182")),
+            ("server.1=zoo1:1:2:observer;10.0.0.7:2182", Some("10.0.0.7:2182")),
+            ("server.1=[fd00::1]:1:2;[0:0:0:0:0:0:0:0]:5", Some("[fd00::1]:5")),
+            ("server.1=zoo1:2888:3888:participant", None),
+            ("server.1=0.0.0.0:1:2:participant;0.0.0.0:5", None),
+        ] {
+            assert_eq!(parse_line(line).unwrap().connect_address(None).as_deref(), expected);
+        }
     }
 }
