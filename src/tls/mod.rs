@@ -125,8 +125,8 @@ fn is_closed(error: &io::Error) -> bool {
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
-/// Parses the host of a connect string as the name in a certificate.
-fn server_name(host: &str) -> Option<ServerName<'static>> {
+/// Parses a host as the name in a certificate, without an IPv6 zone or a final dot.
+pub fn server_name(host: &str) -> Option<ServerName<'static>> {
     let address = host.split_once('%').map_or(host, |(address, _zone)| address);
     match address.parse::<IpAddr>() {
         Ok(address) => Some(ServerName::from(address)),

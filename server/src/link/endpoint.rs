@@ -305,7 +305,7 @@ fn split(address: &str) -> Result<(&str, u16), io::Error> {
 
 /// Returns the host of `HOST:PORT` for the verification of the certificate.
 fn server_name(address: &str) -> Result<ServerName<'static>, HandshakeError> {
-    verify::host_of(address).map_err(|_| {
+    verify::host_of(address).ok_or_else(|| {
         let reason = format!("cannot verify a certificate for '{address}': invalid host name");
         HandshakeError::Io(io::Error::new(io::ErrorKind::InvalidInput, reason))
     })
@@ -373,9 +373,11 @@ mod tests {
 
     #[test]
     fn the_dialled_host_is_extracted_for_verification() {
-        for (address, host) in
-            [("zoo1:2888", "zoo1"), ("10.0.0.1:2888", "10.0.0.1"), ("[::1]:2888", "::1")]
-        {
+        for (address, host) in [
+            ("zoo1:2888", "zoo1"),
+            ("10.0.0.1:2888", "10.0.0.1"),
+            ("[fe80::1%eth0]:2888", "fe80::1"),
+        ] {
             assert_eq!(server_name(address).unwrap().to_str(), host);
         }
         assert!(server_name("not a host:1").is_err());

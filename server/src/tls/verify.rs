@@ -9,17 +9,16 @@ use rustls::client::{
     WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name,
 };
 use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use znodefs::tls::errors;
 
 /// Parses the host of `HOST:PORT` as the name in a certificate.
-pub(crate) fn host_of(address: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
+pub(crate) fn host_of(address: &str) -> Option<ServerName<'static>> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    ServerName::try_from(host.to_string())
+    znodefs::tls::server_name(host.trim_matches(['[', ']']))
 }
 
 /// Checks that a certificate is for the host of one of `addresses`, each `HOST:PORT`. The error
@@ -31,7 +30,7 @@ pub(crate) fn is_for_any(
     let certificate =
         ParsedCertificate::try_from(certificate).map_err(|error| error.to_string())?;
     let mut names = "an unknown host".to_string();
-    for host in addresses.iter().filter_map(|address| host_of(address).ok()) {
+    for host in addresses.iter().filter_map(|address| host_of(address)) {
         match verify_server_name(&certificate, &host) {
             Ok(()) => return Ok(()),
             Err(error) => names = errors::names_in(&error),
