@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use znodefs_tests::deadline::pause;
 use znodefs_tests::{Backend, World, on_every_backend, wait_until};
 
 use crate::{LIMIT, sent_when_quiet, statistic};
@@ -19,42 +21,47 @@ fn prepare(world: &World) {
     world.sh("mkdir d; echo value > d/f; for n in $(seq 1 100); do : > d/g$n; done").ok();
 }
 
-fn look(world: &World) {
-    assert_eq!(fs::read_to_string(world.path("d/f")).unwrap(), "value\n");
-    assert_eq!(fs::read_dir(world.path("d")).unwrap().count(), 101);
+fn look(root: &Path) {
+    assert_eq!(fs::read_to_string(root.join("d/f")).unwrap(), "value\n");
+    assert_eq!(fs::read_dir(root.join("d")).unwrap().count(), 101);
     for absent in ["d/absent", "absent", "d/f@data"] {
-        let error = fs::File::open(world.path(absent)).unwrap_err();
+        let error = fs::File::open(root.join(absent)).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{absent}");
     }
 }
 
 fn repeated_reads_and_listings_send_no_requests(world: &World) {
     prepare(world);
-    // The first access after a local change may send requests.
-    look(world);
-    look(world);
-    let before = sent_when_quiet(&world.mount);
+    // The mount that has created a file looks up its name once more, a second later.
+    let reader = world.mount_again(&[]);
+    look(&reader);
+    look(&reader);
+    let before = sent_when_quiet(&reader);
     for _ in 0..50 {
-        look(world);
+        look(&reader);
+        // The loop must outlast the second for which attributes are valid.
+        pause(Duration::from_millis(25));
     }
-    assert_eq!(statistic(&world.mount, "requests_sent"), before);
+    assert_eq!(statistic(&reader, "requests_sent"), before);
 }
 
 #[allow(clippy::disallowed_methods, reason = "tests how long replies are cached")]
 fn attributes_are_requested_at_most_once_a_second(world: &World) {
     prepare(world);
-    fs::read(world.path("d/f")).unwrap();
-    let before = sent_when_quiet(&world.mount);
+    let reader = world.mount_again(&[]);
+    let path = reader.join("d/f");
+    fs::read(&path).unwrap();
+    let before = sent_when_quiet(&reader);
     let (start, mut looks) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(3) {
-        assert_eq!(fs::metadata(world.path("d/f")).unwrap().len(), 6);
+        assert_eq!(fs::metadata(&path).unwrap().len(), 6);
         // Like Python, this calls fstat twice before it reads.
-        let file = fs::File::open(world.path("d/f")).unwrap();
+        let file = fs::File::open(&path).unwrap();
         assert_eq!([file.metadata().unwrap().len(), file.metadata().unwrap().len()], [6, 6]);
         assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 6);
         looks += 1;
     }
-    let asked = statistic(&world.mount, "requests_sent") - before;
+    let asked = statistic(&reader, "requests_sent") - before;
     let seconds = start.elapsed().as_secs();
     assert!(asked <= seconds + 1 && looks > 100, "{asked} requests in {seconds} s, {looks} reads");
 }
@@ -62,7 +69,7 @@ fn attributes_are_requested_at_most_once_a_second(world: &World) {
 fn changes_by_another_mount_invalidate_the_cache(world: &World) {
     prepare(world);
     let there = world.mount_again(&[]);
-    look(world);
+    look(&world.mount);
     there.sh("echo other > d/f; rm d/g1; touch d/absent; mkdir absent").ok();
     let is_seen = || {
         fs::read_to_string(world.path("d/f")).unwrap() == "other\n"
@@ -87,10 +94,10 @@ fn modes_follow_a_changed_acl(world: &World) {
 fn without_caching_every_access_asks_the_server() {
     let world = World::with_options(Backend::Znoded, &["-o", "nocache"]);
     prepare(&world);
-    look(&world);
+    look(&world.mount);
     let before = sent_when_quiet(&world.mount);
     for _ in 0..10 {
-        look(&world);
+        look(&world.mount);
     }
     assert!(statistic(&world.mount, "requests_sent") > before + 50);
     assert_eq!(statistic(&world.mount, "cached_value_bytes"), 0);
