@@ -92,6 +92,12 @@ fn a_replica_whose_only_snapshot_is_damaged_does_not_start_empty() {
 }
 
 #[test]
+fn a_leader_with_a_full_disk_rejects_no_write_that_a_follower_may_commit() {
+    let violation = run(5241, None, Limits::SMALL, Detail::Nothing).violation;
+    assert!(violation.is_none(), "{violation:?}");
+}
+
+#[test]
 fn one_seed_is_one_run() {
     for limits in [SHORT, Limits::SMALL] {
         let run = || run(1, None, limits, Detail::Last);

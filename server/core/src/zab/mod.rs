@@ -541,17 +541,19 @@ impl Zab {
         }
     }
 
-    /// Leaves the ensemble because the disk is full. A leader appoints a successor, and continues
-    /// to serve reads if it is a quorum by itself.
+    /// Leaves the ensemble because the disk is full. A leader appoints a successor, or continues
+    /// to serve reads if it is the only voter.
     fn suspend(&mut self) -> Next {
         if let Role::Leading(leader) = &mut self.role
             && leader.is_established()
         {
             // Without a successor, the others hold an election.
             let _ = leader.appoint_successor(&mut self.state);
-            // No other replica could serve the clients. A follower cannot take this path, since
-            // only the leader knows which sessions are open.
-            if self.state.serving && self.state.decides_alone() {
+            // Only a leader knows which sessions are open. It may report pending writes as failed
+            // only if no other replica can commit them later.
+            let is_alone = self.state.quorum.voters()[..] == [self.state.id]
+                && leader.learners.values().all(|learner| learner.observer);
+            if self.state.serving && is_alone {
                 self.state.serving = false;
                 self.state.effects.push(Effect::RefuseWrites);
             }

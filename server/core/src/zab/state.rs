@@ -90,11 +90,6 @@ impl ZabState {
         self.quorum.is_voter(self.id)
     }
 
-    /// Returns whether this replica is a quorum by itself.
-    pub(super) fn decides_alone(&self) -> bool {
-        self.quorum.has_quorum(|id| id == self.id)
-    }
-
     pub(super) fn data_state(&self) -> DataState {
         DataState {
             initialized: self.initialize || self.current_epoch > Epoch(0),
