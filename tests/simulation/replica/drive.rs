@@ -252,6 +252,8 @@ impl World {
         self.check(delivered);
         let last = self.invariants.order.last();
         if last > before {
+            // A leader counts its own disk without sending an acknowledgement.
+            self.nodes[node].promises.acknowledge(last);
             let durable = |node: usize| {
                 let node = &self.nodes[node];
                 let log = node.process.as_ref().and_then(|process| process.log.as_ref());

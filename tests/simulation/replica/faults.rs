@@ -223,12 +223,14 @@ impl World {
         }
         self.disturb(self.agenda.now());
         let newest = self.invariants.order.last();
-        let went_astray = self.nodes[node].log_disk.last_write_was_misdirected();
+        let went_astray = std::mem::take(&mut self.nodes[node].went_astray)
+            || self.nodes[node].log_disk.last_write_was_misdirected();
         self.name_others(node);
         let started = self.nodes[node].start(&self.plan, node);
         self.counts.starts += 1;
         if self.nodes[node].power_is_off() {
             // The power failed during the start.
+            self.nodes[node].went_astray = went_astray;
             self.nodes[node].stop(true);
             return self.agenda.schedule_in(1_000, Happening::Start { node });
         }

@@ -121,6 +121,8 @@ pub struct Node {
     pub longest_write: usize,
     /// Whether the data on its disk was damaged.
     pub damaged: bool,
+    /// Whether its last write was misdirected before a start that a power failure interrupted.
+    pub went_astray: bool,
     /// Whether its disk has failed, so that the process may stop.
     pub disk_fails: bool,
     random: Arc<Mutex<Random>>,
@@ -151,6 +153,7 @@ impl Node {
             unwritten: 0,
             longest_write: 0,
             damaged: false,
+            went_astray: false,
             disk_fails: false,
             random: Arc::new(Mutex::new(Random::new(random.next()))),
         }
