@@ -79,6 +79,23 @@ impl Election {
         self.check(state)
     }
 
+    /// Returns whether the elected leader has voted for a better candidate in the same round, and
+    /// lets [`Election::begin`] repeat that round. In a new one, the leader would vote for itself
+    /// first, and this replica could decide too early again.
+    pub(super) fn reopen(
+        &mut self,
+        state: &ZabState,
+        from: ServerId,
+        notification: &Notification,
+    ) -> bool {
+        let has_withdrawn = from == self.vote.leader
+            && (notification.state, notification.round) == (PeerState::Looking, self.round)
+            && notification.vote.leader != from
+            && rank(state, notification.vote) > rank(state, self.vote);
+        self.round = self.round.saturating_sub(has_withdrawn.into());
+        has_withdrawn
+    }
+
     /// Records the leader appointed by the previous one as if it had been elected.
     pub(super) fn appoint(&mut self, state: &ZabState, leader: ServerId) {
         self.round += 1;

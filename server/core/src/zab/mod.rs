@@ -306,7 +306,12 @@ impl Zab {
         match &mut self.role {
             Role::Looking => appointed(decided),
             Role::Leading(leader) => leader.on_notification(&self.state, round, from, notification),
-            Role::Following(follower) => follower.on_notification(round, from, notification),
+            Role::Following(follower) => {
+                if !follower.is_active() && self.election.reopen(&self.state, from, notification) {
+                    return Next::Look("leader voted for another replica");
+                }
+                follower.on_notification(round, from, notification)
+            }
             Role::Suspended | Role::Retired => Next::Stay,
         }
     }

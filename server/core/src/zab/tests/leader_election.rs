@@ -286,3 +286,16 @@ fn an_unanswered_vote_is_sent_again_at_increasing_intervals() {
     assert!(intervals[0] >= 37 && intervals[0] <= 63, "{intervals:?}");
     assert!(intervals[7] >= 750 && intervals[7] <= 1_250, "{intervals:?}");
 }
+
+#[test]
+fn a_follower_repeats_the_round_in_which_its_leader_votes_for_a_better_candidate() {
+    let mut replica = Replica::with_history(1, 3, 0);
+    replica.follow(2);
+    let better = looking(1, vote(10, zxid(9, 9), 3));
+    assert_eq!(looked(&replica.hear(3, better.clone())), None, "replica 2 may still lead");
+    let effects = replica.hear(2, better.clone());
+    assert_eq!(looked(&effects), Some("leader voted for another replica"));
+    replica.hear(2, better.clone());
+    replica.hear(3, better);
+    assert_eq!(replica.zab.role(), RoleKind::Following(server(3)));
+}
