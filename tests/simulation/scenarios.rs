@@ -1,8 +1,10 @@
 //! Runs of complete replicas in situations that random faults cause too rarely.
 
 use znodefs::Zxid;
+use znodefs::wire::membership::MemberRole;
 use znodefs_server::harness::Disk;
 
+use crate::network::Latency;
 use crate::replica::log::{Detail, Log};
 use crate::replica::plan::{Limits, Plan};
 use crate::replica::world::{Happening, World};
@@ -102,4 +104,46 @@ fn a_restart_without_the_configuration_file_finds_the_members_in_the_log() {
     let committed = process.driver.zab().quorum().committed().version;
     let applied = process.service.database.tree.read().last_applied();
     assert!(Zxid::ZERO < committed && committed < applied, "{committed}, applied {applied}");
+}
+
+/// Asks an ensemble of nodes 0 to 2 for new voters. Each node receives nothing (0), the
+/// reconfiguration (1), or also later transactions (2). Then all nodes lose their power, and all
+/// but the leader, node 2, start again. Returns whether they serve clients.
+fn survives_reconfiguration(voters: &[usize], receives: [u32; 5]) -> bool {
+    let mut plan = quiet_plan();
+    (plan.joiners, plan.reconfiguration_percent, plan.has_groups) = (2, 100, false);
+    (plan.tick_ms, plan.client_mean_us, plan.read_only_nodes) = (500, 100_000, 0);
+    plan.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
+    let mut world = World::new(plan, Log::new(Detail::Nothing));
+    (0..5).for_each(|node| world.start(node));
+    world.run_until(2_000_000);
+    assert!(world.leader() == Some(2) && (0..5).all(|node| serves(&world, node)));
+    let cut = |world: &mut World, amount| {
+        let nodes = (0..5).filter(|node| receives[*node] == amount);
+        nodes.for_each(|node| world.set_way(2, node, true));
+    };
+    world.disturb(u64::MAX / 2);
+    cut(&mut world, 0);
+    let members = voters.iter().map(|node| Plan::member(*node, MemberRole::Participant));
+    world.request_members(0, members.collect(), true);
+    world.run_until(2_020_000);
+    cut(&mut world, 1);
+    world.run_until(2_800_000);
+    (0..5).for_each(|node| world.end_process(node, true));
+    world.free_all_ways();
+    let survivors = [0, 1, 3, 4];
+    survivors.iter().for_each(|node| world.start(*node));
+    (30..200).any(|tenths| {
+        world.run_until(tenths * 100_000);
+        assert!(world.violation.is_none(), "{:?}", world.violation);
+        survivors.iter().all(|node| serves(&world, *node))
+    })
+}
+
+#[test]
+fn an_ensemble_recovers_whichever_members_have_an_interrupted_reconfiguration() {
+    for case in 0..81 {
+        let receives = [case % 3, case / 3 % 3, 2, case / 9 % 3, case / 27];
+        assert!(survives_reconfiguration(&[3, 4], receives), "{receives:?}");
+    }
 }

@@ -51,10 +51,14 @@ impl World {
         if !new.has_quorum(|node| self.is_whole(node)) {
             return;
         }
-        let version = current.version;
-        let ask = self.ask_for(&new.members, at_once, version);
-        self.invariants.membership.wants(new.members);
         let client = asking[self.fault_random.below(asking.len())];
+        self.request_members(client, new.members, at_once);
+    }
+
+    /// Lets a client request these members, as a whole list if `at_once` is set.
+    pub fn request_members(&mut self, client: usize, members: Vec<Member>, at_once: bool) {
+        let ask = self.ask_for(&members, at_once, self.invariants.membership.newest().version);
+        self.invariants.membership.wants(members);
         self.log.fault(self.agenda.now(), || format!("client {client} requests a reconfiguration"));
         self.ask(client, ask);
     }
