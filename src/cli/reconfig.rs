@@ -58,7 +58,9 @@ pub struct ReconfigCommand {
 }
 
 fn parse_server(text: &str) -> Result<String, String> {
-    if parse_line(text)?.connect_address(None).is_none() {
+    // clap quotes the value itself.
+    let member = parse_line(text).map_err(|error| error.replace(&format!("'{text}': "), ""))?;
+    if member.connect_address(None).is_none() {
         return Err("missing ;[CLIENT_HOST:]CLIENT_PORT at the end".into());
     }
     Ok(text.trim().to_string())

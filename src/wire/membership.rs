@@ -168,7 +168,7 @@ pub fn parse_line(line: &str) -> Result<Member, String> {
     let of_member = |reason: String| format!("'{}': {reason}", line.trim());
     let parts = line.trim().strip_prefix("server.").and_then(|rest| rest.split_once('='));
     let (number, value) =
-        parts.ok_or_else(|| of_member(format!("expected server.N=VALUE; VALUE: {EXPECTED}")))?;
+        parts.ok_or_else(|| of_member(EXPECTED.replace("expected ", "expected server.N=")))?;
     let server_id = number.trim().parse().map_err(of_member)?;
     Member::parse(server_id, value).map_err(of_member)
 }

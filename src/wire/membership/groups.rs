@@ -111,7 +111,7 @@ mod tests {
             ("group.1=1:2:3\nweight.1=0\nweight.2=0\nweight.3=0", "all weights are 0"),
             ("group.1=1:2:3\nweight.1=-1", "invalid number '-1'"),
             ("group.x=1:2:3", "invalid number 'x'"),
-            ("group.1=1,2,3", "expected server.N=VALUE"),
+            ("group.1=1,2,3", "expected server.N=HOST"),
             ("group.1=", "invalid server ID ''"),
         ] {
             let error = parse_members(&format!("{SERVERS}{lines}")).unwrap_err();
