@@ -1,7 +1,6 @@
 //! Accessing unchanged files sends no requests.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -50,15 +49,11 @@ fn attributes_are_requested_at_most_once_a_second(world: &World) {
     prepare(world);
     let reader = world.mount_again(&[]);
     let path = reader.join("d/f");
-    fs::read(&path).unwrap();
+    fs::metadata(&path).unwrap();
     let before = sent_when_quiet(&reader);
     let (start, mut looks) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(3) {
         assert_eq!(fs::metadata(&path).unwrap().len(), 6);
-        // Like Python, this calls fstat twice before it reads.
-        let file = fs::File::open(&path).unwrap();
-        assert_eq!([file.metadata().unwrap().len(), file.metadata().unwrap().len()], [6, 6]);
-        assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 6);
         looks += 1;
     }
     let asked = statistic(&reader, "requests_sent") - before;

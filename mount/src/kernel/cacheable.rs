@@ -3,27 +3,20 @@
 
 use std::ffi::OsStr;
 use std::future::Future;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{Errno, FileAttr};
-use lru::LruCache;
-use parking_lot::Mutex;
 
 use crate::filesystem::{Filesystem, ListingValidity, LookupReply, Opened, Validity};
 use crate::kernel::caller::Caller;
 use crate::kernel::recent_lookups::RecentLookups;
-use crate::view::journal::Moment;
 
 /// How long a lookup answers the getattr after it.
 const LOOKUP_AGE_MAX: Duration = Duration::from_millis(5);
 
 /// How long an open answers the getattr after it.
 const OPEN_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// The number of inodes for which the validity of their attributes is remembered.
-const CONFIRMED_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 /// The result of a lookup.
 pub enum LookupOutcome {
@@ -40,9 +33,6 @@ pub struct CacheableRequests {
     opens: RecentLookups,
     /// Opens that were answered with ESTALE.
     stale_opens: RecentLookups,
-    /// When each inode's attributes were requested from the servers, and when they expire. The
-    /// kernel drops its copy at every read, because it expects a new access time.
-    confirmed: Mutex<LruCache<u64, (Moment, Duration)>>,
 }
 
 impl CacheableRequests {
@@ -53,7 +43,6 @@ impl CacheableRequests {
             lookups: RecentLookups::new(LOOKUP_AGE_MAX),
             opens: RecentLookups::new(OPEN_AGE_MAX),
             stale_opens: RecentLookups::new(OPEN_AGE_MAX),
-            confirmed: Mutex::new(LruCache::new(CONFIRMED_MAX)),
         }
     }
 
@@ -113,22 +102,9 @@ impl CacheableRequests {
         handle: Option<u64>,
     ) -> Result<(FileAttr, Duration), Errno> {
         let fs = &self.filesystem;
-        let now = fs.now();
-        let confirmed = self.confirmed.lock().get(&inode).copied();
-        if let Some((asked, until)) = confirmed.filter(|(_, until)| now < *until)
-            && let Some(known) = fs.known_attributes(inode)
-        {
-            let attributes = fs.seen_by(caller, handle, known);
-            let validity = fs.attributes_validity(asked, inode).min(until - now);
-            if !validity.is_zero() {
-                return Ok((attributes, validity));
-            }
-        }
         let asked = fs.asking();
         let attributes = fs.seen_by(caller, handle, fs.getattr(inode).await?);
-        let validity = fs.attributes_validity(asked, inode);
-        self.confirmed.lock().put(inode, (asked, now + validity));
-        Ok((attributes, validity))
+        Ok((attributes, fs.attributes_validity(asked, inode)))
     }
 
     /// `OPEN`.
