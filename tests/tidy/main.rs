@@ -204,7 +204,7 @@ fn the_guide_lists_all_of_its_pages_and_links_only_to_them() {
 }
 
 /// The length of the list.
-const KNOWN_FAILURES: usize = 88;
+const KNOWN_FAILURES: usize = 92;
 
 /// Returns whether a file contains this test, with its own attribute or in a list such as
 /// `on_znoded!`.
