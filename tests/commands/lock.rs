@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use znodefs_tests::{on_znoded, wait_until};
 
-use crate::world::{SOON, Service, count_processes, wait_until_gone};
+use crate::world::{SOON, Service, count_processes, terminate_processes, wait_until_gone};
 
 fn the_exit_status_of_the_command_is_returned(service: &mut Service) {
     assert_eq!(service.sh("znode lock /l true").code, 0);
@@ -103,7 +103,7 @@ fn the_lock_is_held_until_all_child_processes_have_exited(service: &mut Service)
     });
     for left_behind in ["987654", "9876541"] {
         service.sh("znode lock -n /l true").ends_saying(1, &["held by"]);
-        service.sh(&format!("pkill --full --exact 'sleep {left_behind}'")).ok();
+        terminate_processes(left_behind);
     }
     let mut holder = holder;
     assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(5));
@@ -117,7 +117,7 @@ fn a_daemon_keeps_the_lock_as_it_does_with_flock(service: &mut Service) {
     let mut holder = service.start("exec znode lock /l sh -c 'setsid --fork sleep 987657; exit 3'");
     wait_until("the daemon runs", SOON, || count_processes("987657") == 1);
     service.sh("znode lock -n /l true").ends_saying(1, &["held by"]);
-    service.sh("pkill --full --exact 'sleep 987657'").ok();
+    terminate_processes("987657");
     assert_eq!(holder.wait(SOON).and_then(|status| status.code()), Some(3));
     service.sh("znode lock -n /l true").ok();
 }

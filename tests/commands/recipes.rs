@@ -7,7 +7,7 @@ use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::settle;
 use znodefs_tests::{Mount, Ran, Replicas, Server, on_znoded, wait_until};
 
-use crate::world::{Background, SOON, Shells, count_processes};
+use crate::world::{Background, SOON, Shells, count_processes, terminate_processes};
 
 /// The server of a test's tree.
 pub enum Serving {
@@ -242,7 +242,8 @@ fn readers_share_a_lock_and_writers_do_not(server: &mut dyn Server) {
     wait_until("it waits", SOON, || queue_length(&world, "table") == 2);
     assert!(!world.shells.path("read").exists());
     writer.kill();
-    world.sh("pkill --full --exact 'sleep 9876703'").ok();
+    wait_until("the child still runs", SOON, || count_processes("9876703") > 0);
+    terminate_processes("9876703");
     wait_for_all(std::slice::from_mut(&mut reader));
 }
 

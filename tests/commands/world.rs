@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
 use znodefs_tests::{
@@ -154,13 +154,31 @@ pub fn wait_until_gone(marker: &str) {
     wait_until(&format!("no process has '{marker}'"), SOON, || count_processes(marker) == 0);
 }
 
-/// Returns how many processes have `marker` in their arguments.
+/// Returns how many processes of this test have `marker` in their arguments.
 pub fn count_processes(marker: &str) -> usize {
-    let Ok(entries) = std::fs::read_dir("/proc") else { return 0 };
-    let command_lines =
-        entries.flatten().filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
-    let arguments = |line: &Vec<u8>| {
-        line.split(|byte| *byte == 0).any(|argument| argument == marker.as_bytes())
+    find_processes(marker).len()
+}
+
+/// Sends SIGTERM to the processes of this test that have `marker` in their arguments.
+pub fn terminate_processes(marker: &str) {
+    for process in find_processes(marker) {
+        // It may have exited with its parent.
+        let _ = kill(process, Signal::SIGTERM);
+    }
+}
+
+/// Ignores other tests, which may run the same function with another server at the same time.
+fn find_processes(marker: &str) -> Vec<Pid> {
+    let has = |process: &Pid, file: &str, item: &str| {
+        let items = std::fs::read(format!("/proc/{process}/{file}")).unwrap_or_default();
+        items.split(|byte| *byte == 0).any(|found| found == item.as_bytes())
     };
-    command_lines.filter(arguments).count()
+    let test =
+        std::env::var("NEXTEST_TEST_NAME").ok().map(|name| format!("NEXTEST_TEST_NAME={name}"));
+    let entries = std::fs::read_dir("/proc").expect("the list of processes").flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Pid::from_raw))
+        .filter(|process| has(process, "cmdline", marker))
+        .filter(|process| test.as_ref().is_none_or(|test| has(process, "environ", test)))
+        .collect()
 }

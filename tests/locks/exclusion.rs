@@ -105,15 +105,17 @@ fn ranges_of_one_process_hold_the_lock_until_the_last_is_unlocked(world: &World)
     let script = "
 import fcntl, os, subprocess, sys
 f = open('f', 'r+')
-other = sys.argv[1]
-probe = lambda: print(subprocess.run(['flock', '-n', other, 'true']).returncode)
+other, limit = sys.argv[1:]
+probe = lambda wait=limit: print(subprocess.run(['flock', '-w', wait, other, 'true']).returncode)
 fcntl.lockf(f, fcntl.LOCK_EX, 10, 0); fcntl.lockf(f, fcntl.LOCK_EX, 10, 100)
-fcntl.lockf(f, fcntl.LOCK_UN, 10, 0); probe()
+fcntl.lockf(f, fcntl.LOCK_UN, 10, 0); probe('0')
 fcntl.lockf(f, fcntl.LOCK_UN, 10, 100); probe()
 fcntl.lockf(f, fcntl.LOCK_EX)
 open('f').close(); probe()";
     let mut command = Command::new("/usr/bin/python3");
     command.args(["-uc", script]).arg(there.join("f"));
+    // If a member of an ensemble restarts, the release may finish after the call has returned.
+    command.arg(if world.address.contains(',') { "20" } else { "0" });
     // This must come last: according to POSIX, closing any descriptor of the file releases the
     // process's locks.
     assert_eq!(Shell::new(&world.mount).run(&mut command).ok(), "1\n0\n0\n");
