@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{Backend, World, on_every_backend, wait_until};
+use znodefs_tests::{Backend, World, on_every_backend, wait_for, wait_until};
 
 use crate::{LIMIT, sent_when_quiet, statistic};
 
@@ -29,36 +29,35 @@ fn look(root: &Path) {
     }
 }
 
-fn repeated_reads_and_listings_send_no_requests(world: &World) {
-    prepare(world);
-    // The mount that has created a file looks up its name once more, a second later.
-    let reader = world.mount_again(&[]);
-    look(&reader);
-    look(&reader);
-    let before = sent_when_quiet(&reader);
-    for _ in 0..50 {
-        look(&reader);
-        // The loop must outlast the second for which attributes are valid.
-        pause(Duration::from_millis(25));
-    }
-    assert_eq!(statistic(&reader, "requests_sent"), before);
+/// Checks that 60 accesses, spread over more than a second, send at most `per_second` requests a
+/// second. Measures again until the mount's one-time requests are over: it lists accessed
+/// directories in the background, and the kernel looks up a new name again after a second.
+#[track_caller]
+#[allow(clippy::disallowed_methods, reason = "tests how long replies are cached")]
+fn assert_request_rate(mount: &Path, per_second: u64, access: impl Fn()) {
+    let mut counts = Vec::new();
+    let reached = wait_for(LIMIT, || {
+        let (start, before) = (Instant::now(), statistic(mount, "requests_sent"));
+        for _ in 0..60 {
+            access();
+            pause(Duration::from_millis(25));
+        }
+        let sent = statistic(mount, "requests_sent") - before;
+        counts.push(sent);
+        (sent <= per_second * (start.elapsed().as_secs() + 1)).then_some(())
+    });
+    assert!(reached.is_some(), "requests in each round: {counts:?}");
 }
 
-#[allow(clippy::disallowed_methods, reason = "tests how long replies are cached")]
+fn repeated_reads_and_listings_send_no_requests(world: &World) {
+    prepare(world);
+    assert_request_rate(&world.mount, 0, || look(&world.mount));
+}
+
 fn attributes_are_requested_at_most_once_a_second(world: &World) {
     prepare(world);
-    let reader = world.mount_again(&[]);
-    let path = reader.join("d/f");
-    fs::metadata(&path).unwrap();
-    let before = sent_when_quiet(&reader);
-    let (start, mut looks) = (Instant::now(), 0);
-    while start.elapsed() < Duration::from_secs(3) {
-        assert_eq!(fs::metadata(&path).unwrap().len(), 6);
-        looks += 1;
-    }
-    let asked = statistic(&reader, "requests_sent") - before;
-    let seconds = start.elapsed().as_secs();
-    assert!(asked <= seconds + 1 && looks > 100, "{asked} requests in {seconds} s, {looks} reads");
+    let path = world.path("d/f");
+    assert_request_rate(&world.mount, 1, || assert_eq!(fs::metadata(&path).unwrap().len(), 6));
 }
 
 fn changes_by_another_mount_invalidate_the_cache(world: &World) {

@@ -161,7 +161,9 @@ fn a_reader_keeps_its_value_until_it_restarts(world: &World) {
     reader.read_to_end(&mut rest).unwrap();
     first.extend(rest);
     assert!(first == old, "the value of the first read, to its end");
-    assert!(std::fs::read(world.path("f")).unwrap() == new, "a new descriptor has the new value");
+    // The event may reach the mount after the reply has reached the client.
+    let is_new = || std::fs::read(world.path("f")).unwrap() == new;
+    wait_until("a new descriptor has the new value", Duration::from_secs(20), is_new);
     reader.seek(SeekFrom::Start(0)).unwrap();
     let mut again = Vec::new();
     reader.read_to_end(&mut again).unwrap();
