@@ -1,35 +1,26 @@
 //! The test harness: starts the real binaries, Debian's ZooKeeper and real mounts, runs shell
 //! commands, and cleans up even if the test fails or is killed.
 //!
-//! Tests are in `tests/<area>/`.
+//! CONTRIBUTING.md lists the folders of the tests.
 
-pub mod backend;
 pub mod background;
 pub mod binaries;
 pub mod certificates;
+mod clients;
 pub mod deadline;
-pub mod directory;
-pub mod ensemble;
-pub mod feature;
 pub mod history;
-pub mod load;
+mod machine;
 pub mod mount;
-pub mod mount_table;
-pub mod network;
-pub mod ports;
 pub mod process;
-pub mod proxy;
 pub mod random;
-pub mod reaper;
-pub mod replicas;
 pub mod restarts;
-mod roaming;
-pub mod secure_replica;
-pub mod server;
+mod servers;
 pub mod shell;
-pub mod small_disk;
 pub mod tree;
-pub mod wire_client;
+
+pub use clients::{load, wire_client};
+pub use machine::{directory, feature, mount_table, network, ports, proxy, reaper, small_disk};
+pub use servers::{backend, ensemble, replicas, secure_replica, server};
 
 pub use backend::{Backend, World};
 pub use background::Background;

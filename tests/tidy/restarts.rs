@@ -3,36 +3,33 @@
 
 use std::path::Path;
 
+use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::{Exception, exceptions};
 
 use crate::{assert_none, read, sources};
 
-/// The binaries with client tests. The others test servers.
+/// The folders of the test programs with client tests. The others test servers.
 const OF_CLIENTS: &[&str] = &[
-    "bad_input",
-    "cache",
-    "cli",
-    "clients",
-    "commands",
-    "conformance",
-    "inotify",
-    "lifetimes",
-    "locks",
-    "mount",
-    "mount_cli",
-    "service",
+    "tests/cli",
+    "tests/distribution",
+    "tests/mount",
+    "tests/server/malformed_input",
+    "tests/server/protocol",
+    "tests/server/third_party_clients",
 ];
 
-/// Returns the files of such a binary with their module names.
+/// Returns the files of such a program with their module paths.
 fn modules() -> Vec<(String, String)> {
+    let is_program = |folder: &&Path| source_directory().join(folder).join("main.rs").exists();
     let sources = sources(".rs");
-    let within = sources.iter().filter_map(|path| {
-        let area = path.strip_prefix("tests").ok()?.parent()?.to_str()?;
-        let name = path.file_stem()?.to_str()?;
-        let module = if name == "main" { area.to_string() } else { format!("{area}::{name}") };
-        OF_CLIENTS.contains(&area).then(|| (module, read(Path::new(path))))
+    let of_clients = sources.iter().filter(|path| OF_CLIENTS.iter().any(|of| path.starts_with(of)));
+    let modules = of_clients.filter_map(|path| {
+        let program = path.ancestors().find(is_program)?;
+        let name = path.strip_prefix(program.parent()?).ok()?.to_str()?;
+        let module = name.trim_end_matches(".rs").trim_end_matches("/main").replace('/', "::");
+        Some((module, read(path)))
     });
-    within.collect()
+    modules.collect()
 }
 
 /// Returns the tests that run on only one kind of server. Tests in a list have no `#[test]`

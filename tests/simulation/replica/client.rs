@@ -1,5 +1,9 @@
 //! A simulated client with its session, connection, requests and watches. Its behavior without a
-//! quorum is in [`read_only`](super::read_only).
+//! quorum is in [`read_only`].
+
+pub mod read_only;
+pub mod replies;
+pub mod request;
 
 use std::collections::VecDeque;
 
@@ -7,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use znodefs::wire::{ConnectRequest, Encode, put_frame, xid};
 use znodefs::{SessionId, Zxid};
 
+use self::read_only::{Alone, Offer};
+use self::request::{ClientRequest, PendingRequest};
 use super::invariants::watches::Watches;
-use super::read_only::{Alone, Offer};
-use super::request::{ClientRequest, PendingRequest};
 use super::world::{Happening, Phase, World};
 use crate::network::{Side, Wire};
 

@@ -1,6 +1,9 @@
 //! Faults of processes and the network: crashes, restarts, partitions, pauses, broken connections
 //! and clock jumps.
 
+pub mod damage;
+pub mod healing;
+
 use znodefs::Zxid;
 use znodefs_core::zab::Packet;
 use znodefs_server::harness::Driver;

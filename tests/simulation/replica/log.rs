@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use znodefs::Zxid;
 use znodefs::wire::WatchedEvent;
 
+use super::client::request::{ClientRequest, PendingRequest};
 use super::invariants::Violation;
 use super::invariants::requests::Answer;
 use super::member_io::Seen;
-use super::request::{ClientRequest, PendingRequest};
 
 /// The maximum number of lines in the report of a failure.
 const LINES: usize = 60;

@@ -7,9 +7,9 @@ use znodefs::wire::membership::{Member, MemberRole, member_lines};
 use znodefs_core::zab::ServerId;
 use znodefs_server::harness::LinkEvent;
 
+use super::client::request::ClientRequest;
 use super::invariants::membership::Configuration;
 use super::plan::Plan;
-use super::request::ClientRequest;
 use super::world::World;
 
 impl World {

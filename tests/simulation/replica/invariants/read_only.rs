@@ -10,8 +10,8 @@ use znodefs_core::txn::Txn;
 use super::order::Order;
 use super::requests::Answer;
 use super::{Check, violation};
-use crate::replica::read_only::Alone;
-use crate::replica::request::{ClientRequest, PendingRequest};
+use crate::replica::client::read_only::Alone;
+use crate::replica::client::request::{ClientRequest, PendingRequest};
 
 /// The pseudo error code of a successful reply with unexpected content.
 const NOT_UNDERSTOOD: i32 = i32::MIN;

@@ -12,7 +12,7 @@ use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 use super::order::Order;
 use super::states::States;
 use super::{Check, violation};
-use crate::replica::request::{ClientRequest, PendingRequest};
+use crate::replica::client::request::{ClientRequest, PendingRequest};
 
 /// The reply to a request: its content or error code.
 pub type Answer = Result<Response, i32>;

@@ -1,0 +1,5 @@
+//! The commands of `znode` that read and write znodes, and how they reach the servers.
+
+mod large_values;
+mod reaching;
+mod znode;

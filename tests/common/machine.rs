@@ -1,0 +1,10 @@
+//! What tests take from the machine, and can make fail: directories, disks, ports and networks.
+
+pub mod directory;
+pub mod feature;
+pub mod mount_table;
+pub mod network;
+pub mod ports;
+pub mod proxy;
+pub mod reaper;
+pub mod small_disk;

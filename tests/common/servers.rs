@@ -1,0 +1,7 @@
+//! Starts the servers under test: `znoded` and Debian's ZooKeeper, alone or as ensembles.
+
+pub mod backend;
+pub mod ensemble;
+pub mod replicas;
+pub mod secure_replica;
+pub mod server;

@@ -1,0 +1,15 @@
+//! The mount as programs see it. General tests run with `znoded`, the embedded replica and Debian's
+//! ZooKeeper.
+
+mod appearance;
+mod attributes;
+mod data;
+mod directories;
+mod documented;
+mod local;
+mod names;
+mod outages;
+mod programs;
+mod reference;
+mod refusals;
+mod rename;

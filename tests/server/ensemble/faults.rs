@@ -1,0 +1,11 @@
+//! An ensemble while members, disks and links fail.
+
+mod come_and_go;
+mod failover;
+mod full_disk;
+mod garbled_peers;
+mod known_failures;
+mod lost_write;
+mod no_quorum;
+mod read_only;
+mod slow_follower;
