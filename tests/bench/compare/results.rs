@@ -95,12 +95,27 @@ impl Results {
         self.add(system, &throughput_name(reads), Unit::PerSecond, rate);
     }
 
-    fn median(&self, system: usize, measurement: &str) -> f64 {
+    /// Returns the values of all rounds in ascending order.
+    fn values(&self, system: usize, measurement: &str) -> Vec<f64> {
         let of = |sample: &&Sample| sample.system == system && sample.measurement == measurement;
         let mut values: Vec<f64> =
             self.samples.iter().filter(of).map(|sample| sample.value).collect();
         values.sort_by(f64::total_cmp);
+        values
+    }
+
+    fn median(&self, system: usize, measurement: &str) -> f64 {
+        let values = self.values(system, measurement);
         values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+    }
+
+    /// Formats the median, with the range if there are several values.
+    fn cell(&self, system: usize, measurement: &str) -> String {
+        let median = number(self.median(system, measurement));
+        match self.values(system, measurement).as_slice() {
+            [least, .., most] => format!("{median} ({}–{})", number(*least), number(*most)),
+            _ => median,
+        }
     }
 
     /// Returns the median throughput of a system by the percentage of reads.
@@ -108,9 +123,9 @@ impl Results {
         reads.iter().map(|&reads| (reads, self.median(system, &throughput_name(reads)))).collect()
     }
 
-    /// Returns the medians as a table in Markdown.
+    /// Returns the medians and ranges as a table in Markdown.
     fn table(&self) -> String {
-        let mut text = format!("| median | unit | {} |", self.systems.join(" | "));
+        let mut text = format!("| median (range) | unit | {} |", self.systems.join(" | "));
         let _ = writeln!(text, " `znoded` is better by |");
         let _ = writeln!(text, "|---|---|{}---:|", "---:|".repeat(self.systems.len()));
         let mut seen: Vec<&str> = Vec::new();
@@ -129,7 +144,8 @@ impl Results {
                 })
                 .map(|factor| format!("{factor:.1}×"))
                 .collect();
-            let values: Vec<String> = medians.into_iter().map(number).collect();
+            let values: Vec<String> =
+                (0..self.systems.len()).map(|system| self.cell(system, measurement)).collect();
             let _ = writeln!(
                 text,
                 "| {measurement} | {} | {} | {} |",
@@ -137,24 +153,6 @@ impl Results {
                 values.join(" | "),
                 factors.join(", ")
             );
-        }
-        text
-    }
-
-    /// Returns the numbers of the paper beside the measured ones.
-    fn paper(&self) -> String {
-        let rows = [
-            ("reads per second", "87,000", throughput_name(100)),
-            ("writes per second", "21,000", throughput_name(0)),
-            ("ms until a new leader", "less than 200", "no writes after the leader's death".into()),
-        ];
-        let mut text = format!("| three servers | paper, 2010 | {} |\n", self.systems.join(" | "));
-        let _ = writeln!(text, "|---|---:|{}", "---:|".repeat(self.systems.len()));
-        for (name, paper, measurement) in rows {
-            let values: Vec<String> = (0..self.systems.len())
-                .map(|system| number(self.median(system, &measurement)))
-                .collect();
-            let _ = writeln!(text, "| {name} | {paper} | {} |", values.join(" | "));
         }
         text
     }
@@ -204,11 +202,10 @@ impl Results {
         let directory = source_directory().join("target/bench");
         fs::create_dir_all(&directory)?;
         let text = format!(
-            "Measured on {}:\n\n{}\n{}\n{}",
+            "Measured on {}:\n\n{}\n{}",
             machine::date(),
             self.conditions(settings),
-            self.table(),
-            self.paper()
+            self.table()
         );
         println!("{text}");
         fs::write(directory.join("compare.csv"), self.csv())?;
