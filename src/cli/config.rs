@@ -18,7 +18,8 @@ Examples:
   znode config --connect              print a connect string, HOST:PORT,…
   znode config > members              save the members, to edit and pass to znode reconfig --members
 
-Ignores a chroot in --servers. The version is 0 until the first reconfiguration.")]
+Ignores a chroot in --servers. The version is the zxid that committed these members, or 0 if they
+come from zoo.cfg (reconfigEnabled=false).")]
 pub struct ConfigCommand {
     /// Print the client addresses in the format of --servers
     #[arg(short, long)]
