@@ -13,9 +13,9 @@ use znodefs::program::packaging::{self, Manual};
 use znodefs::program::{descriptors, memory, output, service_manager};
 
 use crate::config::{LoadedConfig, ServerConfig};
+use crate::error::StartError;
 use crate::persistence::StorageError;
 use crate::server::Server;
-use crate::start_error::StartError;
 use crate::tools::{self, Tool};
 
 const EXAMPLES: &str = "\

@@ -1,30 +1,30 @@
 //! The parts of a replica that the simulator, the fuzz targets and other tests run on their own,
 //! with a simulated network, clock and disk. Built only with the feature `harness`.
 
-pub use crate::clock::{Clock, ManualClock};
-pub use crate::connection::Phase;
-pub use crate::core_event::{CoreEvent, MemberEvent};
-pub use crate::database::Database;
+pub use crate::base::clock::{Clock, ManualClock};
+pub use crate::base::environment::Environment;
 pub use crate::ensemble::log_read::LogReading;
 pub use crate::ensemble::member_io::{MemberIo, Peers};
 pub use crate::ensemble::snapshot_transfer::{NextMessage, SnapshotTransfer};
 pub use crate::ensemble::storage_backend::Workers;
 pub use crate::ensemble::{Driver, RecoveredMember};
-pub use crate::environment::Environment;
 pub use crate::link::handshake::Hello;
 pub use crate::link::quorum_port::PortEvent;
 pub use crate::link::{LinkEvent, Plane};
 pub use crate::net::client_connection::{ClientConnection, WaitReason};
 pub use crate::persistence::disk::DiskOperation;
+pub use crate::persistence::disk::memory::{Fault, MemoryDisk};
 pub use crate::persistence::file_header::{FileHeader, FileKind};
-pub use crate::persistence::log_thread::{LogThread, LogWorker};
-pub use crate::persistence::memory_disk::{Fault, MemoryDisk};
+pub use crate::persistence::log::thread::{LogThread, LogWorker};
 pub use crate::persistence::{
     Disk, DiskError, DiskFile, Disks, EnsembleId, FileDisk, Storage, StorageOptions, StorageParts,
 };
 pub use crate::replica::snapshot_task::SnapshotTask;
 pub use crate::replica::{Effects, Now, Replica, ReplicaParts};
-pub use crate::shared_state::SharedState;
+pub use crate::shared::SharedState;
+pub use crate::shared::connection::Phase;
+pub use crate::shared::core_event::{CoreEvent, MemberEvent};
+pub use crate::shared::database::Database;
 
 /// Starting a member.
 pub mod ensemble {
@@ -53,5 +53,5 @@ pub mod config {
 
 /// Reading the users of SASL.
 pub mod sasl {
-    pub use crate::sasl::server_login;
+    pub use crate::security::sasl::server_login;
 }

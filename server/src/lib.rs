@@ -3,8 +3,8 @@
 //!
 //! Start with `server`, which starts and stops everything. `net` serves clients, `replica` orders
 //! and applies transactions on one thread, `ensemble` drives Zab over `link`, and `persistence`
-//! keeps the log and snapshots. `znode-mount` embeds a [`Server`]; only tests need the module
-//! `harness`.
+//! keeps the log and snapshots. Imports run one way; `ARCHITECTURE.md` shows the layers.
+//! `znode-mount` embeds a [`Server`]; only tests need the module `harness`.
 
 // These macros panic when the output cannot be written: see `znodefs::program`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -15,38 +15,23 @@
     allow(dead_code, unused_imports, reason = "the harness uses more")
 )]
 
-mod admin;
-mod audit;
+mod base;
 pub mod cli;
-mod clock;
-mod complaints;
 mod config;
-mod connection;
-mod core_event;
-mod database;
 mod ensemble;
-mod environment;
-mod foreign_protocol;
-mod four_letter_word;
+mod error;
 #[cfg(feature = "harness")]
 pub mod harness;
-mod limits;
 mod link;
-mod local_request;
-mod mailbox;
-mod metrics;
+mod monitoring;
 mod net;
 mod persistence;
-mod reload;
 mod replica;
-mod sasl;
+mod security;
 mod server;
-mod shared_state;
-mod start_error;
-mod status;
-mod tls;
+mod shared;
 mod tools;
 
 pub use config::ServerConfig;
+pub use error::StartError;
 pub use server::Server;
-pub use start_error::StartError;

@@ -1,14 +1,11 @@
 //! The client port: accepts connections, reads requests from sockets and writes the contents of the
-//! outboxes. `local_request` and `replica` process the requests.
+//! outboxes. `replica` processes the requests. The folder has what only the task of a client's
+//! connection does; `shared::connection` has what the core thread sees of it.
 
-pub(crate) mod address;
 pub(crate) mod client_connection;
 mod connection_task;
-pub(crate) mod listeners;
 mod login;
-pub(crate) mod newcomers;
 mod peer_user;
-pub(crate) mod registry;
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,16 +16,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{debug, warn};
 
+use crate::base::address::bind;
 use crate::config::client_tls::PortSecurity;
-use crate::shared_state::SharedState;
-pub(crate) use address::bind;
-use registry::Refusal;
+use crate::shared::SharedState;
+use crate::shared::registry::Refusal;
 
 /// How long a new connection waits for the descriptor of the one that it replaces.
 const REPLACEMENT_LIMIT: Duration = Duration::from_millis(100);
 
-/// Accepts clients until [`Listeners::end`](listeners::Listeners::end). Must be called inside a
-/// tokio runtime.
+/// Accepts clients until `Listeners::end`. Must be called inside a tokio runtime.
 pub(crate) fn take_clients(
     listener: TcpListener,
     security: PortSecurity,

@@ -12,6 +12,7 @@
 mod audit_trail;
 mod delivery;
 mod forwarded_request;
+pub(crate) mod local_request;
 mod local_sessions;
 mod read_only;
 mod requests;
@@ -36,12 +37,12 @@ use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::txn::Txn;
 use znodefs_core::zab;
 
-use crate::audit::AuditLog;
 use crate::config::ServerConfig;
-use crate::connection::{Connection, ConnectionId};
-use crate::core_event::CoreEvent;
-use crate::database::Database;
-use crate::metrics::Metrics;
+use crate::shared::audit::AuditLog;
+use crate::shared::connection::{Connection, ConnectionId};
+use crate::shared::core_event::CoreEvent;
+use crate::shared::database::Database;
+use crate::shared::metrics::Metrics;
 
 use audit_trail::AuditTrail;
 #[cfg(test)]

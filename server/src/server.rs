@@ -13,21 +13,22 @@ use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 use znodefs::program::descriptors;
 
-use crate::admin::{self, Offer};
-use crate::audit::{AuditLog, AuditResult};
+use crate::base::address;
+use crate::base::environment::Environment;
 use crate::config::ServerConfig;
 use crate::config::client_tls::PortSecurity;
-use crate::connection::Phase;
-use crate::core_event::CoreEvent;
 use crate::ensemble::{self, CoreResult};
-use crate::environment::Environment;
-use crate::net::{self, address};
+use crate::error::StartError;
+use crate::monitoring::admin::{self, Offer};
+use crate::net;
 use crate::persistence::{Disks, directories};
-use crate::sasl::ReloadedUsers;
-use crate::shared_state::SharedState;
-use crate::start_error::StartError;
-use crate::tls::QuorumTls;
-use crate::tls::clients::ClientPortTls;
+use crate::security::sasl::ReloadedUsers;
+use crate::security::tls::QuorumTls;
+use crate::security::tls::clients::ClientPortTls;
+use crate::shared::SharedState;
+use crate::shared::audit::{AuditLog, AuditResult};
+use crate::shared::connection::Phase;
+use crate::shared::core_event::CoreEvent;
 
 /// Time limit for sending the last bytes to clients at shutdown.
 const CONNECTIONS_STOP_LIMIT: Duration = Duration::from_secs(2);
@@ -95,7 +96,7 @@ impl Server {
         let listen_error = |source| cannot_listen(wanted, source);
         // Bind before the recovery to report a port in use immediately, but accept clients only
         // afterwards.
-        let socket = net::bind(wanted).map_err(listen_error)?;
+        let socket = address::bind(wanted).map_err(listen_error)?;
         let http_ports = bind_http(&config).await?;
         let recovering = (config.clone(), environment.clone());
         let recovered = blocking(move || {
@@ -273,7 +274,7 @@ async fn bind_secure_port(
     let Some(secure) = secure else { return Ok(None) };
     let found = address::resolve(&secure.host, secure.port).await;
     let Some(address) = found.first().copied() else { return Ok(None) };
-    let socket = net::bind(address).map_err(|source| cannot_listen(address, source))?;
+    let socket = address::bind(address).map_err(|source| cannot_listen(address, source))?;
     Ok(Some((address, socket)))
 }
 

@@ -17,9 +17,7 @@ pub mod scheme;
 pub mod session_id;
 pub mod session_tracker;
 #[cfg(test)]
-mod test_replica;
-#[cfg(test)]
-mod test_steps;
+mod testing;
 pub mod tree;
 pub mod txn;
 pub mod zab;

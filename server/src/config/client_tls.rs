@@ -1,5 +1,5 @@
 //! Keys of TLS for clients: `secureClientPort*`, `client.*` and `ssl.*`. Opens no files;
-//! `crate::tls` does.
+//! `crate::security::tls` does.
 
 use znodefs::wire::membership::HostPort;
 

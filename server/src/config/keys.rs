@@ -156,6 +156,4 @@ fn bad_value(property: &Property, mut expected: String) -> ConfigError {
 }
 
 #[cfg(test)]
-mod settings_page;
-#[cfg(test)]
 mod tests;

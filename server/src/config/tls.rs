@@ -1,5 +1,5 @@
 //! Keys of key and trust stores, and of TLS between replicas (`ssl.quorum.*`). Names the files that
-//! hold keys and certificates but opens none; `crate::tls` does.
+//! hold keys and certificates but opens none; `crate::security::tls` does.
 
 use std::path::PathBuf;
 

@@ -4,7 +4,7 @@
 //! While the core thread is idle, a thread that has an event processes it itself
 //! ([`Mailbox::deliver`]). Waking two threads would take longer than most events do.
 //!
-//! [`Mailbox::deliver`]: crate::mailbox::Mailbox::deliver
+//! [`Mailbox::deliver`]: crate::base::mailbox::Mailbox::deliver
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Weak};
@@ -16,8 +16,8 @@ use tokio_util::task::TaskTracker;
 
 use super::CoreResult;
 use super::driver::Driver;
-use crate::core_event::CoreEvent;
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
+use crate::shared::core_event::CoreEvent;
 
 /// Maximum time to wait for an event.
 const WAIT_MS_MAX: u64 = 3_600_000;

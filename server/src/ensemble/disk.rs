@@ -14,16 +14,16 @@ use znodefs_core::zab::{DiskTicket, Ensemble, LogEntry, OnDisk};
 
 use super::membership;
 use super::message::SharedIdentity;
-use crate::core_event::{CoreEvent, MemberEvent};
 use crate::ensemble::storage_backend::{StorageBackend, Workers};
 use crate::ensemble::{recovery, storage_backend};
+use crate::error::StartError;
 use crate::persistence::disk::{DiskOperation, remove_if_exists};
 use crate::persistence::{
     self, CommittedFile, CommittedPosition, Disk, Disks, EnsembleId, LogEvent, LogHandle,
     ReplicaIdentity, Storage, StorageError, StorageParts,
 };
-use crate::shared_state::SharedState;
-use crate::start_error::StartError;
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
 
 /// A temporary file that tests for free space. The next start removes it after a crash.
 const SPACE_TEST_NAME: &str = "room.tmp";

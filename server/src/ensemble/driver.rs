@@ -22,14 +22,14 @@ use super::member_io::MemberIo;
 use super::message::{self, Message, ReceivedMessage, SharedIdentity};
 use super::read_only::ReadOnlyMode;
 use super::snapshot_transfer::{IncomingSnapshot, ReceivedSnapshot};
-use crate::core_event::{CoreEvent, MemberEvent};
+use crate::base::environment::Environment;
 use crate::ensemble::CoreResult;
-use crate::environment::Environment;
 use crate::link::LinkEvent;
 use crate::link::quorum_port::PortEvent;
 use crate::replica::{Effects, Now, Replica};
-use crate::shared_state::SharedState;
-use crate::status::{ReplicaRole, ReplicaStatus};
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
+use crate::shared::status::{ReplicaRole, ReplicaStatus};
 use full_disk::FullDisk;
 use waiting::WaitingReport;
 

@@ -8,10 +8,10 @@ use tracing::warn;
 use znodefs::Zxid;
 use znodefs_core::zab::{LogEntry, LogRead, PeerConnectionId, ReadId};
 
-use crate::core_event::{CoreEvent, MemberEvent};
 use crate::link::quorum_port::QuorumPort;
 use crate::persistence::{LogError, LogReader};
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
 
 /// Maximum bytes of transactions in one reply.
 const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -19,7 +19,7 @@ use crate::link::{LinkSet, Listening, Plane};
 use crate::net;
 use crate::persistence::{EnsembleId, LogThread, LogWorker};
 use crate::replica::snapshot_task::SnapshotTask;
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
 
 /// The addresses `HOST:PORT` of the other members.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct Peers {
 }
 
 /// I/O of a member. Only `look_up` blocks; replies arrive as
-/// [`MemberEvent`](crate::core_event::MemberEvent)s.
+/// [`MemberEvent`](crate::shared::core_event::MemberEvent)s.
 pub trait MemberIo: Workers {
     /// Sends an election notification, which may be lost.
     fn notify(&self, peer: ServerId, payload: &[u8]);
@@ -181,7 +181,7 @@ impl MemberIo for SystemIo {
     }
 
     fn look_up(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        net::address::look_up_blocking(host, port)
+        crate::base::address::look_up_blocking(host, port)
     }
 
     fn listen(&self, plane: Plane, address: SocketAddr) -> io::Result<()> {

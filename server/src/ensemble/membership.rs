@@ -20,9 +20,9 @@ use znodefs_core::txn;
 use znodefs_core::zab::{Ensemble, LogEntry, QuorumVerifier, ServerId};
 
 use crate::config::ServerConfig;
+use crate::error::StartError;
 use crate::persistence::file_header::{FileHeader, FileKind};
-use crate::persistence::{Disks, EnsembleId, EpochError, Storage, StorageError, small_file};
-use crate::start_error::StartError;
+use crate::persistence::{Disks, EnsembleId, EpochError, Storage, StorageError, files};
 
 /// The file with the committed configuration.
 const CONFIGURATION_NAME: &str = "configuration";
@@ -132,7 +132,7 @@ fn read_from_tree(tree: &DataTree) -> Option<Ensemble> {
 
 fn read(disks: &Disks, ensemble_id: EnsembleId) -> Result<Option<Ensemble>, StartError> {
     let kind = FileKind::Configuration;
-    let found = small_file::read(&*disks.data, CONFIGURATION_NAME, kind, Some(ensemble_id))
+    let found = files::read(&*disks.data, CONFIGURATION_NAME, kind, Some(ensemble_id))
         .map_err(|error| StartError::Storage(EpochError::File(error).into()))?;
     let Some((header, payload)) = found else { return Ok(None) };
     let lines = String::from_utf8(payload).unwrap_or_default();
@@ -148,11 +148,11 @@ pub(super) fn save(
     let (kind, zxid) = (FileKind::Configuration, ensemble.version);
     let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid };
     let text = ensemble.description().as_bytes();
-    let saved = small_file::read(&*disks.data, CONFIGURATION_NAME, kind, Some(ensemble_id));
+    let saved = files::read(&*disks.data, CONFIGURATION_NAME, kind, Some(ensemble_id));
     if matches!(saved, Ok(Some((found, payload))) if found == header && payload == text) {
         return Ok(());
     }
-    Ok(small_file::replace(&*disks.data, CONFIGURATION_NAME, &header, text)?)
+    Ok(files::replace(&*disks.data, CONFIGURATION_NAME, &header, text)?)
 }
 
 /// Rejects a standalone start with the data of an ensemble that had other voters, which could lead

@@ -7,11 +7,11 @@ use znodefs_core::session_id::PasswordKey;
 use znodefs_core::tree::{DataTree, TreeRestorer};
 
 use crate::config::ServerConfig;
+use crate::error::StartError;
 use crate::persistence::file_header::{FileHeader, FileKind};
 use crate::persistence::{
-    Disks, EnsembleId, EpochError, Storage, StorageError, StorageOptions, small_file,
+    Disks, EnsembleId, EpochError, Storage, StorageError, StorageOptions, files,
 };
-use crate::start_error::StartError;
 
 /// The file with the key of session passwords.
 const PASSWORD_KEY_NAME: &str = "sessionKey";
@@ -46,7 +46,7 @@ pub(crate) fn read_password_key(
     ensemble_id: EnsembleId,
 ) -> Result<Option<PasswordKey>, StartError> {
     let kind = FileKind::Identity;
-    let found = small_file::read(&*disks.data, PASSWORD_KEY_NAME, kind, Some(ensemble_id))
+    let found = files::read(&*disks.data, PASSWORD_KEY_NAME, kind, Some(ensemble_id))
         .map_err(|error| StartError::Storage(EpochError::File(error).into()))?;
     let Some((_, payload)) = found else { return Ok(None) };
     let key = payload.as_slice().try_into().map_err(|_| {
@@ -68,7 +68,6 @@ pub(crate) fn write_password_key(
 ) -> Result<(), StartError> {
     let kind = FileKind::Identity;
     let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO };
-    small_file::replace(&*disks.data, PASSWORD_KEY_NAME, &header, &key.0)
-        .map_err(StorageError::Disk)?;
+    files::replace(&*disks.data, PASSWORD_KEY_NAME, &header, &key.0).map_err(StorageError::Disk)?;
     Ok(())
 }

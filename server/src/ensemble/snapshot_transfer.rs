@@ -16,10 +16,10 @@ use znodefs_core::tree::{DataTree, RestoreError, SnapshotCursor, TreeRestorer};
 use znodefs_core::zab::{Ensemble, Packet, PeerConnectionId};
 
 use super::message::{self, Message};
-use crate::core_event::{CoreEvent, MemberEvent};
 use crate::link::quorum_port::FrameStream;
 use crate::persistence::{SnapshotError, SnapshotFiles, SnapshotInfo, SnapshotWriter};
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
 
 /// Bytes of the tree to copy while holding its lock.
 const BLOCK_LENGTH: usize = 64 << 10;

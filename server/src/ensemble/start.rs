@@ -28,23 +28,22 @@ use super::member_io::{MemberIo, ReplicaPorts, SystemIo};
 use super::membership::{self, PortOf, RecoveredMembership};
 use super::message::FRAME_LENGTH_MAX;
 use super::read_only::ReadOnlyMode;
-use crate::clock;
+use crate::base::address::resolve_to_listen;
+use crate::base::clock;
+use crate::base::environment::Environment;
 use crate::config::ServerConfig;
-use crate::core_event::{CoreEvent, MemberEvent};
-use crate::database::Database;
 use crate::ensemble::storage_backend::Workers;
 use crate::ensemble::{CoreResult, recovery};
-use crate::environment::Environment;
+use crate::error::StartError;
 use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkOptions, LinkSet, Plane};
-use crate::net::address::resolve_to_listen;
-use crate::persistence::{
-    Disks, EnsembleId, Storage, StorageError, imported_sessions_file, write_times_file,
-};
+use crate::persistence::files::{imported_sessions, write_times};
+use crate::persistence::{Disks, EnsembleId, Storage, StorageError};
 use crate::replica::{Now, Replica, ReplicaParts};
-use crate::shared_state::SharedState;
-use crate::start_error::StartError;
-use crate::tls::QuorumTls;
+use crate::security::tls::QuorumTls;
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
+use crate::shared::database::Database;
 
 /// Maximum unsent bytes for another member; a slower one is disconnected.
 const UNSENT_BYTES_MAX: usize = 128 << 20;
@@ -295,10 +294,10 @@ pub fn assemble(
         seed: environment.random_number()?,
         write_times: storage
             .identity()
-            .and_then(|identity| write_times_file::read(&*disks.data, identity.ensemble_id)),
+            .and_then(|identity| write_times::read(&*disks.data, identity.ensemble_id)),
         imported_sessions: storage
             .identity()
-            .and_then(|identity| imported_sessions_file::read(&*disks.data, identity.ensemble_id)),
+            .and_then(|identity| imported_sessions::read(&*disks.data, identity.ensemble_id)),
         audit: shared.audit.clone(),
     };
     let workers: Arc<dyn Workers> = io.clone();

@@ -11,13 +11,14 @@ use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use znodefs_core::request_processor::SavedWriteTimes;
 
-use crate::core_event::{CoreEvent, MemberEvent};
+use crate::persistence::files::write_times;
 use crate::persistence::{
     EnsembleId, EpochFiles, LogEvent, LogHandle, LogReader, LogThread, LogWorker, SnapshotFiles,
-    StorageParts, write_times_file,
+    StorageParts,
 };
 use crate::replica::snapshot_task::{SnapshotTask, purge_old};
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
+use crate::shared::core_event::{CoreEvent, MemberEvent};
 
 /// The disk backend of a running replica.
 pub(crate) struct StorageBackend {
@@ -182,7 +183,7 @@ impl StorageBackend {
         let (snapshots, ensemble_id) = (self.snapshots.clone(), self.ensemble_id());
         // On the log thread, since the disk may block.
         self.handle.barrier(Box::new(move || {
-            if let Err(error) = write_times_file::write(snapshots.disk(), ensemble_id, &times) {
+            if let Err(error) = write_times::write(snapshots.disk(), ensemble_id, &times) {
                 debug!(%error, "cannot save the ages of TTL znodes");
             }
             Ok(())

@@ -20,9 +20,9 @@ use tokio_rustls::TlsStream;
 
 use super::LinkOptions;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
-use crate::complaints::Complaints;
-use crate::net::newcomers::{InUse, Newcomers};
-use crate::tls::{QuorumTls, verify};
+use crate::base::complaints::Complaints;
+use crate::base::newcomers::{InUse, Newcomers};
+use crate::security::tls::{QuorumTls, verify};
 
 /// Time limit for a connection and its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! Encoding of frames between replicas: version, length, checksum and payload. No I/O.
 
 /// Version of the frames and the messages in them. Replicas with different versions reject each
-/// other in the handshake. `ensemble::format_tests` fails if a message changes without this number.
+/// other in the handshake. `ensemble::tests` fails if a message changes without this number.
 pub(crate) const VERSION: u16 = 4;
 
 /// Length of the header in bytes: magic number u16, version u16, payload length u32 and CRC-32C of

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use znodefs_core::codec::{self, CodecError};
 
 use super::frame::{self, FrameError, HEADER_LENGTH, Header};
-use crate::foreign_protocol::Protocol;
-use crate::tls;
+use crate::link::foreign_protocol::Protocol;
+use crate::security::tls;
 
 pub(crate) use crate::persistence::EnsembleId;
 pub(crate) use znodefs_core::zab::ServerId;

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::endpoint::{Host, accept_peers};
-use crate::net::address;
+use crate::base::address;
 
 /// Backlog of the listening sockets.
 const BACKLOG: u32 = 1024;

@@ -1,5 +1,7 @@
 //! Tests of links over loopback.
 
+mod authentication;
+
 use std::net::Ipv4Addr;
 
 use tokio::net::TcpListener;
@@ -9,13 +11,13 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::handshake::HandshakeError;
 use super::*;
 use crate::config::tls::{QuorumKeys, QuorumTlsConfig};
-use crate::tls::tests::{self as certificates, Authority, quorum_tls};
+use crate::security::tls::tests::{self as certificates, Authority, quorum_tls};
 
 const ENSEMBLE: Option<EnsembleId> = Some(EnsembleId([1; 16]));
 
-pub(super) struct Replica {
+struct Replica {
     id: ServerId,
-    pub(super) links: LinkSet,
+    links: LinkSet,
     events: UnboundedReceiver<LinkEvent>,
 }
 
@@ -23,7 +25,7 @@ async fn replica(id: u32, ensemble_id: Option<EnsembleId>, unsent_bytes_max: usi
     replica_with(id, ensemble_id, unsent_bytes_max, None).await
 }
 
-pub(super) async fn replica_with(
+async fn replica_with(
     id: u32,
     ensemble_id: Option<EnsembleId>,
     unsent_bytes_max: usize,
@@ -49,7 +51,7 @@ pub(super) async fn replica_with(
     Replica { id: ServerId(id), links, events }
 }
 
-pub(super) fn introduce(replicas: &[&Replica]) {
+fn introduce(replicas: &[&Replica]) {
     let peers: HashMap<_, _> = replicas
         .iter()
         .map(|replica| (replica.id, vec![replica.links.listening().first().to_string()]))
@@ -64,7 +66,7 @@ impl Replica {
     }
 
     /// Returns the next event other than `NotReached`.
-    pub(super) async fn next(&mut self) -> LinkEvent {
+    async fn next(&mut self) -> LinkEvent {
         loop {
             match self.next_of_any_kind().await {
                 LinkEvent::NotReached { .. } => {}
@@ -73,7 +75,7 @@ impl Replica {
         }
     }
 
-    pub(super) async fn connected(&mut self) {
+    async fn connected(&mut self) {
         assert!(matches!(self.next().await, LinkEvent::Connected { .. }));
     }
 }
@@ -284,7 +286,7 @@ async fn tls_links_transfer_messages_of_any_size() {
 
 /// Returns the errors of replica 1 with `acceptor` and replica 2 with `dialler`, which must not
 /// connect.
-pub(super) async fn tls_errors(
+async fn tls_errors(
     acceptor: Option<Arc<QuorumTls>>,
     dialler: Option<Arc<QuorumTls>>,
 ) -> (String, String) {

@@ -15,13 +15,13 @@ use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX};
 
 use super::login::Login;
-use crate::connection::{Connection, Outbox, Phase, RawRequest, UnansweredRequest};
-use crate::core_event::{CoreEvent, WriteRequest};
-use crate::foreign_protocol::Protocol;
-use crate::limits::BufferShare;
-use crate::local_request::{self, NeedsRoom, may_touch_watches, needs_core};
-use crate::metrics::Limit;
-use crate::shared_state::SharedState;
+use crate::link::foreign_protocol::Protocol;
+use crate::replica::local_request::{self, NeedsRoom, may_touch_watches, needs_core};
+use crate::shared::SharedState;
+use crate::shared::connection::{Connection, Outbox, Phase, RawRequest, UnansweredRequest};
+use crate::shared::core_event::{CoreEvent, WriteRequest};
+use crate::shared::limits::BufferShare;
+use crate::shared::metrics::Limit;
 use long_listing::{LongListing, is_long_listing};
 
 /// The largest number of requests decoded at once.

@@ -17,11 +17,11 @@ use znodefs::tls::Transport;
 
 use super::client_connection::{self, ClientConnection, CloseReason, WaitReason};
 use crate::config::client_tls::PortSecurity;
-use crate::connection::Connection;
-use crate::four_letter_word::{self, StreamedAnswer};
-use crate::limits::BufferShare;
-use crate::metrics::Limit;
-use crate::shared_state::SharedState;
+use crate::monitoring::four_letter_word::{self, StreamedAnswer};
+use crate::shared::SharedState;
+use crate::shared::connection::Connection;
+use crate::shared::limits::BufferShare;
+use crate::shared::metrics::Limit;
 use handshake::Handshake;
 
 /// Limits of the adaptive size of socket reads.

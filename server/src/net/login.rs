@@ -12,11 +12,11 @@ use znodefs_core::authentication::{self, Rejection};
 use znodefs_core::txn::Identity;
 
 use crate::config::ServerConfig;
-use crate::connection::{Connection, Identities, Outbox, RawRequest};
-use crate::limits::{CREDENTIAL_LENGTH_MAX, IDENTITIES_MAX};
-use crate::metrics::Limit;
-use crate::sasl::SaslExchange;
-use crate::shared_state::SharedState;
+use crate::security::sasl::SaslExchange;
+use crate::shared::SharedState;
+use crate::shared::connection::{Connection, Identities, Outbox, RawRequest};
+use crate::shared::limits::{CREDENTIAL_LENGTH_MAX, IDENTITIES_MAX};
+use crate::shared::metrics::Limit;
 
 /// The authentication state of a connection.
 pub(super) struct Login {
@@ -152,7 +152,7 @@ impl Login {
         // error it would reconnect endlessly.
         let Some(users) = &shared.sasl else { return put_token(outbox, xid, None, None) };
         let settings = &shared.config.authentication;
-        let answer = self.sasl.take(&users.current(), connection.id, token);
+        let answer = self.sasl.take(&users.current(), connection.id.0, token);
         let accepted = answer.map_err(|rejection| rejection.to_string()).and_then(|answer| {
             if let Some(user) = answer.user {
                 info!(client = %connection.peer, user, "logged in with SASL");

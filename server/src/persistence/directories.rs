@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::disk::file::{DIRECTORY_NAME, FileDisk, FileDiskError};
 use super::disk::{Disk, DiskError, DiskOperation, Disks};
-use super::file_disk::{DIRECTORY_NAME, FileDisk, FileDiskError};
-use super::log_index::parse_segment_name;
-use super::log_location;
+use super::log::index::parse_segment_name;
+use super::log::location;
 use super::snapshot::parse_snapshot_name;
 use crate::persistence::StorageError;
 
@@ -26,7 +26,7 @@ pub(crate) fn open(
     let log_dir = log_dir.filter(|log_dir| !is_same(log_dir, data_dir));
     let read_only = |directory: &Path| FileDisk::read_only(directory.join(DIRECTORY_NAME));
     let (data, log) = (read_only(data_dir), read_only(log_dir.unwrap_or(data_dir)));
-    log_location::check(&data, &log)?;
+    location::check(&data, &log)?;
     for directory in [Some(data_dir), log_dir].into_iter().flatten() {
         if let Some(path) = apache_data(directory)?
             && !holds_data(&data)?

@@ -1,10 +1,14 @@
 //! The disk interface of persistence: one directory of files without subdirectories.
-//! [`FileDisk`](super::file_disk::FileDisk) is the real one, `MemoryDisk` simulates crashes and
+//! [`FileDisk`](file::FileDisk) is the real one, `MemoryDisk` simulates crashes and
 //! faults.
 //!
 //! The guarantees are those of a POSIX file system: a file's bytes and length are durable after
 //! [`DiskFile::sync_data`], its name after [`Disk::sync_dir`]. Until then, a crash may keep any
 //! subset of the changes, with writes torn at sector boundaries.
+
+pub(crate) mod file;
+#[cfg(any(test, feature = "harness"))]
+pub(crate) mod memory;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

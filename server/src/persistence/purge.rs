@@ -4,9 +4,9 @@
 use tracing::{info, warn};
 
 use super::disk::DiskError;
-use super::log_reader::LogReader;
+use super::log::reader::LogReader;
+use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotInfo, parse_snapshot_name};
-use super::snapshot_files::SnapshotFiles;
 
 /// The number of files removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,7 @@
 //! Reads and writes snapshot files, `snapshot.<zxid in hexadecimal>`. A snapshot is written under a
 //! temporary name and renamed when durable. `znodefs_core::tree` defines the contents of the
-//! blocks.
+//! blocks, and `files` manages the set of a replica's snapshots.
+//!
 //! The header (`file_header`) has the zxid of the last transaction that is completely contained;
 //! flag 1 marks an installed snapshot, see
 //! [`SnapshotFiles::create_installed`](super::SnapshotFiles::create_installed). Blocks and a
@@ -17,6 +18,8 @@
 //! | | | 36..40 | `END.` |
 //! A snapshot is fuzzy: it may contain some of the transactions between the two zxids. Recovery
 //! replays the log after the first one, and needs the log up to the second.
+
+pub(super) mod files;
 
 use std::path::PathBuf;
 use std::sync::Arc;

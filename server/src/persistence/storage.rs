@@ -12,16 +12,16 @@ use std::sync::Arc;
 use tracing::{error, info, warn};
 use znodefs::{Epoch, Zxid};
 
-use super::committed_file::CommittedPosition;
 use super::disk::{Disk, DiskError};
-use super::epoch_file::{EpochFiles, ReplicaIdentity};
 use super::file_header::{EnsembleId, FileHeader, HEADER_LENGTH};
-use super::log_index::parse_segment_name;
-use super::log_location::{self, LOG_IDENTITY_NAME};
-use super::log_reader::LogReader;
+use super::files::committed::CommittedPosition;
+use super::files::epoch::{EpochFiles, ReplicaIdentity};
+use super::log::index::parse_segment_name;
+use super::log::location::{self, LOG_IDENTITY_NAME};
+use super::log::reader::LogReader;
+use super::log::{TxnLog, TxnLogOptions};
+use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotReader, parse_snapshot_name};
-use super::snapshot_files::SnapshotFiles;
-use super::txn_log::{TxnLog, TxnLogOptions};
 use crate::persistence::StorageError;
 
 /// Options for opening the files of a replica.
@@ -79,7 +79,7 @@ impl Storage {
         log_disk: Arc<dyn Disk>,
         options: StorageOptions,
     ) -> Result<Storage, StorageError> {
-        log_location::check(&*data, &*log_disk)?;
+        location::check(&*data, &*log_disk)?;
         remove_temporary_files(&*data)?;
         remove_previous_ensemble(&*data, &*log_disk)?;
         let identity = find_identity(&*data, &*log_disk, &options)?;
@@ -242,7 +242,7 @@ impl Storage {
         let epochs = EpochFiles::open(self.data.clone(), ensemble_id)?;
         let reader = log.reader();
         snapshots.attach_log(reader.clone());
-        match log_location::record(&*self.data, &*self.log_disk, ensemble_id) {
+        match location::record(&*self.data, &*self.log_disk, ensemble_id) {
             // The replica can still serve reads, and the next start retries.
             Err(StorageError::Disk(error)) if error.is_full_before_change() => {
                 warn!(%error, "cannot record the location of the transaction log");

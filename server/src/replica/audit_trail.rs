@@ -12,9 +12,9 @@ use znodefs::{Acl, CreateMode, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::tree::{Applied, CONFIG_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 
-use crate::audit::{AuditEntry, AuditLog, AuditResult};
-use crate::connection::{Connection, ConnectionId};
-use crate::core_event::WriteRequest;
+use crate::shared::audit::{AuditEntry, AuditLog, AuditResult};
+use crate::shared::connection::{Connection, ConnectionId};
+use crate::shared::core_event::WriteRequest;
 
 /// ZooKeeper's name for the deletion of an ephemeral znode.
 const SESSION_END: &str = "ephemeralZNodeDeletionOnSessionCloseOrExpire";

@@ -14,8 +14,8 @@ use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use super::role_state::ServingRole;
 use super::submitted::{Origin, Turn, WaitingClient};
 use super::{Effects, Replica};
-use crate::connection::{Connection, ConnectionId, Phase};
-use crate::local_request::{self, Pace};
+use crate::replica::local_request::{self, Pace};
+use crate::shared::connection::{Connection, ConnectionId, Phase};
 
 /// The largest number of changes applied under one lock of the tree, so that readers are not
 /// delayed.

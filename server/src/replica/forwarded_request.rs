@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use znodefs::SessionId;
 use znodefs_core::codec::{self, CodecError};
 
-use crate::connection::Identities;
+use crate::shared::connection::Identities;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForwardedRequest {

@@ -15,8 +15,8 @@ use znodefs_core::tree::DataTree;
 
 use super::submitted::{Origin, Submission, WaitingClient};
 use super::{Effects, Replica};
-use crate::connection::Connection;
-use crate::core_event::WriteRequest;
+use crate::shared::connection::Connection;
+use crate::shared::core_event::WriteRequest;
 
 /// The local sessions of this replica.
 pub(super) struct LocalSessions {

@@ -11,8 +11,8 @@ use znodefs_core::session_tracker::SessionTracker;
 
 use super::role_state::ServingRole;
 use super::{Effects, Replica};
-use crate::connection::Connection;
-use crate::core_event::WriteRequest;
+use crate::shared::connection::Connection;
+use crate::shared::core_event::WriteRequest;
 
 impl Replica {
     /// Enters read-only mode, which ends with [`stop_serving`](Self::stop_serving).

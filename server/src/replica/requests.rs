@@ -9,7 +9,7 @@ use znodefs_core::request_processor::EpochUsedUp;
 use znodefs_core::txn::{Txn, TxnBody};
 
 use super::{Effects, Replica};
-use crate::metrics::Limit;
+use crate::shared::metrics::Limit;
 
 impl Replica {
     /// Prepares a transaction. Returns `None` if the epoch has no zxids left: the leader is then

@@ -23,8 +23,8 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::submitted::{Origin, Submission, SubmittedRequests, Turn, WaitingClient};
 use super::{Effects, Replica};
-use crate::connection::{Connection, ConnectionId, Identities, Phase};
-use crate::core_event::WriteRequest;
+use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
+use crate::shared::core_event::WriteRequest;
 
 /// The current role of this replica in its ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use znodefs_core::session_tracker::SessionTracker;
 use super::role_state::ServingRole;
 use super::submitted::WaitingClient;
 use super::{Effects, Replica};
-use crate::connection::{Connection, Outbox, Phase};
-use crate::metrics::Limit;
+use crate::shared::connection::{Connection, Outbox, Phase};
+use crate::shared::metrics::Limit;
 
 /// If the check for expired sessions is later than this, the process was suspended and may have
 /// missed pings.

@@ -8,9 +8,9 @@ use tracing::warn;
 use znodefs::Zxid;
 use znodefs_core::tree::SnapshotCursor;
 
-use crate::core_event::CoreEvent;
 use crate::persistence::{LogReader, SnapshotError, SnapshotFiles, SnapshotWriter, purge};
-use crate::shared_state::SharedState;
+use crate::shared::SharedState;
+use crate::shared::core_event::CoreEvent;
 
 /// The number of bytes copied under one lock of the tree.
 const BLOCK_LENGTH: usize = 64 << 10;
@@ -31,7 +31,7 @@ pub struct SnapshotTask {
 struct Begun {
     cursor: SnapshotCursor,
     writer: SnapshotWriter,
-    /// [`Database::replacements`](crate::database::Database::replacements) at the beginning.
+    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the beginning.
     replacements: u64,
 }
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use znodefs::ErrorCode;
 
-use crate::connection::{Connection, ConnectionId, Identities};
-use crate::core_event::WriteRequest;
+use crate::shared::connection::{Connection, ConnectionId, Identities};
+use crate::shared::core_event::WriteRequest;
 
 /// Identifies a request of a connection.
 #[derive(Clone, Debug)]
@@ -264,7 +264,7 @@ mod tests {
     use znodefs::OpCode;
 
     use super::*;
-    use crate::connection::{Connection, RawRequest};
+    use crate::shared::connection::{Connection, RawRequest};
 
     const CONNECTION: ConnectionId = ConnectionId(1);
 

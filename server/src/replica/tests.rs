@@ -13,9 +13,9 @@ use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{TxnBody, TxnOrigin};
 
 use super::*;
-use crate::connection::{Phase, RawRequest, UnansweredRequest};
-use crate::core_event::{CoreEvent, WriteRequest};
-use crate::database::Database;
+use crate::shared::connection::{Phase, RawRequest, UnansweredRequest};
+use crate::shared::core_event::{CoreEvent, WriteRequest};
+use crate::shared::database::Database;
 
 struct Core {
     replica: Replica,

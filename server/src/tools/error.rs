@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use crate::persistence::file_disk::FileDiskError;
+use crate::persistence::disk::file::FileDiskError;
 use crate::persistence::{DiskError, EpochError, SnapshotError, StorageError};
 
 /// An error that ends a tool.

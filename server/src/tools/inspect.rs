@@ -16,13 +16,13 @@ use znodefs::{Epoch, Zxid};
 use znodefs_core::codec;
 use znodefs_core::txn::Txn;
 
-use super::describe;
+use super::data_dir::location::{Location, LocationDisks};
+use super::data_dir::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};
+use super::data_dir::plan::{RepairAction, RepairPlan, plan};
+use super::data_dir::state;
+use super::data_dir::survey::{self, Epochs, SnapshotState, Survey, SurveyedSnapshot};
 use super::error::ToolError;
-use super::location::{Location, LocationDisks};
-use super::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};
-use super::plan::{RepairAction, RepairPlan, plan};
-use super::state;
-use super::survey::{self, Epochs, SnapshotState, Survey, SurveyedSnapshot};
+use super::report::describe;
 use crate::persistence::{Disk, EnsembleId, FileDisk, ReplicaIdentity};
 
 use output::Output;

@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use clap::Args;
 use znodefs::Epoch;
 
+use super::data_dir::location::Location;
+use super::data_dir::plan::{RepairAction, RepairPlan, plan};
+use super::data_dir::state::{self, NewDirectory};
+use super::data_dir::survey::{Survey, TreeSize};
 use super::error::ToolError;
-use super::location::Location;
-use super::plan::{RepairAction, RepairPlan, plan};
 use super::repair::loss;
 use super::report::say;
-use super::state::{self, NewDirectory};
-use super::survey::{Survey, TreeSize};
-use super::timestamp;
+use super::report::timestamp;
 use crate::persistence::ReplicaIdentity;
-use crate::persistence::file_disk::DIRECTORY_NAME;
+use crate::persistence::disk::file::DIRECTORY_NAME;
 
 /// Arguments of `znoded recover`.
 #[derive(Debug, Args)]

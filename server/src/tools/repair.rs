@@ -9,17 +9,17 @@ use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, TreeRestorer};
 use znodefs_core::txn::Txn;
 
+use super::data_dir::location::{Location, LocationDisks};
+use super::data_dir::log_scan::SegmentEnd;
+use super::data_dir::plan::{RepairAction, RepairPlan, plan};
+use super::data_dir::state::{self, LostTxns};
+use super::data_dir::survey::{Survey, TreeSize};
 use super::error::ToolError;
-use super::location::{Location, LocationDisks};
-use super::log_scan::SegmentEnd;
-use super::plan::{RepairAction, RepairPlan, plan};
 use super::report::say;
-use super::state::{self, LostTxns};
-use super::survey::{Survey, TreeSize};
-use super::timestamp;
-use crate::persistence::committed_file::COMMITTED_NAME;
+use super::report::timestamp;
 use crate::persistence::disk::{Disk, DiskError};
 use crate::persistence::file_header::HEADER_LENGTH;
+use crate::persistence::files::committed::COMMITTED_NAME;
 use crate::persistence::{EpochFiles, SnapshotFiles, Storage, StorageOptions};
 
 /// Bytes copied at once.
@@ -100,7 +100,7 @@ pub(crate) fn run(arguments: &RepairArguments) -> Result<(), ToolError> {
     Ok(())
 }
 
-impl std::fmt::Display for super::plan::Damage {
+impl std::fmt::Display for super::data_dir::plan::Damage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.offset {
             Some(offset) => {

@@ -1,5 +1,11 @@
 //! Output of the tools on standard output, with `say!`. Errors are reported by [`end`], so that a
 //! tool that is changing files finishes even if its output is closed.
+//!
+//! The folder has the formats that several tools print.
+
+pub(super) mod describe;
+pub(super) mod progress;
+pub(super) mod timestamp;
 
 use std::fmt::Display;
 use std::io;
@@ -7,7 +13,7 @@ use std::sync::OnceLock;
 
 use znodefs::program::output;
 
-use super::error::ToolError;
+use crate::tools::error::ToolError;
 
 /// The first error when writing to standard output.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();

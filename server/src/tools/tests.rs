@@ -9,10 +9,11 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 
-use super::location::LocationDisks;
-use super::plan::{RepairAction, RepairPlan, plan};
-use super::survey::{SnapshotState, Survey};
-use super::{repair, state};
+use super::data_dir::location::LocationDisks;
+use super::data_dir::plan::{RepairAction, RepairPlan, plan};
+use super::data_dir::state;
+use super::data_dir::survey::{SnapshotState, Survey};
+use super::repair;
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::{
     CommittedFile, CommittedPosition, Disk, EnsembleId, EpochFiles, MemoryDisk, Storage,
@@ -104,7 +105,7 @@ fn survey_and_plan(disk: &MemoryDisk) -> (Survey, RepairPlan) {
 /// Returns the offset of transaction `counter` in a segment.
 fn offset_of(disk: &MemoryDisk, name: &str, counter: u32) -> u64 {
     let mut found = None;
-    super::log_scan::scan(disk, name, None, |scanned| {
+    super::data_dir::log_scan::scan(disk, name, None, |scanned| {
         if scanned.record.zxid == zxid(counter) {
             found = Some(scanned.record.offset);
         }

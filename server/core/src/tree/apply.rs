@@ -16,7 +16,7 @@ use znodefs_wire::{Acl, ErrorCode, SessionId, Stat, Zxid};
 
 use super::applied::{Applied, TreeEvent};
 use super::data_tree::{CONFIG_PATH, DataTree};
-use super::node_store::{NewNode, NodeNumber, ROOT};
+use super::store::node_store::{NewNode, NodeNumber, ROOT};
 use crate::txn::{Txn, TxnBody, TxnChange};
 
 /// The context shared by all changes of a transaction.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use znodefs_wire::{Acl, Permissions, SessionId, Stat, Zxid};
 
-use super::acl_table::AclTable;
-use super::node_store::{NONE, NewNode, NodeNumber, NodeStore, NodeView, ROOT};
 use super::owner::OwnerKind;
-use super::path_index::{PathHasher, PathIndex};
+use super::store::acl_table::AclTable;
+use super::store::node_store::{NONE, NewNode, NodeNumber, NodeStore, NodeView, ROOT};
+use super::store::path_index::{PathHasher, PathIndex};
 use crate::txn::SessionRecord;
 
 /// The estimated size of a znode in a snapshot without its name and data.

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash, Hasher};
 use foldhash::quality::FixedState;
 
 use super::data_tree::DataTree;
-use super::node_store::{NodeNumber, ROOT};
+use super::store::node_store::{NodeNumber, ROOT};
 
 /// A constant, because digests of different processes are compared.
 const DIGEST_SEED: u64 = 0x7a6e_6f64_6566_7321;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use znodefs_wire::{Acl, Zxid, path};
 
 use super::data_tree::{CONFIG_PATH, DataTree, is_built_in};
-use super::node_store::{NewNode, NodeNumber};
+use super::store::node_store::{NewNode, NodeNumber};
 use crate::txn::SessionRecord;
 
 /// A znode with all stored fields.

@@ -5,7 +5,7 @@ use znodefs_wire::jute::put_buffer;
 use znodefs_wire::{Encode, ReplyHeader, Stat, Zxid};
 
 use super::data_tree::DataTree;
-use super::node_store::{NONE, NodeNumber};
+use super::store::node_store::{NONE, NodeNumber};
 
 /// The size in bytes above which a reply must be built with [`Listing`].
 pub const LISTED_AT_ONCE_MAX: usize = 1 << 20;

@@ -11,7 +11,7 @@ use std::ops::Bound;
 use znodefs_wire::path;
 
 use super::data_tree::{DataTree, QUOTA_PATH, QuotaUsage, Quotas, ZOOKEEPER_PATH};
-use super::node_store::NodeNumber;
+use super::store::node_store::NodeNumber;
 
 const LIMITS_NAME: &str = "zookeeper_limits";
 const STATS_NAME: &str = "zookeeper_stats";

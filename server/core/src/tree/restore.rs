@@ -7,9 +7,9 @@ use hashbrown::HashMap;
 use znodefs_wire::{Acl, Zxid};
 
 use super::data_tree::{CONFIG_PATH, DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
-use super::node_store::{NewNode, NodeNumber, ROOT};
-use super::path_index::PathHasher;
 use super::snapshot::{NodeRecord, SnapshotRecord};
+use super::store::node_store::{NewNode, NodeNumber, ROOT};
+use super::store::path_index::PathHasher;
 use crate::codec::{self, CodecError};
 
 /// An invalid snapshot.

@@ -17,9 +17,9 @@ use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use znodefs_wire::{Acl, SessionId, Zxid};
 
-use super::acl_table::AclId;
 use super::data_tree::DataTree;
-use super::node_store::{NONE, NodeNumber};
+use super::store::acl_table::AclId;
+use super::store::node_store::{NONE, NodeNumber};
 use crate::codec;
 use crate::txn::SessionRecord;
 

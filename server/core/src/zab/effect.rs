@@ -7,10 +7,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
-use super::disk_queue::DiskTicket;
 use super::event::{PeerConnectionId, ReadId};
 use super::packet::{LogEntry, Notification, Packet};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
+use super::state::disk_queue::DiskTicket;
 
 /// The role of a replica in the ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
-use super::disk_queue::DiskTicket;
 use super::packet::{LogEntry, Notification, Packet};
 use super::quorum::ServerId;
+use super::state::disk_queue::DiskTicket;
 
 /// Identifies a connection between a learner and its leader. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

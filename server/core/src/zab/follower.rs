@@ -3,13 +3,13 @@
 
 use znodefs_wire::{Epoch, Zxid};
 
-use super::disk_queue::DiskTicket;
 use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::leader::Next;
 use super::packet::Packet;
 use super::quorum::ServerId;
 use super::state::ZabState;
+use super::state::disk_queue::DiskTicket;
 
 /// The phase of a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use smallvec::SmallVec;
 use znodefs_wire::{Epoch, Zxid};
 
-use super::disk_queue::DiskTicket;
 use super::event::{PeerConnectionId, ReadId};
 use super::packet::{AckEpoch, LearnerInfo, Packet};
 use super::quorum::ServerId;
 use super::state::ZabState;
+use super::state::disk_queue::DiskTicket;
 
 /// The phase of a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

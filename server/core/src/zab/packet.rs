@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
-use super::disk_queue::DurableFacts;
 use super::quorum::{Ensemble, ServerId};
+use super::state::disk_queue::DurableFacts;
 
 /// An entry of the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,10 @@
 //! The state that a replica keeps in every role: its epochs, its log, and how far transactions are
 //! committed and delivered. Roles change it through methods that also emit the effects.
+//!
+//! The folder has its parts that keep invariants of their own.
+
+pub(super) mod disk_queue;
+pub(super) mod log_window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -7,13 +12,13 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 use znodefs_wire::{Epoch, SessionId, Zxid};
 
-use super::disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
 use super::effect::Effect;
 use super::event::{OnDisk, PeerConnectionId};
-use super::log_window::LogWindow;
 use super::packet::{DataState, LearnerInfo, LogEntry, Packet, Vote};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::settings::{Recovered, ZabIdentity, ZabSettings};
+use disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
+use log_window::LogWindow;
 
 /// Decodes the configuration in a log entry, if it is a reconfiguration. The version must be the
 /// zxid of the entry.

@@ -2,8 +2,8 @@
 
 use znodefs_core::scheme::Scheme;
 
-use super::super::properties::Property;
 use super::ConfigDraft;
+use crate::config::properties::Property;
 
 const PACKAGE: &str = "org.apache.zookeeper.server.auth.";
 

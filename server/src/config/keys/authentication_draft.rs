@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use znodefs_core::scheme::SchemeSet;
 
-use super::super::ServerConfig;
-use crate::sasl::{PrincipalForm, SaslConfig};
+use crate::config::ServerConfig;
+use crate::config::sasl::{PrincipalForm, SaslConfig};
 
 /// The values read so far.
 pub(super) struct AuthenticationDraft {

@@ -9,14 +9,14 @@ use znodefs::wire::membership::{
     GroupLines, HostPort, Member, MemberRole, conflict, is_any_address,
 };
 
-use super::super::client_tls::{ClientTlsDraft, PortSecurity};
-use super::super::properties::Property;
-use super::super::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, TlsDraft};
-use super::super::{
+use super::authentication_draft::AuthenticationDraft;
+use crate::config::audit::AuditTarget;
+use crate::config::client_tls::{ClientTlsDraft, PortSecurity};
+use crate::config::properties::Property;
+use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, TlsDraft};
+use crate::config::{
     ConfigError, FourLetterWords, LoadedConfig, PurgePolicy, ServerConfig, read_my_id,
 };
-use super::authentication_draft::AuthenticationDraft;
-use crate::audit::AuditTarget;
 
 /// The values read so far.
 pub(crate) struct ConfigDraft {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use znodefs::wire::membership::MemberRole;
 
-use super::super::FourLetterWords;
-use super::super::properties::Property;
 use super::values::ANY;
 use super::{ConfigDraft, NumberRange, Setting, SettingEffect, authentication};
+use crate::config::FourLetterWords;
+use crate::config::properties::Property;
 
 const POSITIVE: NumberRange = (1, i32::MAX as i64);
 const COUNT: NumberRange = (0, 1 << 40);

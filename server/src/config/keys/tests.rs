@@ -1,14 +1,16 @@
 //! Tests of the interpretation of keys.
 
+mod settings_page;
+
 use std::collections::HashSet;
 
 use znodefs_core::zab::ServerId;
 
-use super::super::client_tls::PortSecurity;
-use super::super::properties::parse;
-use super::super::tls::QuorumKeys;
-use super::super::{FourLetterWords, PurgePolicy, ServerConfig};
 use super::*;
+use crate::config::client_tls::PortSecurity;
+use crate::config::properties::parse;
+use crate::config::tls::QuorumKeys;
+use crate::config::{FourLetterWords, PurgePolicy, ServerConfig};
 
 const REQUIRED: &str = "dataDir=/nonexistent\nclientPort=2181\n";
 

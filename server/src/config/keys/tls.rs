@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::super::properties::Property;
-use super::super::tls::StoreFile;
 use super::implemented::{boolean, text};
 use super::{ConfigDraft, Setting};
+use crate::config::properties::Property;
+use crate::config::tls::StoreFile;
 
 /// The keys of TLS that have an effect.
 pub(super) static TLS: &[Setting] = &[

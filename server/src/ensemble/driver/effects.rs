@@ -11,7 +11,6 @@ use znodefs_core::zab::{
     DiskTicket, Effect, Ensemble, LogEntry, LogRead, Packet, PeerConnectionId, RoleKind,
 };
 
-use crate::core_event::{CoreEvent, MemberEvent};
 use crate::ensemble::CoreResult;
 use crate::ensemble::disk::EpochKind;
 use crate::ensemble::driver::Driver;
@@ -19,6 +18,7 @@ use crate::ensemble::log_read::{LogReading, LogRequest};
 use crate::ensemble::message::{self, ENTRY_BYTES_MAX, Message, SharedIdentity};
 use crate::ensemble::snapshot_transfer::SnapshotTransfer;
 use crate::persistence::{EnsembleId, SnapshotError};
+use crate::shared::core_event::{CoreEvent, MemberEvent};
 
 /// Number of transactions to read from the log and apply at a time.
 const DELIVERY_BATCH: usize = 1024;

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use znodefs::{Permissions, SessionId};
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX, Listing, WatchKind, access};
 
-use crate::connection::{PENDING_REPLY_BYTES_LIMIT, RawRequest};
-use crate::local_request::{self, AskedListing};
-use crate::metrics::Limit;
 use crate::net::client_connection::ClientConnection;
+use crate::replica::local_request::{self, AskedListing};
+use crate::shared::connection::{PENDING_REPLY_BYTES_LIMIT, RawRequest};
+use crate::shared::metrics::Limit;
 
 /// The number of children listed under one lock of the tree, which takes at most a millisecond.
 const SLICE: usize = 8192;
@@ -24,7 +24,7 @@ const _: () = assert!(LISTED_AT_ONCE_MAX >= PENDING_REPLY_BYTES_LIMIT);
 
 pub(super) struct LongListing {
     listing: Listing,
-    /// [`Database::replacements`](crate::database::Database::replacements) at the beginning.
+    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the beginning.
     replacements: u64,
     beginnings: u32,
 }

@@ -6,12 +6,12 @@ use std::io;
 use znodefs::tls::Transport;
 
 use crate::config::client_tls::PortSecurity;
-use crate::foreign_protocol::Protocol;
-use crate::four_letter_word::{self, WordStart};
+use crate::link::foreign_protocol::Protocol;
+use crate::monitoring::four_letter_word::{self, WordStart};
 use crate::net::client_connection::CloseReason;
 use crate::net::connection_task::ConnectionTask;
-use crate::shared_state::SharedState;
-use crate::tls::clients;
+use crate::security::tls::clients;
+use crate::shared::SharedState;
 
 /// The first byte of a TLS connection. A frame that begins with it would be longer than 352 MB.
 const TLS_HANDSHAKE: u8 = 0x16;

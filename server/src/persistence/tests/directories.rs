@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::*;
-use crate::persistence::file_disk::DIRECTORY_NAME;
+use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::storage::Storage;
 use crate::persistence::{StorageError, directories};
 

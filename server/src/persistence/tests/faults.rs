@@ -4,7 +4,7 @@
 use super::model::{Model, Step, all_steps};
 use super::*;
 use crate::persistence::disk::DiskOperation;
-use crate::persistence::memory_disk::Fault;
+use crate::persistence::disk::memory::Fault;
 
 const OPERATIONS: [DiskOperation; 8] = [
     DiskOperation::Create,

@@ -4,8 +4,8 @@ use znodefs::{Epoch, Zxid};
 
 use super::*;
 use crate::persistence::disk::DiskOperation;
-use crate::persistence::log_format::PAYLOAD_LENGTH_MAX;
-use crate::persistence::memory_disk::Fault;
+use crate::persistence::disk::memory::Fault;
+use crate::persistence::log::format::PAYLOAD_LENGTH_MAX;
 
 #[test]
 fn synced_transactions_survive_a_crash() {

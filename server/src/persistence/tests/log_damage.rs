@@ -5,7 +5,7 @@ use znodefs::Zxid;
 
 use super::*;
 use crate::persistence::file_header::{HEADER_LENGTH, WrongFile};
-use crate::persistence::log_format::{RecordKind, Salt, push_record};
+use crate::persistence::log::format::{RecordKind, Salt, push_record};
 
 const NAME: &str = "log.100000001";
 

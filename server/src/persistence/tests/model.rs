@@ -5,8 +5,9 @@
 use znodefs::{Epoch, Zxid};
 
 use super::*;
+use crate::persistence::log::thread;
 use crate::persistence::storage::{self, Storage};
-use crate::persistence::{SnapshotReader, StorageError, StorageParts, log_thread, purge};
+use crate::persistence::{SnapshotReader, StorageError, StorageParts, purge};
 
 pub(crate) type Entry = (Zxid, Vec<u8>);
 
@@ -191,14 +192,14 @@ impl Model {
         self.certain = before.saturating_sub(back);
         let zxid = self.zxid_at(self.certain);
         let parts = self.parts.as_mut().ok_or(Stop)?;
-        match log_thread::truncate(&mut parts.log, &parts.snapshots, zxid) {
+        match thread::truncate(&mut parts.log, &parts.snapshots, zxid) {
             Ok(last) => {
                 assert_eq!(last, zxid);
                 self.history.truncate(self.certain);
                 self.new_epoch = true;
                 Ok(())
             }
-            Err(crate::persistence::log_thread::LogThreadError::Log(
+            Err(crate::persistence::log::thread::LogThreadError::Log(
                 LogError::NotReachingBack { .. },
             )) => {
                 self.certain = before;

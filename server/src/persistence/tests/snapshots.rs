@@ -4,12 +4,11 @@ use znodefs::Zxid;
 
 use super::*;
 use crate::persistence::disk::DiskOperation;
-use crate::persistence::memory_disk::Fault;
+use crate::persistence::disk::memory::Fault;
+use crate::persistence::log::thread;
 use crate::persistence::purge::Purged;
 use crate::persistence::storage::Storage;
-use crate::persistence::{
-    SnapshotError, SnapshotInfo, StorageError, StorageParts, log_thread, purge,
-};
+use crate::persistence::{SnapshotError, SnapshotInfo, StorageError, StorageParts, purge};
 
 fn open(disk: &MemoryDisk) -> Result<Storage, StorageError> {
     Storage::open(shared(disk), shared(disk), storage_options())
@@ -233,7 +232,7 @@ fn zookeeper_4837_item_26_a_truncation_removes_newer_snapshots() {
     let mut writer = parts.snapshots.create(zxid(35)).unwrap();
     writer.write_block(b"state at 35").unwrap();
     writer.finish(zxid(45)).unwrap();
-    assert_eq!(log_thread::truncate(&mut parts.log, &parts.snapshots, zxid(42)).unwrap(), zxid(42));
+    assert_eq!(thread::truncate(&mut parts.log, &parts.snapshots, zxid(42)).unwrap(), zxid(42));
     drop(parts);
     disk.crash();
     assert_eq!(restored(&disk).unwrap(), Some(40));
@@ -244,7 +243,7 @@ fn a_snapshot_newer_than_the_log_is_not_restored() {
     let disk = MemoryDisk::new(1);
     let mut parts = sample(&disk);
     let newest = disk.contents(&name(50)).unwrap();
-    log_thread::truncate(&mut parts.log, &parts.snapshots, zxid(42)).unwrap();
+    thread::truncate(&mut parts.log, &parts.snapshots, zxid(42)).unwrap();
     disk.put(&name(50), &newest);
     drop(parts);
     disk.crash();
@@ -258,7 +257,7 @@ fn a_truncation_invalidates_a_snapshot_being_written() {
     let mut parts = sample(&disk);
     let mut writer = parts.snapshots.create(zxid(51)).unwrap();
     writer.write_block(b"state at 51").unwrap();
-    log_thread::truncate(&mut parts.log, &parts.snapshots, zxid(45)).unwrap();
+    thread::truncate(&mut parts.log, &parts.snapshots, zxid(45)).unwrap();
     let error = writer.finish(zxid(51)).unwrap_err();
     assert!(matches!(error, SnapshotError::Overtaken { .. }), "{error}");
     drop(parts);
@@ -291,7 +290,7 @@ fn a_truncation_without_a_matching_snapshot_changes_nothing() {
     purge(&parts.snapshots, &parts.reader, 2).unwrap();
     disk.flip(&name(40), 75, 1);
     let before = disk.list().unwrap();
-    let error = log_thread::truncate(&mut parts.log, &parts.snapshots, zxid(45)).unwrap_err();
+    let error = thread::truncate(&mut parts.log, &parts.snapshots, zxid(45)).unwrap_err();
     assert!(error.to_string().contains("no longer contains"), "{error}");
     assert_eq!(disk.list().unwrap(), before);
     append_each(&mut parts.log, [52]);

@@ -6,9 +6,7 @@ use znodefs::Epoch;
 use super::*;
 use crate::persistence::file_header::{FileHeader, FileKind};
 use crate::persistence::storage::Storage;
-use crate::persistence::{
-    CommittedFile, CommittedPosition, ReplicaIdentity, StorageError, small_file,
-};
+use crate::persistence::{CommittedFile, CommittedPosition, ReplicaIdentity, StorageError, files};
 
 fn open(disk: &MemoryDisk) -> Result<Storage, StorageError> {
     Storage::open(shared(disk), shared(disk), storage_options())
@@ -160,7 +158,7 @@ fn blank_member(ensemble_id: EnsembleId) -> MemoryDisk {
     parts.epochs.set_accepted(Epoch(4)).unwrap();
     for (name, kind) in OTHER_FILES {
         let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO };
-        small_file::replace(&disk, name, &header, b"of the ensemble").unwrap();
+        files::replace(&disk, name, &header, b"of the ensemble").unwrap();
     }
     disk
 }
@@ -197,7 +195,7 @@ fn an_empty_member_changes_ensembles_atomically() {
         let (accepted, _) = storage.epochs().unwrap();
         assert_eq!(accepted, if ensemble_id == lost { Epoch(4) } else { Epoch(0) }, "cut {cut}");
         for (name, kind) in OTHER_FILES {
-            let found = small_file::read(&disk, name, kind, Some(ensemble_id));
+            let found = files::read(&disk, name, kind, Some(ensemble_id));
             assert_eq!(found.unwrap().is_some(), ensemble_id == lost, "{name}, cut {cut}");
         }
         drop(storage);

@@ -1,6 +1,6 @@
 //! Tests of the log thread: group commit, order of events, disk errors and shutdown.
 
-use crate::persistence::log_thread::LogThreadError;
+use crate::persistence::log::thread::LogThreadError;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::persistence::disk::DiskOperation;
-use crate::persistence::memory_disk::Fault;
+use crate::persistence::disk::memory::Fault;
 use crate::persistence::storage::Storage;
 use crate::persistence::{EpochFiles, LogEvent, LogHandle, LogReader, LogThread, SnapshotFiles};
 

@@ -4,8 +4,8 @@ use znodefs::wire::request::CreateRequest;
 use znodefs_core::txn::TxnChange;
 
 use super::*;
-use crate::core_event::{CoreEvent, WriteRequest};
-use crate::database::Database;
+use crate::shared::core_event::{CoreEvent, WriteRequest};
+use crate::shared::database::Database;
 
 const DAY_MS: i64 = 86_400_000;
 const TTL_MS: i64 = 90_000;

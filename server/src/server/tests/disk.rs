@@ -6,7 +6,7 @@ use znodefs::wire::{ConnectRequest, Request};
 use super::client::{self, get, set};
 use super::*;
 use crate::persistence::disk::DiskOperation;
-use crate::persistence::memory_disk::Fault;
+use crate::persistence::disk::memory::Fault;
 
 fn snapshots(disk: &MemoryDisk) -> Vec<String> {
     let mut names = disk.list().unwrap();
@@ -168,7 +168,7 @@ async fn a_server_line_with_the_address_of_another_machine_is_an_error() {
         let member = Member::parse(ServerId(number), "192.0.2.1:2888:3888;2181").unwrap();
         config.members.push(member);
     }
-    let clock = Arc::new(crate::clock::ManualClock::at(0));
+    let clock = Arc::new(crate::base::clock::ManualClock::at(0));
     let Err(error) = TestServer::start_on(config, MemoryDisk::new(2), clock).await else {
         panic!("it started");
     };

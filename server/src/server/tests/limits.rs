@@ -7,7 +7,7 @@ use znodefs::wire::{AddWatchMode, Request, put_frame};
 
 use super::client::{get, set};
 use super::*;
-use crate::connection::OUTBOX_HARD_LIMIT;
+use crate::shared::connection::OUTBOX_HARD_LIMIT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_frames_above_the_limit_close_the_connection() {
@@ -120,7 +120,8 @@ async fn a_client_that_never_reads_is_disconnected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_connections_need_a_token() {
     let mut config = config();
-    config.limits.connections = crate::limits::Rate { tokens: 2, fill_count: 1, fill_ms: 2000 };
+    config.limits.connections =
+        crate::config::limits::Rate { tokens: 2, fill_count: 1, fill_ms: 2000 };
     let server = TestServer::start_with(config).await;
     for (seconds, tokens) in [(0, 2), (1, 0), (1, 1), (9, 2)] {
         server.advance(Duration::from_secs(seconds)).await;

@@ -7,8 +7,8 @@ use znodefs_core::tree::LISTED_AT_ONCE_MAX;
 
 use super::client::create;
 use super::*;
-use crate::connection::Phase;
 use crate::net::client_connection::{ClientConnection, WaitReason};
+use crate::shared::connection::Phase;
 
 /// A connection without a socket.
 struct Lister {

@@ -10,7 +10,7 @@ use znodefs_core::scheme::SchemeSet;
 
 use super::client::{get, set};
 use super::*;
-use crate::sasl::{PrincipalForm, SaslConfig};
+use crate::config::sasl::{PrincipalForm, SaslConfig};
 
 const USERS: &str = "Server { org.apache.zookeeper.server.auth.DigestLoginModule required \
                      user_bob=\"secret\" user_admin=\"root\"; };";

@@ -3,8 +3,8 @@
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::admin::{self, Offer};
-use crate::four_letter_word;
+use crate::monitoring::admin::{self, Offer};
+use crate::monitoring::four_letter_word;
 
 async fn get(address: std::net::SocketAddr, path: &str) -> String {
     let mut client = TestClient::open(address).await;

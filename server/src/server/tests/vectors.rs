@@ -9,7 +9,7 @@ use znodefs::{Acl, CreateMode, ErrorCode, OpCode, Zxid};
 
 use super::client::{create, get, set};
 use super::*;
-use crate::clock::epoch_at;
+use crate::base::clock::epoch_at;
 
 fn exists(path: &str) -> Request<'_> {
     Request::Exists { path, watch: false }

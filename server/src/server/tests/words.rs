@@ -5,7 +5,7 @@ use znodefs::{CreateMode, Zxid};
 
 use super::client::create;
 use super::*;
-use crate::clock::epoch_at;
+use crate::base::clock::epoch_at;
 
 async fn ask(server: &TestServer, word: &str) -> String {
     let mut client = TestClient::open(server.server.address()).await;
@@ -115,7 +115,7 @@ async fn rejected_lost_and_unauthenticated_connections_are_counted() {
         assert!(guessing.receive_frame().await.is_some() && guessing.is_closed_silently().await);
     }
     let count = |name: &str| {
-        let mntr = crate::four_letter_word::monitor(server.server.shared());
+        let mntr = crate::monitoring::four_letter_word::monitor(server.server.shared());
         let line = mntr.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'));
         line.unwrap_or_else(|| panic!("no {name} in {mntr}")).to_string()
     };

@@ -6,8 +6,8 @@ use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
 
 use super::InspectArguments;
 use super::output::Output;
-use crate::tools::describe::{self, is_below};
 use crate::tools::error::ToolError;
+use crate::tools::report::describe::{self, is_below};
 
 /// A znode on the path of the depth-first traversal.
 struct TraversedZnode<'a> {

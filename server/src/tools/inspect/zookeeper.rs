@@ -7,10 +7,10 @@ use znodefs::Epoch;
 
 use super::{Inspection, listing};
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, apache_data};
-use crate::persistence::file_disk::DIRECTORY_NAME;
+use crate::persistence::disk::file::DIRECTORY_NAME;
+use crate::tools::data_dir::survey::TreeSize;
 use crate::tools::error::ToolError;
-use crate::tools::progress::Progress;
-use crate::tools::survey::TreeSize;
+use crate::tools::report::progress::Progress;
 use crate::tools::zookeeper::directory::{DataFile, ServerFiles};
 use crate::tools::zookeeper::snapshot::ZooKeeperSnapshot;
 use crate::tools::zookeeper::stream::{FileError, RecordStream};

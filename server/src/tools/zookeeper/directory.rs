@@ -7,8 +7,8 @@ use std::time::SystemTime;
 use znodefs::{Epoch, Zxid};
 
 use crate::persistence::directories::{APACHE_DIRECTORY_NAME, is_same};
+use crate::tools::data_dir::location::Location;
 use crate::tools::error::ToolError;
-use crate::tools::location::Location;
 
 /// The main classes of ZooKeeper's servers.
 const SERVER_CLASSES: [&str; 2] = ["QuorumPeerMain", "ZooKeeperServerMain"];

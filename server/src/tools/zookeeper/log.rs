@@ -14,7 +14,7 @@ use znodefs::Zxid;
 
 use super::records::{LoggedTxn, decode_txn};
 use super::stream::{FileError, RecordStream};
-use crate::tools::progress::Progress;
+use crate::tools::report::progress::Progress;
 
 const MAGIC: i32 = i32::from_be_bytes(*b"ZKLG");
 const VERSION: i32 = 2;

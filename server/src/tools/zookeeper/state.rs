@@ -13,9 +13,9 @@ use super::log;
 use super::records::LoggedTxn;
 use super::snapshot::{self, ZooKeeperSnapshot};
 use super::stream::{FileError, RecordStream};
-use crate::persistence::log_format::may_follow;
+use crate::persistence::log::format::may_follow;
 use crate::tools::error::ToolError;
-use crate::tools::progress::Progress;
+use crate::tools::report::progress::Progress;
 
 /// The state of a server.
 pub(crate) struct RebuiltState {

@@ -11,7 +11,7 @@ use znodefs::wire::{Decoder, WireError};
 use znodefs_core::codec::RECORD_LENGTH_MAX;
 
 use super::snappy::SnappyReader;
-use crate::tools::progress::Progress;
+use crate::tools::report::progress::Progress;
 
 /// Bytes read at once.
 const CHUNK_LENGTH: usize = 1 << 20;

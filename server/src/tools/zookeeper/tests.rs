@@ -18,7 +18,7 @@ use super::snappy::SnappyReader;
 use super::state::rebuild;
 use super::stream::RecordStream;
 use super::{digest, log, snapshot};
-use crate::tools::progress::Progress;
+use crate::tools::report::progress::Progress;
 
 fn testdata(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tools/zookeeper/testdata").join(name)

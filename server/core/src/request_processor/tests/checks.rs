@@ -8,7 +8,7 @@ use znodefs_wire::{Acl, ErrorCode, OpCode, SessionId, Zxid};
 
 use super::created_path;
 use crate::request_processor::RequestProcessorOptions;
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::OwnerKind;
 use crate::txn::TxnBody;
 

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use znodefs_wire::{Acl, Permissions, SessionId, Stat, Zxid, path};
 use znodefs_wire::{CreateMode, ErrorCode};
 
-use crate::test_steps::{History, Operation, Step, data, identities, list, steps};
+use crate::testing::steps::{History, Operation, Step, data, identities, list, steps};
 use crate::tree::{DataTree, access};
 use crate::txn::{Identity, Txn, TxnBody, TxnChange};
 

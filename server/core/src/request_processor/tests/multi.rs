@@ -6,7 +6,7 @@ use znodefs_wire::{EventType, MultiResult, Request, Response};
 
 use super::created_path;
 use crate::request_processor::SessionOwner;
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::txn::TxnBody;
 
 fn check(path: &str, version: i32) -> Request<'_> {

@@ -5,7 +5,7 @@ use znodefs_wire::{ErrorCode, SessionId, Zxid};
 use znodefs_wire::{Request, Response};
 
 use crate::request_processor::{EnsembleView, RequestProcessorOptions};
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::txn::TxnBody;
 use crate::zab::ServerId;
 

@@ -6,7 +6,7 @@ use znodefs_wire::{Encode, EventType, Request};
 use znodefs_wire::{ErrorCode, OpCode, SessionId};
 
 use crate::request_processor::SessionOwner;
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::Applied;
 use crate::txn::TxnBody;
 

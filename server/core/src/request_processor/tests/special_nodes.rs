@@ -7,7 +7,7 @@ use znodefs_wire::request::CreateRequest;
 use znodefs_wire::{Acl, ErrorCode, OpCode};
 
 use crate::request_processor::RequestProcessorOptions;
-use crate::test_replica::*;
+use crate::testing::*;
 
 fn expire(replica: &mut TestReplica, never_used_ms: i64) -> Vec<String> {
     let mut paths = replica.expired_nodes(never_used_ms);

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tree::data_tree::{DataTree, ephemeral_length};
-use crate::tree::node_store::{Below, NONE, NodeNumber, ROOT};
 use crate::tree::owner::OwnerKind;
+use crate::tree::store::node_store::{Below, NONE, NodeNumber, ROOT};
 
 /// Panics if links, index, tables by kind, counters and ACL users are inconsistent.
 pub(super) fn check(tree: &DataTree) {
@@ -54,7 +54,7 @@ pub(super) fn check(tree: &DataTree) {
     for (&id, &users) in &acl_users {
         assert_eq!(tree.acls.users(id), users, "{id:?}");
     }
-    let open_only = !acl_users.contains_key(&crate::tree::acl_table::AclId::OPEN);
+    let open_only = !acl_users.contains_key(&crate::tree::store::acl_table::AclId::OPEN);
     assert_eq!(tree.acls.count(), acl_users.len() + usize::from(open_only));
 }
 

@@ -7,7 +7,7 @@ use znodefs_wire::EventType::{
 use znodefs_wire::Request;
 use znodefs_wire::{Acl, Permissions};
 
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::{WatchKind, WatchManager, WatcherId, access};
 
 /// Applies all prepared transactions and returns the notified connections. The ACL at the time of

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use znodefs_wire::Zxid;
 
 use super::consistency;
-use crate::test_steps::{History, Step, steps};
+use crate::testing::steps::{History, Step, steps};
 use crate::tree::{DataTree, SnapshotCursor, TreeRestorer};
 use crate::txn::Txn;
 

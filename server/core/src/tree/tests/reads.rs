@@ -7,7 +7,7 @@ use znodefs_wire::response::ClientInfo;
 use znodefs_wire::{Acl, ErrorCode};
 use znodefs_wire::{MultiResult, Request, Response};
 
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::read_request::{Reader, answer};
 
 #[test]

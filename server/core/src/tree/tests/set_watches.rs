@@ -7,7 +7,7 @@ use znodefs_wire::EventType::{
 use znodefs_wire::Zxid;
 use znodefs_wire::{WatchSets, WatcherType};
 
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::{WatchManager, WatcherId};
 
 const W: WatcherId = WatcherId { connection: 1, address: 0 };

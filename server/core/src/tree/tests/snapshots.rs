@@ -7,7 +7,7 @@ use znodefs_wire::CreateMode::*;
 use znodefs_wire::Request;
 use znodefs_wire::request::CreateRequest;
 
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::{DataTree, RestoreError, SnapshotCursor, TreeRestorer};
 
 fn blocks_of(tree: &DataTree, max_bytes: usize) -> Vec<Vec<u8>> {

@@ -4,7 +4,7 @@ use znodefs_wire::CreateMode::*;
 use znodefs_wire::Request;
 use znodefs_wire::{Acl, Permissions, SessionId, Stat, Zxid};
 
-use crate::test_replica::*;
+use crate::testing::*;
 use crate::tree::DataTree;
 
 #[test]

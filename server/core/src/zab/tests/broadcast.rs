@@ -164,7 +164,7 @@ fn duplicate_proposals_are_ignored() {
 fn leader_resigns_when_the_epoch_has_no_zxid_left() {
     let mut leader = Replica::with_history(3, 3, 0);
     leader.establish();
-    let mut window = log_window::LogWindow::new(zxid(2, u32::MAX - 1));
+    let mut window = state::log_window::LogWindow::new(zxid(2, u32::MAX - 1));
     std::mem::swap(&mut leader.zab.state.window, &mut window);
     let effects = leader.step(Event::Propose(vec![entry(2, u32::MAX)]));
     assert_eq!(looked(&effects), Some("epoch has no zxids left"));

@@ -1,0 +1,610 @@
+//! The Zab protocol, with which replicas agree on the order of transactions.
+//!
+//! [`Zab`] is a state machine that turns events into effects. It has no access to sockets, files,
+//! clocks or global randomness: the driver (or the simulator) executes the effects and reports the
+//! results. See Flavio Junqueira, Benjamin Reed, Marco Serafini: "Zab: High-performance broadcast
+//! for primary-backup systems", DSN 2011. Names follow ZooKeeper's `server/quorum`.
+//!
+//! Messages are sent only after the data that they promise is durable:
+//!
+//! - ACKEPOCH: acceptedEpoch.
+//! - ACK of NEWLEADER: truncation or snapshot, history, and then currentEpoch.
+//! - ACK of a proposal, even by the leader itself: the proposal and all preceding ones.
+//!
+//! A transaction is delivered once it is committed and on the local disk, so it never has to be
+//! rolled back.
+
+mod broadcast;
+mod discovery;
+mod effect;
+mod event;
+mod follower;
+mod leader;
+mod leader_election;
+mod liveness;
+mod packet;
+mod quorum;
+mod reconfiguration;
+mod sessions;
+mod settings;
+mod state;
+mod synchronization;
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
+use znodefs_wire::{Epoch, Zxid};
+
+pub use effect::{Effect, RoleKind};
+pub use event::{Event, LogRead, OnDisk, PeerConnectionId, ReadId};
+pub use packet::{
+    Ack, AckEpoch, DataState, LearnerInfo, LogEntry, Notification, Packet, PeerState, Vote,
+};
+pub use quorum::{Ensemble, GroupVote, QuorumVerifier, ServerId};
+pub use settings::{Recovered, ZabIdentity, ZabSettings};
+pub use state::ReadConfiguration;
+pub use state::disk_queue::DiskTicket;
+pub use waiting::{Voters, WaitingReason};
+
+use follower::Follower;
+use leader::{Leader, Next};
+use leader_election::Election;
+use state::ZabState;
+
+/// The number of learners of a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LearnerCounts {
+    /// Learners that have sent FOLLOWERINFO or OBSERVERINFO.
+    pub connected: usize,
+    /// Followers that have acknowledged NEWLEADER.
+    pub synced_followers: usize,
+    /// Observers that have acknowledged NEWLEADER.
+    pub synced_observers: Voters,
+    /// `sync` requests without a reply yet.
+    pub pending_syncs: usize,
+}
+
+#[derive(Debug)]
+enum Role {
+    Looking,
+    Leading(Box<Leader>),
+    Following(Box<Follower>),
+    /// The disk is full, so the replica does not take part in the protocol.
+    Suspended,
+    Retired,
+}
+
+/// The protocol state machine of one replica.
+pub struct Zab {
+    state: ZabState,
+    election: Election,
+    role: Role,
+    /// Connections from learners, in every role.
+    learners: BTreeMap<PeerConnectionId, ServerId>,
+    /// Learners that connected before this replica became the leader.
+    early: Vec<EarlyLearner>,
+}
+
+/// How long a follower keeps a connection from a learner, because it may be about to become the
+/// leader.
+const EARLY_WAIT_MS: u64 = 50;
+
+struct EarlyLearner {
+    until: u64,
+    connection: PeerConnectionId,
+    packet: Packet,
+}
+
+impl Zab {
+    /// Creates a replica from the state found on its disk. It is inactive until [`Event::Start`].
+    pub fn new(identity: ZabIdentity, settings: ZabSettings, recovered: &Recovered) -> Zab {
+        Zab {
+            state: ZabState::new(identity, settings, recovered),
+            election: Election::new(),
+            role: Role::Looking,
+            learners: BTreeMap::new(),
+            early: Vec::new(),
+        }
+    }
+
+    /// Enables reconfiguration. `read` decodes reconfigurations in log entries. `proposed` is the
+    /// last one in the recovered log, if it is newer than the committed [`ZabIdentity::ensemble`].
+    #[must_use]
+    pub fn with_configurations(
+        mut self,
+        read: ReadConfiguration,
+        proposed: Option<Ensemble>,
+    ) -> Zab {
+        self.state.read_configuration = read;
+        if let Some(proposed) = proposed {
+            self.state.quorum = self.state.quorum.clone().proposed(proposed);
+        }
+        self
+    }
+
+    /// Handles an event at `now_ms` of a monotonic clock, and appends the resulting effects to
+    /// `effects`.
+    pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
+        self.state.now = self.state.now.max(now_ms);
+        std::mem::swap(&mut self.state.effects, effects);
+        let served = self.state.serving;
+        let next = self.on_event(event);
+        self.follow_up(next);
+        if self.state.serving && !served {
+            self.election.refresh_epoch(self.state.current_epoch);
+        }
+        std::mem::swap(&mut self.state.effects, effects);
+    }
+
+    /// Returns the time at which [`Event::Tick`] is due.
+    pub fn deadline(&self) -> Option<u64> {
+        match &self.role {
+            Role::Looking => Some(self.election.deadline()),
+            Role::Leading(leader) => Some(leader.deadline()),
+            Role::Following(follower) => {
+                let early = self.early.first().map_or(u64::MAX, |early| early.until);
+                Some(follower.deadline(&self.state).min(early))
+            }
+            Role::Suspended | Role::Retired => None,
+        }
+    }
+
+    pub fn role(&self) -> RoleKind {
+        match &self.role {
+            Role::Looking | Role::Suspended => RoleKind::Looking,
+            Role::Leading(_) => RoleKind::Leading,
+            Role::Following(follower) if !self.state.is_voter() => {
+                RoleKind::Observing(follower.leader)
+            }
+            Role::Following(follower) => RoleKind::Following(follower.leader),
+            Role::Retired => RoleKind::Retired,
+        }
+    }
+
+    /// Returns whether the replica may serve clients.
+    pub fn is_serving(&self) -> bool {
+        self.state.serving
+    }
+
+    /// Returns the zxid for the next proposal, or `None` if this replica may not propose.
+    pub fn next_zxid(&self) -> Option<Zxid> {
+        match &self.role {
+            Role::Leading(leader) => leader.next_zxid(&self.state),
+            _ => None,
+        }
+    }
+
+    /// Returns acceptedEpoch, which may still be in the disk queue.
+    pub fn accepted_epoch(&self) -> Epoch {
+        self.state.promised
+    }
+
+    /// Returns currentEpoch, which may still be in the disk queue.
+    pub fn current_epoch(&self) -> Epoch {
+        self.state.current_epoch
+    }
+
+    /// Returns the last zxid of the log, which may still be in the disk queue.
+    pub fn last_logged(&self) -> Zxid {
+        self.state.window.last()
+    }
+
+    /// Returns the last zxid known to be committed.
+    pub fn committed(&self) -> Zxid {
+        self.state.committed
+    }
+
+    /// Returns the last delivered zxid.
+    pub fn delivered(&self) -> Zxid {
+        self.state.delivered
+    }
+
+    /// Returns the number of learners, which is 0 unless this replica leads.
+    pub fn learners(&self) -> LearnerCounts {
+        let Role::Leading(leader) = &self.role else { return LearnerCounts::default() };
+        let synced = leader.learners.values().filter(|one| one.phase.is_synced());
+        let (followers, observers): (Voters, Voters) =
+            synced.map(|one| one.sid).partition(|id| self.state.quorum.is_voter(*id));
+        LearnerCounts {
+            connected: leader.learners.len(),
+            synced_followers: followers.len(),
+            synced_observers: observers,
+            pending_syncs: leader.syncs.len(),
+        }
+    }
+
+    /// Returns the leader and its up-to-date learners in ascending order, whether or not they are
+    /// members. Only these can become voters. Empty unless this replica leads.
+    pub fn synced(&self) -> SmallVec<[ServerId; 8]> {
+        let Role::Leading(leader) = &self.role else { return SmallVec::new() };
+        let synced = leader.learners.values().filter(|handler| handler.phase.is_synced());
+        let mut ids: SmallVec<[ServerId; 8]> = synced.map(|handler| handler.sid).collect();
+        ids.push(self.state.id);
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns the current configurations of the ensemble.
+    pub fn quorum(&self) -> &QuorumVerifier {
+        &self.state.quorum
+    }
+
+    fn on_event(&mut self, event: Event) -> Next {
+        if matches!(self.role, Role::Retired) {
+            return Next::Stay;
+        }
+        if matches!(self.role, Role::Suspended) {
+            return self.on_event_while_suspended(event);
+        }
+        match event {
+            Event::Start => Next::Look("start"),
+            Event::DiskFull => self.suspend(),
+            Event::DiskHasRoom(_) => Next::Stay,
+            Event::Tick => self.on_tick(),
+            Event::LinkUp(peer) => {
+                self.election.link_up(&mut self.state, peer);
+                Next::Stay
+            }
+            Event::LinkDown(peer) => {
+                let decided = self.election.link_down(&mut self.state, peer);
+                appointed(decided)
+            }
+            Event::Notification { from, notification } => self.on_notification(from, &notification),
+            Event::Durable(ticket) => self.on_durable(ticket),
+            Event::LogRead { read, answer } => match &mut self.role {
+                Role::Leading(leader) => leader.on_log_read(&mut self.state, read, answer),
+                _ => Next::Stay,
+            },
+            Event::Shutdown => match &mut self.role {
+                Role::Leading(leader) => leader.shutdown(&mut self.state),
+                _ => Next::Retire,
+            },
+            Event::Connected { .. }
+            | Event::ConnectFailed { .. }
+            | Event::Disconnected(_)
+            | Event::Packet { .. }
+            | Event::Progress(_) => self.on_connection_event(event),
+            Event::Propose(_)
+            | Event::Forward(_)
+            | Event::Sync { .. }
+            | Event::SessionTouched { .. }
+            | Event::Revalidate { .. }
+            | Event::SessionRevalidated { .. } => self.on_local_event(event),
+        }
+    }
+
+    fn on_tick(&mut self) -> Next {
+        match &mut self.role {
+            Role::Looking => appointed(self.election.tick(&mut self.state)),
+            Role::Leading(leader) => leader.tick(&mut self.state),
+            Role::Following(follower) => {
+                let next = follower.tick(&mut self.state);
+                self.disconnect_early_learners(self.state.now);
+                next
+            }
+            Role::Suspended | Role::Retired => Next::Stay,
+        }
+    }
+
+    fn on_notification(&mut self, from: ServerId, notification: &Notification) -> Next {
+        if matches!(self.role, Role::Looking) && notification.data_state.initialized {
+            // A replica without data may belong to another ensemble.
+            if self.state.learn_configuration(&notification.configuration)
+                && let Some(leader) = self.election.begin(&mut self.state)
+            {
+                // This replica may be the only voter now.
+                return Next::Appointed(leader);
+            }
+        }
+        let round = self.election.round();
+        let decided = self.election.on_notification(&mut self.state, from, notification);
+        match &mut self.role {
+            Role::Looking => appointed(decided),
+            Role::Leading(leader) => leader.on_notification(&self.state, round, from, notification),
+            Role::Following(follower) => {
+                if !follower.is_active() && self.election.reopen(&self.state, from, notification) {
+                    return Next::Look("leader voted for another replica");
+                }
+                follower.on_notification(round, from, notification)
+            }
+            Role::Suspended | Role::Retired => Next::Stay,
+        }
+    }
+
+    fn on_durable(&mut self, ticket: DiskTicket) -> Next {
+        self.state.disk.complete(ticket);
+        match &mut self.role {
+            Role::Leading(leader) => {
+                let next = leader.on_durable(&mut self.state);
+                if next == Next::Stay { leader.try_retire(&mut self.state) } else { next }
+            }
+            Role::Following(follower) => follower.on_durable(&mut self.state),
+            Role::Looking | Role::Suspended | Role::Retired => Next::Stay,
+        }
+    }
+
+    fn on_connection_event(&mut self, event: Event) -> Next {
+        match event {
+            Event::Connected { connection, peer, outgoing: false } => {
+                self.learners.insert(connection, peer);
+                Next::Stay
+            }
+            Event::Connected { connection, peer, outgoing: true } => match &mut self.role {
+                Role::Following(follower) if follower.leader == peer => {
+                    follower.on_connected(&mut self.state, connection)
+                }
+                _ => {
+                    self.state.effects.push(Effect::Disconnect(connection));
+                    Next::Stay
+                }
+            },
+            Event::ConnectFailed { peer } => match &mut self.role {
+                Role::Following(follower) if follower.leader == peer => {
+                    follower.on_connect_failed(&mut self.state)
+                }
+                _ => Next::Stay,
+            },
+            Event::Disconnected(connection) => self.on_disconnected(connection),
+            Event::Packet { connection, packet } => self.on_packet(connection, packet),
+            Event::Progress(connection) => {
+                match &mut self.role {
+                    Role::Leading(leader) => leader.on_progress(&self.state, connection),
+                    Role::Following(follower) if follower.connection == Some(connection) => {
+                        follower.on_progress(&self.state);
+                    }
+                    _ => {}
+                }
+                Next::Stay
+            }
+            _ => Next::Stay,
+        }
+    }
+
+    fn on_disconnected(&mut self, connection: PeerConnectionId) -> Next {
+        self.learners.remove(&connection);
+        self.early.retain(|early| early.connection != connection);
+        match &mut self.role {
+            Role::Leading(leader) => leader.on_disconnected(&mut self.state, connection),
+            Role::Following(follower) if follower.connection == Some(connection) => {
+                follower.connection = None;
+                Next::Look("lost connection to the leader")
+            }
+            _ => Next::Stay,
+        }
+    }
+
+    fn on_packet(&mut self, connection: PeerConnectionId, packet: Packet) -> Next {
+        if let Some(peer) = self.learners.get(&connection).copied() {
+            return match &mut self.role {
+                Role::Leading(leader) => {
+                    let next = leader.on_packet(&mut self.state, connection, peer, packet);
+                    if next == Next::Stay { leader.try_retire(&mut self.state) } else { next }
+                }
+                _ => {
+                    self.on_early_packet(connection, packet);
+                    Next::Stay
+                }
+            };
+        }
+        match &mut self.role {
+            Role::Following(follower) if follower.connection == Some(connection) => {
+                follower.on_packet(&mut self.state, packet)
+            }
+            _ => Next::Stay,
+        }
+    }
+
+    /// Handles a packet from a learner while this replica does not lead. It may be about to win an
+    /// election or to be appointed by the leader.
+    fn on_early_packet(&mut self, connection: PeerConnectionId, packet: Packet) {
+        let may_lead = match &self.role {
+            Role::Looking => true,
+            Role::Following(follower) => follower.is_active(),
+            _ => false,
+        };
+        let introduces = matches!(packet, Packet::FollowerInfo(_) | Packet::ObserverInfo(_));
+        let known = self.early.iter().any(|early| early.connection == connection);
+        if may_lead && introduces && !known {
+            let until = self.state.now + EARLY_WAIT_MS;
+            self.early.push(EarlyLearner { until, connection, packet });
+        } else {
+            self.disconnect_learner(connection);
+        }
+    }
+
+    fn disconnect_learner(&mut self, connection: PeerConnectionId) {
+        self.early.retain(|early| early.connection != connection);
+        if self.learners.remove(&connection).is_some() {
+            self.state.effects.push(Effect::Disconnect(connection));
+        }
+    }
+
+    fn disconnect_early_learners(&mut self, now: u64) {
+        while let Some(early) = self.early.first().filter(|early| early.until <= now) {
+            let connection = early.connection;
+            self.disconnect_learner(connection);
+        }
+    }
+
+    fn on_local_event(&mut self, event: Event) -> Next {
+        let state = &mut self.state;
+        match (event, &mut self.role) {
+            (Event::Propose(entries), Role::Leading(leader)) => leader.propose(state, entries),
+            (Event::Sync { token }, Role::Leading(leader)) => leader.on_sync(state, None, token),
+            (
+                Event::SessionRevalidated { connection, session_id, timeout_ms, valid },
+                Role::Leading(leader),
+            ) => {
+                if leader.learners.contains_key(&connection) {
+                    let valid = Some(valid);
+                    let packet = Packet::Revalidate { session_id, timeout_ms, valid };
+                    state.send(connection, packet);
+                }
+                Next::Stay
+            }
+            (Event::Sync { token }, Role::Following(follower)) => {
+                follower.sync(state, token);
+                Next::Stay
+            }
+            (Event::Forward(payload), Role::Following(follower)) => {
+                follower.forward(state, payload);
+                Next::Stay
+            }
+            (Event::SessionTouched { session_id, timeout_ms }, Role::Following(_)) => {
+                state.touched.insert(session_id, timeout_ms);
+                Next::Stay
+            }
+            (Event::Revalidate { session_id, timeout_ms }, Role::Following(follower)) => {
+                if state.serving {
+                    let packet = Packet::Revalidate { session_id, timeout_ms, valid: None };
+                    follower.send(state, packet);
+                }
+                Next::Stay
+            }
+            _ => Next::Stay,
+        }
+    }
+
+    /// Changes roles until no further change is due.
+    fn follow_up(&mut self, mut next: Next) {
+        loop {
+            next = match next {
+                Next::Stay => return,
+                Next::Look(reason) => self.look(reason),
+                Next::Appointed(leader) => self.take_role(leader),
+                Next::Retire => self.retire(),
+            };
+        }
+    }
+
+    /// Starts looking for a leader.
+    fn look(&mut self, reason: &'static str) -> Next {
+        self.leave_role();
+        self.role = Role::Looking;
+        self.state.elections += 1;
+        let role = RoleKind::Looking;
+        self.state.effects.push(Effect::ChangeRole { role, reason });
+        appointed(self.election.begin(&mut self.state))
+    }
+
+    /// Leads or follows after an election, or after the previous leader appointed `leader`.
+    fn take_role(&mut self, leader: ServerId) -> Next {
+        let elected = matches!(self.role, Role::Looking);
+        self.leave_role();
+        if !elected {
+            self.election.appoint(&self.state, leader);
+        }
+        self.election.settle(&mut self.state, leader);
+        let reason = if elected { "elected" } else { "appointed by the previous leader" };
+        if leader == self.state.id {
+            return self.lead(reason);
+        }
+        self.disconnect_early_learners(u64::MAX);
+        let follower = Follower::new(&mut self.state, leader);
+        self.role = Role::Following(Box::new(follower));
+        let role = self.role();
+        self.state.effects.push(Effect::ChangeRole { role, reason });
+        Next::Stay
+    }
+
+    fn lead(&mut self, reason: &'static str) -> Next {
+        let leader = Leader::new(&self.state);
+        self.role = Role::Leading(Box::new(leader));
+        let role = RoleKind::Leading;
+        self.state.effects.push(Effect::ChangeRole { role, reason });
+        let Role::Leading(leader) = &mut self.role else { return Next::Stay };
+        let mut next = leader.start_discovery(&mut self.state);
+        for EarlyLearner { connection, packet, .. } in std::mem::take(&mut self.early) {
+            if let (Next::Stay, Some(peer)) = (next, self.learners.get(&connection)) {
+                next = leader.on_packet(&mut self.state, connection, *peer, packet);
+            }
+        }
+        next
+    }
+
+    /// Stops serving clients and closes the connections of the current role.
+    fn leave_role(&mut self) {
+        self.state.stop_serving();
+        match std::mem::replace(&mut self.role, Role::Looking) {
+            Role::Leading(_) => {
+                self.early.clear();
+                for connection in std::mem::take(&mut self.learners).into_keys() {
+                    self.state.effects.push(Effect::Disconnect(connection));
+                }
+            }
+            Role::Following(follower) => {
+                if let Some(connection) = follower.connection {
+                    self.state.effects.push(Effect::Disconnect(connection));
+                }
+            }
+            Role::Looking | Role::Suspended | Role::Retired => {}
+        }
+    }
+
+    /// Leaves the ensemble because the disk is full. A leader appoints a successor, or continues
+    /// to serve reads if it is the only voter.
+    fn suspend(&mut self) -> Next {
+        if let Role::Leading(leader) = &mut self.role
+            && leader.is_established()
+        {
+            // Without a successor, the others hold an election.
+            let _ = leader.appoint_successor(&mut self.state);
+            // Only a leader knows which sessions are open. It may report pending writes as failed
+            // only if no other replica can commit them later.
+            let is_alone = self.state.quorum.voters()[..] == [self.state.id]
+                && leader.learners.values().all(|learner| learner.observer);
+            if self.state.serving && is_alone {
+                self.state.serving = false;
+                self.state.effects.push(Effect::RefuseWrites);
+            }
+        }
+        self.leave_role();
+        self.role = Role::Suspended;
+        self.early.clear();
+        for connection in std::mem::take(&mut self.learners).into_keys() {
+            self.state.effects.push(Effect::Disconnect(connection));
+        }
+        let (role, reason) = (RoleKind::Looking, "disk full");
+        self.state.effects.push(Effect::ChangeRole { role, reason });
+        Next::Stay
+    }
+
+    fn on_event_while_suspended(&mut self, event: Event) -> Next {
+        match event {
+            Event::DiskHasRoom(found) => {
+                self.state.restore(found);
+                Next::Look("disk space available again")
+            }
+            Event::LinkUp(peer) => {
+                self.election.record_link(peer, true);
+                Next::Stay
+            }
+            Event::LinkDown(peer) => {
+                self.election.record_link(peer, false);
+                Next::Stay
+            }
+            Event::Connected { connection, .. } => {
+                self.state.effects.push(Effect::Disconnect(connection));
+                Next::Stay
+            }
+            Event::Shutdown => Next::Retire,
+            _ => Next::Stay,
+        }
+    }
+
+    fn retire(&mut self) -> Next {
+        self.leave_role();
+        self.role = Role::Retired;
+        let (role, reason) = (RoleKind::Retired, "shutdown");
+        self.state.effects.push(Effect::ChangeRole { role, reason });
+        self.state.effects.push(Effect::Retired);
+        Next::Stay
+    }
+}
+
+fn appointed(decided: Option<ServerId>) -> Next {
+    decided.map_or(Next::Stay, Next::Appointed)
+}

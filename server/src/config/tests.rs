@@ -1,0 +1,80 @@
+//! Tests of loading a configuration with its `myid` and its dynamic file.
+
+mod corpus;
+
+use super::*;
+
+fn load(directory: &Path, text: &str) -> Result<LoadedConfig, ConfigError> {
+    let path = directory.join("zoo.cfg");
+    std::fs::write(&path, text).unwrap();
+    ServerConfig::load(&path)
+}
+
+#[test]
+fn loads_an_ensemble_configuration_and_myid() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("myid"), "2\n").unwrap();
+    let data_dir = directory.path().display();
+    let text = format!(
+        "tickTime=2000\ndataDir={data_dir}\ninitLimit=5\nsyncLimit=2\n\
+             server.1=zoo1:2888:3888;2181\nserver.2=zoo2:2888:3888;127.0.0.1:2182\n"
+    );
+    let config = load(directory.path(), &text).unwrap().config;
+    assert_eq!(config.server_id, ServerId(2));
+    assert_eq!(config.client_address, "127.0.0.1:2182".parse().unwrap());
+    assert_eq!(config.voter_count(), 2);
+    assert_eq!(config.session_timeout_max, Duration::from_secs(40));
+}
+
+#[test]
+fn myid_errors_name_the_file_and_the_fix() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().display();
+    let text = format!("dataDir={data_dir}\nserver.1=h:1:2;2181\nserver.2=i:1:2;2181\n");
+    let message = load(directory.path(), &text).unwrap_err().to_string();
+    assert!(message.contains("myid: no such file"), "{message}");
+    for (content, expected) in
+        [("7", "no line server.7"), ("x", "invalid server ID 'x'"), ("", "invalid server ID ''")]
+    {
+        std::fs::write(directory.path().join("myid"), content).unwrap();
+        let message = load(directory.path(), &text).unwrap_err().to_string();
+        assert!(message.contains(expected) && message.contains("write the N"), "{message}");
+    }
+}
+
+#[test]
+fn myid_may_have_any_encoding_and_line_ending() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("myid");
+    let contents: [&[u8]; 7] =
+        [b"2", b"2\n", b" 2 \r\n", b"\xef\xbb\xbf2\r\n", b"\xff\xfe2\0\r\0\n\0", b"2\n\n", b"02"];
+    for content in contents {
+        std::fs::write(&path, content).unwrap();
+        assert_eq!(read_my_id(&path).unwrap(), Some(ServerId(2)), "{content:?}");
+    }
+    std::fs::write(&path, "0").unwrap();
+    assert_eq!(read_my_id(&path).unwrap(), Some(ServerId(0)));
+}
+
+#[test]
+fn errors_in_the_dynamic_file_name_its_lines() {
+    let directory = tempfile::tempdir().unwrap();
+    let dynamic = directory.path().join("zoo.cfg.dynamic.100000000");
+    let path = directory.path().display();
+    let text =
+        format!("dataDir={path}\nclientPort=2181\ndynamicConfigFile={}\n", dynamic.display());
+    let message = load(directory.path(), &text).unwrap_err().to_string();
+    assert!(message.contains("zoo.cfg:3: dynamicConfigFile="), "{message}");
+    std::fs::write(&dynamic, "server.1=h:1:2:participant;2181\nversion=100000000\n").unwrap();
+    let LoadedConfig { config, warnings } = load(directory.path(), &text).unwrap();
+    assert_eq!((config.members.len(), warnings.len()), (1, 0), "{warnings:?}");
+    std::fs::write(&dynamic, "\nserver.1=h:x:2\n").unwrap();
+    let message = load(directory.path(), &text).unwrap_err().to_string();
+    assert!(message.starts_with(&format!("{}:2: ", dynamic.display())), "{message}");
+}
+
+#[test]
+fn a_missing_configuration_file_is_named() {
+    let message = ServerConfig::load(Path::new("/nonexistent/zoo.cfg")).unwrap_err();
+    assert!(message.to_string().contains("/nonexistent/zoo.cfg: "), "{message}");
+}

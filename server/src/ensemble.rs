@@ -1,0 +1,28 @@
+//! Runs a member of an ensemble: one thread drives [`Zab`](znodefs_core::zab::Zab) and the
+//! [`Replica`](crate::replica::Replica), and connects them to the links, the log and the snapshots.
+//!
+//! Contains neither the protocol (`znodefs_core::zab`), nor sockets (`link`), nor files
+//! (`persistence`). Start with `core`, the event loop, `driver`, which processes an event, and
+//! `effects`, which executes the protocol's effects.
+
+mod core;
+mod disk;
+mod driver;
+pub(crate) mod log_read;
+pub(crate) mod member_io;
+pub(crate) mod membership;
+mod message;
+mod read_only;
+mod recovery;
+pub(crate) mod snapshot_transfer;
+mod start;
+pub(crate) mod storage_backend;
+#[cfg(test)]
+mod tests;
+
+pub use driver::Driver;
+pub(crate) use start::start;
+pub use start::{RecoveredMember, assemble, recover, show_server_lines};
+
+/// The result of the core thread: a clean shutdown or a fatal error.
+pub(crate) type CoreResult = Result<(), String>;

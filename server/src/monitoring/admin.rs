@@ -1,0 +1,197 @@
+//! The admin server (ZooKeeper's AdminServer), enabled by `admin.enableServer=true`. Answers HTTP
+//! requests for `/live` and `/ready`, which are health checks, and for `/commands/NAME`, which
+//! `commands` and `snapshot` implement, and for `/metrics` from Prometheus, which may have a port
+//! of its own.
+
+mod authorisation;
+mod commands;
+mod snapshot;
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tracing::{debug, info, warn};
+
+use crate::base::newcomers::{InUse, Newcomers};
+use crate::monitoring::four_letter_word;
+use crate::shared::SharedState;
+use crate::shared::status::ReplicaRole;
+
+/// The timeout for the headers of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest number of connections without backups. An additional one replaces the oldest, so
+/// that health checks always succeed.
+const CONNECTIONS_MAX: usize = 64;
+/// The pause after a failure to accept a connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The content type of the text format of Prometheus.
+const METRICS_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+type Body = BoxBody<Bytes, io::Error>;
+
+/// The service offered on a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Offer {
+    Everything,
+    /// Only `/metrics`, since backups and commands are not for everyone who reads metrics.
+    Metrics,
+}
+
+struct Admin {
+    shared: Arc<SharedState>,
+    offer: Offer,
+    /// Allows one backup at a time, because each needs as much memory as the tree.
+    backups: Arc<Semaphore>,
+}
+
+/// Opens the port. The error contains the address.
+pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
+    TcpListener::bind(address).await.map_err(|error| (address, error))
+}
+
+/// Starts the server, which runs until the task is aborted.
+pub(crate) fn start(
+    listener: TcpListener,
+    offer: Offer,
+    shared: Arc<SharedState>,
+) -> JoinHandle<()> {
+    if let Ok(address) = listener.local_addr() {
+        match offer {
+            Offer::Everything => info!(
+                url = %format_args!("http://{address}/commands"), "admin server listening"
+            ),
+            Offer::Metrics => info!(
+                url = %format_args!("http://{address}/metrics"), "serving metrics"
+            ),
+        }
+    }
+    let admin = Arc::new(Admin { shared, offer, backups: Arc::new(Semaphore::new(1)) });
+    tokio::spawn(async move {
+        let mut newcomers = Newcomers::new(CONNECTIONS_MAX);
+        loop {
+            match listener.accept().await {
+                Ok((stream, peer)) => {
+                    let downloads = InUse::default();
+                    let serving = serve(Arc::clone(&admin), stream, peer, Arc::clone(&downloads));
+                    newcomers.add(tokio::spawn(serving).abort_handle(), downloads);
+                }
+                Err(error) => {
+                    warn!(%error, "cannot accept an HTTP connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    })
+}
+
+async fn serve(admin: Arc<Admin>, stream: TcpStream, peer: SocketAddr, downloads: InUse) {
+    let answer = service_fn(move |request| {
+        let (admin, downloads) = (Arc::clone(&admin), Arc::clone(&downloads));
+        async move { Ok::<_, Infallible>(admin.answer(request, peer, &downloads).await) }
+    });
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(REQUEST_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), answer)
+        .await;
+    if let Err(error) = served {
+        debug!(%peer, %error, "admin connection failed");
+    }
+}
+
+impl Admin {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        peer: SocketAddr,
+        downloads: &InUse,
+    ) -> Response<Body> {
+        let path = request.uri().path().trim_end_matches('/').to_string();
+        if !matches!(*request.method(), Method::GET | Method::HEAD) {
+            return failure(StatusCode::METHOD_NOT_ALLOWED, &path, "only GET is allowed");
+        }
+        match path.as_str() {
+            "/metrics" => {
+                whole(StatusCode::OK, METRICS_FORMAT, four_letter_word::prometheus(&self.shared))
+            }
+            path if self.offer == Offer::Metrics => {
+                failure(StatusCode::NOT_FOUND, path, "see /metrics")
+            }
+            "/live" => text(StatusCode::OK, "live\n"),
+            "/ready" => {
+                let status = self.shared.status.borrow().clone();
+                match (status.serving, status.waiting) {
+                    (true, _)
+                        if status.role == ReplicaRole::Leader
+                            && !self.shared.config.leader_serves =>
+                    {
+                        text(StatusCode::SERVICE_UNAVAILABLE, "not serving: leaderServes=no\n")
+                    }
+                    (true, _) => text(StatusCode::OK, "ready\n"),
+                    (false, Some(waiting)) => {
+                        text(StatusCode::SERVICE_UNAVAILABLE, &format!("not serving: {waiting}\n"))
+                    }
+                    (false, None) => text(StatusCode::SERVICE_UNAVAILABLE, "not serving\n"),
+                }
+            }
+            "" | "/commands" => json_response(StatusCode::OK, &commands::list()),
+            path => match path.strip_prefix("/commands/") {
+                Some("snapshot" | "snap") => {
+                    downloads.store(true, Relaxed);
+                    let backup =
+                        snapshot::answer(&self.shared, &self.backups, &request, peer).await;
+                    downloads.store(backup.status() == StatusCode::OK, Relaxed);
+                    backup
+                }
+                Some(name) => self.command(name).await,
+                None => failure(StatusCode::NOT_FOUND, path, "see /commands"),
+            },
+        }
+    }
+
+    async fn command(&self, name: &str) -> Response<Body> {
+        match commands::answer(name, &self.shared).await {
+            Some(Ok(value)) => json_response(StatusCode::OK, &value),
+            Some(Err(error)) => failure(StatusCode::SERVICE_UNAVAILABLE, name, &error),
+            None => failure(StatusCode::NOT_FOUND, name, "no such command: see /commands"),
+        }
+    }
+}
+
+fn whole(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
+    let body = Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed();
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn text(status: StatusCode, text: &str) -> Response<Body> {
+    whole(status, "text/plain; charset=utf-8", text.into())
+}
+
+fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
+    whole(status, "application/json", format!("{value:#}\n"))
+}
+
+fn failure(status: StatusCode, command: &str, error: &str) -> Response<Body> {
+    json_response(status, &json!({ "command": command, "error": error }))
+}

@@ -1,0 +1,535 @@
+//! The transaction log: appends batches, makes them durable, starts new segments and truncates.
+//! Only `thread` owns it; others read through a [`LogReader`].
+//!
+//! After a failed write or sync the log never retries, since the effect is unknown: it rejects
+//! further writes and the process has to exit. A full disk is the exception, because it is detected
+//! before a record counts.
+
+pub(crate) mod error;
+pub(crate) mod format;
+pub(crate) mod index;
+pub(crate) mod location;
+pub(crate) mod reader;
+mod recovery;
+pub(crate) mod thread;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tracing::warn;
+use znodefs::Zxid;
+
+use super::disk::{Disk, DiskError, DiskFile, remove_if_exists};
+use super::file_header::{EnsembleId, FileHeader, FileKind, HEADER_LENGTH};
+use error::LogError;
+use format::{PAYLOAD_LENGTH_MAX, RecordKind, RecordReader, Salt, may_follow, push_record};
+use index::{LogIndex, Segment, segment_name};
+use reader::LogReader;
+
+/// Allocation unit on a nearly full disk, in bytes.
+const SMALL_ALLOCATION_LENGTH: u64 = 256 << 10;
+
+/// Maximum capacity of the write buffer that is kept for reuse, in bytes.
+const BUFFER_LENGTH_KEPT_MAX: usize = 8 << 20;
+
+/// Maximum length of a batch in bytes: the distance of a record to its batch has 32 bits.
+const BATCH_LENGTH_MAX: usize = 1 << 30;
+
+#[derive(Clone, Copy, Debug)]
+pub struct TxnLogOptions {
+    pub ensemble_id: EnsembleId,
+    /// Generation of the history (see `storage`); segments of older generations are obsolete.
+    pub generation: u64,
+    /// Preallocated length of a segment in bytes (`preAllocSize`).
+    pub preallocate: u64,
+    /// Number of bytes to write as zeros after the records, so that `fdatasync` rarely has to
+    /// update the file's block map.
+    pub zero_ahead: u64,
+    /// Whether to sync (`forceSync`). Otherwise a crash of the machine loses acknowledged
+    /// transactions.
+    pub force_sync: bool,
+}
+
+impl TxnLogOptions {
+    pub fn new(ensemble_id: EnsembleId) -> TxnLogOptions {
+        TxnLogOptions {
+            ensemble_id,
+            generation: 0,
+            preallocate: 64 << 20,
+            zero_ahead: 256 << 10,
+            force_sync: true,
+        }
+    }
+}
+
+/// The log, open for appending.
+pub struct TxnLog {
+    disk: Arc<dyn Disk>,
+    options: TxnLogOptions,
+    salt: Salt,
+    index: LogIndex,
+    active: Option<ActiveSegment>,
+    /// Records of the next batch, not sealed yet.
+    pending: Vec<u8>,
+    /// The first transaction in `pending`.
+    pending_first: Option<Zxid>,
+    /// The last transaction, durable or pending.
+    last: Zxid,
+    poisoned: Option<String>,
+}
+
+/// The segment being written.
+pub(super) struct ActiveSegment {
+    pub(super) file: Box<dyn DiskFile>,
+    pub(super) name: String,
+    /// Position of the next record.
+    pub(super) end: u64,
+    pub(super) allocated: u64,
+    /// End of the space already written as zeros.
+    pub(super) zeroed: u64,
+    /// Whether the segment contains a transaction.
+    pub(super) has_records: bool,
+}
+
+impl TxnLog {
+    /// Opens the log in `disk`, and removes an interrupted write at its end. Checks the records of
+    /// the last segment only; those of earlier ones are checked when read.
+    pub fn open(disk: Arc<dyn Disk>, options: TxnLogOptions) -> Result<TxnLog, LogError> {
+        let found = recovery::recover(&*disk, &options)?;
+        let last = found.index.view().last;
+        let log = TxnLog {
+            disk,
+            salt: Salt::new(options.ensemble_id),
+            options,
+            index: found.index,
+            active: found.active,
+            pending: Vec::new(),
+            pending_first: None,
+            last,
+            poisoned: None,
+        };
+        Ok(log)
+    }
+
+    /// Returns the last transaction, durable or pending; for an empty log, the one before its
+    /// start.
+    pub fn last_zxid(&self) -> Zxid {
+        self.last
+    }
+
+    pub fn durable_zxid(&self) -> Zxid {
+        self.index.with(|index| index.last)
+    }
+
+    /// Returns the last transaction before the log; all later ones are in it.
+    pub fn base(&self) -> Zxid {
+        self.index.view().base()
+    }
+
+    /// Whether the log has no segments.
+    pub fn is_empty(&self) -> bool {
+        self.index.with(|index| index.segments.is_empty())
+    }
+
+    /// Returns the first transaction of the log, if any.
+    pub fn first_zxid(&self) -> Result<Option<Zxid>, LogError> {
+        self.reader().first_zxid()
+    }
+
+    /// Returns the length of the pending batch in bytes.
+    pub fn pending_length(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Creates a reader for other threads.
+    pub fn reader(&self) -> LogReader {
+        LogReader::new(self.disk.clone(), self.options.ensemble_id, self.index.clone())
+    }
+
+    /// Lets an empty log start after `zxid`, which a snapshot contains.
+    ///
+    /// # Panics
+    /// If the log is not empty.
+    pub fn start_after(&mut self, zxid: Zxid) {
+        assert!(self.is_empty() && self.pending.is_empty(), "the log is not empty");
+        self.index.with(|index| index.last = zxid);
+        self.last = zxid;
+    }
+
+    /// Appends a transaction to the pending batch.
+    pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), LogError> {
+        self.check_usable()?;
+        if !may_follow(self.last, zxid) {
+            return Err(LogError::OutOfOrder { last: self.last, zxid });
+        }
+        if payload.len() > PAYLOAD_LENGTH_MAX {
+            return Err(LogError::TooLong { zxid, length: payload.len() });
+        }
+        assert!(self.pending.len() <= BATCH_LENGTH_MAX, "the pending batch is too long");
+        push_record(&mut self.pending, zxid, RecordKind::Txn, payload);
+        self.pending_first.get_or_insert(zxid);
+        self.last = zxid;
+        Ok(())
+    }
+
+    /// Makes the pending batch durable with one write and one `fdatasync`, and returns the last
+    /// durable transaction.
+    ///
+    /// After [`LogError::DiskFull`] the batch is still pending: retry, or call
+    /// [`TxnLog::discard_pending`]. Any other error is fatal.
+    pub fn write_and_sync(&mut self) -> Result<Zxid, LogError> {
+        self.check_usable()?;
+        let Some(first) = self.pending_first else { return Ok(self.last) };
+        self.guarded(|log| {
+            log.reserve_space(first)?;
+            log.write_pending()
+        })?;
+        self.index.with(|index| index.last = self.last);
+        self.pending_first = None;
+        self.pending.clear();
+        if self.pending.capacity() > BUFFER_LENGTH_KEPT_MAX {
+            self.pending = Vec::new();
+        }
+        Ok(self.last)
+    }
+
+    /// Drops the pending batch.
+    pub fn discard_pending(&mut self) {
+        self.pending.clear();
+        self.pending_first = None;
+        self.last = self.durable_zxid();
+    }
+
+    /// Lets the next transaction start a new segment. Called for each snapshot, so that old
+    /// segments can be purged. The pending batch must be empty.
+    pub fn roll(&mut self) -> Result<(), LogError> {
+        self.check_usable()?;
+        assert!(self.pending.is_empty(), "a segment cannot end inside a batch");
+        self.end_segment();
+        Ok(())
+    }
+
+    /// Removes every transaction after `zxid`, newest first, and returns the last remaining one.
+    /// Snapshots newer than `zxid` must be removed *before*.
+    ///
+    /// [`LogError::NotReachingBack`] changes nothing; any other error is fatal.
+    pub fn truncate_to(&mut self, zxid: Zxid) -> Result<Zxid, LogError> {
+        self.check_usable()?;
+        self.discard_pending();
+        let base = self.base();
+        if zxid < base {
+            return Err(LogError::NotReachingBack { base, asked: zxid });
+        }
+        if zxid >= self.last {
+            return Ok(self.last);
+        }
+        self.guarded(|log| log.truncate_segments(zxid))?;
+        Ok(self.last)
+    }
+
+    /// Clears the log for the history that starts with a snapshot at `base`. The snapshot must be
+    /// durable and have the same generation; after a crash in between, the next start removes the
+    /// obsolete segments.
+    pub fn reset(&mut self, generation: u64, base: Zxid) -> Result<(), LogError> {
+        self.check_usable()?;
+        self.discard_pending();
+        self.active = None;
+        self.guarded(|log| {
+            let names = log.index.with(|index| {
+                index.last = base;
+                std::mem::take(&mut index.segments)
+            });
+            for segment in names.iter().rev() {
+                remove_if_exists(&*log.disk, &segment.name)?;
+            }
+            Ok(log.disk.sync_dir()?)
+        })?;
+        self.options.generation = generation;
+        self.last = base;
+        Ok(())
+    }
+
+    /// Marks a clean shutdown, so that later damage to the last records is detected, and frees
+    /// unused space. The pending batch must be empty.
+    pub fn close(mut self) -> Result<(), LogError> {
+        self.check_usable()?;
+        assert!(self.pending.is_empty(), "the pending batch is not empty");
+        let Some(active) = &mut self.active else { return Ok(()) };
+        if !active.has_records {
+            return Ok(());
+        }
+        let mut marker = Vec::new();
+        push_record(&mut marker, self.last, RecordKind::CleanShutdown, &[]);
+        self.salt.seal(&mut marker, active.end);
+        active.file.write_at(active.end, &marker)?;
+        active.file.set_length(active.end + marker.len() as u64)?;
+        active.file.sync_data()?;
+        Ok(())
+    }
+
+    fn check_usable(&self) -> Result<(), LogError> {
+        match &self.poisoned {
+            Some(reason) => Err(LogError::Poisoned(reason.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `act`, which changes the disk. After an unrecoverable error the log rejects further
+    /// writes.
+    fn guarded<T>(
+        &mut self,
+        act: impl FnOnce(&mut TxnLog) -> Result<T, LogError>,
+    ) -> Result<T, LogError> {
+        let result = act(self);
+        if let Err(error) = &result
+            && !error.is_recoverable()
+        {
+            self.poisoned = Some(error.to_string());
+        }
+        result
+    }
+
+    /// Ensures that the active segment has space for the batch, whose first transaction is `first`;
+    /// starts a new segment if necessary.
+    fn reserve_space(&mut self, first: Zxid) -> Result<(), LogError> {
+        let needed = self.pending.len() as u64;
+        if let Some(active) = &mut self.active {
+            if !active.has_records {
+                self.rename_empty(first)?;
+                return self.extend(needed);
+            }
+            if active.end + needed <= active.allocated {
+                return Ok(());
+            }
+            if active.end + needed <= self.options.preallocate {
+                return self.extend(needed);
+            }
+            self.end_segment();
+        }
+        self.start_segment(first, needed)
+    }
+
+    /// Reserves space in the active segment.
+    fn extend(&mut self, needed: u64) -> Result<(), LogError> {
+        let path = self.disk.path().to_owned();
+        let Some(active) = &mut self.active else { return Ok(()) };
+        let end = active.end + needed;
+        if end <= active.allocated {
+            return Ok(());
+        }
+        match allocate(&mut *active.file, end, self.options.preallocate) {
+            Ok(allocated) => {
+                active.allocated = allocated;
+                Ok(())
+            }
+            Err(error) => Err(unwritten(error, path, needed)),
+        }
+    }
+
+    /// Renames a segment emptied by a truncation after its new first transaction.
+    fn rename_empty(&mut self, first: Zxid) -> Result<(), LogError> {
+        let Some(active) = &mut self.active else { return Ok(()) };
+        let name = segment_name(first);
+        if active.name == name {
+            return Ok(());
+        }
+        if let Err(error) = self.disk.rename(&active.name, &name) {
+            let needed = self.pending.len() as u64;
+            return Err(unwritten(error, self.disk.path().to_owned(), needed));
+        }
+        self.index.with(|index| {
+            if let Some(segment) = index.segments.last_mut() {
+                segment.name.clone_from(&name);
+            }
+        });
+        active.name = name;
+        // Sync before writing records: after a crash, the old name could belong to another segment.
+        Ok(self.disk.sync_dir()?)
+    }
+
+    /// Creates a segment whose header is durable before the first record.
+    fn start_segment(&mut self, first: Zxid, needed: u64) -> Result<(), LogError> {
+        let previous = self.durable_zxid();
+        let name = segment_name(first);
+        let header = FileHeader {
+            kind: FileKind::Log,
+            flags: 0,
+            ensemble_id: self.options.ensemble_id,
+            generation: self.options.generation,
+            zxid: previous,
+        };
+        // Remove the file of an earlier attempt on a full disk.
+        if self.index.with(|index| index.segments.iter().all(|segment| segment.name != name)) {
+            remove_if_exists(&*self.disk, &name)
+                .map_err(|error| unwritten(error, self.disk.path().to_owned(), needed))?;
+        }
+        match create_segment(&*self.disk, &name, &header, needed, &self.options) {
+            Ok(active) => {
+                self.index.with(|index| {
+                    index.segments.push(Segment { name, previous });
+                    index.end = active.end;
+                });
+                self.active = Some(active);
+                Ok(())
+            }
+            Err(error) => {
+                let error = unwritten(error, self.disk.path().to_owned(), needed);
+                // If this fails, the next attempt removes the file.
+                if error.is_recoverable() {
+                    let _ = remove_if_exists(&*self.disk, &name);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Closes the active segment and frees its unused space.
+    fn end_segment(&mut self) {
+        if self.active.as_ref().is_some_and(|active| active.has_records)
+            && let Some(mut active) = self.active.take()
+        {
+            // Zeros after the last record are harmless.
+            if let Err(error) = active.file.set_length(active.end) {
+                warn!(%error, "cannot free the unused space of a log segment");
+            }
+        }
+    }
+
+    fn write_pending(&mut self) -> Result<(), LogError> {
+        let path = self.disk.path().to_owned();
+        let Some(active) = &mut self.active else { return Ok(()) };
+        let length = self.pending.len();
+        self.salt.seal(&mut self.pending, active.end);
+        let end = active.end + length as u64;
+        if self.options.zero_ahead > 0 && end > active.zeroed {
+            let zeroed = (end + self.options.zero_ahead).min(active.allocated).max(end);
+            self.pending.resize(length + (zeroed - end) as usize, 0);
+            active.zeroed = zeroed;
+        }
+        let written = active.file.write_at(active.end, &self.pending);
+        self.pending.truncate(length);
+        match written {
+            Ok(()) => {}
+            Err(error) if error.is_full() => {
+                // The preallocation was not effective. Remove the partial batch durably before
+                // writing anything else there.
+                active.file.set_length(active.end)?;
+                active.file.sync_data()?;
+                active.allocated = active.end;
+                active.zeroed = active.end;
+                return Err(unwritten(error, path, length as u64));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        if self.options.force_sync {
+            active.file.sync_data()?;
+        }
+        active.end = end;
+        active.has_records = true;
+        self.index.with(|index| index.end = end);
+        Ok(())
+    }
+
+    fn truncate_segments(&mut self, zxid: Zxid) -> Result<(), LogError> {
+        self.active = None;
+        loop {
+            let obsolete = self.index.with(|index| {
+                // Keep the oldest segment, even empty: it records the start of the log.
+                let last = index.segments.last().filter(|last| last.previous >= zxid)?;
+                (index.segments.len() > 1).then(|| last.clone())
+            });
+            let Some(segment) = obsolete else { break };
+            self.disk.remove(&segment.name)?;
+            // Sync after each removal, so that a crash leaves no gap.
+            self.disk.sync_dir()?;
+            self.index.with(|index| {
+                index.segments.pop();
+                index.last = segment.previous;
+            });
+        }
+        let view = self.index.view();
+        let Some(segment) = view.segments.last() else { return Ok(()) };
+        let (active, last) = truncate_segment(&*self.disk, self.salt, segment, view.last, zxid)?;
+        self.index.with(|index| {
+            index.last = last;
+            index.end = active.end;
+        });
+        self.last = last;
+        self.active = Some(active);
+        Ok(())
+    }
+}
+
+/// Converts a disk error that occurred before the batch was written.
+fn unwritten(error: DiskError, path: PathBuf, needed: u64) -> LogError {
+    match error.is_full() {
+        true => LogError::DiskFull { path, needed, reason: error.source.to_string() },
+        false => error.into(),
+    }
+}
+
+/// Preallocates `wanted` bytes or, on a nearly full disk, only up to `end`. Returns the length of
+/// the file.
+fn allocate(file: &mut dyn DiskFile, end: u64, wanted: u64) -> Result<u64, DiskError> {
+    match file.preallocate(wanted.max(end)) {
+        Ok(()) => Ok(wanted.max(end)),
+        Err(error) if error.is_full() => {
+            let small = end.next_multiple_of(SMALL_ALLOCATION_LENGTH).min(wanted.max(end));
+            // The failed call may have allocated a part.
+            file.preallocate(small)?;
+            Ok(small)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn create_segment(
+    disk: &dyn Disk,
+    name: &str,
+    header: &FileHeader,
+    needed: u64,
+    options: &TxnLogOptions,
+) -> Result<ActiveSegment, DiskError> {
+    let mut file = disk.create_new(name)?;
+    let end = HEADER_LENGTH as u64;
+    let allocated = allocate(&mut *file, end + needed, options.preallocate)?;
+    file.write_at(0, &header.encode())?;
+    if options.force_sync {
+        file.sync_data()?;
+        disk.sync_dir()?;
+    }
+    let name = name.to_owned();
+    Ok(ActiveSegment { file, name, end, allocated, zeroed: end, has_records: false })
+}
+
+/// Truncates a segment after the last transaction up to `zxid`; returns the segment and that
+/// transaction. `segment_last` is the segment's last transaction.
+fn truncate_segment(
+    disk: &dyn Disk,
+    salt: Salt,
+    segment: &Segment,
+    segment_last: Zxid,
+    zxid: Zxid,
+) -> Result<(ActiveSegment, Zxid), LogError> {
+    let file = disk.open(&segment.name)?;
+    let limit = file.length()?;
+    let mut reader = RecordReader::new(file, salt, limit);
+    let (mut end, mut last) = (HEADER_LENGTH as u64, segment.previous);
+    while last < segment_last {
+        let offset = reader.offset();
+        let Some(record) = reader.step()? else {
+            let reason = format!("invalid record: transactions after {last} are missing");
+            return Err(LogError::Damaged { file: disk.path_of(&segment.name), offset, reason });
+        };
+        if record.zxid > zxid {
+            break;
+        }
+        (end, last) = (record.end(), record.zxid);
+    }
+    let mut file = reader.into_file();
+    file.set_length(end)?;
+    file.sync_data()?;
+    let has_records = end > HEADER_LENGTH as u64;
+    let name = segment.name.clone();
+    Ok((ActiveSegment { file, name, end, allocated: end, zeroed: end, has_records }, last))
+}

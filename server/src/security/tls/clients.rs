@@ -1,0 +1,138 @@
+//! TLS for clients: the configuration of the ports, and the identity in a client's certificate.
+//! `net` performs the handshakes.
+
+use std::sync::Arc;
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{
+    NoClientAuth, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, Error, RootCertStore, ServerConfig, ServerConnection};
+use tracing::warn;
+use znodefs::tls::store::{self, TlsError};
+use znodefs::tls::{StoreFile, describe_own, errors};
+
+use super::subject::subject_of;
+use super::version_one::{AnyVersionVerifier, VersionOne, certified_key};
+use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
+use crate::security::reload::{Reloaded, Watched};
+
+pub struct ClientPortTls(Arc<Reloaded<Arc<ServerConfig>>>);
+
+impl ClientPortTls {
+    /// Loads the files, and watches them if configured. Must be called inside a tokio runtime.
+    pub fn load(config: &ClientTlsConfig) -> Result<ClientPortTls, TlsError> {
+        let trust_store = trust_store(config);
+        let watched = config.reload.then(|| Watched {
+            paths: [Some(&config.key_store), trust_store]
+                .into_iter()
+                .flatten()
+                .map(|file| file.path.clone())
+                .collect(),
+            what: "certificates",
+            setting: "client.certReload",
+        });
+        let config = config.clone();
+        Reloaded::new(watched, move || server_config(&config).map(Arc::new)).map(ClientPortTls)
+    }
+
+    /// Creates the state of a new connection.
+    pub fn accept(&self) -> Result<ServerConnection, Error> {
+        ServerConnection::new(Arc::clone(&self.0.current()))
+    }
+}
+
+fn trust_store(config: &ClientTlsConfig) -> Option<&StoreFile> {
+    match &config.client_auth {
+        ClientAuth::Off => None,
+        ClientAuth::Optional(file) | ClientAuth::Required(file) => Some(file),
+    }
+}
+
+fn server_config(config: &ClientTlsConfig) -> Result<ServerConfig, TlsError> {
+    let provider = config.protocols.provider();
+    let failed = |error: Error| TlsError::new(&config.key_store, describe_own(&error));
+    let verifier: Arc<dyn ClientCertVerifier> = match trust_store(config) {
+        None => Arc::new(NoClientAuth),
+        Some(file) => {
+            let roots = Arc::new(store::authorities(file)?);
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+            let builder = match config.client_auth {
+                ClientAuth::Optional(_) => builder.allow_unauthenticated(),
+                _ => builder,
+            };
+            let others = builder
+                .build()
+                .map_err(|error| TlsError::new(file, format!("invalid trust store: {error}")))?;
+            let algorithms = provider.signature_verification_algorithms;
+            Arc::new(AnyVersionVerifier { others, roots, algorithms })
+        }
+    };
+    let credentials = store::credentials(&config.key_store)?;
+    warn_of_expiry(&config.key_store, &credentials.chain);
+    let key = certified_key(credentials, &provider).map_err(failed)?;
+    let mut server = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(config.protocols.versions())
+        .map_err(failed)?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    // Every connection must show a certificate that is still valid.
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Ok(server)
+}
+
+/// Warns if clients will reject this replica's certificate. It starts anyway, since the ensemble
+/// may need its vote.
+fn warn_of_expiry(key_store: &StoreFile, chain: &[CertificateDer<'_>]) {
+    let Some(own) = chain.first() else { return };
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let (roots, now) = (RootCertStore::empty(), UnixTime::now());
+    // Checks the validity before it looks for an authority.
+    let checked = match VersionOne::parse(own) {
+        Some(own) => own.verify(&roots, now, &algorithms),
+        None => ParsedCertificate::try_from(own).and_then(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], now, algorithms.all)
+        }),
+    };
+    let Err(Error::InvalidCertificate(error)) = checked else { return };
+    if !errors::is_unknown_authority(&error) {
+        let reason = errors::describe_certificate("replica", &error);
+        warn!("{}={}: {reason}", key_store.named_by, key_store.path.display());
+    }
+}
+
+/// Returns the subject of a verified certificate, which is the client's identity; `None` without
+/// one.
+pub(crate) fn identity(certificate: &CertificateDer<'_>) -> Option<String> {
+    subject_of(certificate).filter(|subject| !subject.is_empty())
+}
+
+/// Describes a failed handshake with a client; `None` if TLS did not cause it.
+pub(crate) fn describe(error: &std::io::Error) -> Option<String> {
+    Some(match errors::of(error)? {
+        Error::NoCertificatesPresented => {
+            "the client sent no certificate (ssl.clientAuth=none would admit it)".into()
+        }
+        Error::InvalidCertificate(error) => describe_certificate(error),
+        Error::AlertReceived(alert) => {
+            format!("the client rejected this replica's certificate or TLS version: {alert:?}")
+        }
+        Error::InvalidMessage(_) => {
+            "the client does not use TLS; it must use TLS here, or clientPort".into()
+        }
+        other => other.to_string(),
+    })
+}
+
+fn describe_certificate(error: &CertificateError) -> String {
+    let reason = errors::describe_certificate("client", error);
+    match errors::is_unknown_authority(error) {
+        true => format!("{reason} (ssl.trustStore.location)"),
+        false => reason,
+    }
+}

@@ -1,0 +1,133 @@
+//! The state shared by all threads and tasks of a running replica: the tree, the connections,
+//! limits, counters, the audit log, and the core thread's mailbox with its events.
+//!
+//! A type belongs here if at least two of `net`, `replica`, `ensemble` and `monitoring` use it.
+
+pub(crate) mod audit;
+pub(crate) mod connection;
+pub(crate) mod core_event;
+pub(crate) mod database;
+pub(crate) mod limits;
+pub(crate) mod listeners;
+pub(crate) mod metrics;
+pub(crate) mod registry;
+pub(crate) mod status;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::task::TaskTracker;
+use tracing::warn;
+use znodefs_core::authentication::FailedAttempts;
+
+use crate::base::clock::Clock;
+use crate::base::complaints::Complaints;
+use crate::base::mailbox::Mailbox;
+use crate::config::ServerConfig;
+use crate::security::sasl::ReloadedUsers;
+use crate::security::tls::clients::ClientPortTls;
+use audit::AuditLog;
+use core_event::CoreEvent;
+use database::Database;
+use limits::Limits;
+use listeners::Listeners;
+use metrics::Metrics;
+use registry::ConnectionRegistry;
+use status::ReplicaStatus;
+
+/// ZooKeeper's initial trace mask: client requests, server packets, sessions and warnings.
+const DEFAULT_TRACE_MASK: i64 = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8;
+
+/// The state shared by all parts of a running replica.
+pub struct SharedState {
+    pub config: ServerConfig,
+    /// The replicated state.
+    pub database: Arc<Database>,
+    pub connections: ConnectionRegistry,
+    /// Counts the connections that may still have replies to send.
+    pub connection_tasks: TaskTracker,
+    /// Limits the number of client sockets. A closed connection keeps its permit until the client
+    /// has received the last bytes.
+    pub client_sockets: Arc<Semaphore>,
+    /// The ports on which clients are accepted.
+    pub listeners: Listeners,
+    /// TLS for clients; `None` without it.
+    pub client_tls: Option<ClientPortTls>,
+    /// The limits that all clients share.
+    pub limits: Arc<Limits>,
+    pub metrics: Arc<Metrics>,
+    /// The users who may log in with SASL; `None` without SASL.
+    pub sasl: Option<ReloadedUsers>,
+    /// The audit log; `None` without it.
+    pub audit: Option<Arc<AuditLog>>,
+    /// The directory of the snapshots, once the replica has data.
+    pub snapshots: OnceLock<PathBuf>,
+    /// Counts wrong passwords.
+    pub failed_attempts: FailedAttempts,
+    pub clock: Arc<dyn Clock>,
+    pub mailbox: Mailbox<CoreEvent>,
+    /// The state that the core thread last published.
+    pub status: watch::Sender<ReplicaStatus>,
+    complaints: Mutex<Complaints>,
+    /// The trace mask that `stmk` sets and `gtmk` returns. It does not affect the log.
+    pub trace_mask: AtomicI64,
+    /// Monotonic time of the start in milliseconds.
+    pub started_ms: u64,
+}
+
+impl SharedState {
+    /// Creates the state at startup.
+    pub fn new(
+        config: ServerConfig,
+        database: Arc<Database>,
+        clock: Arc<dyn Clock>,
+    ) -> SharedState {
+        let (per_address_max, total_max) =
+            (config.connections_per_address_max, config.connections_max);
+        let metrics = Arc::new(Metrics::default());
+        let limits = Arc::new(Limits::new(config.limits.clone(), Arc::clone(&metrics)));
+        database.watches.lock().limit_per_address(config.limits.watches_per_address);
+        SharedState {
+            connections: ConnectionRegistry::new(per_address_max, total_max, Arc::clone(&limits)),
+            limits,
+            connection_tasks: TaskTracker::new(),
+            client_sockets: Arc::new(Semaphore::new(config.client_sockets_max)),
+            listeners: Listeners::default(),
+            client_tls: None,
+            database,
+            status: watch::Sender::new(ReplicaStatus::default()),
+            complaints: Mutex::default(),
+            trace_mask: AtomicI64::new(DEFAULT_TRACE_MASK),
+            metrics,
+            sasl: None,
+            snapshots: OnceLock::new(),
+            audit: None,
+            failed_attempts: FailedAttempts::default(),
+            mailbox: Mailbox::default(),
+            started_ms: clock.monotonic_ms(),
+            clock,
+            config,
+        }
+    }
+
+    /// Records a wrong password, which delays further attempts from the same address.
+    pub fn note_failed_authentication(&self, peer: IpAddr) {
+        self.failed_attempts.note(peer, self.clock.monotonic_ms());
+        self.metrics.auth_failures.add(1);
+    }
+
+    /// Logs a warning about a client; repeats it at most once per minute.
+    pub fn complain(&self, complaint: &str) {
+        let now = Duration::from_millis(self.clock.monotonic_ms());
+        match self.complaints.lock().record(complaint, now) {
+            None => {}
+            Some(0) => warn!("{complaint}"),
+            Some(suppressed) => warn!(suppressed, "{complaint}"),
+        }
+    }
+}

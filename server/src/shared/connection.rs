@@ -1,0 +1,654 @@
+//! The state of a client's connection, which its task ([`crate::net`]) shares with the core thread
+//! ([`crate::replica`]). It consists mainly of the [`Outbox`]: replies and events for the client,
+//! and its pending requests.
+//!
+//! The requests of a connection are answered in order. Its task answers reads directly, unless a
+//! write precedes them. In this case the read is queued, and the core answers it after the write.
+//!
+//! Lock order: tree, then watches, then one outbox; never two outboxes. No sockets.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use znodefs::wire::{Encode, ReplyHeader, put_frame};
+use znodefs::{ErrorCode, SessionId, Zxid};
+use znodefs_core::session_tracker::LastHeard;
+use znodefs_core::txn::Identity;
+
+use crate::shared::limits::{AddressBuffers, BufferShare, FREE_BUFFER_BYTES, Limits};
+use crate::shared::metrics::{LatencyMeter, Metrics, SentPackets};
+
+/// Identifies a connection in this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+/// The identities of a connection, shared with its requests.
+pub(crate) type Identities = Arc<[Identity]>;
+
+/// The number of unsent bytes above which no more requests of a client are read or answered.
+pub(crate) const OUTBOX_SOFT_LIMIT: usize = 1 << 20;
+
+/// The estimated size of the replies to queued requests above which no more requests are read. The
+/// reply to an applied write cannot wait until the client has read earlier replies.
+pub(crate) const PENDING_REPLY_BYTES_LIMIT: usize = 1 << 20;
+
+/// The number of unsent bytes of events above which the connection is closed.
+pub(crate) const OUTBOX_HARD_LIMIT: usize = 64 << 20;
+
+/// The smallest amount by which a connection's share of the buffer memory grows.
+const SHARE_STEP: usize = 256 << 10;
+
+/// The number of pending requests of a connection above which no more are read.
+pub(crate) const PENDING_COUNT_LIMIT: usize = 2048;
+
+/// The size of the pending requests of a connection above which no more are read.
+pub(crate) const PENDING_BYTES_LIMIT: usize = 4 << 20;
+
+/// An undecoded request.
+#[derive(Clone, Debug)]
+pub struct RawRequest {
+    /// The client's number for the request.
+    pub xid: i32,
+    /// The opcode, which may be unknown.
+    pub op_code: i32,
+    /// The record after the request header.
+    pub body: Bytes,
+    pub identities: Identities,
+    /// The monotonic time in microseconds at which it arrived.
+    pub received_us: u64,
+}
+
+#[derive(Debug)]
+pub enum UnansweredRequest {
+    /// A request that the core will answer.
+    Core {
+        /// The client's number for the request.
+        xid: i32,
+        op_code: i32,
+        /// The length of the record in bytes.
+        body_length: usize,
+    },
+    /// A request that can be answered from the tree once the preceding ones are answered.
+    Local {
+        request: RawRequest,
+        /// The estimated length of the reply in bytes.
+        reply_length: usize,
+    },
+}
+
+/// The state of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The ConnectRequest has not arrived or is not answered yet.
+    Connecting,
+    /// The connection has a session.
+    Established,
+    /// The socket will be closed after sending the contents of the outbox.
+    Closing,
+    Closed,
+}
+
+/// Counters of a connection, for the commands `stat` and `cons`.
+#[derive(Clone, Debug, Default)]
+pub struct ConnectionStats {
+    /// Number of requests received.
+    pub received: u64,
+    /// Number of replies and events sent.
+    pub sent: u64,
+    /// The opcode of the last answered request.
+    pub last_op_code: Option<i32>,
+    /// The client's number for the last answered request.
+    pub last_xid: i32,
+    /// The zxid of the last reply.
+    pub last_zxid: Zxid,
+    /// The monotonic time of the last reply in milliseconds.
+    pub last_reply_ms: u64,
+    pub last_latency_ms: u64,
+    /// The latencies of all requests.
+    pub latency: LatencyMeter,
+}
+
+/// The state behind the lock of a connection.
+#[derive(Debug)]
+pub struct Outbox {
+    /// Complete frames for the client.
+    pub buffer: BytesMut,
+    /// Unanswered requests, in order.
+    pub pending: VecDeque<UnansweredRequest>,
+    /// The size of the requests in `pending`.
+    pub pending_bytes: usize,
+    /// The estimated size of their replies.
+    pub pending_reply_bytes: usize,
+    /// The state of the connection.
+    pub phase: Phase,
+    /// The session, or 0 before the connection has one.
+    pub session_id: SessionId,
+    /// The session's timeout in milliseconds.
+    pub timeout_ms: u64,
+    /// Whether it is a local session in read-only mode.
+    pub read_only: bool,
+    /// Whether the client uses TLS.
+    pub uses_tls: bool,
+    pub identities: Identities,
+    /// Whether the connection is being closed because the client reads too slowly.
+    pub overflowed: bool,
+    pub stats: ConnectionStats,
+    /// Sent packets that are not included in the replica's counters yet.
+    uncounted: SentPackets,
+    wake_queued: bool,
+    /// The socket if other threads may write to it while [`is_idle`](Self::is_idle).
+    pub socket: Option<Arc<TcpStream>>,
+    /// Whether the connection's task only waits for requests.
+    pub is_idle: bool,
+    buffers: AddressBuffers,
+    /// Buffer memory beyond [`FREE_BUFFER_BYTES`].
+    share: Option<BufferShare>,
+    /// The number of bytes that the connection's task is sending.
+    sending_bytes: usize,
+    /// The number of bytes of events in `buffer`.
+    event_bytes: usize,
+    /// The size of an incomplete long listing.
+    listing_bytes: usize,
+}
+
+#[derive(Debug)]
+pub struct Connection {
+    pub id: ConnectionId,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The number of this address, set by [`at_address`](Self::at_address).
+    pub address_number: u32,
+    /// When it was accepted, in milliseconds since 1970.
+    pub established_ms: i64,
+    /// When the client last sent a request.
+    pub last_heard: LastHeard,
+    limits: Arc<Limits>,
+    outbox: Mutex<Outbox>,
+    wake: Notify,
+}
+
+impl Connection {
+    /// Creates the state for an accepted connection.
+    pub fn new(
+        id: ConnectionId,
+        peer: SocketAddr,
+        established_ms: i64,
+        now_ms: u64,
+        limits: Arc<Limits>,
+    ) -> Connection {
+        Connection {
+            id,
+            peer,
+            address_number: 0,
+            established_ms,
+            last_heard: LastHeard::at(now_ms),
+            outbox: Mutex::new(Outbox {
+                buffer: BytesMut::new(),
+                pending: VecDeque::new(),
+                pending_bytes: 0,
+                pending_reply_bytes: 0,
+                phase: Phase::Connecting,
+                session_id: SessionId(0),
+                timeout_ms: 0,
+                read_only: false,
+                uses_tls: false,
+                identities: Arc::new([]),
+                overflowed: false,
+                stats: ConnectionStats::default(),
+                uncounted: SentPackets::default(),
+                wake_queued: false,
+                socket: None,
+                is_idle: false,
+                buffers: limits.buffers.for_address(),
+                share: None,
+                sending_bytes: 0,
+                event_bytes: 0,
+                listing_bytes: 0,
+            }),
+            limits,
+            wake: Notify::new(),
+        }
+    }
+
+    /// Sets the number of the client's address and the buffer memory shared by its connections.
+    pub fn at_address(mut self, address_number: u32, buffers: AddressBuffers) -> Connection {
+        self.address_number = address_number;
+        self.outbox.get_mut().buffers = buffers;
+        self
+    }
+
+    /// Returns the limits shared by all connections.
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub fn outbox(&self) -> MutexGuard<'_, Outbox> {
+        self.outbox.lock()
+    }
+
+    /// Wakes the connection's task to check the outbox.
+    pub fn wake(&self) {
+        self.wake.notify_one();
+    }
+
+    /// Sends the contents of the outbox from the calling thread if the connection's task has
+    /// nothing to do, which saves waking it. Otherwise wakes it.
+    pub fn send(&self, metrics: &Metrics) {
+        match self.outbox().send_if_idle() {
+            Some(sent) => metrics.add_sent(&sent),
+            None => self.wake(),
+        }
+    }
+
+    /// Waits for a call to [`wake`](Self::wake), including an earlier one.
+    pub async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Closes the connection after sending the contents of its outbox.
+    pub fn close(&self) {
+        self.outbox().close();
+        self.wake();
+    }
+}
+
+impl Outbox {
+    /// Appends a reply. If `write` fails, the reply is a header with the error.
+    pub fn put_reply(
+        &mut self,
+        xid: i32,
+        zxid: Zxid,
+        write: impl FnOnce(&mut BytesMut) -> Result<(), ErrorCode>,
+    ) {
+        let Ok(()) = self.try_reply(xid, zxid, |out| Ok::<_, Infallible>(write(out)));
+    }
+
+    /// Like [`put_reply`](Self::put_reply), but appends nothing if `write` returns an outer error
+    /// because the reply must wait.
+    pub fn try_reply<E>(
+        &mut self,
+        xid: i32,
+        zxid: Zxid,
+        write: impl FnOnce(&mut BytesMut) -> Result<Result<(), ErrorCode>, E>,
+    ) -> Result<(), E> {
+        if !self.takes_output() {
+            return Ok(());
+        }
+        let end = self.buffer.len();
+        let mut written = Ok(());
+        put_frame(&mut self.buffer, |out| {
+            let start = out.len();
+            ReplyHeader { xid, zxid, error: 0 }.encode(out);
+            match write(out) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => {
+                    out.truncate(start);
+                    ReplyHeader { xid, zxid, error: error.code() }.encode(out);
+                }
+                Err(reason) => written = Err(reason),
+            }
+        });
+        match &written {
+            Ok(()) => self.note_sent(self.buffer.len() - end),
+            Err(_) => self.buffer.truncate(end),
+        }
+        written
+    }
+
+    /// Appends a frame in any phase of the connection.
+    pub fn put_frame(&mut self, write: impl FnOnce(&mut BytesMut)) {
+        let start = self.buffer.len();
+        put_frame(&mut self.buffer, write);
+        self.note_sent(self.buffer.len() - start);
+    }
+
+    fn note_sent(&mut self, frame_length: usize) {
+        self.stats.sent += 1;
+        self.uncounted.add(frame_length);
+    }
+
+    /// Appends a complete event frame. Closes the connection if too many events are unsent.
+    pub fn put_event(&mut self, frame: &[u8]) {
+        if !self.takes_output() {
+            return;
+        }
+        self.buffer.extend_from_slice(frame);
+        self.note_sent(frame.len());
+        self.event_bytes += frame.len();
+        let has_memory = self.event_bytes <= OUTBOX_SOFT_LIMIT || self.make_room(0).is_ok();
+        if !has_memory || self.event_bytes > OUTBOX_HARD_LIMIT {
+            self.overflowed = true;
+            self.buffer = BytesMut::new();
+            self.close();
+        }
+    }
+
+    /// Returns the memory used by unanswered requests and unsent replies.
+    fn held_bytes(&self) -> usize {
+        self.buffer.len() + self.sending_bytes + self.pending_bytes + self.listing_bytes
+    }
+
+    /// Reserves memory for a long listing. Returns false if there is not enough.
+    pub fn reserve_listing(&mut self, bytes: usize) -> bool {
+        self.listing_bytes = 0;
+        let is_reserved = self.make_room(bytes).is_ok();
+        self.listing_bytes = if is_reserved { bytes } else { 0 };
+        is_reserved
+    }
+
+    /// Appends a complete frame with a long listing, without copying it if the outbox is empty.
+    pub fn put_listing(&mut self, frame: BytesMut) {
+        self.listing_bytes = 0;
+        self.note_sent(frame.len());
+        if self.buffer.is_empty() {
+            self.buffer = frame;
+        } else {
+            self.buffer.extend_from_slice(&frame);
+        }
+    }
+
+    /// Returns the number of bytes that can be added without calling
+    /// [`make_room`](Self::make_room).
+    pub fn room(&self) -> usize {
+        let share = self.share.as_ref().map_or(0, |share| self.buffers.bytes_of(share));
+        share.saturating_add(FREE_BUFFER_BYTES).saturating_sub(self.held_bytes())
+    }
+
+    /// Reserves `bytes` of the memory shared by all connections. If there is not enough, returns
+    /// the number of units to wait for.
+    pub fn make_room(&mut self, bytes: usize) -> Result<(), u32> {
+        let buffers = &self.buffers;
+        let owned = self.share.as_ref().map_or(0, BufferShare::units);
+        let missing = |bytes: usize| {
+            let wanted = self.held_bytes().saturating_add(bytes).saturating_sub(FREE_BUFFER_BYTES);
+            buffers.units_for(wanted).saturating_sub(owned)
+        };
+        if missing(bytes) == 0 {
+            return Ok(());
+        }
+        let taken = buffers.try_take(missing(bytes.max(SHARE_STEP)));
+        match taken.or_else(|| buffers.try_take(missing(bytes))) {
+            Some(share) => {
+                self.add_share(share);
+                Ok(())
+            }
+            None => Err(missing(bytes)),
+        }
+    }
+
+    /// Waits for buffer memory.
+    pub fn await_memory(
+        &self,
+        units: u32,
+    ) -> impl Future<Output = Option<BufferShare>> + Send + 'static {
+        self.buffers.take(units)
+    }
+
+    /// Adds buffer memory obtained by [`await_memory`](Self::await_memory).
+    pub fn add_share(&mut self, more: BufferShare) {
+        match &mut self.share {
+            Some(share) => share.merge(more),
+            None => self.share = Some(more),
+        }
+    }
+
+    pub fn return_unused_memory(&mut self) {
+        if self.share.is_some() {
+            let needed = self.held_bytes().saturating_sub(FREE_BUFFER_BYTES);
+            self.buffers.shrink(&mut self.share, needed);
+        }
+    }
+
+    /// Discards all data after the client has disconnected.
+    pub fn discard(&mut self) {
+        self.close();
+        self.phase = Phase::Closed;
+        self.socket = None;
+        self.buffer = BytesMut::new();
+        self.share = None;
+    }
+
+    /// Updates the counters for an answered request.
+    pub fn note_answered(&mut self, xid: i32, op_code: i32, zxid: Zxid, latency_ms: u64, now: u64) {
+        let stats = &mut self.stats;
+        stats.last_op_code = Some(op_code);
+        stats.last_xid = xid;
+        stats.last_zxid = zxid;
+        stats.last_reply_ms = now;
+        stats.last_latency_ms = latency_ms;
+        stats.latency.add(latency_ms, 1);
+    }
+
+    pub fn push_pending(&mut self, pending: UnansweredRequest) {
+        match &pending {
+            UnansweredRequest::Core { body_length, .. } => self.pending_bytes += body_length,
+            UnansweredRequest::Local { request, reply_length } => {
+                self.pending_bytes += request.body.len();
+                self.pending_reply_bytes += reply_length;
+            }
+        }
+        self.pending.push_back(pending);
+    }
+
+    /// Takes the next request and the estimated length of its reply, if it can be answered from the
+    /// tree.
+    pub fn pop_local(&mut self) -> Option<(RawRequest, usize)> {
+        if !self.front_is_local() {
+            return None;
+        }
+        match self.pending.pop_front() {
+            Some(UnansweredRequest::Local { request, reply_length }) => {
+                self.pending_bytes -= request.body.len();
+                self.pending_reply_bytes -= reply_length;
+                Some((request, reply_length))
+            }
+            _ => None,
+        }
+    }
+
+    /// Puts a request from [`pop_local`](Self::pop_local) back.
+    pub fn put_back_local(&mut self, request: RawRequest, reply_length: usize) {
+        self.pending_bytes += request.body.len();
+        self.pending_reply_bytes += reply_length;
+        self.pending.push_front(UnansweredRequest::Local { request, reply_length });
+    }
+
+    /// Removes the next request, which the core has answered.
+    pub fn pop_core(&mut self) {
+        if let Some(UnansweredRequest::Core { body_length, .. }) = self.pending.front() {
+            self.pending_bytes -= body_length;
+            self.pending.pop_front();
+        }
+    }
+
+    /// Returns the next request and the estimated length of its reply, if it can be answered from
+    /// the tree.
+    pub fn front_local(&self) -> Option<(&RawRequest, usize)> {
+        match self.pending.front() {
+            Some(UnansweredRequest::Local { request, reply_length }) => {
+                Some((request, *reply_length))
+            }
+            _ => None,
+        }
+    }
+
+    /// Replaces the estimated length of the next request's reply.
+    pub fn set_reply_length(&mut self, length: usize) {
+        if let Some(UnansweredRequest::Local { reply_length, .. }) = self.pending.front_mut() {
+            let former = std::mem::replace(reply_length, length);
+            self.pending_reply_bytes = self.pending_reply_bytes - former + length;
+        }
+        self.listing_bytes = 0;
+    }
+
+    /// Returns whether the next request can be answered from the tree.
+    pub fn front_is_local(&self) -> bool {
+        matches!(self.pending.front(), Some(UnansweredRequest::Local { .. }))
+    }
+
+    /// Returns whether only the connection's task may answer the next request, because it takes
+    /// long or has a large reply.
+    pub fn front_is_large(&self) -> bool {
+        matches!(
+            self.pending.front(),
+            Some(UnansweredRequest::Local { reply_length, .. }) if *reply_length > FREE_BUFFER_BYTES
+        )
+    }
+
+    /// Returns whether there is space for further replies.
+    pub fn has_room(&self) -> bool {
+        self.buffer.len() < OUTBOX_SOFT_LIMIT
+    }
+
+    /// Returns whether further requests may be read.
+    pub fn takes_requests(&self) -> bool {
+        self.phase == Phase::Established
+            && self.has_room()
+            && self.pending.len() < PENDING_COUNT_LIMIT
+            && self.pending_bytes < PENDING_BYTES_LIMIT
+            && self.pending_reply_bytes < PENDING_REPLY_BYTES_LIMIT
+    }
+
+    /// Returns whether new output will be sent.
+    pub fn takes_output(&self) -> bool {
+        matches!(self.phase, Phase::Connecting | Phase::Established)
+    }
+
+    /// Closes the connection after sending the current output.
+    pub fn close(&mut self) {
+        if self.phase != Phase::Closed {
+            self.phase = Phase::Closing;
+            // Wakes the task again, because it may be waiting for a full socket.
+            self.wake_queued = false;
+            self.pending.clear();
+            self.pending_bytes = 0;
+            self.pending_reply_bytes = 0;
+        }
+    }
+
+    /// Returns true if the connection's task must be woken, which is only once until it checks the
+    /// outbox.
+    pub fn queue_wake(&mut self) -> bool {
+        !std::mem::replace(&mut self.wake_queued, true)
+    }
+
+    /// Writes the buffer to the socket. Returns `None` if the connection's task must be woken: it
+    /// has other work, or the socket does not accept everything.
+    fn send_if_idle(&mut self) -> Option<SentPackets> {
+        let is_idle = self.is_idle && self.sending_bytes == 0 && !self.front_is_local();
+        if !is_idle || self.phase != Phase::Established {
+            return None;
+        }
+        // The task will see an error too.
+        let count = self.socket.as_ref()?.try_write(&self.buffer).ok()?;
+        self.buffer.advance(count);
+        self.buffer.is_empty().then(|| self.take_output(&mut BytesMut::new()))
+    }
+
+    /// Swaps the output with `sent`, which must be empty. Returns the packets to add to the
+    /// replica's counters.
+    pub fn take_output(&mut self, sent: &mut BytesMut) -> SentPackets {
+        self.wake_queued = false;
+        std::mem::swap(&mut self.buffer, sent);
+        self.sending_bytes = sent.len();
+        self.event_bytes = 0;
+        self.return_unused_memory();
+        std::mem::take(&mut self.uncounted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connection() -> Connection {
+        Connection::new(ConnectionId(1), "127.0.0.1:1".parse().unwrap(), 0, 0, Arc::default())
+    }
+
+    fn local(xid: i32) -> UnansweredRequest {
+        let request = RawRequest {
+            xid,
+            op_code: 11,
+            body: Bytes::from_static(b"12345"),
+            identities: Arc::new([]),
+            received_us: 0,
+        };
+        UnansweredRequest::Local { request, reply_length: 7 }
+    }
+
+    #[test]
+    fn a_failed_reply_consists_only_of_a_header() {
+        let connection = connection();
+        let mut outbox = connection.outbox();
+        outbox.put_reply(5, Zxid(9), |out| {
+            out.extend_from_slice(b"half an answer");
+            Err(ErrorCode::NoNode)
+        });
+        let expected = [0, 0, 0, 16, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 9, 255, 255, 255, 155];
+        assert_eq!(&outbox.buffer[..], &expected);
+    }
+
+    #[test]
+    fn requests_wait_for_a_preceding_request_of_the_core() {
+        let connection = connection();
+        let mut outbox = connection.outbox();
+        outbox.push_pending(UnansweredRequest::Core { xid: 1, op_code: 5, body_length: 3 });
+        outbox.push_pending(local(2));
+        assert_eq!((outbox.pending_bytes, outbox.pending_reply_bytes), (8, 7));
+        assert!(outbox.pop_local().is_none());
+        outbox.pop_core();
+        assert_eq!(outbox.pop_local().unwrap().0.xid, 2);
+        assert_eq!((outbox.pending_bytes, outbox.pending_reply_bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_client_that_never_reads_uses_limited_memory() {
+        let connection = connection();
+        let frame = vec![0; 1 << 20];
+        for _ in 0..100 {
+            connection.outbox().put_event(&frame);
+        }
+        let outbox = connection.outbox();
+        assert!(outbox.overflowed && outbox.phase == Phase::Closing);
+        assert!(outbox.buffer.capacity() < 2 << 20);
+    }
+
+    #[test]
+    fn the_task_is_woken_once_until_it_checks_the_outbox() {
+        let connection = connection();
+        let mut outbox = connection.outbox();
+        assert!(outbox.queue_wake());
+        assert!(!outbox.queue_wake());
+        outbox.take_output(&mut BytesMut::new());
+        assert!(outbox.queue_wake());
+    }
+
+    #[tokio::test]
+    async fn other_threads_send_only_while_the_connections_task_is_idle() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let server = listener.accept().await.unwrap().0;
+        let (connection, metrics) = (connection(), Metrics::default());
+        {
+            let mut outbox = connection.outbox();
+            outbox.phase = Phase::Established;
+            outbox.socket = Some(Arc::new(server));
+            outbox.put_event(b"one");
+        }
+        connection.send(&metrics);
+        connection.woken().await;
+        assert_eq!(connection.outbox().buffer, b"one"[..], "the task sends it");
+        connection.outbox().is_idle = true;
+        connection.send(&metrics);
+        assert!(connection.outbox().buffer.is_empty());
+        client.readable().await.unwrap();
+        let mut received = [0; 8];
+        assert_eq!(client.try_read(&mut received).unwrap(), 3);
+    }
+}

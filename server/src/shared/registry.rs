@@ -1,0 +1,218 @@
+//! The table of all client connections, with limits on their number. New connections replace those
+//! that have not sent a ConnectRequest, so that idle ones cannot block the port. No I/O.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+
+use crate::shared::connection::{Connection, ConnectionId};
+use crate::shared::limits::{AddressBuffers, Buffers, Limits};
+use crate::shared::metrics::Limit;
+
+/// All client connections of a replica.
+#[derive(Debug)]
+pub struct ConnectionRegistry {
+    per_address_max: usize,
+    total_max: usize,
+    limits: Arc<Limits>,
+    state: Mutex<RegistryState>,
+}
+
+#[derive(Debug, Default)]
+struct RegistryState {
+    connections: HashMap<ConnectionId, Arc<Connection>>,
+    /// The connections without a ConnectRequest, oldest first.
+    waiting: BTreeMap<ConnectionId, Arc<Connection>>,
+    addresses: HashMap<IpAddr, Address>,
+    address_numbers: slab::Slab<()>,
+    last_id: u64,
+    stopped: bool,
+}
+
+/// The address of connected clients.
+#[derive(Debug)]
+struct Address {
+    number: u32,
+    connections: usize,
+    buffers: AddressBuffers,
+}
+
+/// The reason for rejecting a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// Too many connections from its address.
+    Address { limit: usize },
+    /// Too many connections.
+    Total { limit: usize },
+    /// The replica is shutting down.
+    Stopped,
+}
+
+impl ConnectionRegistry {
+    /// Creates an empty table. A maximum of 0 means no limit.
+    pub fn new(
+        per_address_max: usize,
+        total_max: usize,
+        limits: Arc<Limits>,
+    ) -> ConnectionRegistry {
+        ConnectionRegistry { per_address_max, total_max, limits, state: Mutex::default() }
+    }
+
+    /// Registers a new connection. If there are too many, it replaces the oldest one without a
+    /// ConnectRequest, or is rejected if there is none.
+    pub fn admit(
+        &self,
+        peer: SocketAddr,
+        wall_ms: i64,
+        now_ms: u64,
+    ) -> Result<Arc<Connection>, Refusal> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(Refusal::Stopped);
+        }
+        let is_full = |count: usize, max: usize| max != 0 && count >= max;
+        let at_address = state.addresses.get(&peer.ip()).map_or(0, |address| address.connections);
+        if is_full(at_address, self.per_address_max) && !self.replace(&mut state, Some(peer.ip())) {
+            return Err(Refusal::Address { limit: self.per_address_max });
+        }
+        if is_full(state.connections.len(), self.total_max) && !self.replace(&mut state, None) {
+            return Err(Refusal::Total { limit: self.total_max });
+        }
+        state.last_id += 1;
+        let id = ConnectionId(state.last_id);
+        let (number, buffers) = state.join_address(peer.ip(), &self.limits.buffers);
+        let connection = Connection::new(id, peer, wall_ms, now_ms, Arc::clone(&self.limits));
+        let connection = Arc::new(connection.at_address(number, buffers));
+        state.connections.insert(id, Arc::clone(&connection));
+        state.waiting.insert(id, Arc::clone(&connection));
+        Ok(connection)
+    }
+
+    /// Closes the oldest connection without a ConnectRequest. Returns whether it found one.
+    pub fn close_oldest_waiting(&self) -> bool {
+        self.replace(&mut self.state.lock(), None)
+    }
+
+    /// Closes the oldest connection without a ConnectRequest, optionally only from one address.
+    fn replace(&self, state: &mut RegistryState, address: Option<IpAddr>) -> bool {
+        let is_there = |connection: &&Arc<Connection>| {
+            address.is_none_or(|address| connection.peer.ip() == address)
+        };
+        let Some(oldest) = state.waiting.values().find(is_there).cloned() else { return false };
+        state.remove(&oldest);
+        oldest.close();
+        self.limits.reached(Limit::Handshakes);
+        true
+    }
+
+    /// Records that a connection has sent its ConnectRequest. Returns false if it was already
+    /// replaced.
+    pub fn has_asked(&self, connection: &Connection) -> bool {
+        self.state.lock().waiting.remove(&connection.id).is_some()
+    }
+
+    pub fn remove(&self, connection: &Connection) {
+        self.state.lock().remove(connection);
+    }
+
+    pub fn len(&self) -> usize {
+        self.state.lock().connections.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns all connections, oldest first.
+    pub fn all(&self) -> Vec<Arc<Connection>> {
+        let mut all: Vec<_> = self.state.lock().connections.values().cloned().collect();
+        all.sort_by_key(|connection| connection.id);
+        all
+    }
+
+    /// Stops accepting connections and returns the existing ones.
+    pub fn stop(&self) -> Vec<Arc<Connection>> {
+        self.state.lock().stopped = true;
+        self.all()
+    }
+}
+
+impl RegistryState {
+    /// Counts a connection from an address and returns the number and the buffers of the address.
+    fn join_address(&mut self, address: IpAddr, buffers: &Buffers) -> (u32, AddressBuffers) {
+        let address = self.addresses.entry(address).or_insert_with(|| {
+            let number = self.address_numbers.insert(()) as u32;
+            Address { number, connections: 0, buffers: buffers.for_address() }
+        });
+        address.connections += 1;
+        (address.number, address.buffers.clone())
+    }
+
+    fn remove(&mut self, connection: &Connection) {
+        self.waiting.remove(&connection.id);
+        if self.connections.remove(&connection.id).is_none() {
+            return;
+        }
+        let ip = connection.peer.ip();
+        if let Some(address) = self.addresses.get_mut(&ip) {
+            address.connections -= 1;
+            if address.connections == 0 {
+                self.address_numbers.remove(address.number as usize);
+                self.addresses.remove(&ip);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared::connection::Phase;
+
+    fn peer(ip: &str) -> SocketAddr {
+        SocketAddr::new(ip.parse().unwrap(), 5)
+    }
+
+    #[test]
+    fn limits_apply_per_address_and_in_total() {
+        let registry = ConnectionRegistry::new(2, 3, Arc::default());
+        let admit = |ip: &str| {
+            let admitted = registry.admit(peer(ip), 0, 0);
+            admitted.inspect(|connection| assert!(registry.has_asked(connection)))
+        };
+        let first = admit("127.0.0.1").unwrap();
+        admit("127.0.0.1").unwrap();
+        assert_eq!(admit("127.0.0.1").unwrap_err(), Refusal::Address { limit: 2 });
+        let other = admit("127.0.0.2").unwrap();
+        assert_ne!(other.address_number, first.address_number);
+        assert_eq!(admit("127.0.0.3").unwrap_err(), Refusal::Total { limit: 3 });
+        registry.remove(&other);
+        assert_eq!(admit("127.0.0.3").unwrap().address_number, other.address_number);
+        registry.remove(&first);
+        registry.remove(&first);
+        assert_eq!(admit("127.0.0.1").unwrap().address_number, first.address_number);
+        assert_eq!(registry.stop().len(), 3);
+        assert_eq!(admit("127.0.0.9").unwrap_err(), Refusal::Stopped);
+    }
+
+    #[test]
+    fn connections_without_a_connect_request_are_replaced() {
+        let registry = ConnectionRegistry::new(3, 4, Arc::default());
+        let served = registry.admit(peer("127.0.0.1"), 0, 0).unwrap();
+        registry.has_asked(&served);
+        let idle = [(); 2].map(|()| registry.admit(peer("127.0.0.1"), 0, 0).unwrap());
+        for _ in 0..100 {
+            registry.admit(peer("127.0.0.1"), 0, 0).unwrap();
+            registry.admit(peer("127.0.0.2"), 0, 0).unwrap();
+        }
+        assert_eq!(registry.len(), 4);
+        assert!(idle.iter().all(|idle| idle.outbox().phase == Phase::Closing));
+        assert!(!registry.has_asked(&idle[0]), "already replaced");
+        assert_eq!(served.outbox().phase, Phase::Connecting);
+        registry.remove(&idle[0]);
+        assert_eq!(registry.len(), 4);
+    }
+}

@@ -1,0 +1,60 @@
+//! Subcommands of `znoded` for inspection, backup and repair, one module for each. Most work on the
+//! files of a replica; `backup::download` and `restore::online` are clients of a running one. None
+//! starts a replica.
+//!
+//! They share `data_dir`, which reads and rebuilds the files of a replica, `zookeeper`, which knows
+//! those of Apache ZooKeeper, and `report`, which prints.
+
+pub(crate) mod backup;
+mod credentials;
+pub(crate) mod data_dir;
+mod error;
+mod export;
+mod import;
+mod inspect;
+mod recover;
+mod repair;
+mod report;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod zookeeper;
+
+use clap::Subcommand;
+
+pub(crate) use error::ToolError;
+#[cfg(feature = "harness")]
+pub use zookeeper::read_zookeeper_directory;
+
+/// A subcommand with its arguments.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Tool {
+    /// Show and check a dataDir, log file, snapshot or backup; read-only, also while the replica
+    /// runs
+    Inspect(inspect::InspectArguments),
+    /// Repair damaged files so that the replica starts again; shows first what would be lost
+    Repair(repair::RepairArguments),
+    /// Write a backup of a replica, running or not, to a file; also over the network
+    Backup(backup::BackupArguments),
+    /// Create a new ensemble from a backup, or restore it into a running one
+    Restore(restore::RestoreArguments),
+    /// Create a new ensemble from one replica after a permanent loss of quorum
+    Recover(recover::RecoverArguments),
+    /// Create a replica from the files of an Apache ZooKeeper server
+    Import(import::ImportArguments),
+    /// Write the files of an Apache ZooKeeper server from those of a replica
+    Export(export::ExportArguments),
+}
+
+pub(crate) fn run(tool: &Tool) -> Result<(), ToolError> {
+    match tool {
+        Tool::Inspect(arguments) => inspect::run(arguments),
+        Tool::Repair(arguments) => repair::run(arguments),
+        Tool::Backup(arguments) => backup::run(arguments),
+        Tool::Restore(arguments) => restore::run(arguments),
+        Tool::Recover(arguments) => recover::run(arguments),
+        Tool::Import(arguments) => import::run(arguments),
+        Tool::Export(arguments) => export::run(arguments),
+    }?;
+    report::end(matches!(tool, Tool::Repair(arguments) if !arguments.changes_files()))
+}

@@ -1,0 +1,260 @@
+//! Rebuilds the tree of a repair plan, finds the transactions that it loses, and writes new data
+//! directories.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use znodefs::{Epoch, SessionId, Zxid};
+use znodefs_core::codec;
+use znodefs_core::session_id::ImportedSessions;
+use znodefs_core::tree::{DataTree, SnapshotCursor};
+use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
+
+use super::location::LocationDisks;
+use super::log_scan;
+use super::plan::RepairPlan;
+use super::survey::{Survey, load_snapshot};
+use crate::persistence::disk::file::DIRECTORY_NAME;
+use crate::persistence::files::imported_sessions;
+use crate::persistence::{
+    Disk, EnsembleId, EpochFiles, FileDisk, ReplicaIdentity, SnapshotFiles, SnapshotWriter,
+};
+use crate::tools::error::ToolError;
+use crate::tools::report::describe;
+use crate::tools::report::timestamp;
+
+/// Approximate length of a snapshot's blocks in bytes.
+const BLOCK_LENGTH: usize = 256 << 10;
+
+/// Maximum number of reported paths of lost transactions.
+const PATHS_NAMED_MAX: usize = 20;
+
+/// Rebuilds the tree as of the plan's last transaction.
+pub(crate) fn rebuild(
+    survey: &Survey,
+    plan: &RepairPlan,
+    disks: &LocationDisks,
+) -> Result<DataTree, ToolError> {
+    let (mut last, mut tree) = match &plan.base {
+        None => (Zxid::ZERO, DataTree::new(0)),
+        Some(base) => {
+            let loaded = load_snapshot(&disks.data, &base.name, survey.ensemble_id());
+            let (info, tree) =
+                loaded.map_err(|error| ToolError::DataDirectory(error.to_string()))?;
+            (info.zxid, tree)
+        }
+    };
+    let mut failure = None;
+    each_txn(survey, plan, disks, |zxid, payload| {
+        if zxid <= last || zxid > plan.end || failure.is_some() {
+            return;
+        }
+        match codec::decode::<Txn>(payload) {
+            Ok(txn) => {
+                tree.apply(&txn, &mut |_| {});
+                last = zxid;
+            }
+            Err(error) => failure = Some(format!("cannot decode transaction {zxid}: {error}")),
+        }
+    })?;
+    match failure {
+        Some(reason) => Err(ToolError::DataDirectory(reason)),
+        None if last < plan.end => Err(ToolError::DataDirectory(format!(
+            "the log changed while being read: found transactions up to {last}, expected {}",
+            plan.end
+        ))),
+        None => Ok(tree),
+    }
+}
+
+/// Visits every valid transaction of the plan's history, also after damage, in file order.
+fn each_txn(
+    survey: &Survey,
+    plan: &RepairPlan,
+    disks: &LocationDisks,
+    mut visit: impl FnMut(Zxid, &[u8]),
+) -> Result<(), ToolError> {
+    for segment in &survey.segments {
+        let is_obsolete =
+            segment.whole_header().is_some_and(|header| header.generation != plan.generation);
+        if !is_obsolete {
+            let ensemble_id = survey.ensemble_id();
+            log_scan::scan(&*disks.log, &segment.name, ensemble_id, |scanned| {
+                visit(scanned.record.zxid, scanned.payload);
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Transactions after a plan's end, which a repair loses.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct LostTxns {
+    /// Those that can still be read.
+    pub readable: BTreeSet<Zxid>,
+    /// Some of the paths that they change.
+    pub paths: BTreeSet<String>,
+    /// Whether `paths` is incomplete.
+    pub has_more_paths: bool,
+}
+
+/// Finds the transactions that a repair would lose.
+pub(crate) fn lost(
+    survey: &Survey,
+    plan: &RepairPlan,
+    disks: &LocationDisks,
+) -> Result<LostTxns, ToolError> {
+    let mut lost = LostTxns::default();
+    each_txn(survey, plan, disks, |zxid, payload| {
+        if zxid <= plan.end || zxid > plan.newest_known || !lost.readable.insert(zxid) {
+            return;
+        }
+        let Ok(txn) = codec::decode::<Txn>(payload) else { return };
+        for path in describe::changed_paths(&txn) {
+            if lost.paths.len() < PATHS_NAMED_MAX || lost.paths.contains(path) {
+                lost.paths.insert(path.to_owned());
+            } else {
+                lost.has_more_paths = true;
+            }
+        }
+    })?;
+    Ok(lost)
+}
+
+/// Closes all sessions, deletes their ephemeral znodes and clears the list of members, in
+/// transactions of `epoch`. The members of the new ensemble come from its configuration files.
+/// Returns the numbers of sessions and ephemeral znodes.
+pub(crate) fn end_sessions(tree: &mut DataTree, epoch: Epoch) -> (usize, usize) {
+    let ephemerals_count = tree.ephemerals_count();
+    let mut sessions: BTreeSet<SessionId> = tree.sessions_with_ephemerals().collect();
+    sessions.extend(tree.sessions().map(|session| session.session_id));
+    let time_ms = timestamp::now_ms();
+    let mut zxid = Zxid::new(epoch, 0);
+    for &session_id in &sessions {
+        // An epoch has more zxids than sessions fit into memory.
+        zxid = zxid.next().unwrap_or(zxid);
+        let ephemerals = tree.ephemerals(session_id).collect();
+        let body = TxnBody::CloseSession { ephemerals };
+        let origin = TxnOrigin::default();
+        tree.apply(&Txn { zxid, session_id, xid: 0, origin, time_ms, body }, &mut |_| {});
+    }
+    let (session_id, origin) = (SessionId(0), TxnOrigin::default());
+    let zxid = zxid.max(tree.last_applied());
+    let body = TxnBody::Reconfig { members: String::new(), data: Bytes::new() };
+    tree.apply(&Txn { zxid, session_id, xid: 0, origin, time_ms, body }, &mut |_| {});
+    (sessions.len(), ephemerals_count)
+}
+
+/// Writes a tree into a snapshot.
+pub(crate) fn write_snapshot(mut writer: SnapshotWriter, tree: &DataTree) -> Result<(), ToolError> {
+    let mut cursor = SnapshotCursor::new(tree);
+    let mut block = Vec::with_capacity(BLOCK_LENGTH * 2);
+    loop {
+        block.clear();
+        let has_more = tree.snapshot_block(&mut cursor, BLOCK_LENGTH, &mut block);
+        writer.write_block(&block)?;
+        if !has_more {
+            break;
+        }
+    }
+    writer.finish(tree.last_applied())?;
+    Ok(())
+}
+
+/// The contents of a new data directory.
+pub(crate) struct NewDirectory<'a> {
+    pub data_dir: &'a Path,
+    pub identity: ReplicaIdentity,
+    /// Both acceptedEpoch and currentEpoch.
+    pub epoch: Epoch,
+    pub tree: &'a DataTree,
+    /// Sessions that Apache ZooKeeper created.
+    pub imported_sessions: Option<ImportedSessions>,
+}
+
+/// Installs a new data directory atomically. Returns the new path of the previous directory, if
+/// any, whose lock the caller must hold.
+pub(crate) fn install(new: &NewDirectory<'_>) -> Result<Option<PathBuf>, ToolError> {
+    let stamp = timestamp::for_names(timestamp::now_ms());
+    let staging = new.data_dir.join(format!("znodefs-new-{stamp}-{}", std::process::id()));
+    let installed = build(new, &staging).and_then(|disk| {
+        let replaced = swap(new.data_dir, &staging, &stamp);
+        drop(disk);
+        replaced
+    });
+    // On success it is empty.
+    let _ = std::fs::remove_dir_all(&staging);
+    installed
+}
+
+fn build(new: &NewDirectory<'_>, staging: &Path) -> Result<Arc<dyn Disk>, ToolError> {
+    let disk: Arc<dyn Disk> = Arc::new(FileDisk::create(staging)?);
+    let ensemble_id = new.identity.ensemble_id;
+    let snapshots = SnapshotFiles::new(Arc::clone(&disk), ensemble_id);
+    write_snapshot(snapshots.create_installed(new.tree.last_applied())?, new.tree)?;
+    let mut epochs = EpochFiles::open(Arc::clone(&disk), ensemble_id)?;
+    epochs.set_accepted(new.epoch)?;
+    epochs.set_current(new.epoch)?;
+    if let Some(sessions) = &new.imported_sessions {
+        imported_sessions::write(&*disk, ensemble_id, sessions)?;
+    }
+    // Last: no replica starts without it.
+    new.identity.write(&*disk)?;
+    give_to_owner_of(new.data_dir, disk.path())?;
+    Ok(disk)
+}
+
+fn swap(data_dir: &Path, staging: &Path, stamp: &str) -> Result<Option<PathBuf>, ToolError> {
+    let (current, new) = (data_dir.join(DIRECTORY_NAME), staging.join(DIRECTORY_NAME));
+    let aside = data_dir.join(format!("{DIRECTORY_NAME}.before-{stamp}"));
+    let failed = |error: io::Error| {
+        ToolError::DataDirectory(format!("cannot replace {}: {error}", current.display()))
+    };
+    let replaced = current.exists();
+    if replaced {
+        exchange(&new, &current).map_err(failed)?;
+        std::fs::rename(&new, &aside).map_err(failed)?;
+    } else {
+        std::fs::rename(&new, &current).map_err(failed)?;
+    }
+    std::fs::File::open(data_dir).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    Ok(replaced.then_some(aside))
+}
+
+/// Exchanges two directories atomically.
+fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+    use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+    Ok(renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?)
+}
+
+/// Gives `path` to the owner of `like` when running as root, since the replica may run as another
+/// user.
+pub(crate) fn give_to_owner_of(like: &Path, path: &Path) -> Result<(), ToolError> {
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let failed = |error: io::Error| {
+        ToolError::DataDirectory(format!("cannot change the owner of {}: {error}", path.display()))
+    };
+    let owner = std::fs::metadata(like).map_err(failed)?;
+    let give = |path: &Path| std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()));
+    give(path).map_err(failed)?;
+    if path.is_dir() {
+        for entry in std::fs::read_dir(path).map_err(failed)? {
+            give(&entry.map_err(failed)?.path()).map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Generates a random ensemble ID.
+pub(crate) fn new_ensemble_id() -> Result<EnsembleId, ToolError> {
+    let mut id = [0; 16];
+    getrandom::fill(&mut id)
+        .map_err(|error| ToolError::Failed(format!("cannot generate an ensemble ID: {error}")))?;
+    Ok(EnsembleId(id))
+}

@@ -1,0 +1,144 @@
+//! `znoded import`: creates a replica from the files of an Apache ZooKeeper server.
+//!
+//! The ID of the new ensemble follows from its contents. So members that are imported with the same
+//! state form one ensemble, and members with different states reject each other.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use sha2::{Digest, Sha256};
+use znodefs::Epoch;
+use znodefs_core::session_id::ImportedSessions;
+use znodefs_core::tree::DataTree;
+
+use super::zookeeper::digest;
+use super::zookeeper::directory::ServerFiles;
+use super::zookeeper::state::{self, RebuiltState};
+use crate::persistence::{EnsembleId, ReplicaIdentity};
+use crate::tools::data_dir::location::Location;
+use crate::tools::data_dir::state::{NewDirectory, give_to_owner_of, install};
+use crate::tools::data_dir::survey::TreeSize;
+use crate::tools::error::ToolError;
+use crate::tools::report::say;
+use crate::tools::report::timestamp;
+use crate::tools::restore::{create_target, lock_empty};
+
+/// How long the clients can continue their sessions after the import. Their timeouts count only
+/// while replicas run.
+const PASSWORDS_VALID_MS: i64 = 24 * 60 * 60 * 1000;
+
+/// Arguments of `znoded import`.
+#[derive(Debug, Args)]
+pub(crate) struct ImportArguments {
+    /// The dataDir or zoo.cfg of a stopped ZooKeeper server
+    #[arg(value_name = "DIR")]
+    path: PathBuf,
+
+    /// A dataDir without znodefs data, created if missing, or the zoo.cfg that names it; may be DIR
+    #[arg(value_name = "DATADIR")]
+    target: PathBuf,
+
+    /// The dataLogDir of the ZooKeeper server, if it has one
+    #[arg(long, value_name = "DIR")]
+    log_dir: Option<PathBuf>,
+
+    /// ID of the replica [default: that of the ZooKeeper server]
+    #[arg(long, value_name = "N")]
+    id: Option<u8>,
+
+    /// Import what precedes damaged or missing files, although later transactions are lost
+    #[arg(long)]
+    accept_damage: bool,
+}
+
+/// Runs `znoded import`.
+pub(crate) fn run(arguments: &ImportArguments) -> Result<(), ToolError> {
+    let files = ServerFiles::find(&arguments.path, arguments.log_dir.as_deref())?;
+    refuse_used(&files)?;
+    let location = create_target(&arguments.target)?;
+    // Held until the new directory is in place, so that no replica starts in between.
+    let locks = lock_empty(&location)?;
+    let RebuiltState { tree, replayed, is_verified, damage } =
+        state::rebuild(&files, arguments.accept_damage)?;
+    files.check_unchanged()?;
+    refuse_used(&files)?;
+    let replica_id = replica_id(arguments.id, &location, &files);
+    let ensemble_id = ensemble_id(&tree);
+    let epoch = files.epoch().max(tree.last_applied().epoch()).max(Epoch(1));
+    let identity = ReplicaIdentity { ensemble_id, replica_id };
+    let ids = tree.sessions().map(|session| session.session_id).collect();
+    let imported = ImportedSessions { ids, end_ms: timestamp::now_ms() + PASSWORDS_VALID_MS };
+    let new = NewDirectory {
+        data_dir: &location.data_dir,
+        identity,
+        epoch,
+        tree: &tree,
+        imported_sessions: Some(imported),
+    };
+    if let Some(replaced) = install(&new)? {
+        // It contained nothing but a lock file.
+        let _ = std::fs::remove_dir_all(replaced);
+    }
+    drop(locks);
+    write_my_id(&location.data_dir, replica_id)?;
+    damage.iter().for_each(|damage| say!("accepted: {damage}"));
+    let size = TreeSize::of(&tree);
+    let verified = if is_verified { ", verified with ZooKeeper's digest" } else { "" };
+    say!("read a snapshot and {replayed} later transactions");
+    say!(
+        "{}: {} znodes ({} ephemeral) and {} sessions as of transaction {}{verified}",
+        location.data_dir.display(),
+        size.znodes,
+        size.ephemerals,
+        size.sessions,
+        tree.last_applied(),
+    );
+    match replica_id {
+        0 => say!("created a standalone replica of ensemble {ensemble_id}"),
+        _ => say!(
+            "created replica {replica_id} of ensemble {ensemble_id}; start it when the import on the \
+             other members has printed the same ID"
+        ),
+    }
+    Ok(())
+}
+
+fn refuse_used(files: &ServerFiles) -> Result<(), ToolError> {
+    match files.user() {
+        None => Ok(()),
+        Some(process) => Err(ToolError::DataDirectory(format!(
+            "{} is in use by ZooKeeper, process {process}: stop the process first",
+            files.data_dir.display()
+        ))),
+    }
+}
+
+/// Returns the ID of the new replica. A ZooKeeper server without an ensemble may have an unused ID.
+fn replica_id(id: Option<u8>, location: &Location, files: &ServerFiles) -> u64 {
+    let own = files.my_id.filter(|_| files.current.is_some());
+    id.map(u64::from).or(location.replica_id).or(own).unwrap_or(0)
+}
+
+/// Derives the ID of an ensemble from its state.
+fn ensemble_id(tree: &DataTree) -> EnsembleId {
+    let mut hash = Sha256::new();
+    hash.update(b"imported from ZooKeeper");
+    hash.update(tree.last_applied().0.to_be_bytes());
+    hash.update(digest::of_tree(tree).to_be_bytes());
+    hash.update(tree.digest().to_be_bytes());
+    let mut id = [0; 16];
+    id.copy_from_slice(&hash.finalize()[..16]);
+    EnsembleId(id)
+}
+
+/// Writes the file `myid` of a member unless it exists.
+fn write_my_id(data_dir: &Path, replica_id: u64) -> Result<(), ToolError> {
+    let path = data_dir.join("myid");
+    if replica_id == 0 || path.exists() {
+        return Ok(());
+    }
+    std::fs::write(&path, format!("{replica_id}\n")).map_err(|error| {
+        ToolError::DataDirectory(format!("cannot write {}: {error}", path.display()))
+    })?;
+    give_to_owner_of(data_dir, &path)
+}

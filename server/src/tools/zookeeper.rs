@@ -1,0 +1,30 @@
+//! Reads and writes the data directories of Apache ZooKeeper: for `znoded import`, `export` and
+//! `inspect`. Never changes an existing file of ZooKeeper.
+//!
+//! `snapshot` and `log` know the formats, `directory` finds the files, `state` rebuilds the tree.
+
+pub(super) mod digest;
+pub(super) mod directory;
+pub(super) mod log;
+mod records;
+mod snappy;
+pub(super) mod snapshot;
+pub(super) mod state;
+pub(super) mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use znodefs_core::tree::DataTree;
+
+use super::error::ToolError;
+
+/// Returns the state of an Apache ZooKeeper server with this dataDir.
+pub fn read_zookeeper_directory(
+    data_dir: &Path,
+    accepts_damage: bool,
+) -> Result<DataTree, ToolError> {
+    let files = directory::ServerFiles::find(data_dir, None)?;
+    Ok(state::rebuild(&files, accepts_damage)?.tree)
+}
