@@ -1,11 +1,18 @@
-//! Opens and closes the session of a command, with the global options of the command line.
+//! Reaches the servers with the global options of the command line: opens and closes the session of
+//! a command, sends four-letter words, and explains why no server answers.
+
+mod four_letter_word;
+mod no_quorum;
+mod tls;
 
 use znodefs::client::{Client, ClientOptions, ConnectString, Error, Sink};
 use znodefs::tls::ClientTls;
 
 use super::GlobalOptions;
 use super::failure::Failure;
-use super::no_quorum;
+
+pub use four_letter_word::four_letter_word;
+pub use tls::TlsOptions;
 
 #[derive(Clone, Copy)]
 pub struct Connector<'a> {
@@ -68,4 +75,9 @@ pub async fn close(client: &Client) {
     if let Err(error) = client.close().await {
         tracing::info!(%error, "cannot close session");
     }
+}
+
+/// Removes the chroot, since the configuration is below the real root.
+pub fn without_chroot(servers: &ConnectString) -> ConnectString {
+    ConnectString { chroot: None, ..servers.clone() }
 }

@@ -9,13 +9,14 @@ use znodefs::tls::ClientTls;
 use znodefs::wire::membership::parse_line;
 use znodefs::{ErrorCode, Zxid};
 
-use super::config::{CONFIG_PATH, without_chroot};
-use super::connector::{self, Connector};
+use super::connector::{self, Connector, four_letter_word, without_chroot};
 use super::failure::print_message;
-use super::four_letter_word::four_letter_word;
 
 /// The key of a server's ID in `mntr`.
 const SERVER_ID: &str = "zk_server_id";
+
+/// The znode with the ensemble configuration.
+pub const CONFIG_PATH: &str = "/zookeeper/config";
 
 /// The servers of an ensemble, by address.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use znodefs::ErrorCode;
 use znodefs::client::Error;
 
-use super::output::printable;
+use super::output::{printable, shell_word};
 
 #[derive(Debug)]
 pub enum Failure {
@@ -96,6 +96,12 @@ pub fn print_message(message: &str) {
     // Goes through the log, which does not block: a stalled reader must not delay the renewal of a
     // lock.
     znodefs::program::log::message(format_args!("znode: {}", printable(message)));
+}
+
+/// Returns how to fix a missing znode.
+pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
+    (code == ErrorCode::NoNode)
+        .then(|| format!("use 'znode create {}' to create it", shell_word(path)))
 }
 
 /// Returns how to fix errors that have the same cause in every command.

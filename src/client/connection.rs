@@ -1,6 +1,10 @@
 //! The task that owns a client's connection: connects to servers, reads and writes the socket, and
 //! tells [`ClientSession`] the time. All decisions about requests, replies and watches are made
-//! there.
+//! there. The folder has what finds a server to connect to.
+
+mod dialer;
+mod host_list;
+mod quorum_search;
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -14,12 +18,11 @@ use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
+use self::dialer::{Attempts, Dialed, Dialer, describe};
+use self::host_list::HostList;
 use super::client_request::RequestBatch;
 use super::delivery::{Delivery, SessionState, Sink};
-use super::dialer::{Attempts, Dialed, Dialer, describe};
 use super::error::Error;
-use super::host_list::HostList;
-use super::quorum_search;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler};
 use super::{ClientOptions, ClientState, ConnectString};

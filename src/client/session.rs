@@ -2,8 +2,12 @@
 //! what survives a lost connection or an expired session.
 //!
 //! No I/O, clock or randomness: takes requests, received bytes and the time; produces bytes to
-//! send, replies and events. Times are durations since the client was created. `packet` handles the
-//! packets of an established connection; `connection` drives the state machine.
+//! send, replies and events. Times are durations since the client was created. The folder has the
+//! parts of the state machine; `connection` drives it.
+
+mod packet;
+mod sasl_login;
+mod watch_registry;
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -11,12 +15,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use self::sasl_login::SaslLogin;
+use self::watch_registry::WatchRegistry;
 use super::client_request::{ClientRequest, RequestBatch};
 use super::delivery::{Delivery, SessionState};
 use super::error::Error;
 use super::request_queue::Reply;
-use super::sasl_login::{self, SaslLogin};
-use super::watch::WatchRegistry;
 use super::{ClientOptions, ConnectString};
 use crate::wire::request::put_request;
 use crate::wire::{
@@ -93,7 +97,7 @@ enum SessionPhase {
 
 #[derive(Debug)]
 pub(super) struct ClientSession<T> {
-    pub(super) config: SessionConfig,
+    config: SessionConfig,
     phase: SessionPhase,
     session_id: SessionId,
     password: Option<Bytes>,
@@ -107,17 +111,17 @@ pub(super) struct ClientSession<T> {
     last_zxid: Zxid,
     /// The newest transaction in any event. Other events of that transaction may be missing.
     last_event_zxid: Zxid,
-    pub(super) auth: Vec<(String, Bytes)>,
+    auth: Vec<(String, Bytes)>,
     /// The credential for SASL, `user:password`.
-    pub(super) sasl: Option<Bytes>,
-    pub(super) watches: WatchRegistry,
+    sasl: Option<Bytes>,
+    watches: WatchRegistry,
     /// Requests to send on the next connection.
     unsent: VecDeque<ClientRequest<T>>,
     /// Requests sent, in the order of the expected replies.
-    pub(super) in_flight: VecDeque<ClientRequest<T>>,
+    in_flight: VecDeque<ClientRequest<T>>,
     /// Auth requests sent, which servers answer independently of others. `None` stands for a
     /// credential sent again after a reconnection.
-    pub(super) auth_in_flight: VecDeque<Option<ClientRequest<T>>>,
+    auth_in_flight: VecDeque<Option<ClientRequest<T>>>,
     /// Bytes to write to the connection.
     pub outgoing: VecDeque<Bytes>,
     last_sent: Duration,
@@ -126,7 +130,7 @@ pub(super) struct ClientSession<T> {
     last_failure: String,
     closing_deadline: Option<Duration>,
     /// The number of bytes of an oversized reply still to discard.
-    pub(super) skipping: usize,
+    skipping: usize,
 }
 
 impl<T> ClientSession<T> {
@@ -419,14 +423,14 @@ impl<T> ClientSession<T> {
         }
     }
 
-    pub(super) fn record_reply_zxid(&mut self, zxid: Zxid) {
+    fn record_reply_zxid(&mut self, zxid: Zxid) {
         self.last_zxid = self.last_zxid.max(zxid);
     }
 
     /// Records the zxid of an event, so that the client connects to no server behind it. Watches
     /// are still set again relative to the last reply, since other events of the same transaction
     /// may have been lost.
-    pub(super) fn record_event_zxid(&mut self, zxid: Zxid) {
+    fn record_event_zxid(&mut self, zxid: Zxid) {
         self.last_event_zxid = self.last_event_zxid.max(zxid);
     }
 
@@ -630,7 +634,7 @@ impl<T> ClientSession<T> {
 }
 
 /// Decodes the header of a packet and returns the decoder for the rest.
-pub(super) fn take_header<'a>(frame: &'a Bytes) -> Result<(ReplyHeader, Decoder<'a>), String> {
+fn take_header<'a>(frame: &'a Bytes) -> Result<(ReplyHeader, Decoder<'a>), String> {
     let mut decoder = Decoder::new(frame);
     let header = ReplyHeader::decode(&mut decoder)
         .map_err(|error| format!("malformed reply header: {error}"))?;
@@ -638,5 +642,4 @@ pub(super) fn take_header<'a>(frame: &'a Bytes) -> Result<(ReplyHeader, Decoder<
 }
 
 #[cfg(test)]
-#[path = "session_tests.rs"]
 mod tests;

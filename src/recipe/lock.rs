@@ -521,5 +521,4 @@ fn unique() -> u128 {
 }
 
 #[cfg(test)]
-#[path = "lock_tests.rs"]
 mod tests;

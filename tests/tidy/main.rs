@@ -14,8 +14,9 @@ const FILE_LINES_MAX: usize = 800;
 /// run them. The crates `server/core` and `src/wire` have no dependencies for I/O, so this only
 /// looks for the standard library.
 const PURE: &[&str] = &[
-    "src/cli/lease.rs",
-    "src/cli/watched_tree.rs",
+    "src/cli/supervise/lease.rs",
+    "src/cli/watch/watched_tree.rs",
+    "src/client/session",
     "src/client/session.rs",
     "src/recipe/contender.rs",
     "src/wire",

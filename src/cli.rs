@@ -1,0 +1,276 @@
+//! The command line of `znode`: its definition and the global options. Start with [`main`].
+//!
+//! [`commands`] has one file for each command. The rest is what they share: the session
+//! ([`connector`]), child processes ([`supervise`]), streams of changes ([`watch`]), work on whole
+//! subtrees ([`tree`]), [`output`] and errors ([`failure`]). Nothing else imports a command.
+
+mod arguments;
+mod commands;
+mod completion;
+mod connector;
+mod ensemble_status;
+mod failure;
+mod output;
+mod supervise;
+mod tree;
+mod watch;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
+use znodefs::Credential;
+use znodefs::client::{ClientOptions, ConnectString, JUTE_MAXBUFFER};
+use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs::program::output::print_usage;
+use znodefs::program::packaging::{self, Manual};
+
+use arguments::{parse_duration, parse_request_length, parse_servers_after_command};
+use commands::Command;
+use completion::with_znode_paths;
+use connector::{Connector, TlsOptions};
+use failure::Failure;
+
+/// Read and modify the znodes of a ZooKeeper ensemble
+#[derive(Debug, Parser)]
+#[command(name = "znode", version, after_help = EXAMPLES, max_term_width = 100)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+struct Cli {
+    /// Short form of --servers
+    // Not a short name of the global option, since some commands have their own -s: `create -s` is
+    // sequential, as in zkCli.
+    #[arg(short = 's', value_name = "SERVERS", help_heading = "Connection")]
+    short_servers: Option<ConnectString>,
+    #[command(flatten)]
+    options: GlobalOptions,
+    #[command(subcommand)]
+    command: Command,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  znode create -p /app/db/url 'postgres://db.example'   create a znode and missing parents
+  znode get /app/db/url                                 print its data
+  znode set /app/db/url - < url.txt                     replace its data
+  znode ls -l /app                                      list children with version, size and time
+  znode tree --data /app                                show a subtree with its data
+  znode rm -r /app                                      delete a subtree
+  znode -s zk1:2181,zk2:2181/app get /db/url            use other servers and /app as root
+
+Exit status: 0 on success, 1 on failure, 2 on usage errors.";
+
+/// The argument ID of `-s` after a command.
+const SERVERS_AFTER_COMMAND: &str = "servers_after_command";
+
+/// Parses the command line. Also accepts `-s SERVERS` after a command that has no `-s` of its own.
+fn parse_command_line<T: Into<OsString> + Clone>(
+    arguments: impl IntoIterator<Item = T>,
+) -> Result<Cli, clap::Error> {
+    let mut command = definition();
+    let matches = command.try_get_matches_from_mut(arguments)?;
+    let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    cli.short_servers = short_servers(&matches);
+    Ok(cli)
+}
+
+/// Returns the value of the last `-s`, before or after the command.
+fn short_servers(matches: &ArgMatches) -> Option<ConnectString> {
+    let mut servers = matches.get_one::<ConnectString>("short_servers");
+    let mut inner = matches.subcommand();
+    while let Some((_, matches)) = inner {
+        let after = matches.try_get_one::<ConnectString>(SERVERS_AFTER_COMMAND);
+        servers = after.ok().flatten().or(servers);
+        inner = matches.subcommand();
+    }
+    servers.cloned()
+}
+
+/// Returns the definition of the command line.
+fn definition() -> clap::Command {
+    with_servers_after_commands(Cli::command())
+}
+
+fn with_servers_after_commands(command: clap::Command) -> clap::Command {
+    command.mut_subcommands(|command| {
+        let has_own = command.get_arguments().any(|argument| argument.get_short() == Some('s'));
+        let command = with_servers_after_commands(command);
+        if has_own {
+            return command;
+        }
+        command.arg(
+            clap::Arg::new(SERVERS_AFTER_COMMAND)
+                .short('s')
+                .value_name("SERVERS")
+                .value_parser(parse_servers_after_command)
+                .hide(true),
+        )
+    })
+}
+
+/// Options accepted before and after any command.
+#[derive(Debug, clap::Args)]
+struct GlobalOptions {
+    /// Servers to connect to, and optionally a znode to use as root
+    #[arg(long, global = true, value_name = "HOST[:PORT],…[/CHROOT]")]
+    #[arg(env = "ZNODE_SERVERS", default_value = "127.0.0.1:2181", help_heading = "Connection")]
+    servers: ConnectString,
+    /// Session timeout; also limits how long an operation waits for a server
+    #[arg(long, global = true, value_name = "DURATION", default_value = "10s")]
+    #[arg(value_parser = parse_duration, help_heading = "Connection")]
+    timeout: Duration,
+    /// How long to wait for the first server to answer
+    #[arg(long, global = true, value_name = "DURATION", default_value = "3s")]
+    #[arg(value_parser = parse_duration, help_heading = "Connection")]
+    connect_timeout: Duration,
+    /// Maximum request length in bytes; must match the servers' jute.maxbuffer
+    #[arg(long, global = true, value_name = "BYTES", env = JUTE_MAXBUFFER, hide_env_values = true)]
+    #[arg(value_parser = parse_request_length, help_heading = "Connection")]
+    jute_maxbuffer: Option<usize>,
+    /// Accept a read-only server (no quorum)
+    #[arg(long, global = true, help_heading = "Connection")]
+    read_only: bool,
+    /// Authenticate with a credential such as digest:user:password (repeatable; visible to other
+    /// local users, unlike --credentials)
+    #[arg(long, global = true, value_name = "SCHEME:CREDENTIAL")]
+    #[arg(help_heading = "Connection")]
+    auth: Vec<Credential>,
+    /// Read credentials from a file, one SCHEME:CREDENTIAL per line; other users must not have
+    /// access
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
+    credentials: Option<std::path::PathBuf>,
+    #[command(flatten)]
+    tls: TlsOptions,
+    /// Increase log verbosity (-vv for more)
+    #[arg(short, long, global = true, action = clap::ArgAction::Count)]
+    verbose: u8,
+}
+
+const MANUAL: Manual = Manual { section: "1", text: include_str!("../docs/man/znode.roff") };
+
+pub fn main() -> ExitCode {
+    if let Some(code) = packaging::answer(|| with_znode_paths(definition()), MANUAL) {
+        return code;
+    }
+    let cli = match parse_command_line(std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(error) => return print_usage("znode", &error),
+    };
+    let _log = match start_log(cli.options.verbose) {
+        Ok(log) => log,
+        Err(error) => return Failure::failed(format!("cannot start log: {error}")).report(),
+    };
+    let result = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::failed(format!("cannot start runtime: {error}")))
+        .and_then(|runtime| {
+            let result = runtime.block_on(run(cli));
+            // Do not wait for name resolution in progress.
+            runtime.shutdown_background();
+            result
+        });
+    match result {
+        Ok(code) => code,
+        Err(failure) => failure.report(),
+    }
+}
+
+async fn run(cli: Cli) -> Result<ExitCode, Failure> {
+    let servers = cli.short_servers.as_ref().unwrap_or(&cli.options.servers);
+    let tls = cli.options.tls.load()?;
+    let connector = Connector { options: &cli.options, servers, tls: tls.as_ref() };
+    cli.command.run(&connector).await
+}
+
+impl GlobalOptions {
+    fn client_options(&self) -> Result<ClientOptions, Failure> {
+        let mut credentials = self.auth.clone();
+        if let Some(file) = &self.credentials {
+            let read = Credential::read_file(file);
+            credentials.extend(read.map_err(|error| Failure::usage(error.to_string()))?);
+        }
+        let defaults = ClientOptions::default();
+        Ok(ClientOptions {
+            session_timeout: self.timeout,
+            connect_timeout: Some(self.connect_timeout),
+            auth: credentials.iter().map(Credential::to_auth).collect(),
+            read_only: self.read_only,
+            frame_length_max: self.jute_maxbuffer.unwrap_or(defaults.frame_length_max),
+            ..defaults
+        })
+    }
+}
+
+/// Starts the log on standard error. RUST_LOG overrides `-v`.
+fn start_log(verbose: u8) -> std::io::Result<LogEnd> {
+    log::start(&LogOptions {
+        program: c"znode",
+        target: &LogTarget::StandardError,
+        filter: ["warn", "info", "debug", "trace"][usize::from(verbose.min(3))],
+        shows_module: true,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_definition_is_valid() {
+        definition().debug_assert();
+    }
+
+    #[test]
+    fn servers_are_accepted_after_the_command() {
+        for line in [
+            "znode -s a:1 get /x",
+            "znode get /x -s a:1",
+            "znode get -s a:1 /x",
+            "znode acl -s a:1 /x",
+            "znode acl get /x -s a:1",
+            "znode ensemble status -s a:1",
+            "znode -s b:1 ls -s a:1",
+        ] {
+            let cli = parse_command_line(line.split(' ')).unwrap_or_else(|error| panic!("{error}"));
+            assert_eq!(cli.short_servers, Some("a:1".parse().unwrap()), "{line}");
+        }
+        let cli = parse_command_line(["znode", "create", "-s", "/x"]).expect("sequential");
+        assert_eq!(cli.short_servers, None);
+    }
+
+    #[test]
+    fn usage_errors_exit_with_2_and_name_the_invalid_value() {
+        for (arguments, named) in [
+            (vec!["znode", "get", "app"], "must start with /"),
+            (vec!["znode", "get", "-s", "/app"], "znode stat"),
+            (vec!["znode", "acl"], "PATH"),
+            (vec!["znode", "acl", "app"], "'/app'"),
+            (vec!["znode", "-s", "a:b", "get", "/"], "port 'b'"),
+            (vec!["znode", "--auth", "digest", "get", "/"], "SCHEME:CREDENTIAL"),
+            (vec!["znode", "--timeout", "soon", "get", "/"], "soon"),
+            (vec!["znode", "set", "/a"], "DATA"),
+            (vec!["znode", "set", "/a", "x", "--file", "y"], "--file"),
+            (vec!["znode", "rm", "/"], "root"),
+            (vec!["znode", "create", "/a", "--acl", "world:anyone"], "PERMISSIONS"),
+            (vec!["znode", "create", "-e", "-c", "/a"], "--container"),
+            (vec!["znode", "reconfig"], "--add"),
+            (vec!["znode", "reconfig", "--add", "4=a:1:2;3"], "server.N="),
+            (vec!["znode", "reconfig", "--remove", "256"], "256"),
+            (vec!["znode", "reconfig", "--remove", "1", "--members", "f"], "--members"),
+            (vec!["znode", "frobnicate"], "frobnicate"),
+        ] {
+            let error = parse_command_line(&arguments).expect_err(&format!("{arguments:?}"));
+            assert_eq!(error.exit_code(), 2, "{arguments:?}");
+            assert!(error.to_string().contains(named), "{arguments:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn every_command_has_help_with_examples() {
+        for command in Cli::command().get_subcommands_mut() {
+            let help = command.render_help().to_string();
+            assert!(help.contains("znode "), "{help}");
+        }
+    }
+}

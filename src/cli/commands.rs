@@ -1,0 +1,31 @@
+//! The commands, in three groups. Each command has a file with its arguments, help and output. Only
+//! data goes to standard output; messages and logs go to standard error.
+
+mod administration;
+mod coordination;
+mod znodes;
+
+use std::process::ExitCode;
+
+use super::connector::Connector;
+use super::failure::Failure;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    #[command(flatten)]
+    Znodes(znodes::Command),
+    #[command(flatten)]
+    Coordination(coordination::Command),
+    #[command(flatten)]
+    Administration(administration::Command),
+}
+
+impl Command {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
+        match self {
+            Command::Znodes(command) => command.run(connector).await,
+            Command::Coordination(command) => command.run(connector).await,
+            Command::Administration(command) => command.run(connector).await,
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Commands that show and change the ensemble itself. They ignore a chroot.
+
+mod config;
+mod ensemble;
+mod reconfig;
+mod top;
+
+use std::process::ExitCode;
+
+use crate::cli::connector::Connector;
+use crate::cli::failure::Failure;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    Ensemble(ensemble::EnsembleCommand),
+    Config(config::ConfigCommand),
+    Reconfig(reconfig::ReconfigCommand),
+    Top(top::TopCommand),
+}
+
+impl Command {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
+        match self {
+            Command::Ensemble(ensemble) => ensemble.run(connector).await?,
+            Command::Config(config) => config.run(connector).await?,
+            Command::Reconfig(reconfig) => reconfig.run(connector).await?,
+            Command::Top(top) => return top.run(connector).await,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}

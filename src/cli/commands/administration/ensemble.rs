@@ -1,0 +1,170 @@
+//! `znode ensemble`: prints the role and progress of each server.
+
+use crate::cli::connector::Connector;
+use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
+use crate::cli::failure::Failure;
+use crate::cli::output::{json_string, print_line, print_lines};
+
+/// Show the state of the ensemble
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode ensemble status                                 show the ensemble of ZNODE_SERVERS
+  znode -s zk1:2181 ensemble status                     show the ensemble of zk1
+  znode ensemble status --all >/dev/null || page-me     alert if a server is down
+  znode ensemble status --json | jq -r .leader          print the leader's address")]
+pub struct EnsembleCommand {
+    #[command(subcommand)]
+    command: EnsembleSubcommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum EnsembleSubcommand {
+    Status(Status),
+}
+
+/// Show the role and progress of each server
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Queries the servers of --servers and, if one of them is serving, all members listed in
+/zookeeper/config. Members without a client address there are queried on the port of --servers.
+
+Columns: address, ID, role, last transaction applied, transactions behind the leader, sessions,
+connections. A '-' means unknown. IDs and sessions require mntr in the server's
+4lw.commands.whitelist.
+
+With --json, prints one object. leader is an address or null. servers is a list of objects with
+address, id, role, zxid, lag, sessions, connections and trouble, the reason why the server is not
+serving. Unknown values are null.
+
+Exit status: 0 if the ensemble has a leader or the server is standalone, and with --all if every
+server is serving too; 1 otherwise.")]
+pub struct Status {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Fail unless all servers are serving
+    #[arg(long)]
+    all: bool,
+}
+
+impl EnsembleCommand {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
+        match self.command {
+            EnsembleSubcommand::Status(options) => status(connector, &options).await,
+        }
+    }
+}
+
+async fn status(connector: &Connector<'_>, options: &Status) -> Result<(), Failure> {
+    let ensemble = EnsembleStatus::query(connector).await;
+    let mut out = std::io::stdout().lock();
+    match options.json {
+        true => print_line(&mut out, json(&ensemble))?,
+        false => print_lines(&mut out, &table(&ensemble))?,
+    }
+    let not_serving = ensemble.servers.iter().filter(|(_, server)| server.trouble.is_some());
+    let not_serving: Vec<&str> = not_serving.map(|(address, _)| address.as_str()).collect();
+    match ensemble.leader() {
+        LeaderAddress::None => Err(Failure::failed(
+            "no leader: the ensemble rejects writes (start a majority of the voters)",
+        )),
+        _ if options.all && !not_serving.is_empty() => {
+            Err(Failure::failed(format!("not serving: {}", not_serving.join(", "))))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn table(ensemble: &EnsembleStatus) -> String {
+    let leader_zxid = ensemble.leader_zxid();
+    let width = ensemble.servers.keys().map(String::len).fold(21, usize::max);
+    let mut lines =
+        vec![row(width, ["SERVER", "ID", "ROLE", "ZXID", "LAG", "SESSIONS", "CONNECTIONS"])];
+    for (address, server) in &ensemble.servers {
+        if let Some(trouble) = &server.trouble {
+            let id = server.get("zk_server_id");
+            let line = row(width, [address, id, server.role(), "-", "-", "-", "-"]);
+            lines.push(format!("{}  {trouble}", line.trim_end()));
+            continue;
+        }
+        lines.push(row(
+            width,
+            [
+                address.as_str(),
+                server.get("zk_server_id"),
+                server.role(),
+                server.get("Zxid"),
+                &lag(leader_zxid, server.zxid()),
+                server.get("zk_global_sessions"),
+                server.get("Connections"),
+            ],
+        ));
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Formats one object on one line.
+fn json(ensemble: &EnsembleStatus) -> String {
+    let leader_zxid = ensemble.leader_zxid();
+    let leader = match ensemble.leader() {
+        LeaderAddress::At(address) => Some(address),
+        _ => None,
+    };
+    let string = |text: Option<&str>| text.map_or("null".into(), json_string);
+    let servers: Vec<String> = ensemble
+        .servers
+        .iter()
+        .map(|(address, server)| {
+            let known = |key: &str| server.values.get(key).map(String::as_str);
+            // A lag of "epoch" or "-" becomes null.
+            let number = |text: Option<&str>| {
+                let number = text.and_then(|text| text.parse::<u64>().ok());
+                number.map_or("null".into(), |number| number.to_string())
+            };
+            format!(
+                "{{\"address\":{},\"id\":{},\"role\":{},\"zxid\":{},\"lag\":{},\"sessions\":{},\
+                 \"connections\":{},\"trouble\":{}}}",
+                json_string(address),
+                number(known("zk_server_id")),
+                string(known("Mode")),
+                string(known("Zxid")),
+                number(Some(&lag(leader_zxid, server.zxid()))),
+                number(known("zk_global_sessions")),
+                number(known("Connections")),
+                string(server.trouble.as_deref()),
+            )
+        })
+        .collect();
+    format!("{{\"leader\":{},\"servers\":[{}]}}", string(leader), servers.join(","))
+}
+
+fn row(width: usize, columns: [&str; 7]) -> String {
+    let [address, id, role, zxid, lag, sessions, connections] = columns;
+    let line = format!(
+        "{address:<width$} {id:>3}  {role:<10} {zxid:<18} {lag:>6} {sessions:>9} {connections:>12}"
+    );
+    line.trim_end().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::ensemble_status::ServerStatus;
+
+    #[test]
+    fn json_is_one_object() {
+        let leader = [("Mode", "leader"), ("Zxid", "0x100000009"), ("zk_server_id", "2")];
+        let leader = ServerStatus {
+            values: leader.map(|(key, value)| (key.to_string(), value.to_string())).into(),
+            ..ServerStatus::default()
+        };
+        let down = ServerStatus { trouble: Some("\"refused\"".into()), ..ServerStatus::default() };
+        let servers = [("a:1".to_string(), leader), ("b:1".to_string(), down)].into();
+        assert_eq!(
+            json(&EnsembleStatus { servers }),
+            r#"{"leader":"a:1","servers":[{"address":"a:1","id":2,"role":"leader","zxid":"0x100000009","lag":0,"sessions":null,"connections":null,"trouble":null},{"address":"b:1","id":null,"role":null,"zxid":null,"lag":null,"sessions":null,"connections":null,"trouble":"\"refused\""}]}"#
+        );
+        assert_eq!(json(&EnsembleStatus::default()), r#"{"leader":null,"servers":[]}"#);
+    }
+}

@@ -1,0 +1,278 @@
+//! The screen of `znode top`: computes rates from successive ensemble states, and draws them.
+//! No I/O and no clock; [`top`](super) passes in states and times.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Modifier, Style};
+use ratatui::text::Line;
+use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
+
+use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, ServerStatus, lag};
+use crate::cli::output::printable;
+
+/// The number of refreshes in the graphs; one column each.
+const HISTORY_LENGTH: usize = 400;
+/// How much of a path's rate remains after a refresh without changes. Makes the list readable.
+const DECAY: f64 = 0.7;
+/// Paths with a lower rate are forgotten.
+const RATE_MIN: f64 = 0.05;
+/// The number of paths to remember.
+const PATHS_MAX: usize = 1000;
+
+#[derive(Debug, Default)]
+pub struct Dashboard {
+    /// Time since the start, at the last update.
+    now: Duration,
+    title: String,
+    servers: Vec<ServerRow>,
+    /// Cumulative requests of each server, to compute rates.
+    received: HashMap<String, u64>,
+    last_zxid: Option<znodefs::Zxid>,
+    requests: VecDeque<u64>,
+    writes: VecDeque<u64>,
+    /// Changes per second by path; `None` if changes are not counted.
+    changes: Option<HashMap<String, f64>>,
+}
+
+#[derive(Debug)]
+struct ServerRow {
+    cells: [String; 9],
+    trouble: Option<String>,
+    is_leader: bool,
+}
+
+impl Dashboard {
+    /// Takes the state at `now`, a time since the start, and the number of changes to each path
+    /// since the last update.
+    pub fn update(
+        &mut self,
+        now: Duration,
+        ensemble: &EnsembleStatus,
+        changes: Option<HashMap<String, u64>>,
+    ) {
+        let seconds = now.saturating_sub(self.now).as_secs_f64().max(0.001);
+        let leader = match ensemble.leader() {
+            LeaderAddress::At(address) => Some(address),
+            _ => None,
+        };
+        let leader_zxid = ensemble.leader_zxid();
+        let mut requests = 0;
+        self.servers = Vec::new();
+        for (address, server) in &ensemble.servers {
+            let rate = self.request_rate(address, server, seconds);
+            requests += rate.unwrap_or_default();
+            self.servers.push(ServerRow {
+                cells: [
+                    address.clone(),
+                    server.get("zk_server_id").into(),
+                    server.role().into(),
+                    lag(leader_zxid, server.zxid()),
+                    rate.map_or("-".into(), |rate| rate.to_string()),
+                    server.get("Outstanding").into(),
+                    format!("{:.1} ms", server.answered_after.as_secs_f64() * 1e3),
+                    server.get("zk_global_sessions").into(),
+                    server.get("Connections").into(),
+                ],
+                trouble: server.trouble.as_deref().map(printable),
+                is_leader: leader == Some(address),
+            });
+        }
+        let written = match (self.last_zxid, leader_zxid) {
+            (Some(last), Some(zxid)) if last.epoch() == zxid.epoch() => {
+                u64::from(zxid.counter().saturating_sub(last.counter()))
+            }
+            _ => 0,
+        };
+        self.last_zxid = leader_zxid.or(self.last_zxid);
+        push(&mut self.requests, requests);
+        push(&mut self.writes, (written as f64 / seconds).round() as u64);
+        self.update_changes(changes, seconds);
+        self.title = match leader {
+            Some(leader) => format!("leader {leader}"),
+            None => "no leader".into(),
+        };
+        self.now = now;
+    }
+
+    /// Returns the requests per second since the last update; `None` for a server that is new or
+    /// was restarted.
+    fn request_rate(&mut self, address: &str, server: &ServerStatus, seconds: f64) -> Option<u64> {
+        let received = server.values.get("Received")?.parse::<u64>().ok()?;
+        let before = self.received.insert(address.to_string(), received)?;
+        Some((received.checked_sub(before)? as f64 / seconds).round() as u64)
+    }
+
+    fn update_changes(&mut self, changes: Option<HashMap<String, u64>>, seconds: f64) {
+        let Some(changes) = changes else {
+            self.changes = None;
+            return;
+        };
+        let rates = self.changes.get_or_insert_default();
+        rates.values_mut().for_each(|rate| *rate *= DECAY);
+        for (path, count) in changes {
+            *rates.entry(path).or_default() += (1.0 - DECAY) * count as f64 / seconds;
+        }
+        rates.retain(|_, rate| *rate >= RATE_MIN);
+        if rates.len() > PATHS_MAX {
+            let mut sorted: Vec<f64> = rates.values().copied().collect();
+            sorted.sort_unstable_by(|a, b| b.total_cmp(a));
+            let least = sorted[PATHS_MAX];
+            rates.retain(|_, rate| *rate > least);
+        }
+    }
+
+    pub fn draw(&self, frame: &mut Frame<'_>) {
+        let servers = self.servers.len() as u16 + 2;
+        let [title, graphs, servers, changes, keys] = Layout::vertical([
+            Constraint::Length(2),
+            Constraint::Length(5),
+            Constraint::Length(servers),
+            Constraint::Min(0),
+            Constraint::Length(1),
+        ])
+        .areas(frame.area());
+        let heading = format!("znode top: {}", self.title);
+        frame.render_widget(Paragraph::new(Line::from(heading).style(Modifier::BOLD)), title);
+        let [requests, writes] =
+            Layout::horizontal([Constraint::Fill(1); 2]).spacing(2).areas(graphs);
+        draw_graph(frame, requests, "requests/s", &self.requests, Color::Cyan);
+        draw_graph(frame, writes, "writes/s", &self.writes, Color::Yellow);
+        self.draw_servers(frame, servers);
+        self.draw_changes(frame, changes);
+        frame.render_widget(Paragraph::new("q: quit").style(Modifier::DIM), keys);
+    }
+
+    fn draw_servers(&self, frame: &mut Frame<'_>, area: Rect) {
+        let titles =
+            ["SERVER", "ID", "ROLE", "LAG", "REQ/S", "QUEUED", "ANSWER", "SESSIONS", "CONNECTIONS"];
+        let rows = self.servers.iter().map(|server| {
+            let style = match (&server.trouble, server.is_leader) {
+                (Some(_), _) => Style::new().fg(Color::Red),
+                (None, true) => Style::new().fg(Color::Green),
+                (None, false) => Style::new(),
+            };
+            match &server.trouble {
+                Some(trouble) => Row::new([
+                    Cell::new(server.cells[0].as_str()),
+                    Cell::new(server.cells[1].as_str()),
+                    Cell::new(trouble.as_str()).column_span(7),
+                ]),
+                None => Row::new(server.cells.iter().map(|cell| Cell::new(cell.as_str()))),
+            }
+            .style(style)
+        });
+        let widths = [21, 3, 10, 6, 8, 6, 9, 8, 11].map(Constraint::Length);
+        let header = Row::new(titles).style(Modifier::DIM);
+        frame.render_widget(Table::new(rows, widths).header(header), area);
+    }
+
+    fn draw_changes(&self, frame: &mut Frame<'_>, area: Rect) {
+        let Some(changes) = &self.changes else {
+            frame.render_widget(
+                Paragraph::new("changes are not counted").style(Modifier::DIM),
+                area,
+            );
+            return;
+        };
+        let mut changes: Vec<(&String, &f64)> = changes.iter().collect();
+        changes.sort_unstable_by(|a, b| b.1.total_cmp(a.1).then(a.0.cmp(b.0)));
+        let rows = changes
+            .into_iter()
+            .take(usize::from(area.height))
+            .map(|(path, rate)| Row::new([format!("{rate:>9.1}"), printable(path)]));
+        let header = Row::new(["CHANGES/S", "PATH"]).style(Modifier::DIM);
+        let widths = [Constraint::Length(9), Constraint::Fill(1)];
+        frame.render_widget(Table::new(rows, widths).column_spacing(2).header(header), area);
+    }
+}
+
+fn push(history: &mut VecDeque<u64>, value: u64) {
+    history.push_front(value);
+    history.truncate(HISTORY_LENGTH);
+}
+
+/// Draws the newest values at the right edge.
+fn draw_graph(frame: &mut Frame<'_>, area: Rect, name: &str, values: &VecDeque<u64>, color: Color) {
+    let [title, graph, _] =
+        Layout::vertical([Constraint::Length(1), Constraint::Length(3), Constraint::Min(0)])
+            .areas(area);
+    let now = values.front().copied().unwrap_or_default();
+    let shown = values.iter().take(usize::from(area.width));
+    let most = shown.clone().max().copied().unwrap_or_default();
+    let text = format!("{name} {now}  (highest {most})");
+    frame.render_widget(Paragraph::new(text), title);
+    let graph_values: Vec<u64> = shown.copied().collect();
+    let sparkline = Sparkline::default()
+        .data(graph_values)
+        .direction(ratatui::widgets::RenderDirection::RightToLeft)
+        .style(color);
+    frame.render_widget(sparkline, graph);
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+
+    use super::*;
+
+    fn server(values: &[(&str, &str)]) -> ServerStatus {
+        let values = values.iter().map(|(key, value)| (key.to_string(), value.to_string()));
+        ServerStatus { values: values.collect(), ..ServerStatus::default() }
+    }
+
+    fn ensemble(received: &str, zxid: &str) -> EnsembleStatus {
+        let leader = server(&[
+            ("Mode", "leader"),
+            ("Zxid", zxid),
+            ("Received", received),
+            ("zk_server_id", "2"),
+        ]);
+        let down = ServerStatus { trouble: Some("connection\nrefused\x1b".into()), ..server(&[]) };
+        EnsembleStatus { servers: [("a:1".into(), leader), ("b:1".into(), down)].into() }
+    }
+
+    fn screen(dashboard: &Dashboard) -> String {
+        let mut terminal = Terminal::new(TestBackend::new(100, 20)).unwrap();
+        terminal.draw(|frame| dashboard.draw(frame)).unwrap();
+        terminal.backend().to_string()
+    }
+
+    #[test]
+    fn rates_are_differences_between_two_updates() {
+        let mut dashboard = Dashboard::default();
+        dashboard.update(Duration::ZERO, &ensemble("1000", "0x100000001"), None);
+        let changes = HashMap::from([("/app".to_string(), 20)]);
+        dashboard.update(Duration::from_secs(2), &ensemble("1500", "0x100000015"), Some(changes));
+        let screen = screen(&dashboard);
+        for expected in [
+            "leader a:1",
+            "requests/s 250",
+            "writes/s 10",
+            "connection\\nrefused\\u{1b}",
+            "3.0  /app",
+        ] {
+            assert!(screen.contains(expected), "{expected}:\n{screen}");
+        }
+    }
+
+    #[test]
+    fn a_restarted_server_has_no_rate() {
+        let mut dashboard = Dashboard::default();
+        dashboard.update(Duration::ZERO, &ensemble("1000", "0x100000001"), None);
+        dashboard.update(Duration::from_secs(1), &ensemble("3", "0x200000001"), None);
+        assert_eq!(dashboard.servers[0].cells[4], "-");
+        assert_eq!(dashboard.writes, [0, 0]);
+    }
+
+    #[test]
+    fn the_list_of_changed_paths_is_bounded() {
+        let mut dashboard = Dashboard::default();
+        let changes = (0..3000).map(|number| (format!("/{number}"), 1 + number)).collect();
+        dashboard.update(Duration::from_secs(1), &ensemble("1", "0x1"), Some(changes));
+        assert_eq!(dashboard.changes.unwrap().len(), PATHS_MAX);
+    }
+}

@@ -1,0 +1,148 @@
+//! `znode lock`: runs a command while holding a lock.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use znodefs::recipe::LockMode;
+
+use crate::cli::arguments::{parse_path_below_root, parse_wait};
+use crate::cli::connector::Connector;
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::supervise::held_lock::{Acquisition, LockAttempt, default_identifier};
+use crate::cli::supervise::signals::{self, Signals};
+
+/// Run a command while holding a lock
+///
+/// Works like flock(1), but across machines. PATH is a znode, which is created if it does not
+/// exist. Contenders form a queue of ephemeral znodes below PATH, and each one watches only its
+/// predecessor. The Lock, ReadLock and WriteLock recipes of kazoo use the same queue (Lock ignores
+/// shared holders).
+///
+/// The command runs in its own process group, with the terminal if there is one. INT, TERM, HUP,
+/// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and
+/// everything it started, including daemons, have exited; with -o, as soon as the command itself
+/// has.
+///
+/// If the servers do not answer for two thirds of the session timeout (--timeout), the command gets
+/// SIGTERM; after another sixth, all of its processes get SIGKILL. So the command has ended before
+/// the session can expire and another client can acquire the lock. An outage of up to half the
+/// timeout does not affect it. If the lock is lost for certain, because the session ended or
+/// another client deleted the lock's znode, SIGKILL is sent at once. None of this works while the
+/// machine or znode itself is suspended. To protect a resource from a holder that resumes late, let
+/// the resource reject a ZNODE_LOCK_ZXID lower than the highest it has seen.
+#[derive(Debug, clap::Args)]
+#[command(override_usage = "znode lock [OPTIONS] <PATH> <CMD>...")]
+#[command(after_help = "\
+Examples:
+  znode lock /locks/nightly backup.sh         run one backup at a time across all machines
+  znode lock -n /locks/nightly backup.sh      exit with 1 if a backup is running
+  znode lock -w 30 -E 75 /locks/db migrate    exit with 75 after waiting for 30 s
+  znode lock -s /locks/db report              run alongside other -s holders, but not with migrate
+  znode lock --limit 3 /locks/gpu train       run at most three at a time
+  znode lock /locks/config vi config.toml     run an interactive command
+  znode lock /locks/a sh -c 'x && y'          run a shell command line
+  znode lock --on-lost page-me --lost-exit-code 79 /locks/a job
+  znode ls /locks/db                          list the holder and the waiting contenders
+
+Environment of the command:
+  ZNODE_LOCK_PATH        PATH
+  ZNODE_LOCK_CONTENDER   our znode in the queue; the lock is held while it exists
+  ZNODE_LOCK_ZXID        fencing token: a decimal number that increases from holder to holder
+  ZNODE_SERVERS          the servers in use
+
+Exit status: that of the command, or 128 + N if signal N killed it; 69 if the command cannot be run;
+1 (or the CODE of -E) if the lock is not acquired in time; the CODE of --lost-exit-code, if given,
+when the lock was lost while the command ran; 1 on other failures; 2 on usage errors.
+
+The --timeout option of flock is --wait here.")]
+pub struct LockCommand {
+    /// Acquire a shared lock (other holders may use -s too)
+    #[arg(short, long)]
+    shared: bool,
+    /// Acquire an exclusive lock (default)
+    #[arg(short = 'x', short_alias = 'e', long, conflicts_with = "shared")]
+    exclusive: bool,
+    /// Fail at once if the lock is held
+    #[arg(short, long, visible_alias = "nb", conflicts_with = "wait")]
+    nonblock: bool,
+    /// Fail if the lock is not acquired within this time, by default in seconds
+    #[arg(short, long, value_name = "SECS", value_parser = parse_wait)]
+    wait: Option<Duration>,
+    /// Exit code if -n or -w gives up
+    #[arg(short = 'E', long, value_name = "CODE", default_value_t = 1)]
+    conflict_exit_code: u8,
+    /// Allow N holders at once (all contenders should use the same N)
+    #[arg(long, value_name = "N", default_value = "1", conflicts_with = "shared")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Release the lock when the command itself exits, even if it leaves processes running
+    #[arg(short = 'o', long)]
+    close: bool,
+    /// Exit code if the lock is lost while the command runs [default: exit status of the command]
+    #[arg(long, value_name = "CODE")]
+    lost_exit_code: Option<u8>,
+    /// Program to run, without arguments, after the lock is lost and the command has ended
+    #[arg(long, value_name = "PROGRAM")]
+    on_lost: Option<OsString>,
+    /// Name shown to others while the lock is held [default: HOST:PID:PROGRAM]
+    #[arg(long)]
+    name: Option<String>,
+    // An option of flock, accepted only to explain the alternative.
+    #[arg(short = 'c', value_name = "COMMAND", hide = true)]
+    shell_command: Option<OsString>,
+    /// Znode of the lock
+    #[arg(value_parser = parse_path_below_root)]
+    path: String,
+    /// Command and arguments, run without a shell
+    #[arg(required_unless_present = "shell_command", trailing_var_arg = true, value_name = "CMD")]
+    command: Vec<OsString>,
+}
+
+impl LockCommand {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
+        if self.shell_command.is_some() {
+            return Err(Failure::usage(
+                "-c is not supported: no shell runs the command (use 'znode lock PATH sh -c …')",
+            ));
+        }
+        let mut signals = Signals::catch()?;
+        let request = LockAttempt {
+            connector,
+            path: &self.path,
+            mode: if self.shared { LockMode::Shared } else { LockMode::Exclusive },
+            limit: self.limit as usize,
+            identifier: self.name.clone().unwrap_or_else(|| default_identifier(&self.command)),
+            max_wait: if self.nonblock { Some(Duration::ZERO) } else { self.wait },
+        };
+        let lock = match request.acquire(false, &mut signals).await? {
+            Acquisition::Acquired(lock) => lock,
+            Acquisition::Unavailable(message) => {
+                print_message(&message);
+                return Ok(ExitCode::from(self.conflict_exit_code));
+            }
+            Acquisition::Interrupted(signal) => return Ok(signals::die_of(signal)),
+        };
+        let result = lock.run(connector, &self.command, self.close, &mut signals).await?;
+        if result.lock_lost {
+            self.run_loss_hook(connector);
+        }
+        match self.lost_exit_code {
+            Some(code) if result.lock_lost => Ok(ExitCode::from(code)),
+            _ => Ok(result.exit.propagate()),
+        }
+    }
+
+    /// Runs the program of `--on-lost`. Its failure is reported, but does not change the exit code.
+    fn run_loss_hook(&self, connector: &Connector<'_>) {
+        let Some(program) = &self.on_lost else { return };
+        let mut command = std::process::Command::new(program);
+        command.envs(connector.environment()).env("ZNODE_LOCK_PATH", &self.path);
+        let name = program.to_string_lossy();
+        match command.status() {
+            Ok(status) if status.success() => {}
+            Ok(status) => print_message(&format!("{}: '{name}' failed: {status}", self.path)),
+            Err(error) => print_message(&format!("{}: cannot run '{name}': {error}", self.path)),
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! `znode get`: prints a znode's data.
+
+use znodefs::client::{Client, Operations};
+use znodefs::program::log;
+
+use crate::cli::arguments::parse_path;
+use crate::cli::failure::{Failure, no_node_hint};
+use crate::cli::output::{format_stat, print_data};
+
+/// Print a znode's data
+///
+/// Prints the data unchanged, without a trailing newline. On a terminal, control characters are
+/// escaped. Both null and empty data print nothing; znode stat distinguishes them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode get /app/config > config.toml
+  znode get --sync /app/leader      read the latest value, even from a server that lags behind
+  znode get --stat /app/config      print the stat to standard error too")]
+pub struct GetCommand {
+    /// Path of the znode
+    #[arg(value_parser = parse_path)]
+    path: String,
+    /// Print the stat to standard error too
+    #[arg(long)]
+    stat: bool,
+    /// Wait until the server has applied all earlier writes
+    #[arg(long)]
+    sync: bool,
+}
+
+impl GetCommand {
+    pub async fn run(self, client: &Client) -> Result<(), Failure> {
+        if self.sync {
+            drop(client.sync(&self.path));
+        }
+        let (data, stat) = client.get_data(&self.path, false).await.map_err(|error| {
+            Failure::operation(&self.path, error, |code| no_node_hint(&self.path, code))
+        })?;
+        print_data(data.as_deref().unwrap_or_default())?;
+        if self.stat {
+            log::message(format_stat(&stat).trim_end());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! `znode set`: replaces a znode's data.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use znodefs::client::{Client, Error, Operations};
+use znodefs::{Acl, CreateMode, ErrorCode};
+
+use crate::cli::arguments::{parse_path, read_data};
+use crate::cli::failure::Failure;
+use crate::cli::output::shell_word;
+
+/// Replace a znode's data
+///
+/// The update is atomic. It triggers watches even if the data does not change.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode set /app/mode active
+  znode set /app/config --file config.toml
+  sort names | znode set /app/names -
+  znode set --version 3 /app/mode active    fail if the data changed since version 3
+  znode set --create /app/mode active       create the znode if it does not exist")]
+#[command(group = clap::ArgGroup::new("value").required(true))]
+pub struct SetCommand {
+    /// Path of the znode
+    #[arg(value_parser = parse_path)]
+    path: String,
+    /// New data, or - to read standard input
+    #[arg(group = "value", allow_hyphen_values = true)]
+    data: Option<OsString>,
+    /// Read the new data from a file
+    #[arg(long, value_name = "FILE", group = "value")]
+    file: Option<PathBuf>,
+    /// Set the data to null
+    #[arg(long, group = "value")]
+    null: bool,
+    /// Fail unless the data has this version
+    #[arg(long, value_name = "N", conflicts_with = "create")]
+    version: Option<i32>,
+    /// Create the znode if it does not exist
+    #[arg(long)]
+    create: bool,
+}
+
+impl SetCommand {
+    pub async fn run(self, client: &Client) -> Result<(), Failure> {
+        let data = read_data(self.data.as_ref(), self.file.as_ref())?;
+        let mut result = client.set_data(&self.path, data.clone(), self.version).await.map(drop);
+        // Repeat if another client creates or deletes the znode between the two requests.
+        while self.create && is(&result, ErrorCode::NoNode) {
+            let mode = CreateMode::Persistent;
+            result = client.create(&self.path, data.clone(), Acl::open(), mode).await.map(drop);
+            if is(&result, ErrorCode::NoNode) {
+                break;
+            }
+            if is(&result, ErrorCode::NodeExists) {
+                result = client.set_data(&self.path, data.clone(), None).await.map(drop);
+            }
+        }
+        result.map_err(|error| Failure::operation(&self.path, error, |code| self.hint(code)))
+    }
+
+    fn hint(&self, code: ErrorCode) -> Option<String> {
+        let path = shell_word(&self.path);
+        match code {
+            ErrorCode::NoNode if self.create => {
+                Some(format!("its parent does not exist; use 'znode create -p {path}'"))
+            }
+            ErrorCode::NoNode => Some("use --create to create it".into()),
+            ErrorCode::BadVersion => {
+                Some(format!("see the current version with 'znode stat {path}'"))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn is(result: &Result<(), Error>, code: ErrorCode) -> bool {
+    matches!(result, Err(error) if error.code() == Some(code))
+}

@@ -1,0 +1,180 @@
+//! An asynchronous ZooKeeper client. It pipelines requests on one connection, moves its session and
+//! watches to another server when the connection is lost, and can pass everything that servers send
+//! to a [`Sink`] in order.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), znodefs::client::Error> {
+//! use znodefs::CreateMode;
+//! use znodefs::acl::Acl;
+//! use znodefs::client::{Client, ClientOptions, Operations};
+//!
+//! let servers = "127.0.0.1:2181/app".parse()?;
+//! let client = Client::connect(&servers, ClientOptions::default()).await?;
+//! client.create("/greeting", Some("hello".into()), Acl::open(), CreateMode::Persistent).await?;
+//! // Both requests are sent before the first reply arrives.
+//! let set = client.set_data("/greeting", Some("hi".into()), None);
+//! let get = client.get_data("/greeting", false);
+//! set.await?;
+//! let (data, stat) = get.await?;
+//! assert_eq!((data.as_deref(), stat.version), (Some(&b"hi"[..]), 1));
+//! client.close().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Callers encode requests into the `request_queue`. The `connection` task sends them and drives
+//! `session`, a state machine without I/O; in tests, [`OfflineConnection`] replaces the task. The
+//! encoding of records and frames is in [`crate::wire`].
+
+mod client_request;
+mod connect_string;
+mod connection;
+mod delivery;
+mod error;
+mod four_letter_word;
+mod offline;
+mod operations;
+mod options;
+mod request_queue;
+mod session;
+
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch as watch_channel;
+
+pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
+pub use delivery::{Delivery, SessionState, Sink};
+pub use error::Error;
+pub use four_letter_word::four_letter_word;
+pub use offline::OfflineConnection;
+pub use operations::{Operations, ReplyFuture};
+pub use options::{ClientOptions, JUTE_MAXBUFFER};
+pub use request_queue::{PendingResponse, Reply};
+
+use crate::wire::Request;
+use crate::zxid::{SessionId, Zxid};
+use request_queue::RequestQueue;
+
+/// A client with one session. Clones share the session. [`Client::close`] closes it, and so does
+/// dropping the last clone, in the background.
+///
+/// Each request is sent when its method is called, not when the result is awaited, so requests take
+/// effect in the order of the calls.
+#[derive(Clone)]
+pub struct Client {
+    shared: Arc<ClientState>,
+    _guard: Arc<CloseOnDrop>,
+}
+
+/// State shared by the clones of a client and the connection task.
+struct ClientState {
+    request_queue: RequestQueue,
+    status: SessionStatus,
+}
+
+/// Written by the connection task.
+struct SessionStatus {
+    state: watch_channel::Sender<SessionState>,
+    session_id: AtomicI64,
+    timeout_ms: AtomicU64,
+    last_zxid: AtomicI64,
+    server: Mutex<Option<SocketAddr>>,
+}
+
+/// Closes the session when the last clone of the client is dropped.
+struct CloseOnDrop(Arc<ClientState>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        drop(self.0.request_queue.close());
+    }
+}
+
+impl Client {
+    /// Opens a session and waits until it is established. Fails with [`Error::NoServer`] if no
+    /// server can be reached within the connect timeout, and with [`Error::AuthFailed`] if a
+    /// credential is rejected.
+    pub async fn connect(servers: &ConnectString, options: ClientOptions) -> Result<Client, Error> {
+        Client::connect_with_sink(servers, options, |_: Delivery<'_>| {}).await
+    }
+
+    /// Like [`connect`](Self::connect), and passes everything that servers send to `sink` in order.
+    pub async fn connect_with_sink(
+        servers: &ConnectString,
+        options: ClientOptions,
+        sink: impl Sink,
+    ) -> Result<Client, Error> {
+        let client = Client::new(servers, &options);
+        connection::start(servers, options, client.shared.clone(), Box::new(sink)).await?;
+        Ok(client)
+    }
+
+    fn new(servers: &ConnectString, options: &ClientOptions) -> Client {
+        let status = SessionStatus {
+            state: watch_channel::Sender::new(SessionState::Connecting),
+            session_id: AtomicI64::new(0),
+            timeout_ms: AtomicU64::new(options.session_timeout.as_millis() as u64),
+            last_zxid: AtomicI64::new(0),
+            server: Mutex::new(None),
+        };
+        let request_queue = RequestQueue::new(servers.chroot.clone(), options.frame_length_max);
+        let shared = Arc::new(ClientState { request_queue, status });
+        Client { shared: shared.clone(), _guard: Arc::new(CloseOnDrop(shared)) }
+    }
+
+    /// Sends a request, whether or not the result is awaited. Paths are relative to the chroot.
+    ///
+    /// A failed multi is a successful reply whose [`MultiResult`](crate::wire::MultiResult)s
+    /// contain the error; [`Operations::multi`] returns an error instead.
+    pub fn submit(&self, request: &Request<'_>) -> PendingResponse {
+        self.shared.request_queue.submit(request)
+    }
+
+    /// Like [`submit`](Self::submit), but with absolute paths that ignore the chroot. Events of
+    /// watches outside the chroot are delivered as [`Delivery::OutsideEvent`].
+    pub fn submit_absolute(&self, request: &Request<'_>) -> PendingResponse {
+        self.shared.request_queue.submit_absolute(request)
+    }
+
+    /// Returns the state of the session.
+    pub fn state(&self) -> SessionState {
+        *self.shared.status.state.borrow()
+    }
+
+    /// Returns a channel with the state of the session. Short-lived states may be skipped.
+    pub fn state_changes(&self) -> watch_channel::Receiver<SessionState> {
+        self.shared.status.state.subscribe()
+    }
+
+    /// Returns the session ID; 0 before the first session.
+    pub fn session_id(&self) -> SessionId {
+        SessionId(self.shared.status.session_id.load(Ordering::Relaxed))
+    }
+
+    /// Returns the session timeout that the server granted.
+    pub fn negotiated_timeout(&self) -> Duration {
+        Duration::from_millis(self.shared.status.timeout_ms.load(Ordering::Relaxed))
+    }
+
+    /// Returns the address of the current server; `None` while disconnected.
+    pub fn server_address(&self) -> Option<SocketAddr> {
+        *self.shared.status.server.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    /// Returns the maximum length of a request in bytes.
+    pub fn request_length_max(&self) -> usize {
+        self.shared.request_queue.frame_length_max()
+    }
+
+    /// Returns the newest transaction in any reply.
+    pub fn last_zxid(&self) -> Zxid {
+        Zxid(self.shared.status.last_zxid.load(Ordering::Relaxed))
+    }
+}

@@ -1,0 +1,234 @@
+//! Connects to the first server that accepts: resolves all host names at once, then starts a
+//! connection attempt to one address after the other without waiting for earlier ones to fail (RFC
+//! 8305, "Happy Eyeballs"). With TLS, a server has accepted after the handshake. [`HostList`]
+//! decides the order of the servers; the session protocol is not handled here.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::host_list::HostList;
+use crate::client::connect_string::format_address;
+use crate::tls::{ClientTls, Transport, errors};
+
+/// Time between the starts of two connection attempts.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum of [`Dialer::timeout`].
+const TIMEOUT_MIN: Duration = Duration::from_millis(250);
+
+// The "reasons" of attempts that have neither failed nor succeeded.
+const RESOLVING: &str = "still resolving host name";
+const CONNECTING: &str = "still connecting";
+
+/// All servers tried so far, each with the reason of its last failure.
+#[derive(Clone, Default)]
+pub(super) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
+
+impl Attempts {
+    /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
+    pub(crate) fn note(&self, server: &str, reason: &str) {
+        let in_progress = |reason: &str| reason == RESOLVING || reason == CONNECTING;
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match attempts.iter_mut().find(|(known, _)| known == server) {
+            Some((_, known)) if in_progress(reason) && !in_progress(known) => {}
+            Some((_, known)) => *known = reason.into(),
+            None => attempts.push((server.into(), reason.into())),
+        }
+    }
+
+    pub(crate) fn list(&self) -> Vec<(String, String)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct CandidateAddress {
+    /// Index in the [`HostList`].
+    index: usize,
+    /// The server as written in the connect string.
+    server: String,
+    host: String,
+    address: SocketAddr,
+}
+
+/// The result of one attempt, with the server as written in the connect string.
+pub(super) enum Dialed {
+    Connected(String, Transport),
+    Failed(String, String),
+}
+
+/// Tries the servers in rounds. Resolves host names again in each round.
+pub(super) struct Dialer {
+    hosts: HostList,
+    attempts: Attempts,
+    tls: Option<ClientTls>,
+    /// The time for one round.
+    round_timeout: Duration,
+    lookups: JoinSet<(usize, String, String, std::io::Result<Vec<SocketAddr>>)>,
+    connects: JoinSet<(CandidateAddress, Result<Transport, String>)>,
+    connecting: Vec<SocketAddr>,
+    candidates: VecDeque<CandidateAddress>,
+    /// The number of addresses resolved in this round.
+    address_count: usize,
+    /// When the next attempt or round may start.
+    start_at: Instant,
+}
+
+impl Dialer {
+    pub(crate) fn new(
+        hosts: HostList,
+        attempts: Attempts,
+        tls: Option<ClientTls>,
+        round_timeout: Duration,
+    ) -> Dialer {
+        Dialer {
+            hosts,
+            attempts,
+            tls,
+            round_timeout,
+            lookups: JoinSet::new(),
+            connects: JoinSet::new(),
+            connecting: Vec::new(),
+            candidates: VecDeque::new(),
+            address_count: 0,
+            start_at: Instant::now(),
+        }
+    }
+
+    pub(crate) fn hosts(&mut self) -> &mut HostList {
+        &mut self.hosts
+    }
+
+    /// Returns how long a server may take to accept a connection, and again to answer the connect
+    /// request. The time of a round is split among all addresses, so that unresponsive servers
+    /// leave time for the others.
+    pub(crate) fn timeout(&self) -> Duration {
+        let count = u32::try_from(self.address_count + self.lookups.len()).unwrap_or(u32::MAX);
+        (self.round_timeout / count.max(1)).max(TIMEOUT_MIN)
+    }
+
+    /// Drops all other attempts after a session is established, and sets the time for later rounds.
+    pub(crate) fn settle(&mut self, round_timeout: Duration) {
+        self.round_timeout = round_timeout;
+        self.lookups = JoinSet::new();
+        self.connects = JoinSet::new();
+        self.connecting.clear();
+        self.candidates.clear();
+        self.start_at = Instant::now();
+    }
+
+    /// Waits for the next attempt to finish. Unresponsive servers do not delay others.
+    pub(crate) async fn next(&mut self) -> Dialed {
+        loop {
+            let is_due = self.start_at <= Instant::now();
+            if is_due {
+                if let Some(candidate) = self.candidates.pop_front() {
+                    self.connect(candidate);
+                    continue;
+                }
+                if self.lookups.is_empty() {
+                    self.start_round();
+                    continue;
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(Ok((candidate, result))) = self.connects.join_next() => {
+                    self.connecting.retain(|address| *address != candidate.address);
+                    match result {
+                        Ok(stream) => {
+                            self.hosts.used(candidate.index);
+                            return Dialed::Connected(candidate.server, stream);
+                        }
+                        Err(reason) => {
+                            self.start_at = self.start_at.min(Instant::now());
+                            return Dialed::Failed(candidate.server, reason);
+                        }
+                    }
+                }
+                Some(Ok((index, host, server, result))) = self.lookups.join_next() => match result {
+                    Ok(addresses) if addresses.is_empty() => {
+                        return Dialed::Failed(server, "host name has no address".into());
+                    }
+                    Ok(addresses) => self.resolved(index, &host, &server, addresses),
+                    Err(error) => {
+                        return Dialed::Failed(server, format!("cannot resolve host name: {error}"));
+                    }
+                },
+                () = tokio::time::sleep_until(self.start_at), if !is_due => {}
+                // A task panicked.
+                else => {}
+            }
+        }
+    }
+
+    fn start_round(&mut self) {
+        let (pause, servers) = self.hosts.round();
+        // With a short timeout, pause less, so that a restarted server is still found in time.
+        self.start_at = Instant::now() + pause.min(self.round_timeout / 10);
+        self.address_count = 0;
+        for (index, (host, port)) in servers {
+            let server = format_address(&host, port);
+            if let Ok(address) = host.parse::<IpAddr>() {
+                self.resolved(index, &host, &server, vec![(address, port).into()]);
+                continue;
+            }
+            self.attempts.note(&server, RESOLVING);
+            self.lookups.spawn(async move {
+                let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
+                let addresses = addresses.map(Iterator::collect);
+                (index, host, server, addresses)
+            });
+        }
+    }
+
+    fn resolved(&mut self, index: usize, host: &str, server: &str, mut addresses: Vec<SocketAddr>) {
+        self.attempts.note(server, CONNECTING);
+        self.hosts.shuffle(&mut addresses);
+        self.address_count += addresses.len();
+        addresses.retain(|address| !self.connecting.contains(address));
+        let candidate = |address| {
+            let (server, host) = (server.to_string(), host.to_string());
+            CandidateAddress { index, server, host, address }
+        };
+        self.candidates.extend(addresses.into_iter().map(candidate));
+    }
+
+    fn connect(&mut self, candidate: CandidateAddress) {
+        self.start_at = Instant::now() + ATTEMPT_INTERVAL;
+        self.connecting.push(candidate.address);
+        let timeout = self.timeout();
+        let tls = self.tls.clone();
+        self.connects.spawn(async move {
+            let connected = async {
+                let stream = TcpStream::connect(candidate.address).await;
+                let stream = stream.map_err(|error| describe(&error))?;
+                match &tls {
+                    Some(tls) => tls.connect(&candidate.host, stream).await,
+                    None => Ok(Transport::new(stream)),
+                }
+            };
+            let result = match tokio::time::timeout(timeout, connected).await {
+                Ok(result) => result,
+                Err(_) => Err(format!("connection timed out after {:.1} s", timeout.as_secs_f64())),
+            };
+            (candidate, result)
+        });
+    }
+}
+
+/// Formats an I/O error of a connection. The common ones get shorter texts than the system's.
+pub(super) fn describe(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
+        std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe => {
+            "server closed the connection".into()
+        }
+        _ => errors::describe_to_client(error).unwrap_or_else(|| error.to_string()),
+    }
+}
