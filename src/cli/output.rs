@@ -7,6 +7,8 @@ use std::os::fd::AsFd;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
 use znodefs::Stat;
 use znodefs::calendar::format_time;
 use znodefs::escape::{Escaper, is_unsafe};
@@ -43,20 +45,22 @@ pub fn format_stat(stat: &Stat) -> String {
 /// Formats a stat as one line of JSON. Times are milliseconds since 1970. Zxids and the session ID
 /// are hexadecimal strings, since many JSON parsers round 64-bit integers.
 pub fn format_stat_json(path: &str, data: Option<&str>, stat: &Stat) -> String {
-    let mut text = format!("{{\"path\":{}", json_string(path));
-    if let Some(data) = data {
-        let _ = write!(text, ",\"data\":{}", json_string(data));
+    let mut object = vec![("path", Value::from(path))];
+    object.extend(data.map(|data| ("data", data.into())));
+    object.extend(fields(stat).map(|(name, value)| match name {
+        "czxid" | "mzxid" | "pzxid" | "ephemeralOwner" => (name, format!("0x{value:x}").into()),
+        _ => (name, value.into()),
+    }));
+    format_json(&OrderedObject(object))
+}
+
+/// A JSON object whose members keep their order.
+struct OrderedObject(Vec<(&'static str, Value)>);
+
+impl Serialize for OrderedObject {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
     }
-    for (name, value) in fields(stat) {
-        let _ = match name {
-            "czxid" | "mzxid" | "pzxid" | "ephemeralOwner" => {
-                write!(text, ",\"{name}\":\"0x{value:x}\"")
-            }
-            _ => write!(text, ",\"{name}\":{value}"),
-        };
-    }
-    text.push('}');
-    text
 }
 
 fn fields(stat: &Stat) -> [(&'static str, i64); 11] {
@@ -135,20 +139,18 @@ pub async fn reader_closed() {
     }
 }
 
-pub fn json_string(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => quoted.extend(['\\', character]),
-            // All unsafe characters fit into 16 bits.
-            control if is_unsafe(control) => {
-                let _ = write!(quoted, "\\u{:04x}", control as u32);
-            }
-            other => quoted.push(other),
+/// Formats a value as one line of JSON that is safe on a terminal.
+pub fn format_json(value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).expect("the keys of our maps are strings");
+    // JSON allows some unsafe characters in strings. All of them fit into 16 bits.
+    let mut safe = String::with_capacity(json.len());
+    for character in json.chars() {
+        match is_unsafe(character) {
+            true => _ = write!(safe, "\\u{:04x}", character as u32),
+            false => safe.push(character),
         }
     }
-    quoted.push('"');
-    quoted
+    safe
 }
 
 #[cfg(test)]
@@ -168,7 +170,7 @@ mod tests {
         print_lines(&mut out, "1\x07\n2\n").unwrap();
         let expected = "a\tb\\u{1b}[2J\\nc\\u{9b}31m é\n1\\u{7}\n2\n";
         assert_eq!(String::from_utf8(out).unwrap(), expected);
-        assert_eq!(json_string("\x1b\u{9b}\x7f"), r#""\u001b\u009b\u007f""#);
+        assert_eq!(format_json(&"\x1b\u{9b}\x7f"), r#""\u001b\u009b\u007f""#);
     }
 
     #[test]

@@ -151,6 +151,6 @@ mod tests {
     #[test]
     fn zombies_are_not_running() {
         let all = [process(10, 1, 10), ProcessInfo { is_zombie: true, ..process(20, 10, 20) }];
-        assert_eq!(member_pids(&all), []);
+        assert_eq!(member_pids(&all), [0; 0]);
     }
 }

@@ -1,9 +1,11 @@
 //! `znode ensemble`: prints the role and progress of each server.
 
+use serde::Serialize;
+
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
 use crate::cli::failure::Failure;
-use crate::cli::output::{json_string, print_line, print_lines};
+use crate::cli::output::{format_json, print_line, print_lines};
 
 /// Show the state of the ensemble
 #[derive(Debug, clap::Args)]
@@ -104,6 +106,24 @@ fn table(ensemble: &EnsembleStatus) -> String {
     lines.join("\n") + "\n"
 }
 
+#[derive(Serialize)]
+struct EnsembleJson<'a> {
+    leader: Option<&'a str>,
+    servers: Vec<ServerJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct ServerJson<'a> {
+    address: &'a str,
+    id: Option<u64>,
+    role: Option<&'a String>,
+    zxid: Option<&'a String>,
+    lag: Option<u64>,
+    sessions: Option<u64>,
+    connections: Option<u64>,
+    trouble: Option<&'a str>,
+}
+
 /// Formats one object on one line.
 fn json(ensemble: &EnsembleStatus) -> String {
     let leader_zxid = ensemble.leader_zxid();
@@ -111,32 +131,18 @@ fn json(ensemble: &EnsembleStatus) -> String {
         LeaderAddress::At(address) => Some(address),
         _ => None,
     };
-    let string = |text: Option<&str>| text.map_or("null".into(), json_string);
-    let servers: Vec<String> = ensemble
-        .servers
-        .iter()
-        .map(|(address, server)| {
-            let known = |key: &str| server.values.get(key).map(String::as_str);
-            // A lag of "epoch" or "-" becomes null.
-            let number = |text: Option<&str>| {
-                let number = text.and_then(|text| text.parse::<u64>().ok());
-                number.map_or("null".into(), |number| number.to_string())
-            };
-            format!(
-                "{{\"address\":{},\"id\":{},\"role\":{},\"zxid\":{},\"lag\":{},\"sessions\":{},\
-                 \"connections\":{},\"trouble\":{}}}",
-                json_string(address),
-                number(known("zk_server_id")),
-                string(known("Mode")),
-                string(known("Zxid")),
-                number(Some(&lag(leader_zxid, server.zxid()))),
-                number(known("zk_global_sessions")),
-                number(known("Connections")),
-                string(server.trouble.as_deref()),
-            )
-        })
-        .collect();
-    format!("{{\"leader\":{},\"servers\":[{}]}}", string(leader), servers.join(","))
+    let servers = ensemble.servers.iter().map(|(address, server)| ServerJson {
+        address,
+        id: server.get("zk_server_id").parse().ok(),
+        role: server.values.get("Mode"),
+        zxid: server.values.get("Zxid"),
+        // A lag of "epoch" or "-" becomes null.
+        lag: lag(leader_zxid, server.zxid()).parse().ok(),
+        sessions: server.get("zk_global_sessions").parse().ok(),
+        connections: server.get("Connections").parse().ok(),
+        trouble: server.trouble.as_deref(),
+    });
+    format_json(&EnsembleJson { leader, servers: servers.collect() })
 }
 
 fn row(width: usize, columns: [&str; 7]) -> String {

@@ -8,13 +8,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use serde::Serialize;
 use tokio::time::Instant;
 use znodefs::Zxid;
 
 use crate::cli::arguments::{parse_duration, parse_path};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::output::{json_string, print_line, reader_closed};
+use crate::cli::output::{format_json, print_line, reader_closed};
 use crate::cli::supervise::child::{ChildCommand, ChildExit, CommandLine};
 use crate::cli::supervise::signals::{self, Signals};
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
@@ -137,7 +138,7 @@ impl WatchCommand {
             StreamItem::Ready(_) => return None,
         };
         Some(match self.json {
-            true => format_json(change_type, path, zxid),
+            true => format_json_line(change_type, path, zxid),
             false => format_line(change_type, path, zxid),
         })
     }
@@ -315,9 +316,18 @@ fn format_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
     line
 }
 
-fn format_json(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
-    let zxid = zxid.map_or("null".into(), |zxid| format!("\"0x{:x}\"", zxid.0));
-    format!("{{\"type\":\"{change_type}\",\"path\":{},\"zxid\":{zxid}}}", json_string(path))
+fn format_json_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
+    #[derive(Serialize)]
+    struct Line<'a> {
+        r#type: &'a str,
+        path: &'a str,
+        zxid: Option<String>,
+    }
+    format_json(&Line {
+        r#type: change_type,
+        path,
+        zxid: zxid.map(|zxid| format!("0x{:x}", zxid.0)),
+    })
 }
 
 #[cfg(test)]
@@ -367,9 +377,9 @@ mod tests {
     #[test]
     fn json_lines_are_escaped() {
         assert_eq!(
-            format_json("created", "/a\"b", Some(Zxid(16))),
+            format_json_line("created", "/a\"b", Some(Zxid(16))),
             r#"{"type":"created","path":"/a\"b","zxid":"0x10"}"#
         );
-        assert!(format_json("deleted", "/a", None).ends_with(r#""zxid":null}"#));
+        assert!(format_json_line("deleted", "/a", None).ends_with(r#""zxid":null}"#));
     }
 }
