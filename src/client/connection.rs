@@ -47,7 +47,7 @@ pub(super) async fn start(
         return Err(Error::InvalidConnectString { text, reason });
     }
     let seed = options.random_seed.unwrap_or_else(|| RandomState::new().build_hasher().finish());
-    let config = SessionConfig::new(servers, &options);
+    let config = SessionConfig::new(servers, &options, RandomState::new());
     let session_timeout = config.session_timeout;
     let attempts = Attempts::default();
     let (established, establishment) = oneshot::channel();

@@ -1,6 +1,7 @@
 //! A connection without a socket, for tests of how the client handles what servers send. It drives
 //! the session like the task in `connection`, with bytes and times as arguments. No I/O.
 
+use std::hash::RandomState;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -28,7 +29,8 @@ impl OfflineConnection {
     ) -> (Client, OfflineConnection) {
         let client = Client::new(servers, &options);
         let handler = DeliveryHandler::new(client.shared.clone(), Box::new(sink));
-        let session = ClientSession::new(SessionConfig::new(servers, &options), options.auth);
+        let config = SessionConfig::new(servers, &options, RandomState::new());
+        let session = ClientSession::new(config, options.auth);
         (client, OfflineConnection { session, handler })
     }
 

@@ -1,9 +1,9 @@
 //! The client's side of a session as a state machine: orders requests, matches replies, and decides
 //! what survives a lost connection or an expired session.
 //!
-//! No I/O, clock or randomness: takes requests, received bytes and the time; produces bytes to
-//! send, replies and events. Times are durations since the client was created. The folder has the
-//! parts of the state machine; `connection` drives it.
+//! No I/O, clock or source of randomness: takes requests, received bytes, the time and a key for
+//! nonces; produces bytes to send, replies and events. Times are durations since the client was
+//! created. The folder has the parts of the state machine; `connection` drives it.
 
 mod packet;
 mod sasl_login;
@@ -57,12 +57,16 @@ pub(super) struct SessionConfig {
     pub reply_length_max: usize,
     /// Empty for the real root.
     pub chroot: String,
-    /// Gives an unpredictable nonce for each login.
+    /// A secret key, which gives an unpredictable nonce for each login.
     nonces: RandomState,
 }
 
 impl SessionConfig {
-    pub(crate) fn new(servers: &ConnectString, options: &ClientOptions) -> SessionConfig {
+    pub(crate) fn new(
+        servers: &ConnectString,
+        options: &ClientOptions,
+        nonces: RandomState,
+    ) -> SessionConfig {
         SessionConfig {
             // The protocol has 31 bits for the timeout.
             session_timeout: options.session_timeout.min(Duration::from_millis(i32::MAX as u64)),
@@ -71,7 +75,7 @@ impl SessionConfig {
             renew_session: options.renew_session,
             reply_length_max: options.reply_length_max.max(options.frame_length_max),
             chroot: servers.chroot.clone().unwrap_or_default(),
-            nonces: RandomState::new(),
+            nonces,
         }
     }
 }
