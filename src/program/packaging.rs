@@ -79,7 +79,7 @@ fn write_manual(command: Command, manual: Manual, out: &mut Vec<u8>) -> io::Resu
     page.render_title(out)?;
     page.render_name_section(out)?;
     writeln!(out, ".SH SYNOPSIS")?;
-    write_usage(&command, "", out)?;
+    write_usage(&command, out)?;
     page.render_description_section(out)?;
     page.render_options_section(out)?;
     if command.has_subcommands() {
@@ -98,7 +98,7 @@ fn write_commands(command: &Command, name: &str, out: &mut Vec<u8>) -> io::Resul
             continue;
         }
         writeln!(out, ".SS {}", escape(&full_name))?;
-        write_usage(inner, &format!("{name} "), out)?;
+        write_usage(&inner.clone().bin_name(&full_name), out)?;
         let mut parts = b".PP\n".to_vec();
         let page = Man::new(inner.clone().disable_help_flag(true));
         page.render_description_section(&mut parts)?;
@@ -119,11 +119,11 @@ fn write_commands(command: &Command, name: &str, out: &mut Vec<u8>) -> io::Resul
     Ok(())
 }
 
-/// Writes the usage as `--help` prints it, each line after `prefix`.
-fn write_usage(command: &Command, prefix: &str, out: &mut Vec<u8>) -> io::Result<()> {
+/// Writes the usage as `--help` prints it.
+fn write_usage(command: &Command, out: &mut Vec<u8>) -> io::Result<()> {
     let usage = command.clone().render_usage().to_string();
     for line in usage.trim_start_matches("Usage:").lines() {
-        writeln!(out, "{}\n.br", escape(&format!("{prefix}{}", line.trim())))?;
+        writeln!(out, "{}\n.br", escape(line.trim()))?;
     }
     Ok(())
 }

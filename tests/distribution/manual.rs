@@ -75,6 +75,10 @@ fn manual_pages_describe_every_command() {
         for command in commands(&help(program, &[])) {
             assert!(text.contains(&format!("{program} {command}")), "{program} {command}:\n{page}");
         }
+        if program == "znode" {
+            assert!(text.contains("\nznode set [OPTIONS] <PATH> <DATA|"), "{page}");
+            assert!(text.contains("\nznode acl set "), "{page}");
+        }
         // A dot in the wrong place makes a macro of a line of text.
         let check = format!("{program_path} --generate man | groff -Kutf8 -man -Tutf8 -ww -z");
         assert_eq!(Shell::new(Path::new("/")).sh(&check).output(), "", "{program}");

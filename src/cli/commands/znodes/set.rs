@@ -21,6 +21,8 @@ Examples:
   sort names | znode set /app/names -
   znode set --version 3 /app/mode active    fail if the data changed since version 3
   znode set --create /app/mode active       create the znode if it does not exist")]
+// clap would name the required group before PATH.
+#[command(override_usage = "znode set [OPTIONS] <PATH> <DATA|--file <FILE>|--null>")]
 #[command(group = clap::ArgGroup::new("value").required(true))]
 pub struct SetCommand {
     /// Path of the znode
