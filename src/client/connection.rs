@@ -138,7 +138,7 @@ impl SessionHandler<Completion> for DeliveryHandler {
 impl Drop for ConnectionDriver {
     /// Fails all waiting callers, even if the runtime shuts down or the sink panics.
     fn drop(&mut self) {
-        if self.session.over().is_none() {
+        if self.session.final_error().is_none() {
             self.shared.status.state.send_replace(SessionState::Closed);
         }
         self.shared.request_queue.reject_all(Error::Closed);
@@ -148,7 +148,7 @@ impl Drop for ConnectionDriver {
 
 impl ConnectionDriver {
     async fn run(mut self, mut dialer: Dialer) {
-        while self.session.over().is_none() {
+        while self.session.final_error().is_none() {
             if let Some(stream) = self.connect(&mut dialer).await {
                 self.handler.server = stream.tcp().peer_addr().ok();
                 let connected_at = Instant::now();
@@ -160,7 +160,7 @@ impl ConnectionDriver {
                 self.disconnected(&reason);
             }
         }
-        let error = self.session.over().cloned().unwrap_or(Error::Closed);
+        let error = self.session.final_error().cloned().unwrap_or(Error::Closed);
         self.shared.request_queue.reject_all(error.clone());
         self.take_submitted();
         if let Some(established) = self.established.take() {
@@ -175,9 +175,9 @@ impl ConnectionDriver {
     /// Handles a lost connection or a failed connection attempt.
     fn disconnected(&mut self, reason: &str) {
         if self.established.is_some() {
-            self.attempts.note(&self.name, reason);
+            self.attempts.set_reason(&self.name, reason);
         }
-        if self.session.over().is_none() {
+        if self.session.final_error().is_none() {
             tracing::debug!(server = %self.name, reason, "disconnected");
         }
         let reason = format!("{}: {reason}", self.name);
@@ -215,7 +215,7 @@ impl ConnectionDriver {
         tokio::pin!(future);
         loop {
             self.take_submitted();
-            if self.session.over().is_some() {
+            if self.session.final_error().is_some() {
                 return None;
             }
             let deadline = self.start + self.session.deadline().unwrap_or(FAR_FUTURE);
@@ -244,12 +244,12 @@ impl ConnectionDriver {
             if let Err(error) = self.write(&mut stream) {
                 return describe(&error);
             }
-            if self.session.over().is_some() {
+            if self.session.final_error().is_some() {
                 return "session ended".into();
             }
             self.report_established();
             if self.session.is_attached() && !is_settled {
-                dialer.settle(self.session_timeout);
+                dialer.stop_dialing(self.session_timeout);
                 is_settled = true;
             }
             self.set_timer(timer.as_mut());

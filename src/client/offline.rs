@@ -68,7 +68,7 @@ impl OfflineConnection {
 
     /// Returns whether the session has ended for good.
     pub fn is_over(&self) -> bool {
-        self.session.over().is_some()
+        self.session.final_error().is_some()
     }
 
     fn take_submitted(&mut self, now: Duration) {

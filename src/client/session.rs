@@ -169,7 +169,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Returns the final error once the session is over.
-    pub(crate) fn over(&self) -> Option<&Error> {
+    pub(crate) fn final_error(&self) -> Option<&Error> {
         match &self.phase {
             SessionPhase::Over(error) => Some(error),
             _ => None,
@@ -280,7 +280,7 @@ impl<T> ClientSession<T> {
                     let Some(frame) = frame.map_err(|error| error.to_string())? else {
                         return Ok(());
                     };
-                    self.take_login_token(&frame, now, handler)?;
+                    self.handle_login_token(&frame, now, handler)?;
                 }
                 SessionPhase::Attached => {
                     if self.skip_oversized(input, handler)? {
@@ -306,7 +306,7 @@ impl<T> ClientSession<T> {
         let response = ConnectResponse::decode(&mut Decoder::new(frame))
             .map_err(|error| format!("malformed connect response: {error}"))?;
         if response.timeout_ms <= 0 {
-            return self.expired(handler);
+            return self.handle_expiry(handler);
         }
         let read_only = response.read_only == Some(true);
         if read_only && !self.config.read_only {
@@ -346,7 +346,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Handles the server's answer to a token of the login.
-    fn take_login_token(
+    fn handle_login_token(
         &mut self,
         frame: &Bytes,
         now: Duration,
@@ -355,7 +355,7 @@ impl<T> ClientSession<T> {
         let SessionPhase::LoggingIn { login, .. } = &mut self.phase else { return Ok(()) };
         let (header, mut decoder) = take_header(frame)?;
         let step = match Response::decode(OpCode::Sasl, &mut decoder) {
-            Ok(Response::Token(token)) if header.error == 0 => login.take(&token),
+            Ok(Response::Token(token)) if header.error == 0 => login.handle_token(&token),
             _ => sasl_login::LoginStep::Failed,
         };
         match step {
@@ -389,7 +389,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Handles the server's message that the session does not exist.
-    fn expired(&mut self, handler: &mut impl SessionHandler<T>) -> Result<(), String> {
+    fn handle_expiry(&mut self, handler: &mut impl SessionHandler<T>) -> Result<(), String> {
         if self.closing_deadline.is_some() {
             self.confirm_close(handler);
             self.end(Error::Closed, SessionState::Closed, handler);
@@ -471,7 +471,7 @@ impl<T> ClientSession<T> {
     fn abandon_global_session(&mut self, now: Duration, handler: &mut impl SessionHandler<T>) {
         let is_timed_out = now.saturating_sub(self.disconnected_since) >= self.timeout;
         let may_replace = self.config.read_only && self.config.renew_session;
-        if !(is_timed_out && may_replace && self.is_global) || self.over().is_some() {
+        if !(is_timed_out && may_replace && self.is_global) || self.final_error().is_some() {
             return;
         }
         self.session_id = SessionId(0);
@@ -617,7 +617,7 @@ impl<T> ClientSession<T> {
         state: SessionState,
         handler: &mut impl SessionHandler<T>,
     ) {
-        let was_over = self.over().is_some();
+        let was_over = self.final_error().is_some();
         self.phase = SessionPhase::Over(error.clone());
         if was_over {
             return;

@@ -158,7 +158,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         &self,
         mode: LockMode,
     ) -> Entering<impl Future<Output = Result<LockTicket, Error>> + Send + use<S>> {
-        let prefix = mode.name_prefix(unique());
+        let prefix = mode.name_prefix(random_id());
         Entering { created: self.create(&prefix, mode), prefix, mode }
     }
 
@@ -203,7 +203,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
                     }
                 }
                 Err(error) if error.is_outcome_unknown() => {
-                    match self.find(&prefix, session, &is_wanted).await {
+                    match self.find_contender(&prefix, session, &is_wanted).await {
                         Ok(Some(ticket)) => return Ok(ticket),
                         Ok(None) => {}
                         Err(error) => {
@@ -224,7 +224,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// Searches for a contender of `session` after the reply to its creation was lost. Retries
     /// during outages while `is_wanted` returns true, since the contender may exist and block all
     /// others.
-    async fn find(
+    async fn find_contender(
         &self,
         prefix: &str,
         session: SessionId,
@@ -257,7 +257,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     fn abandon(&self, prefix: String, session: SessionId) {
         let queue = self.clone();
         tokio::spawn(async move {
-            if let Ok(Some(ticket)) = queue.find(&prefix, session, &|| true).await {
+            if let Ok(Some(ticket)) = queue.find_contender(&prefix, session, &|| true).await {
                 leave(&queue.service, ticket).await;
             }
         });
@@ -514,7 +514,7 @@ async fn create_if_missing(
 }
 
 /// Returns a random number.
-fn unique() -> u128 {
+fn random_id() -> u128 {
     // Each `RandomState` is seeded randomly.
     let half = || u128::from(RandomState::new().build_hasher().finish());
     half() << 64 | half()

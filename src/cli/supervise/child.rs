@@ -91,7 +91,7 @@ impl ChildCommand {
             if let Some(terminal) = terminal_fd {
                 // On failure the command starts in the background; `stopped` gives it the terminal
                 // later.
-                let _ = terminal::take(terminal);
+                let _ = terminal::claim_foreground(terminal);
             }
             Ok(())
         };
@@ -176,7 +176,7 @@ impl ChildCommand {
         let stop = waitid(id(), WaitPidFlag::WSTOPPED | no_wait);
         let exit = waitid(id(), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | no_wait);
         if let Ok(WaitStatus::Stopped(_, signal)) = stop {
-            self.stopped(signal);
+            self.handle_stop(signal);
         }
         self.reap_orphans();
         match exit {
@@ -199,14 +199,14 @@ impl ChildCommand {
 
     /// Handles a stopped command. If the terminal stopped it, stops this process too, so that the
     /// shell sees a stopped job.
-    fn stopped(&mut self, signal: Signal) {
+    fn handle_stop(&mut self, signal: Signal) {
         let wants_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
         if !wants_terminal && signal != Signal::SIGTSTP {
             return;
         }
         if let Some(terminal) = &mut self.terminal {
             if wants_terminal && !terminal.is_given() && terminal.is_ours() {
-                terminal.give(self.processes.group);
+                terminal.hand_over(self.processes.group);
                 self.processes.signal_group(Signal::SIGCONT);
                 return;
             }
@@ -224,7 +224,7 @@ impl ChildCommand {
         if let Some(terminal) = &mut self.terminal
             && terminal.is_wanted()
         {
-            terminal.give(self.processes.group);
+            terminal.hand_over(self.processes.group);
         }
         if self.watchdog.as_ref().is_none_or(|watchdog| watchdog.allows_running()) {
             self.processes.signal_group(Signal::SIGCONT);

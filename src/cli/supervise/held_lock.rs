@@ -54,7 +54,7 @@ pub struct HeldLock {
     /// Increases from holder to holder, so that a resource can reject a former holder that has not
     /// yet noticed the loss of its lock.
     fencing_zxid: Zxid,
-    /// The first lease; [`HeldLock::keep`] renews it.
+    /// The first lease; [`HeldLock::renew_until_lost`] renews it.
     lease: Lease,
 }
 
@@ -195,7 +195,7 @@ impl HeldLock {
         let watchdog = Arc::new(watchdog);
         child.set_watchdog(watchdog.clone());
         let (mut is_lost, mut reported) = (false, Escalation::None);
-        let loss = self.keep(&watchdog);
+        let loss = self.renew_until_lost(&watchdog);
         tokio::pin!(loss);
         let exit = loop {
             tokio::select! {
@@ -216,7 +216,7 @@ impl HeldLock {
     }
 
     /// Renews the lease as long as the lock is held; returns the reason for its loss.
-    async fn keep(&self, watchdog: &Watchdog) -> String {
+    async fn renew_until_lost(&self, watchdog: &Watchdog) -> String {
         let contender = self.contender.as_str();
         let mut states = self.client.state_changes();
         loop {

@@ -44,7 +44,7 @@ impl Terminal {
     }
 
     /// Moves the command's process group to the foreground, if ours is there now.
-    pub fn give(&mut self, group: Pid) {
+    pub fn hand_over(&mut self, group: Pid) {
         if self.is_ours() {
             self.is_wanted = true;
             self.is_given = set_foreground(&self.file, group).is_ok();
@@ -77,7 +77,7 @@ fn set_foreground(terminal: &File, group: Pid) -> nix::Result<()> {
 
 /// Moves the calling process's group to the foreground. Async-signal-safe, for a child between fork
 /// and exec.
-pub fn take(terminal: RawFd) -> std::io::Result<()> {
+pub fn claim_foreground(terminal: RawFd) -> std::io::Result<()> {
     // SAFETY: plain system calls on a descriptor that the caller keeps open.
     let result = without_stopping(|| unsafe { libc::tcsetpgrp(terminal, libc::getpgrp()) });
     if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }

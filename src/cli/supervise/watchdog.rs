@@ -67,7 +67,7 @@ impl Watchdog {
         // stops the process taking effect before the call that raises it returns.
         let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let started = std::thread::Builder::new().name("watchdog".into()).spawn(move || {
-            while thread_shared.act() {
+            while thread_shared.escalate_if_due() {
                 // A blocking read of a valid timer cannot fail.
                 let _ = thread_shared.timer.wait();
             }
@@ -146,7 +146,7 @@ impl WatchdogShared {
 
     /// Signals the command if that is due and sets the timer for the next step. Returns false once
     /// the watch has ended. Holds the lock throughout, so that [`Watchdog::finish`] waits for it.
-    fn act(&self) -> bool {
+    fn escalate_if_due(&self) -> bool {
         let mut state = self.lock();
         if state.is_finished {
             return false;
@@ -191,6 +191,6 @@ mod tests {
         let lease = Lease::new(boot_time(), Duration::from_secs(1000));
         let watchdog = Watchdog::start(processes, lease).unwrap();
         watchdog.finish();
-        assert!(!watchdog.shared.act(), "the thread must end");
+        assert!(!watchdog.shared.escalate_if_due(), "the thread must end");
     }
 }

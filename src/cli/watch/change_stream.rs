@@ -72,7 +72,7 @@ impl ChangeStream {
     ) -> Result<ChangeStream, Failure> {
         let (sender, inputs) = mpsc::unbounded_channel();
         let sink = move |delivery: Delivery<'_>| {
-            if let Some(input) = input(delivery) {
+            if let Some(input) = to_input(delivery) {
                 // Fails only after the stream is dropped.
                 let _ = sender.send(input);
             }
@@ -263,7 +263,7 @@ impl ChangeStream {
     }
 }
 
-fn input(delivery: Delivery<'_>) -> Option<Input> {
+fn to_input(delivery: Delivery<'_>) -> Option<Input> {
     match delivery {
         Delivery::Event(event) => Some(Input::Event(event.clone())),
         // Sent only for watches outside the chroot, of which there are none.

@@ -31,7 +31,7 @@ pub(super) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
 
 impl Attempts {
     /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
-    pub(crate) fn note(&self, server: &str, reason: &str) {
+    pub(crate) fn set_reason(&self, server: &str, reason: &str) {
         let in_progress = |reason: &str| reason == RESOLVING || reason == CONNECTING;
         let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match attempts.iter_mut().find(|(known, _)| known == server) {
@@ -113,7 +113,7 @@ impl Dialer {
     }
 
     /// Drops all other attempts after a session is established, and sets the time for later rounds.
-    pub(crate) fn settle(&mut self, round_timeout: Duration) {
+    pub(crate) fn stop_dialing(&mut self, round_timeout: Duration) {
         self.round_timeout = round_timeout;
         self.lookups = JoinSet::new();
         self.connects = JoinSet::new();
@@ -142,7 +142,7 @@ impl Dialer {
                     self.connecting.retain(|address| *address != candidate.address);
                     match result {
                         Ok(stream) => {
-                            self.hosts.used(candidate.index);
+                            self.hosts.continue_after(candidate.index);
                             return Dialed::Connected(candidate.server, stream);
                         }
                         Err(reason) => {
@@ -178,7 +178,7 @@ impl Dialer {
                 self.resolved(index, &host, &server, vec![(address, port).into()]);
                 continue;
             }
-            self.attempts.note(&server, RESOLVING);
+            self.attempts.set_reason(&server, RESOLVING);
             self.lookups.spawn(async move {
                 let addresses = tokio::net::lookup_host((host.as_str(), port)).await;
                 let addresses = addresses.map(Iterator::collect);
@@ -188,7 +188,7 @@ impl Dialer {
     }
 
     fn resolved(&mut self, index: usize, host: &str, server: &str, mut addresses: Vec<SocketAddr>) {
-        self.attempts.note(server, CONNECTING);
+        self.attempts.set_reason(server, CONNECTING);
         self.hosts.shuffle(&mut addresses);
         self.address_count += addresses.len();
         addresses.retain(|address| !self.connecting.contains(address));

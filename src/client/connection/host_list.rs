@@ -59,7 +59,7 @@ impl HostList {
     }
 
     /// Starts the next round after this server, which accepted a connection.
-    pub(crate) fn used(&mut self, index: usize) {
+    pub(crate) fn continue_after(&mut self, index: usize) {
         self.next = (index + 1) % self.servers.len().max(1);
     }
 
@@ -109,7 +109,7 @@ mod tests {
         let mut hosts = list(&["a", "b", "c"], 1);
         let first = names(&mut hosts);
         assert_eq!(names(&mut hosts), first);
-        hosts.used(0);
+        hosts.continue_after(0);
         assert_eq!(names(&mut hosts), format!("{}{}", &first[1..], &first[..1]));
         hosts.prefer(2);
         assert_eq!(names(&mut hosts), first[2..]);

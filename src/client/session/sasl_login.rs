@@ -42,8 +42,8 @@ impl SaslLogin {
         SaslLogin { credential: Secret(credential), nonce, proof: None }
     }
 
-    /// Takes a token of the server.
-    pub(crate) fn take(&mut self, token: &[u8]) -> LoginStep {
+    /// Handles a token of the server.
+    pub(crate) fn handle_token(&mut self, token: &[u8]) -> LoginStep {
         if let Some(proof) = &self.proof {
             return if proof.is_given_by(token) { LoginStep::Done } else { LoginStep::Failed };
         }

@@ -539,7 +539,7 @@ fn an_expired_session_ends_the_client() {
     assert!(client.answer_greeting(ConnectResponse::invalid_session(Some(false))).is_err());
     assert_eq!(client.stream(), ["Expired"]);
     assert_eq!(client.error(waiting), &Error::SessionExpired);
-    assert_eq!(client.session.over(), Some(&Error::SessionExpired));
+    assert_eq!(client.session.final_error(), Some(&Error::SessionExpired));
     let late = client.submit(&get("/a"));
     assert_eq!(client.error(late), &Error::SessionExpired);
 }
@@ -561,7 +561,7 @@ fn a_renewed_session_keeps_only_persistent_watches_and_reads() {
     client.lose_connection();
     assert_eq!(client.stream(), ["Expired"]);
     assert_eq!(client.error(write), &Error::SessionExpired);
-    assert!(client.is_open(read) && client.session.over().is_none());
+    assert!(client.is_open(read) && client.session.final_error().is_none());
     let greeting = client.connect();
     assert_eq!(greeting.session_id, SessionId(0));
     assert_eq!(client.stream(), ["attached 0xabc 6s", "Connected"]);
@@ -667,7 +667,7 @@ fn a_rejected_credential_ends_the_session_and_is_named() {
     client.stream();
     client.reply(xid::AUTH, 0, -115, Response::Empty).unwrap_err();
     assert_eq!(client.stream(), ["AuthFailed"]);
-    assert_eq!(client.session.over(), Some(&Error::AuthFailed { scheme: "x509".into() }));
+    assert_eq!(client.session.final_error(), Some(&Error::AuthFailed { scheme: "x509".into() }));
     assert!(client.error(write).is_outcome_unknown());
 }
 
@@ -681,7 +681,7 @@ fn closing_waits_for_confirmation_up_to_a_limit() {
     client.reply(2, 6, 0, Response::Empty).unwrap();
     assert_eq!(client.stream(), ["reply 2 0x6", "Closed"]);
     assert!(client.recorder.results[&close].is_ok());
-    assert_eq!(client.session.over(), Some(&Error::Closed));
+    assert_eq!(client.session.final_error(), Some(&Error::Closed));
 
     let mut client = Harness::connected();
     client.lose_connection();
@@ -696,7 +696,7 @@ fn a_close_request_without_a_reply_is_sent_again() {
     let mut client = Harness::connected();
     let close = client.submit(&Request::CloseSession);
     client.lose_connection();
-    assert_eq!(client.session.over(), None);
+    assert_eq!(client.session.final_error(), None);
     client.connect();
     client.stream();
     client.reply(1, 6, 0, Response::Empty).unwrap();
@@ -711,7 +711,7 @@ fn a_close_request_without_a_reply_is_sent_again() {
     let unknown = ConnectResponse::invalid_session(Some(false));
     client.answer_greeting(unknown).unwrap_err();
     assert!(client.recorder.results[&close].is_ok());
-    assert_eq!(client.session.over(), Some(&Error::Closed));
+    assert_eq!(client.session.final_error(), Some(&Error::Closed));
 
     // No server is reachable in time.
     let mut client = Harness::connected();
@@ -719,7 +719,7 @@ fn a_close_request_without_a_reply_is_sent_again() {
     client.lose_connection();
     assert!(client.wait(CLOSE_TIMEOUT).is_err());
     assert!(client.error(close).is_outcome_unknown());
-    assert_eq!(client.session.over(), Some(&Error::Closed));
+    assert_eq!(client.session.final_error(), Some(&Error::Closed));
 }
 
 #[test]

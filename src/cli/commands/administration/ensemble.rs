@@ -22,7 +22,7 @@ pub struct EnsembleCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum EnsembleSubcommand {
-    Status(Status),
+    Status(StatusCommand),
 }
 
 /// Show the role and progress of each server
@@ -41,7 +41,7 @@ serving. Unknown values are null.
 
 Exit status: 0 if the ensemble has a leader or the server is standalone, and with --all if every
 server is serving too; 1 otherwise.")]
-pub struct Status {
+pub struct StatusCommand {
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -58,7 +58,7 @@ impl EnsembleCommand {
     }
 }
 
-async fn status(connector: &Connector<'_>, options: &Status) -> Result<(), Failure> {
+async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<(), Failure> {
     let ensemble = EnsembleStatus::query(connector).await;
     let mut out = std::io::stdout().lock();
     match options.json {

@@ -115,7 +115,7 @@ impl ReconfigCommand {
         // new members avoids adding voters that cannot acknowledge writes yet.
         while Instant::now() < deadline {
             let current = config::read(client).await?;
-            let known = by_number(current.lines());
+            let known = members_by_number(current.lines());
             let mut new = members_after(&current, request);
             new.retain(|number, _| !known.contains_key(number));
             let not_serving = not_serving(&new, request.tls.as_ref()).await;
@@ -133,7 +133,7 @@ impl ReconfigCommand {
                 request.from_version,
             );
             let error = match reply.await {
-                Ok((data, _)) => return Ok(text_of(data)),
+                Ok((data, _)) => return Ok(config_text(data)),
                 Err(error) => error,
             };
             let reason = match error.code() {
@@ -141,7 +141,7 @@ impl ReconfigCommand {
                 Some(ErrorCode::ReconfigInProgress) => {
                     "waiting for another reconfiguration to finish".into()
                 }
-                _ => return self.failed(client, request, error).await,
+                _ => return self.resolve_failure(client, request, error).await,
             };
             if Instant::now() >= deadline {
                 return Err(Failure::failed(format!(
@@ -170,7 +170,7 @@ impl ReconfigCommand {
 
     /// Handles an error that a retry cannot fix. After a lost connection the request may still have
     /// succeeded.
-    async fn failed(
+    async fn resolve_failure(
         &self,
         client: &Client,
         request: &ReconfigRequest,
@@ -179,7 +179,7 @@ impl ReconfigCommand {
         if error.code().is_none() && error.is_outage() {
             // The leader may have left the ensemble because of this request.
             let now = config::read(client).await?;
-            if is_done(&now, request) {
+            if is_applied(&now, request) {
                 return Ok(now);
             }
             return Err(Failure::failed(format!(
@@ -254,7 +254,7 @@ fn hint(code: ErrorCode, current: &str) -> Option<String> {
     Some(hint.into())
 }
 
-fn text_of(data: Option<Bytes>) -> String {
+fn config_text(data: Option<Bytes>) -> String {
     String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned()
 }
 
@@ -274,25 +274,25 @@ fn read_members(file: &std::path::Path) -> Result<String, Failure> {
 }
 
 /// Parses `server.N=…` lines into a map by number.
-fn by_number<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<u8, Member> {
+fn members_by_number<'a>(lines: impl Iterator<Item = &'a str>) -> BTreeMap<u8, Member> {
     lines.flat_map(parse_line).map(|member| (member.server_id.byte(), member)).collect()
 }
 
 /// Returns the members after a request.
 fn members_after(current: &str, request: &ReconfigRequest) -> BTreeMap<u8, Member> {
     if let Some(members) = &request.members {
-        return by_number(members.split(['\n', ',']));
+        return members_by_number(members.split(['\n', ',']));
     }
-    let mut members = by_number(current.lines());
+    let mut members = members_by_number(current.lines());
     for number in request.leaving.iter().flat_map(|list| list.split(',')) {
         members.retain(|member, _| number.parse() != Ok(*member));
     }
-    members.extend(by_number(request.joining.iter().flat_map(|list| list.split(','))));
+    members.extend(members_by_number(request.joining.iter().flat_map(|list| list.split(','))));
     members
 }
 
 /// Returns the `group.N` lines and the `weight.N` lines that differ from 1, in a normal form.
-fn votes(config: &str) -> BTreeSet<String> {
+fn vote_lines(config: &str) -> BTreeSet<String> {
     let lines = config.split(['\n', ',']).filter_map(|line| line.split_once('='));
     let votes = lines.filter_map(|(key, value)| {
         let mut servers: Vec<&str> = value.split(':').map(str::trim).collect();
@@ -305,12 +305,12 @@ fn votes(config: &str) -> BTreeSet<String> {
 }
 
 /// Returns whether a configuration has the numbers, roles and groups that a request leads to.
-fn is_done(current: &str, request: &ReconfigRequest) -> bool {
+fn is_applied(current: &str, request: &ReconfigRequest) -> bool {
     let shape = |members: BTreeMap<u8, Member>| -> Vec<(u8, MemberRole)> {
         members.into_iter().map(|(number, member)| (number, member.role)).collect()
     };
-    shape(by_number(current.lines())) == shape(members_after(current, request))
-        && request.members.as_ref().is_none_or(|members| votes(members) == votes(current))
+    shape(members_by_number(current.lines())) == shape(members_after(current, request))
+        && request.members.as_ref().is_none_or(|members| vote_lines(members) == vote_lines(current))
 }
 
 #[cfg(test)]
@@ -338,15 +338,15 @@ mod tests {
         assert_eq!(numbers(&request(None, Some("2,7"), None)), [1]);
         let all = "server.4=d:1:2;3\n# none\nserver.5=e:1:2;3";
         assert_eq!(numbers(&request(None, None, Some(all))), [4, 5]);
-        assert!(!is_done(CURRENT, &request(None, Some("2"), None)));
-        assert!(is_done(CURRENT, &request(None, Some("7"), None)));
-        assert!(!is_done(CURRENT, &request(Some("server.2=b:1:2:observer;3"), None, None)));
+        assert!(!is_applied(CURRENT, &request(None, Some("2"), None)));
+        assert!(is_applied(CURRENT, &request(None, Some("7"), None)));
+        assert!(!is_applied(CURRENT, &request(Some("server.2=b:1:2:observer;3"), None, None)));
         let (grouped, weighted) =
             (format!("{CURRENT}\ngroup.1=2:1"), format!("{CURRENT}\ngroup.1=1:2\nweight.1=2"));
-        assert!(!is_done(CURRENT, &request(None, None, Some(&grouped))));
+        assert!(!is_applied(CURRENT, &request(None, None, Some(&grouped))));
         let written = grouped.replace("2:1", "1:2") + "\nweight.1=1\nweight.2=1";
-        assert!(is_done(&written, &request(None, None, Some(&grouped))));
-        assert!(!is_done(&written, &request(None, None, Some(&weighted))));
+        assert!(is_applied(&written, &request(None, None, Some(&grouped))));
+        assert!(!is_applied(&written, &request(None, None, Some(&weighted))));
     }
 
     #[test]

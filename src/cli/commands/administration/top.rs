@@ -54,7 +54,7 @@ pub struct TopCommand {
 /// The number of changes to each path since the last refresh.
 type ChangeCounts = Arc<Mutex<HashMap<String, u64>>>;
 
-fn locked(changes: &Mutex<HashMap<String, u64>>) -> MutexGuard<'_, HashMap<String, u64>> {
+fn lock_counts(changes: &Mutex<HashMap<String, u64>>) -> MutexGuard<'_, HashMap<String, u64>> {
     changes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -96,7 +96,7 @@ impl TopCommand {
                         watcher = watch_changes(&connector, &changes).await;
                     }
                     refreshes += 1;
-                    let changed = std::mem::take(&mut *locked(&changes));
+                    let changed = std::mem::take(&mut *lock_counts(&changes));
                     let changed = watcher.is_some().then_some(changed);
                     dashboard.update(started.elapsed(), &ensemble, changed);
                     screen.draw(|frame| dashboard.draw(frame)).map(drop)
@@ -120,7 +120,7 @@ async fn watch_changes(connector: &Connector<'_>, changes: &ChangeCounts) -> Opt
     let counted = Arc::clone(changes);
     let sink = move |delivery: Delivery<'_>| {
         if let Delivery::Event(event) = delivery {
-            let mut counted = locked(&counted);
+            let mut counted = lock_counts(&counted);
             if let Some(count) = counted.get_mut(&event.path) {
                 *count += 1;
             } else if counted.len() < COUNTED_PATHS_MAX {

@@ -111,7 +111,7 @@ impl RegisterCommand {
         let line =
             CommandLine { command: &self.command, environment, death_signal: Signal::SIGTERM };
         let mut child = ChildCommand::start(&line)?;
-        let kept = self.keep(client, hub, data, registration);
+        let kept = self.keep_registered(client, hub, data, registration);
         tokio::pin!(kept);
         let mut gave_up = false;
         loop {
@@ -231,7 +231,7 @@ impl RegisterCommand {
 
     /// Creates the znode again in each new session. Returns the reason when that is no longer
     /// possible.
-    async fn keep(
+    async fn keep_registered(
         &self,
         client: &Client,
         hub: &EventHub,

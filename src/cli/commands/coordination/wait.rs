@@ -67,14 +67,14 @@ impl WaitCommand {
             None => self.wait_until_met(&client, &hub).await,
             Some(Duration::ZERO) => match self.is_met(&client).await {
                 Ok(true) => Ok(()),
-                Ok(false) => Err(Failure::failed(self.unmet())),
+                Ok(false) => Err(Failure::failed(self.unmet_message())),
                 Err(error) => Err(Failure::operation(&self.path, error, |_| None)),
             },
             Some(limit) => {
                 let waiting = tokio::time::timeout(limit, self.wait_until_met(&client, &hub)).await;
                 waiting.unwrap_or_else(|_| {
                     let seconds = limit.as_secs_f64();
-                    Err(Failure::failed(format!("{} after {seconds} s", self.unmet())))
+                    Err(Failure::failed(format!("{} after {seconds} s", self.unmet_message())))
                 })
             }
         };
@@ -127,7 +127,7 @@ impl WaitCommand {
     }
 
     /// Returns the message for an unmet condition.
-    fn unmet(&self) -> String {
+    fn unmet_message(&self) -> String {
         let condition = &self.condition;
         let state = match &condition.value {
             Some(_) => "does not have the value".to_string(),

@@ -106,14 +106,14 @@ impl WatchCommand {
     async fn print(&self, stream: &mut ChangeStream) -> Failure {
         let mut out = BufWriter::new(std::io::stdout().lock());
         loop {
-            if let Err(failure) = self.print_some(stream, &mut out).await {
+            if let Err(failure) = self.print_available(stream, &mut out).await {
                 return failure;
             }
         }
     }
 
     /// Waits for an item and prints it with all others that are available.
-    async fn print_some(
+    async fn print_available(
         &self,
         stream: &mut ChangeStream,
         out: &mut impl Write,

@@ -50,13 +50,13 @@ impl SetCommand {
         let data = read_data(self.data.as_ref(), self.file.as_ref())?;
         let mut result = client.set_data(&self.path, data.clone(), self.version).await.map(drop);
         // Repeat if another client creates or deletes the znode between the two requests.
-        while self.create && is(&result, ErrorCode::NoNode) {
+        while self.create && failed_with(&result, ErrorCode::NoNode) {
             let mode = CreateMode::Persistent;
             result = client.create(&self.path, data.clone(), Acl::open(), mode).await.map(drop);
-            if is(&result, ErrorCode::NoNode) {
+            if failed_with(&result, ErrorCode::NoNode) {
                 break;
             }
-            if is(&result, ErrorCode::NodeExists) {
+            if failed_with(&result, ErrorCode::NodeExists) {
                 result = client.set_data(&self.path, data.clone(), None).await.map(drop);
             }
         }
@@ -78,6 +78,6 @@ impl SetCommand {
     }
 }
 
-fn is(result: &Result<(), Error>, code: ErrorCode) -> bool {
+fn failed_with(result: &Result<(), Error>, code: ErrorCode) -> bool {
     matches!(result, Err(error) if error.code() == Some(code))
 }

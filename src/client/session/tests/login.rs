@@ -51,6 +51,9 @@ fn a_failed_login_ends_the_session() {
         let (mut client, _) = challenged();
         client.reply(xid::AUTH, 0, error, Response::Token(token.into())).unwrap_err();
         assert_eq!(client.stream(), ["AuthFailed"]);
-        assert_eq!(client.session.over(), Some(&Error::AuthFailed { scheme: "sasl".into() }));
+        assert_eq!(
+            client.session.final_error(),
+            Some(&Error::AuthFailed { scheme: "sasl".into() })
+        );
     }
 }
