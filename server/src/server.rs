@@ -104,6 +104,12 @@ impl Server {
             ensemble::recover(config, disks, environment)
         })
         .await??;
+        // Every port listens before any answers: one answer tells a probe that all are ready.
+        let secure_port = secure_socket.map(|(address, socket)| {
+            let listener = socket.listen(config.listen_backlog);
+            listener.map(|listener| (address, listener)).map_err(|why| cannot_listen(address, why))
+        });
+        let secure_port = secure_port.transpose()?;
         let listener = socket.listen(config.listen_backlog).map_err(listen_error)?;
         // Report the configured address, since 0.0.0.0 is opened as `::`.
         let mut address = wanted;
@@ -134,9 +140,7 @@ impl Server {
             server.tasks.push(admin::start(listener, offer, Arc::clone(&shared)));
         }
         net::take_clients(listener, shared.config.client_port_security(), &shared);
-        if let Some((address, socket)) = secure_socket {
-            let listener = socket.listen(shared.config.listen_backlog);
-            let listener = listener.map_err(|source| cannot_listen(address, source))?;
+        if let Some((address, listener)) = secure_port {
             net::take_clients(listener, PortSecurity::Tls, &shared);
             info!(%address, "listening for clients with TLS");
         }

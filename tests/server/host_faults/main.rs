@@ -8,6 +8,7 @@ mod foreign_text;
 mod log;
 mod machine;
 mod output;
+mod readiness;
 
 use std::time::Duration;
 
