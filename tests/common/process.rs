@@ -74,9 +74,7 @@ impl Process {
     /// Returns the output so far.
     pub fn log_text(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text).into_owned();
-        crate::restarts::hear(&text);
-        text
+        String::from_utf8_lossy(&text).into_owned()
     }
 
     /// Returns the exit status, or `None` while the process is running.
@@ -126,6 +124,9 @@ impl Drop for Process {
         self.kill();
         if std::thread::panicking() {
             let log = self.log_text();
+            if ended.and_then(|status| status.code()).is_some_and(|code| code != 0) {
+                crate::restarts::client_finished(&log);
+            }
             let mut start = log.len().saturating_sub(LOG_TAIL_SHOWN);
             while !log.is_char_boundary(start) {
                 start += 1;

@@ -12,5 +12,5 @@ mod restarted;
 
 pub use campaign::{Case, pass};
 pub use exceptions::{Exception, Listed, exceptions};
-pub(crate) use loss::{hear, inconclusive};
+pub(crate) use loss::{client_finished, inconclusive, require_known_outcome};
 pub use restarted::{Restarted, settle};

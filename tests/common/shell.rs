@@ -33,6 +33,7 @@ impl Ran {
     /// Returns standard output of a successful command.
     #[track_caller]
     pub fn ok(self) -> String {
+        crate::restarts::require_known_outcome(&self.stderr);
         assert_eq!(self.code, 0, "{self:#?}");
         self.stdout
     }
@@ -133,7 +134,7 @@ impl Shell {
             panic!("{line} did not end within {:?}\n{stdout}{stderr}", self.time_limit);
         };
         let ran = Ran { command: line, code: exit_code(status), stdout, stderr };
-        crate::restarts::hear(&ran.output());
+        crate::restarts::client_finished(&ran.output());
         ran
     }
 }

@@ -1,11 +1,11 @@
 //! Selects tests, runs them, and counts the results.
 
 use std::io::Write;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use super::Restarted;
 use super::exceptions::{Exception, Listed, exceptions};
-use super::{Restarted, loss};
+use super::loss::{Verdict, judge};
 use crate::deadline::pause;
 use crate::{Random, Server};
 
@@ -98,22 +98,21 @@ impl Figures {
             let mut server = Restarted::start(leader_stays, random);
             pause(Duration::from_millis(random.between(0, HEAD_START_MS)));
             let (before, was_restarting) = (server.count(), server.is_restarting());
-            loss::forget();
-            let outcome = catch_unwind(AssertUnwindSafe(|| (case.body)(&mut server)));
+            let verdict = judge(|| (case.body)(&mut server));
             let has_met_one = was_restarting || server.count() > before;
             self.rounds += 1;
             self.restarts += server.count();
-            match outcome.map_err(|panic| loss::judge(&*panic)) {
-                Ok(()) if has_met_one => return,
-                Ok(()) => {
+            match verdict {
+                Verdict::Passed if has_met_one => return,
+                Verdict::Passed => {
                     untouched += 1;
                     self.untouched += 1;
                 }
-                Err(Ok(reason)) => {
+                Verdict::Inconclusive(reason) => {
                     inconclusive += 1;
                     self.inconclusive.push(format!("{}: {reason}", case.name));
                 }
-                Err(Err(message)) => {
+                Verdict::Failed(message) => {
                     eprintln!("--- {} failed: {message}\n{}", case.name, server.describe());
                     self.failures.push(format!("{}: {message}", case.name));
                     return;

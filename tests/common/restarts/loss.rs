@@ -1,53 +1,175 @@
-//! Recognizes messages of clients about connections that were lost during a request. The outcome is
-//! unknown then, so the test is neither passed nor failed.
+//! Decides whether a round with restarts is inconclusive: a client lost its connection during a
+//! request and reported an unknown outcome, as its contract allows.
+//!
+//! That report must be what stops the test. A test that continues after it can still fail.
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// The messages of kazoo and zkCli.sh, `znode`, and programs that use a mount.
-const WORDS: [&str; 4] = [
-    "ConnectionLoss",
-    "the operation may have been applied",
-    "Connection timed out",
-    "kind: TimedOut",
-];
+/// How kazoo and zkCli.sh, and `znode`, report an unknown outcome of any request.
+const OF_CLIENTS: [&str; 2] = ["ConnectionLoss", "the operation may have been applied"];
+
+/// ETIMEDOUT in the words of the C library. While a quorum returns within the session timeout, a
+/// mount may return it only for creations and for exchanging two names.
+const OF_MOUNTS: &str = "Connection timed out";
+
+/// The beginnings of messages about calls that a mount must complete, whatever replies are lost.
+const NEVER_UNKNOWN: [&str; 9] =
+    ["cat:", "chmod:", "find:", "getfattr:", "ls:", "rm:", "rmdir:", "setfattr:", "stat:"];
+
+/// How a round ended.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Passed,
+    /// With the client's report.
+    Inconclusive(String),
+    /// With the message of the panic.
+    Failed(String),
+}
+
+/// The state of a running round.
+#[derive(Default)]
+struct Round {
+    /// The unknown outcome that the latest client to finish has reported.
+    latest: Option<String>,
+}
 
 thread_local! {
-    /// The first such message in this thread's test.
-    static HEARD: RefCell<Option<String>> = const { RefCell::new(None) };
+    static ROUND: RefCell<Option<Round>> = const { RefCell::new(None) };
 }
 
 /// The payload that ends an inconclusive test. Not a panic message, which would be reported as a
 /// failure.
 struct Inconclusive(String);
 
+/// Runs a test once.
+pub(super) fn judge(test: impl FnOnce()) -> Verdict {
+    ROUND.set(Some(Round::default()));
+    let outcome = catch_unwind(AssertUnwindSafe(test));
+    let latest = ROUND.take().and_then(|round| round.latest);
+    let Err(panic) = outcome else { return Verdict::Passed };
+    if let Some(Inconclusive(reason)) = panic.downcast_ref() {
+        return Verdict::Inconclusive(reason.clone());
+    }
+    let message = message_of(&*panic);
+    match latest.or_else(|| unknown_outcome(message)) {
+        Some(report) => Verdict::Inconclusive(report),
+        None => Verdict::Failed(message.to_string()),
+    }
+}
+
 /// Ends the running test as inconclusive.
 pub(crate) fn inconclusive(reason: String) -> ! {
     std::panic::resume_unwind(Box::new(Inconclusive(reason)))
 }
 
-/// Searches the output of a client for such messages.
-pub(crate) fn hear(said: &str) {
-    if let Some(word) = WORDS.iter().find(|word| said.contains(**word)) {
-        HEARD.with_borrow_mut(|heard| {
-            heard.get_or_insert_with(|| format!("a client said '{word}'"));
-        });
+/// Records the output of a client that has finished. It replaces that of earlier clients.
+pub(crate) fn client_finished(output: &str) {
+    ROUND.with_borrow_mut(|round| {
+        // Commands that clean up after a panic do not change its cause.
+        if let Some(round) = round
+            && (round.latest.is_none() || !std::thread::panicking())
+        {
+            round.latest = unknown_outcome(output);
+        }
+    });
+}
+
+/// Ends the round as inconclusive if a script, all of whose steps the test relies on, has reported
+/// an unknown outcome.
+pub(crate) fn require_known_outcome(errors: &str) {
+    let is_running = ROUND.with_borrow(Option::is_some) && !std::thread::panicking();
+    if let Some(report) = unknown_outcome(errors).filter(|_| is_running) {
+        inconclusive(report);
     }
 }
 
-/// Clears the recorded message.
-pub(super) fn forget() {
-    HEARD.with_borrow_mut(|heard| *heard = None);
+/// Returns the first line that reports an unknown outcome, unless a line reports one that the
+/// contract forbids.
+fn unknown_outcome(output: &str) -> Option<String> {
+    // Messages of panics quote the output of commands.
+    let output = output.replace("\\n", "\n").replace('"', "\n");
+    let is_forbidden = |line: &str| {
+        line.contains(OF_MOUNTS) && NEVER_UNKNOWN.iter().any(|start| line.starts_with(start))
+    };
+    if output.lines().any(is_forbidden) {
+        return None;
+    }
+    let is_report =
+        |line: &&str| line.contains(OF_MOUNTS) || OF_CLIENTS.iter().any(|text| line.contains(text));
+    output.lines().find(is_report).map(str::to_string)
 }
 
-/// Returns why a test with this panic was inconclusive, or the panic's message if it failed.
-pub(super) fn judge(panic: &(dyn Any + Send)) -> Result<String, String> {
-    if let Some(Inconclusive(reason)) = panic.downcast_ref() {
-        return Ok(reason.clone());
-    }
+fn message_of(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text =
-        text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
-    hear(text);
-    HEARD.with_borrow(Clone::clone).ok_or_else(|| text.to_string())
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{Background, Ran, Shell, wait_until};
+
+    const MKDIR: &str = "mkdir: cannot create directory d: Connection timed out";
+
+    fn complain(message: &str, code: i32) -> Ran {
+        Shell::new(Path::new("/")).sh(&format!("echo '{message}' >&2; exit {code}"))
+    }
+
+    #[test]
+    fn an_allowed_error_that_stops_the_test_is_inconclusive() {
+        let expected = Verdict::Inconclusive(MKDIR.into());
+        assert_eq!(judge(|| drop(complain(MKDIR, 1).ok())), expected);
+        assert_eq!(judge(|| drop(complain(MKDIR, 0).ok())), expected);
+        assert_eq!(judge(|| assert_eq!(complain(MKDIR, 1).code, 0)), expected);
+        let error = std::io::Error::from_raw_os_error(libc::ETIMEDOUT);
+        assert!(matches!(judge(|| panic!("{error:?}")), Verdict::Inconclusive(_)));
+    }
+
+    #[test]
+    fn a_background_client_that_an_allowed_error_has_ended_is_inconclusive() {
+        let verdict = judge(|| {
+            let mut client = Background::start(Path::new("/"), &format!("echo {MKDIR}; exit 1"));
+            assert_eq!(client.code(), 0);
+        });
+        assert_eq!(verdict, Verdict::Inconclusive(MKDIR.into()));
+    }
+
+    #[test]
+    fn an_allowed_error_does_not_excuse_a_later_failure() {
+        let verdict = judge(|| {
+            complain(MKDIR, 1);
+            complain("", 0).ok();
+            panic!("a write is lost");
+        });
+        assert_eq!(verdict, Verdict::Failed("a write is lost".into()));
+    }
+
+    #[test]
+    fn the_log_of_a_running_process_excuses_nothing() {
+        let verdict = judge(|| {
+            let script = format!("echo {MKDIR}; exec sleep 600");
+            let process = Background::start(Path::new("/"), &script);
+            wait_until("it logs", std::time::Duration::from_secs(60), || process.has_said(MKDIR));
+            panic!("a write is lost");
+        });
+        assert_eq!(verdict, Verdict::Failed("a write is lost".into()));
+    }
+
+    #[test]
+    fn a_timeout_that_the_contract_forbids_is_a_failure() {
+        for message in ["cat: f: Connection timed out", "rm: cannot remove f: Connection timed out"]
+        {
+            let verdict = judge(|| drop(complain(&format!("{MKDIR}\n{message}"), 1).ok()));
+            assert!(matches!(verdict, Verdict::Failed(_)), "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_test_that_handles_an_allowed_error_passes() {
+        assert_eq!(judge(|| drop(complain(MKDIR, 1).fails("timed out"))), Verdict::Passed);
+    }
 }
