@@ -56,11 +56,13 @@ fn accessing_every_entry_of_a_directory_waits_for_few_replies() {
     there.sh(&format!("mkdir d; for n in $(seq {FILES}); do : > d/$n; done")).ok();
     let proxy = Proxy::of(&server.address());
     let here = Mount::of(proxy.address(), &[]);
-    let latency = Duration::from_millis(10);
+    // So long that the round trips outweigh the delays of a busy machine.
+    let latency = Duration::from_millis(100);
     proxy.delay(latency);
     let start = Instant::now();
     let listed = here.sh("ls -l d | wc -l").ok();
     let taken = start.elapsed();
+    println!("{taken:?} for {FILES} entries");
     assert_eq!(listed.trim(), (FILES + 1).to_string());
     assert!(taken < latency * FILES / 2, "{taken:?}: requests were not pipelined");
 }

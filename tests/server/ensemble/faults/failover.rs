@@ -26,7 +26,9 @@ fn now() -> Instant {
 
 #[test]
 fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
-    let mut ensemble = Ensemble::start(3, 1);
+    // So long that even a busy machine shows whether the members wait for a timeout.
+    let tick = Duration::from_secs(30);
+    let mut ensemble = Ensemble::start_with(3, 1, &format!("tickTime={}", tick.as_millis()));
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
     let mut kills = Vec::new();
@@ -44,8 +46,7 @@ fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
     for kill in &kills {
         let gap = report.gap_at(*kill);
         println!("failover after kill -9 of the leader: {} ms without a write", gap.as_millis());
-        // A busy machine may be slow. The time is also printed.
-        assert!(gap < Duration::from_secs(2), "{gap:?}");
+        assert!(gap < tick / 2, "{gap:?}");
     }
     assert_nothing_is_lost(&runtime, &ensemble, &report);
 }
@@ -136,7 +137,9 @@ fn writes_fail_without_a_majority_and_resume_with_it() {
 
 #[test]
 fn a_rolling_restart_does_not_interrupt_writes() {
-    let mut ensemble = Ensemble::start(3, 1);
+    // So long that even a busy machine shows whether the members wait for a timeout.
+    let tick = Duration::from_secs(30);
+    let mut ensemble = Ensemble::start_with(3, 1, &format!("tickTime={}", tick.as_millis()));
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
     for id in ensemble.ids() {
