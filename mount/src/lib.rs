@@ -10,7 +10,6 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "used only in this repository")]
 #![cfg_attr(feature = "harness", warn(unreachable_pub))]
-#![cfg_attr(not(feature = "harness"), allow(dead_code, reason = "the harness uses more"))]
 
 mod clock;
 mod filesystem;

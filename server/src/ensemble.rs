@@ -20,9 +20,12 @@ pub(crate) mod storage_backend;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "harness")]
 pub use driver::Driver;
+pub use start::recover;
 pub(crate) use start::start;
-pub use start::{RecoveredMember, assemble, recover, show_server_lines};
+#[cfg(feature = "harness")]
+pub use start::{RecoveredMember, assemble, show_server_lines};
 
 /// The result of the core thread: a clean shutdown or a fatal error.
 pub(crate) type CoreResult = Result<(), String>;

@@ -12,12 +12,12 @@ pub use crate::link::handshake::Hello;
 pub use crate::link::quorum_port::PortEvent;
 pub use crate::link::{LinkEvent, Plane};
 pub use crate::net::client_connection::{ClientConnection, WaitReason};
-pub use crate::persistence::disk::DiskOperation;
 pub use crate::persistence::disk::memory::{Fault, MemoryDisk};
+pub use crate::persistence::disk::{DiskFile, DiskOperation};
 pub use crate::persistence::file_header::{FileHeader, FileKind};
 pub use crate::persistence::log::thread::{LogThread, LogWorker};
 pub use crate::persistence::{
-    Disk, DiskError, DiskFile, Disks, EnsembleId, FileDisk, Storage, StorageOptions, StorageParts,
+    Disk, DiskError, Disks, EnsembleId, FileDisk, Storage, StorageOptions, StorageParts,
 };
 pub use crate::replica::snapshot_task::SnapshotTask;
 pub use crate::replica::{Effects, Now, Replica, ReplicaParts};

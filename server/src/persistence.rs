@@ -18,7 +18,7 @@ pub(crate) mod storage;
 pub use disk::file::FileDisk;
 #[cfg(test)]
 pub(crate) use disk::memory::MemoryDisk;
-pub use disk::{Disk, DiskError, DiskFile, Disks};
+pub use disk::{Disk, DiskError, Disks};
 pub(crate) use error::StorageError;
 pub use file_header::EnsembleId;
 pub(crate) use files::committed::{CommittedFile, CommittedPosition};

@@ -1,8 +1,9 @@
 //! The clocks of a replica behind a trait, which tests and the simulator replace. The only module
 //! that reads the system's clocks.
 
+#[cfg(any(test, feature = "harness"))]
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use znodefs::Epoch;
 
@@ -68,21 +69,24 @@ impl Clock for SystemClock {
 
 /// A clock for tests that only moves on request.
 #[derive(Debug)]
+#[cfg(any(test, feature = "harness"))]
 pub struct ManualClock {
     now_ms: AtomicU64,
 }
 
+#[cfg(any(test, feature = "harness"))]
 impl ManualClock {
     /// Creates a clock with `now_ms` as both monotonic and wall time.
     pub fn at(now_ms: u64) -> ManualClock {
         ManualClock { now_ms: AtomicU64::new(now_ms) }
     }
 
-    pub fn advance(&self, by: Duration) {
+    pub fn advance(&self, by: std::time::Duration) {
         self.now_ms.fetch_add(by.as_millis() as u64, Ordering::SeqCst);
     }
 }
 
+#[cfg(any(test, feature = "harness"))]
 impl Clock for ManualClock {
     fn monotonic_ms(&self) -> u64 {
         self.now_ms.load(Ordering::SeqCst)

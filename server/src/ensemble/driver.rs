@@ -131,11 +131,13 @@ impl Driver {
     }
 
     /// Returns the state of the protocol.
+    #[cfg(feature = "harness")]
     pub fn zab(&self) -> &Zab {
         &self.zab
     }
 
     /// Encodes a packet for the simulator, which can impersonate a member.
+    #[cfg(feature = "harness")]
     pub fn encode_packet(packet: &zab::Packet) -> Result<Vec<u8>, codec::CodecError> {
         message::encode(&Message::Packet(packet))
     }

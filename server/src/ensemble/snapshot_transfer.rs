@@ -79,6 +79,7 @@ impl SnapshotTransfer {
     }
 
     /// Sets the approximate length of the messages in bytes.
+    #[cfg(feature = "harness")]
     pub fn with_block_length(mut self, block_length: usize) -> SnapshotTransfer {
         self.block_length = block_length;
         self

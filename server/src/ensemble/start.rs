@@ -73,11 +73,13 @@ impl RecoveredMember {
     }
 
     /// Returns the ensemble recorded on disk.
+    #[cfg(feature = "harness")]
     pub fn joined(&self) -> Option<EnsembleId> {
         self.storage.identity().map(|identity| identity.ensemble_id)
     }
 
     /// Passes every transaction after the snapshot to `each`.
+    #[cfg(feature = "harness")]
     pub fn replay(&self, mut each: impl FnMut(Zxid, &[u8])) -> Result<Zxid, StorageError> {
         self.storage.replay_after(self.zab.delivered, |zxid, payload| {
             each(zxid, payload);
@@ -86,6 +88,7 @@ impl RecoveredMember {
     }
 
     /// Returns the recovered state of the protocol.
+    #[cfg(feature = "harness")]
     pub fn history(&self) -> &Recovered {
         &self.zab
     }
@@ -187,6 +190,7 @@ fn apply_between(
 }
 
 /// Sets `/zookeeper/config` in a new tree from the server lines, as every member does.
+#[cfg(feature = "harness")]
 pub fn show_server_lines(config: &ServerConfig, tree: &mut DataTree) {
     show_membership(&membership::of_server_lines(config), tree);
 }

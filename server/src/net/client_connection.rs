@@ -143,6 +143,7 @@ impl ClientConnection {
     }
 
     /// Returns the shared state of the connection.
+    #[cfg(any(test, feature = "harness"))]
     pub fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }

@@ -132,6 +132,7 @@ impl TxnLog {
     }
 
     /// Returns the first transaction of the log, if any.
+    #[cfg(test)]
     pub fn first_zxid(&self) -> Result<Option<Zxid>, LogError> {
         self.reader().first_zxid()
     }

@@ -66,6 +66,7 @@ impl SnapshotTask {
     }
 
     /// Sets the number of bytes to copy in each step.
+    #[cfg(feature = "harness")]
     pub fn with_block_length(mut self, block_length: usize) -> SnapshotTask {
         self.block_length = block_length;
         self

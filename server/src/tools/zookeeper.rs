@@ -14,17 +14,12 @@ pub(super) mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
-
-use znodefs_core::tree::DataTree;
-
-use super::error::ToolError;
-
 /// Returns the state of an Apache ZooKeeper server with this dataDir.
+#[cfg(feature = "harness")]
 pub fn read_zookeeper_directory(
-    data_dir: &Path,
+    data_dir: &std::path::Path,
     accepts_damage: bool,
-) -> Result<DataTree, ToolError> {
+) -> Result<znodefs_core::tree::DataTree, super::ToolError> {
     let files = directory::ServerFiles::find(data_dir, None)?;
     Ok(state::rebuild(&files, accepts_damage)?.tree)
 }

@@ -34,6 +34,7 @@ impl LogReader {
     }
 
     /// Returns the first transaction of the log, if any.
+    #[cfg(test)]
     pub fn first_zxid(&self) -> Result<Option<Zxid>, LogError> {
         let mut cursor = self.read_after(self.base())?;
         Ok(cursor.next_record()?.map(|(zxid, _)| zxid))

@@ -189,6 +189,7 @@ pub struct LogThread {
 
 impl LogThread {
     /// Starts the thread. `on_event` is called on it and must not block.
+    #[cfg(test)]
     pub fn spawn(
         log: TxnLog,
         snapshots: SnapshotFiles,
@@ -204,6 +205,7 @@ impl LogThread {
         Ok(LogThread { handle, thread: Some(thread) })
     }
 
+    #[cfg(test)]
     pub fn handle(&self) -> LogHandle {
         self.handle.clone()
     }
@@ -269,11 +271,13 @@ impl LogWorker {
         (self.on_event)(event, false);
     }
 
+    #[cfg(feature = "harness")]
     pub fn durable_zxid(&self) -> Zxid {
         self.log.durable_zxid()
     }
 
     /// Processes everything queued without waiting; returns `false` after the end of the log.
+    #[cfg(feature = "harness")]
     pub fn run_queued(&mut self) -> bool {
         let mut commands = mem::take(&mut *self.queue.commands.lock());
         match self.process(&mut commands) {
