@@ -3,5 +3,6 @@
 
 mod container;
 mod help;
+mod installed;
 mod manual;
 mod quickstart;

@@ -1,46 +1,18 @@
-//! The systemd units and the script that installs them.
+//! The systemd units.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Directory, Ran, Server, Shell, Znoded, binary, wait_until};
+use znodefs_tests::{Directory, Server, Shell, Znoded, binary, wait_until};
 
 use crate::{LIMIT, Place};
 
-/// Installs everything below a new directory, with the programs under test.
-fn install(below: &Path, prefix: &str) -> Ran {
-    let binaries = binary("znode-mount").parent().expect("a directory").to_path_buf();
-    let mut command = Command::new(source_directory().join("scripts/install-system"));
-    command.arg(prefix).env("DESTDIR", below).env("BINARIES", binaries);
-    Shell::new(below).run(&mut command)
-}
-
-/// Returns the value of a setting in an installed unit.
+/// Returns the value of a setting in a unit.
 fn setting(unit: &Path, name: &str) -> String {
     let text = std::fs::read_to_string(unit).unwrap_or_else(|error| panic!("{unit:?}: {error}"));
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     value.unwrap_or_else(|| panic!("{name} in {unit:?}")).to_string()
-}
-
-#[test]
-fn the_installation_is_complete_and_respects_the_prefix() {
-    let root = Directory::new();
-    install(&root, "/opt/znodefs").ok();
-    for name in ["znode", "znoded", "znode-mount"] {
-        let program = root.join("opt/znodefs/bin").join(name);
-        let mut command = Command::new(&program);
-        assert!(Shell::new(&root).run(command.arg("--version")).ok().starts_with(name));
-    }
-    for helper in ["mount.znodefs", "mount.fuse.znodefs"] {
-        let target = std::fs::read_link(root.join("sbin").join(helper)).unwrap();
-        assert_eq!(target, PathBuf::from("/opt/znodefs/bin/znode-mount"));
-    }
-    let units = root.join("opt/znodefs/lib/systemd/system");
-    let run = setting(&units.join("znoded.service"), "ExecStart");
-    assert_eq!(run, "/opt/znodefs/bin/znoded /etc/znodefs/zoo.cfg");
-    assert!(root.join("opt/znodefs/share/man/man8/mount.znodefs.8").exists());
-    install(&root, "relative").fails("expected an absolute path");
 }
 
 #[test]
