@@ -1,6 +1,7 @@
 //! The command line of `znoded`. Parses arguments, starts logging and one replica, reports
 //! readiness and shuts down on SIGTERM or SIGINT. The subcommands are in `tools`.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,11 +13,11 @@ use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::packaging::{self, Manual};
 use znodefs::program::{descriptors, memory, output, service_manager};
 
-use crate::config::{LoadedConfig, ServerConfig};
+use crate::config::{ConfigError, LoadedConfig, ServerConfig};
 use crate::error::StartError;
 use crate::persistence::StorageError;
 use crate::server::Server;
-use crate::tools::{self, Tool};
+use crate::tools::{self, Tool, ToolError};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,15 +85,34 @@ struct Arguments {
     verbose: u8,
 }
 
-/// A fatal error and its exit code.
-struct FatalError {
-    code: u8,
-    reason: String,
+/// A reason for `znoded` to exit with an error.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("invalid --listen address '{0}': {1}; expected HOST:PORT, such as 127.0.0.1:2181")]
+    ListenAddress(String, io::Error),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Tool(#[from] ToolError),
+    #[error(transparent)]
+    Start(Box<StartError>),
+    #[error("cannot {0}: {1}")]
+    System(&'static str, io::Error),
+    #[error("cannot write ready file {path}: {1}", path = .0.display())]
+    ReadyFile(PathBuf, io::Error),
+    /// The description of a [`FatalError`](crate::error::FatalError).
+    #[error("{0}")]
+    Stopped(String),
 }
 
-impl FatalError {
-    fn new(code: u8, reason: impl ToString) -> FatalError {
-        FatalError { code, reason: reason.to_string() }
+impl Failure {
+    fn exit_code(&self) -> u8 {
+        match self {
+            Failure::ListenAddress(..) | Failure::Config(_) => 2,
+            Failure::Tool(error) => error.code(),
+            Failure::Start(error) => exit_code(error),
+            Failure::System(..) | Failure::ReadyFile(..) | Failure::Stopped(_) => 1,
+        }
     }
 }
 
@@ -119,21 +139,21 @@ pub fn main() -> ExitCode {
         }
     };
     let result = match &arguments.tool {
-        Some(tool) => tools::run(tool).map_err(|error| FatalError::new(error.code(), error)),
+        Some(tool) => tools::run(tool).map_err(Failure::Tool),
         None => run(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if failure.code != 0 {
-                log::message(format_args!("znoded: {}", failure.reason));
+            if failure.exit_code() != 0 {
+                log::message(format_args!("znoded: {failure}"));
             }
-            ExitCode::from(failure.code)
+            ExitCode::from(failure.exit_code())
         }
     }
 }
 
-fn start_log(level: &str) -> std::io::Result<LogEnd> {
+fn start_log(level: &str) -> io::Result<LogEnd> {
     log::start(&LogOptions {
         program: c"znoded",
         target: &LogTarget::StandardError,
@@ -142,78 +162,70 @@ fn start_log(level: &str) -> std::io::Result<LogEnd> {
     })
 }
 
-fn run(arguments: &Arguments) -> Result<(), FatalError> {
+fn run(arguments: &Arguments) -> Result<(), Failure> {
     descriptors::raise_limit();
     memory::keep_returning();
     let config = configuration(arguments)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| FatalError::new(1, format!("cannot start the async runtime: {error}")))?;
+        .map_err(|error| Failure::System("start the async runtime", error))?;
     let result = runtime.block_on(serve(arguments, config));
     // Do not wait for an interrupted recovery or a purge.
     runtime.shutdown_background();
     result
 }
 
-fn configuration(arguments: &Arguments) -> Result<ServerConfig, FatalError> {
+fn configuration(arguments: &Arguments) -> Result<ServerConfig, Failure> {
     if let Some(directory) = &arguments.standalone {
         let listen = arguments.listen.as_deref().unwrap_or("127.0.0.1:2181");
-        let address = listen_address(listen).map_err(|reason| FatalError::new(2, reason))?;
+        let address = listen_address(listen)?;
         return Ok(ServerConfig::standalone(directory, address));
     }
     // clap requires one of the two.
     let file = arguments.file.clone().unwrap_or_default();
-    let LoadedConfig { mut config, warnings } =
-        ServerConfig::load(&file).map_err(|error| FatalError::new(2, error))?;
+    let LoadedConfig { mut config, warnings } = ServerConfig::load(&file)?;
     warnings.iter().for_each(|warning| warn!("{warning}"));
     config.initialize |= arguments.initialize;
     Ok(config)
 }
 
-fn listen_address(text: &str) -> Result<SocketAddr, String> {
-    let expected = "expected HOST:PORT, such as 127.0.0.1:2181";
-    let mut addresses = text
-        .to_socket_addrs()
-        .map_err(|error| format!("invalid --listen address '{text}': {error}; {expected}"))?;
-    addresses
-        .next()
-        .ok_or_else(|| format!("invalid --listen address '{text}': no such host; {expected}"))
+fn listen_address(text: &str) -> Result<SocketAddr, Failure> {
+    let invalid = |error| Failure::ListenAddress(text.into(), error);
+    let first = text.to_socket_addrs().map_err(invalid)?.next();
+    first.ok_or_else(|| invalid(io::Error::other("no such host")))
 }
 
 /// Writes the client address and a newline to `path` atomically.
-fn write_ready_file(path: &Path, address: SocketAddr) -> std::io::Result<()> {
+fn write_ready_file(path: &Path, address: SocketAddr) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     std::fs::write(&temporary, format!("{address}\n"))?;
     std::fs::rename(&temporary, path)
 }
 
-async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), FatalError> {
-    let stop_signal = |kind| {
-        signal(kind)
-            .map_err(|error| FatalError::new(1, format!("cannot wait for signals: {error}")))
-    };
+async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), Failure> {
+    let stop_signal =
+        |kind| signal(kind).map_err(|error| Failure::System("wait for signals", error));
     let mut terminate = stop_signal(SignalKind::terminate())?;
     let mut interrupt = stop_signal(SignalKind::interrupt())?;
     let server = tokio::select! {
         started = Server::start(config) => {
-            started.map_err(|error| FatalError::new(exit_code(&error), error))?
+            started.map_err(|error| Failure::Start(error.into()))?
         }
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
     info!(address = %server.address(), "listening for clients");
     if let Some(path) = &arguments.ready_file {
-        write_ready_file(path, server.address()).map_err(|error| {
-            FatalError::new(1, format!("cannot write ready file {}: {error}", path.display()))
-        })?;
+        write_ready_file(path, server.address())
+            .map_err(|error| Failure::ReadyFile(path.clone(), error))?;
     }
     service_manager::ready();
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
-        reason = server.failed() => return Err(FatalError::new(1, reason)),
+        reason = server.failed() => return Err(Failure::Stopped(reason)),
     }
     info!("shutting down");
     service_manager::stopping();
@@ -264,6 +276,6 @@ mod tests {
     #[test]
     fn invalid_listen_addresses_show_the_expected_form() {
         assert_eq!(listen_address("127.0.0.1:0").unwrap(), "127.0.0.1:0".parse().unwrap());
-        assert!(listen_address("2181").unwrap_err().contains("expected HOST:PORT"));
+        assert!(listen_address("2181").unwrap_err().to_string().contains("expected HOST:PORT"));
     }
 }

@@ -28,4 +28,4 @@ pub(crate) use start::start;
 pub use start::{RecoveredMember, assemble, show_server_lines};
 
 /// The result of the core thread: a clean shutdown or a fatal error.
-pub(crate) type CoreResult = Result<(), String>;
+pub(crate) type CoreResult = Result<(), crate::error::FatalError>;

@@ -1,14 +1,17 @@
-//! The errors that prevent a replica from starting.
+//! The errors that prevent a replica from starting, and those that stop a running one.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use znodefs::Zxid;
+use znodefs_core::codec::CodecError;
 use znodefs_core::zab::ServerId;
 
 use crate::config::audit::AuditTarget;
-use crate::persistence::StorageError;
 use crate::persistence::disk::file::FileDiskError;
+use crate::persistence::log::thread::LogThreadError;
+use crate::persistence::{LogError, SnapshotError, StorageError};
 use crate::security::sasl::SaslError;
 use crate::security::tls::TlsError;
 
@@ -84,6 +87,58 @@ impl From<StorageError> for StartError {
             }
             StorageError::Directory(error) => StartError::DataDirectory(error),
             other => StartError::Storage(other),
+        }
+    }
+}
+
+/// An error that stops a running replica. It acknowledges nothing afterwards.
+#[derive(Debug, thiserror::Error)]
+pub enum FatalError {
+    #[error("transaction log failed: {0}")]
+    Log(LogThreadError),
+    #[error("the log's thread panicked")]
+    LogPanicked,
+    #[error("cannot read the log: {0}")]
+    ReadLog(LogError),
+    #[error("cannot truncate the log as requested by the leader: {0}")]
+    TruncateLog(LogError),
+    #[error("the log ends at {last}, transactions up to {through} are missing")]
+    LogIncomplete { last: Zxid, through: Zxid },
+    #[error("corrupted log: entry {zxid} contains transaction {found}")]
+    WrongTxn { zxid: Zxid, found: Zxid },
+    #[error("cannot decode transaction {0}: {1}")]
+    DecodeTxn(Zxid, CodecError),
+    #[error("cannot encode {0}: {1}")]
+    Encode(&'static str, CodecError),
+    #[error("cannot write the leader's snapshot: {0}")]
+    WriteSnapshot(SnapshotError),
+    #[error("cannot install the leader's snapshot: {0}")]
+    InstallSnapshot(SnapshotError),
+    #[error("cannot install snapshot {0}: not received")]
+    SnapshotNotReceived(Zxid),
+    #[error("cannot send snapshot {zxid}: the tree is at {found}")]
+    SnapshotOutdated { zxid: Zxid, found: Zxid },
+    #[error("cannot save the configuration: {0}")]
+    SaveConfiguration(Box<StartError>),
+    /// The files could not be created or opened for the ensemble that the replica joins.
+    #[error(transparent)]
+    JoinEnsemble(Box<StartError>),
+    #[error("the leader has not sent the ensemble's identity")]
+    NoIdentity,
+    /// The data of this replica contradicts that of its leader.
+    #[error("{0}")]
+    Diverged(String),
+    #[error("cannot generate random numbers: {0}")]
+    Random(io::Error),
+}
+
+impl StartError {
+    /// Whether the disk was full and nothing has changed.
+    pub(crate) fn is_full(&self) -> bool {
+        match self {
+            StartError::Storage(StorageError::Disk(error)) => error.is_full_before_change(),
+            StartError::Storage(StorageError::Epoch(error)) => error.is_full(),
+            _ => false,
         }
     }
 }

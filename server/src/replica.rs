@@ -38,6 +38,7 @@ use znodefs_core::txn::Txn;
 use znodefs_core::zab;
 
 use crate::config::ServerConfig;
+use crate::error::FatalError;
 use crate::shared::audit::AuditLog;
 use crate::shared::connection::{Connection, ConnectionId};
 use crate::shared::core_event::CoreEvent;
@@ -65,7 +66,7 @@ pub struct Effects {
     /// The ages of znodes, to save for the next start. Errors may be ignored.
     pub save_write_times: Option<SavedWriteTimes>,
     /// An error after which the replica must stop.
-    pub fatal: Option<String>,
+    pub fatal: Option<FatalError>,
 }
 
 /// A sequence of encoded transactions.

@@ -174,16 +174,19 @@ impl Server {
         &self.shared
     }
 
-    /// Waits for a fatal error and returns it. Never returns after a clean shutdown.
+    /// Waits for a fatal error and describes it. Never returns after a clean shutdown.
     pub async fn failed(&self) -> String {
         let mut ended = self.ended.clone();
         // Fails if a panic dropped the sender.
         let _ = ended.changed().await;
-        let result = ended.borrow().clone();
-        match result {
-            Some(Ok(())) => std::future::pending().await,
-            Some(Err(reason)) => reason,
-            None => "the core thread panicked; see the log above".into(),
+        let reason = match &*ended.borrow() {
+            Some(Ok(())) => None,
+            Some(Err(error)) => Some(error.to_string()),
+            None => Some("the core thread panicked; see the log above".into()),
+        };
+        match reason {
+            Some(reason) => reason,
+            None => std::future::pending().await,
         }
     }
 

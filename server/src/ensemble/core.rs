@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::CoreResult;
 use super::driver::Driver;
+use crate::error::FatalError;
 use crate::shared::SharedState;
 use crate::shared::core_event::CoreEvent;
 
@@ -83,7 +84,7 @@ impl Core {
 
     /// Processes all events. Returns the time until the next turn in milliseconds, or `None` after
     /// a shutdown.
-    fn turn(&self, events: &mut Vec<CoreEvent>) -> Result<Option<u64>, String> {
+    fn turn(&self, events: &mut Vec<CoreEvent>) -> Result<Option<u64>, FatalError> {
         let mut state = self.state.lock();
         match state.failure.take() {
             None => {}

@@ -16,7 +16,7 @@ use super::membership;
 use super::message::SharedIdentity;
 use crate::ensemble::storage_backend::{StorageBackend, Workers};
 use crate::ensemble::{recovery, storage_backend};
-use crate::error::StartError;
+use crate::error::{FatalError, StartError};
 use crate::persistence::disk::{DiskOperation, remove_if_exists};
 use crate::persistence::{
     self, CommittedFile, CommittedPosition, Disk, Disks, EnsembleId, LogEvent, LogHandle,
@@ -44,29 +44,6 @@ pub(super) enum EpochKind {
     Current,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub(super) enum MemberDiskError {
-    #[error("this replica belongs to ensemble {own}, the leader to ensemble {leader}")]
-    OtherEnsemble { own: String, leader: String },
-    #[error(transparent)]
-    Start(#[from] StartError),
-}
-
-impl MemberDiskError {
-    /// Whether the disk was full and nothing has changed.
-    pub(crate) fn is_full(&self) -> bool {
-        match self {
-            MemberDiskError::Start(StartError::Storage(StorageError::Disk(error))) => {
-                error.is_full_before_change()
-            }
-            MemberDiskError::Start(StartError::Storage(StorageError::Epoch(error))) => {
-                error.is_full()
-            }
-            _ => false,
-        }
-    }
-}
-
 /// The meaning of a log event for the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskProgress {
@@ -75,12 +52,6 @@ pub(super) enum DiskProgress {
     Durable(DiskTicket),
     /// After a full disk, the log accepts transactions after this one again.
     Resumed(Zxid),
-}
-
-impl From<StorageError> for MemberDiskError {
-    fn from(error: StorageError) -> MemberDiskError {
-        MemberDiskError::Start(error.into())
-    }
 }
 
 pub(super) struct MemberDisk {
@@ -112,7 +83,7 @@ impl MemberDisk {
         disks: Disks,
         storage: Storage,
         key: Option<PasswordKey>,
-    ) -> Result<MemberDisk, MemberDiskError> {
+    ) -> Result<MemberDisk, StartError> {
         let mut disk = MemberDisk {
             shared,
             workers,
@@ -149,8 +120,15 @@ impl MemberDisk {
         self.joined.as_mut()
     }
 
-    /// Adopts the ensemble's identity durably.
-    pub(crate) fn adopt(&mut self, identity: SharedIdentity) -> Result<(), MemberDiskError> {
+    /// Returns the ensemble that this member cannot leave for `ensemble_id`, if there is one.
+    pub(crate) fn other_ensemble(&mut self, ensemble_id: EnsembleId) -> Option<EnsembleId> {
+        let own = self.joined.as_ref()?.ensemble_id();
+        (own != ensemble_id && !self.is_blank()).then_some(own)
+    }
+
+    /// Adopts the ensemble's identity durably. The member must have no
+    /// [other ensemble](Self::other_ensemble).
+    pub(crate) fn adopt(&mut self, identity: SharedIdentity) -> Result<(), StartError> {
         if self.identity.as_ref() == Some(&identity) {
             return Ok(());
         }
@@ -158,10 +136,6 @@ impl MemberDisk {
         if let Some(own) = self.joined.as_ref().map(StorageBackend::ensemble_id)
             && own != ensemble_id
         {
-            if !self.is_blank() {
-                let (own, leader) = (own.to_string(), ensemble_id.to_string());
-                return Err(MemberDiskError::OtherEnsemble { own, leader });
-            }
             info!(from = %own, to = %ensemble_id, "leaving an ensemble that was never formed");
             self.change_ensemble(own, ensemble_id)?;
         }
@@ -183,10 +157,7 @@ impl MemberDisk {
     ///
     /// A restart before that finds the configuration in the log as possibly uncommitted, which only
     /// delays the start.
-    pub(crate) fn save_configuration(
-        &mut self,
-        ensemble: &Ensemble,
-    ) -> Result<(), MemberDiskError> {
+    pub(crate) fn save_configuration(&mut self, ensemble: &Ensemble) -> Result<(), StartError> {
         self.unsaved_configuration = None;
         if let Some(reason) = self.write_configuration(ensemble)? {
             self.unsaved_configuration = Some(ensemble.clone());
@@ -196,19 +167,16 @@ impl MemberDisk {
     }
 
     /// Saves the members of the server lines. Ignores a full disk.
-    pub(crate) fn save_initial_configuration(
-        &self,
-        ensemble: &Ensemble,
-    ) -> Result<(), MemberDiskError> {
+    pub(crate) fn save_initial_configuration(&self, ensemble: &Ensemble) -> Result<(), StartError> {
         self.write_configuration(ensemble).map(drop)
     }
 
     /// Writes a configuration if this is a member. Returns the reason if the disk is full; nothing
     /// has changed then.
-    fn write_configuration(&self, ensemble: &Ensemble) -> Result<Option<String>, MemberDiskError> {
+    fn write_configuration(&self, ensemble: &Ensemble) -> Result<Option<String>, StartError> {
         let Some(backend) = &self.joined else { return Ok(None) };
         let saved = membership::save(&self.disks, backend.ensemble_id(), ensemble);
-        match saved.map_err(MemberDiskError::from) {
+        match saved.map_err(StartError::from) {
             Ok(()) => Ok(None),
             Err(error) if error.is_full() => Ok(Some(error.to_string())),
             Err(error) => Err(error),
@@ -216,7 +184,7 @@ impl MemberDisk {
     }
 
     /// Retries to save a configuration after a full disk; returns whether nothing is left to save.
-    pub(crate) fn save_pending_configuration(&mut self) -> Result<bool, MemberDiskError> {
+    pub(crate) fn save_pending_configuration(&mut self) -> Result<bool, StartError> {
         if let Some(ensemble) = self.unsaved_configuration.take() {
             self.save_configuration(&ensemble)?;
         }
@@ -239,7 +207,7 @@ impl MemberDisk {
     /// Moves atomically to another ensemble from one that was never formed. The promised epoch can
     /// be dropped, since this member has not acknowledged the old ensemble's leader and never will.
     /// A full disk changes nothing.
-    fn change_ensemble(&mut self, left: EnsembleId, to: EnsembleId) -> Result<(), MemberDiskError> {
+    fn change_ensemble(&mut self, left: EnsembleId, to: EnsembleId) -> Result<(), StartError> {
         let replica_id = u64::from(self.shared.config.server_id.0);
         let identity = ReplicaIdentity { ensemble_id: to, replica_id };
         identity.write_over(left, &*self.disks.data).map_err(StorageError::from)?;
@@ -256,7 +224,7 @@ impl MemberDisk {
         self.join(storage.into_parts()?)
     }
 
-    fn join(&mut self, parts: StorageParts) -> Result<(), MemberDiskError> {
+    fn join(&mut self, parts: StorageParts) -> Result<(), StartError> {
         let committed =
             CommittedFile::new(Arc::clone(&self.disks.data), parts.identity.ensemble_id);
         self.committed = Some(Arc::new(Mutex::new(committed)));
@@ -401,8 +369,8 @@ impl MemberDisk {
         if self.blocked { None } else { self.done(PendingWork::Epoch) }
     }
 
-    /// Processes a log event; the error is fatal.
-    pub(crate) fn on_log_event(&mut self, event: LogEvent) -> Result<DiskProgress, String> {
+    /// Processes a log event.
+    pub(crate) fn on_log_event(&mut self, event: LogEvent) -> Result<DiskProgress, FatalError> {
         let done =
             |ticket: Option<DiskTicket>| ticket.map_or(DiskProgress::None, DiskProgress::Durable);
         match event {
@@ -421,10 +389,8 @@ impl MemberDisk {
             LogEvent::Durable(durable) => Ok(done(self.appended_up_to(durable))),
             LogEvent::Truncated { .. } => Ok(done(self.done(PendingWork::Truncate))),
             LogEvent::Reset { .. } => Ok(done(self.done(PendingWork::Install))),
-            LogEvent::NotTruncated(error) => {
-                Err(format!("cannot truncate the log as requested by the leader: {error}"))
-            }
-            LogEvent::Failed(error) => Err(format!("transaction log failed: {error}")),
+            LogEvent::NotTruncated(error) => Err(FatalError::TruncateLog(error)),
+            LogEvent::Failed(error) => Err(FatalError::Log(error)),
             LogEvent::Rolled { .. } | LogEvent::Closed => Ok(DiskProgress::None),
         }
     }

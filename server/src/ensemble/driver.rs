@@ -24,8 +24,10 @@ use super::read_only::ReadOnlyMode;
 use super::snapshot_transfer::{IncomingSnapshot, ReceivedSnapshot};
 use crate::base::environment::Environment;
 use crate::ensemble::CoreResult;
+use crate::error::FatalError;
 use crate::link::LinkEvent;
 use crate::link::quorum_port::PortEvent;
+use crate::persistence::SnapshotError;
 use crate::replica::{Effects, Now, Replica};
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
@@ -266,7 +268,7 @@ impl Driver {
         match event {
             MemberEvent::Link(event) => self.on_link_event(event),
             MemberEvent::Port(event) => self.on_port_event(event),
-            MemberEvent::LogPanicked => Err("the log's thread panicked".into()),
+            MemberEvent::LogPanicked => Err(FatalError::LogPanicked),
             MemberEvent::Log(event) => match self.disk.on_log_event(event)? {
                 DiskProgress::Durable(ticket) => self.step(zab::Event::Durable(ticket)),
                 DiskProgress::Resumed(last) => self.rejoin(last),
@@ -348,17 +350,17 @@ impl Driver {
             Message::Packet(packet) => self.on_packet(connection, packet),
             Message::Identity(identity) => self.on_identity(connection, identity),
             Message::SnapshotBegin { zxid } => {
-                let seed = self.random_number()?;
+                let seed = self.environment.random_number().map_err(FatalError::Random)?;
                 let Some(backend) = self.disk.backend() else {
                     return self.reject(connection, "received a snapshot before the identity");
                 };
                 let id = PeerConnectionId(connection);
                 match IncomingSnapshot::start(id, zxid, backend.snapshots(), seed) {
                     Ok(incoming) => self.incoming = Some(incoming),
-                    Err(error) if error.is_full() => self.disk.block(error.to_string()),
-                    Err(error) => {
-                        return Err(format!("cannot write the leader's snapshot: {error}"));
+                    Err(SnapshotError::Disk(error)) if error.is_full_before_change() => {
+                        self.disk.block(error.to_string());
                     }
+                    Err(error) => return Err(FatalError::WriteSnapshot(error)),
                 }
                 self.leave_if_disk_is_full()
             }
@@ -415,18 +417,27 @@ impl Driver {
         if !self.connections[&connection].outgoing {
             return self.reject(connection, "received an identity from a learner");
         }
-        if let Err(error) = self.disk.adopt(identity.clone()) {
-            if matches!(error, super::disk::MemberDiskError::OtherEnsemble { .. }) {
-                return self.reject(connection, &error.to_string());
-            }
-            if error.is_full() {
-                self.disk.block(error.to_string());
-                return self.leave_if_disk_is_full();
-            }
-            return Err(error.to_string());
+        let leader = identity.ensemble_id;
+        if let Some(own) = self.disk.other_ensemble(leader) {
+            let reason =
+                format!("this replica belongs to ensemble {own}, the leader to ensemble {leader}");
+            return self.reject(connection, &reason);
         }
-        self.set_identity(&identity);
-        Ok(())
+        self.adopt_identity(&identity)?;
+        self.leave_if_disk_is_full()
+    }
+
+    /// Saves and applies the ensemble's identity. Returns false if the disk is full.
+    pub(super) fn adopt_identity(&mut self, identity: &SharedIdentity) -> Result<bool, FatalError> {
+        match self.disk.adopt(identity.clone()) {
+            Ok(()) => self.set_identity(identity),
+            Err(error) if error.is_full() => {
+                self.disk.block(error.to_string());
+                return Ok(false);
+            }
+            Err(error) => return Err(FatalError::JoinEnsemble(error.into())),
+        }
+        Ok(true)
     }
 
     /// Applies the ensemble's identity; rejects replicas of other ensembles from now on.
@@ -441,7 +452,7 @@ impl Driver {
         identity: SharedIdentity,
     ) -> CoreResult {
         let payload = message::encode(&Message::Identity(identity))
-            .map_err(|error| format!("cannot encode the identity: {error}"))?;
+            .map_err(|error| FatalError::Encode("the identity", error))?;
         self.io.send(connection, &payload);
         Ok(())
     }
@@ -461,11 +472,6 @@ impl Driver {
         self.received.take_if(|received| received.connection == connection);
     }
 
-    pub(super) fn random_number(&self) -> Result<u64, String> {
-        let number = self.environment.random_number();
-        number.map_err(|error| format!("cannot generate random numbers: {error}"))
-    }
-
     /// Passes an event to the protocol and executes its effects.
     pub fn step(&mut self, event: zab::Event) -> CoreResult {
         let mut effects = std::mem::take(&mut self.zab_effects);
@@ -481,8 +487,8 @@ impl Driver {
     /// Executes the replica's effects, including those that they cause.
     fn execute_effects(&mut self) -> CoreResult {
         loop {
-            if let Some(reason) = self.effects.fatal.take() {
-                return Err(reason);
+            if let Some(error) = self.effects.fatal.take() {
+                return Err(error);
             }
             if !self.effects.append.ends.is_empty() {
                 let batch = std::mem::take(&mut self.effects.append);

@@ -182,7 +182,7 @@ impl IncomingSnapshot {
         zxid: Zxid,
         snapshots: &SnapshotFiles,
         hash_seed: u64,
-    ) -> Result<IncomingSnapshot, TransferError> {
+    ) -> Result<IncomingSnapshot, SnapshotError> {
         info!(%zxid, "receiving snapshot from the leader");
         let writer = snapshots.create_installed(zxid)?;
         Ok(IncomingSnapshot { connection, writer, restorer: TreeRestorer::new(hash_seed) })

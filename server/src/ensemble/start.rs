@@ -22,7 +22,7 @@ use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::zab::{Ensemble, QuorumVerifier, Recovered, ZabIdentity, ZabSettings};
 
 use super::core::Core;
-use super::disk::{MemberDisk, MemberDiskError};
+use super::disk::MemberDisk;
 use super::driver::{Driver, DriverParts};
 use super::member_io::{MemberIo, ReplicaPorts, SystemIo};
 use super::membership::{self, PortOf, RecoveredMembership};
@@ -320,7 +320,7 @@ pub fn assemble(
         listening: listening(config, own.as_ref()),
         zab: Zab::new(identity, settings(config, now.wall_ms), &zab)
             .with_configurations(membership::read_configuration, membership.proposed),
-        disk: disk.map_err(start_error)?,
+        disk: disk?,
         io,
         read_only: ReadOnlyMode::new(
             config.read_only_mode,
@@ -329,13 +329,6 @@ pub fn assemble(
         ),
     };
     Ok(Driver::new(driver_parts))
-}
-
-fn start_error(error: MemberDiskError) -> StartError {
-    match error {
-        MemberDiskError::Start(error) => error,
-        other => StartError::System(io::Error::other(other.to_string())),
-    }
 }
 
 /// Returns this replica's server line; `None` without an ensemble.

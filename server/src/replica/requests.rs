@@ -9,6 +9,7 @@ use znodefs_core::request_processor::EpochUsedUp;
 use znodefs_core::txn::{Txn, TxnBody};
 
 use super::{Effects, Replica};
+use crate::error::FatalError;
 use crate::shared::metrics::Limit;
 
 impl Replica {
@@ -38,8 +39,8 @@ impl Replica {
     pub(super) fn propose(&mut self, txn: Txn, effects: &mut Effects) {
         let batch = &mut effects.append;
         let start = batch.bytes.len();
-        if let Err(reason) = codec::encode_into(&txn, &mut batch.bytes) {
-            effects.fatal = Some(format!("cannot encode transaction {}: {reason}", txn.zxid));
+        if let Err(error) = codec::encode_into(&txn, &mut batch.bytes) {
+            effects.fatal = Some(FatalError::Encode("a transaction", error));
             return;
         }
         let size = batch.bytes.len() - start;

@@ -23,6 +23,7 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::submitted::{Origin, Submission, SubmittedRequests, Turn, WaitingClient};
 use super::{Effects, Replica};
+use crate::error::FatalError;
 use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
 use crate::shared::core_event::WriteRequest;
 
@@ -236,14 +237,11 @@ impl Replica {
                     Ok(txn) if txn.zxid == entry.zxid => txn,
                     Ok(txn) => {
                         let (zxid, found) = (entry.zxid, txn.zxid);
-                        effects.fatal = Some(format!(
-                            "corrupted log: entry {zxid} contains transaction {found}"
-                        ));
+                        effects.fatal = Some(FatalError::WrongTxn { zxid, found });
                         return;
                     }
                     Err(error) => {
-                        let zxid = entry.zxid;
-                        effects.fatal = Some(format!("cannot decode transaction {zxid}: {error}"));
+                        effects.fatal = Some(FatalError::DecodeTxn(entry.zxid, error));
                         return;
                     }
                 },
@@ -375,7 +373,7 @@ impl Replica {
         match request.encode() {
             Ok(payload) => effects.zab.push(zab::Event::Forward(payload)),
             Err(error) => {
-                effects.fatal = Some(format!("cannot encode a request for the leader: {error}"));
+                effects.fatal = Some(FatalError::Encode("a request for the leader", error));
             }
         }
     }

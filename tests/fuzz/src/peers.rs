@@ -18,9 +18,9 @@ use znodefs_core::tree::DataTree;
 use znodefs_core::zab::{self, Notification, Packet};
 use znodefs_server::ServerConfig;
 use znodefs_server::harness::{
-    Clock, CoreEvent, Disk, Disks, Driver, EnsembleId, Environment, LinkEvent, LogReading,
-    LogThread, LogWorker, ManualClock, MemberEvent, MemberIo, MemoryDisk, NextMessage, PortEvent,
-    SharedState, SnapshotTask, SnapshotTransfer, Workers, ensemble,
+    Clock, CoreEvent, Disk, Disks, Driver, EnsembleId, Environment, FatalError, LinkEvent,
+    LogReading, LogThread, LogWorker, ManualClock, MemberEvent, MemberIo, MemoryDisk, NextMessage,
+    PortEvent, SharedState, SnapshotTask, SnapshotTransfer, Workers, ensemble,
 };
 
 use crate::client::Client;
@@ -422,7 +422,7 @@ impl World {
     fn turn(
         &mut self,
         member: usize,
-        first: impl FnOnce(&mut Process, &mut Vec<CoreEvent>) -> Result<(), String>,
+        first: impl FnOnce(&mut Process, &mut Vec<CoreEvent>) -> Result<(), FatalError>,
     ) {
         let mut events = Vec::new();
         let Some(process) = &mut self.processes[member] else { return };

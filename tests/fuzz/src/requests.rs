@@ -188,7 +188,7 @@ impl World {
     fn carry_out(&mut self) -> bool {
         let Effects { append, zab, wake, take_snapshot, fatal, .. } =
             std::mem::take(&mut self.effects);
-        assert_eq!(fatal, None, "a client has stopped the replica");
+        assert!(fatal.is_none(), "a client has stopped the replica: {fatal:?}");
         let mut worked = !wake.is_empty() || !append.ends.is_empty() || !zab.is_empty();
         self.waiting.extend(append.into_entries());
         self.syncs.extend(zab.iter().filter_map(|event| match event {

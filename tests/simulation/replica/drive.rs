@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use znodefs::Zxid;
 use znodefs_core::zab::LogEntry;
 use znodefs_server::harness::{
-    CoreEvent, LinkEvent, LogReading, MemberEvent, NextMessage, PortEvent,
+    CoreEvent, FatalError, LinkEvent, LogReading, MemberEvent, NextMessage, PortEvent,
 };
 
 use super::invariants::violation;
@@ -21,7 +21,7 @@ const RECORD_HEADER_MAX: usize = 64;
 
 impl World {
     /// Executes the effects of a turn or start.
-    pub fn after_turn(&mut self, node: usize, result: Result<(), String>) {
+    pub fn after_turn(&mut self, node: usize, result: Result<(), FatalError>) {
         let Some(process) = &self.nodes[node].process else { return };
         let (member_io, retired) = (process.member_io.clone(), process.driver.is_retired());
         for seen in member_io.take_seen() {
@@ -36,8 +36,8 @@ impl World {
         if self.nodes[node].power_is_off() {
             return self.crash(node, true);
         }
-        if let Err(reason) = result {
-            return self.stops(node, &reason);
+        if let Err(error) = result {
+            return self.stops(node, &error.to_string());
         }
         if let Some(process) = &self.nodes[node].process {
             self.nodes[node].configured = process.driver.zab().quorum().committed().version;

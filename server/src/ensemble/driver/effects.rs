@@ -17,6 +17,7 @@ use crate::ensemble::driver::Driver;
 use crate::ensemble::log_read::{LogReading, LogRequest};
 use crate::ensemble::message::{self, ENTRY_BYTES_MAX, Message, SharedIdentity};
 use crate::ensemble::snapshot_transfer::SnapshotTransfer;
+use crate::error::FatalError;
 use crate::persistence::{EnsembleId, SnapshotError};
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 
@@ -29,7 +30,7 @@ impl Driver {
             Effect::Notify { to, notification } => {
                 let mut payload = Vec::new();
                 codec::encode_into(&notification, &mut payload)
-                    .map_err(|error| format!("cannot encode a notification: {error}"))?;
+                    .map_err(|error| FatalError::Encode("a notification", error))?;
                 for peer in to {
                     // Notifications may be lost; the protocol repeats them.
                     self.io.notify(peer, &payload);
@@ -160,7 +161,7 @@ impl Driver {
             }
             Effect::SyncDone { token } => self.replica.sync_done(token, effects),
             Effect::Retired => self.retired = true,
-            Effect::Halt { reason } => return Err(reason),
+            Effect::Halt { reason } => return Err(FatalError::Diverged(reason)),
             _ => {}
         }
         Ok(())
@@ -183,7 +184,7 @@ impl Driver {
         };
         for packet in &pieces {
             let payload = message::encode(&Message::Packet(packet))
-                .map_err(|error| format!("cannot encode a packet: {error}"))?;
+                .map_err(|error| FatalError::Encode("a packet", error))?;
             for connection in to {
                 self.io.send(connection.0, &payload);
             }
@@ -199,8 +200,7 @@ impl Driver {
     ) -> CoreResult {
         let cursor = SnapshotCursor::new(&self.shared.database.tree.read());
         if cursor.zxid() != zxid {
-            let found = cursor.zxid();
-            return Err(format!("cannot send snapshot {zxid}: the tree is at {found}"));
+            return Err(FatalError::SnapshotOutdated { zxid, found: cursor.zxid() });
         }
         let learner = self.connections.get(&connection.0).map(|learner| learner.peer.0);
         info!(%zxid, learner, "sending snapshot");
@@ -218,18 +218,14 @@ impl Driver {
         zxid: Zxid,
     ) -> CoreResult {
         let received = self.received.take().filter(|one| one.connection == connection);
-        let Some(received) = received else {
-            return Err(format!("cannot install snapshot {zxid}: not received"));
-        };
+        let received = received.ok_or(FatalError::SnapshotNotReceived(zxid))?;
         let (info, tree) = match received.install() {
             Ok(installed) => installed,
             Err(SnapshotError::Disk(error)) if error.is_full_before_change() => {
                 self.disk.block(error.to_string());
                 return Ok(());
             }
-            Err(error) => {
-                return Err(format!("cannot install the leader's snapshot: {error}"));
-            }
+            Err(error) => return Err(FatalError::InstallSnapshot(error)),
         };
         self.end_read_only_mode();
         self.read_only.tree_replaced();
@@ -252,24 +248,17 @@ impl Driver {
             return Ok(());
         }
         if self.zab.role() != RoleKind::Leading {
-            return Err("the leader has not sent the ensemble's identity".into());
+            return Err(FatalError::NoIdentity);
         }
-        let no_randomness = |error| format!("cannot generate random numbers: {error}");
         let ensemble_id = match self.disk.backend() {
             Some(backend) => backend.ensemble_id(),
-            None => EnsembleId(self.environment.random_bytes().map_err(no_randomness)?),
+            None => EnsembleId(self.environment.random_bytes().map_err(FatalError::Random)?),
         };
-        let password_key = self.environment.random_bytes().map_err(no_randomness)?;
+        let password_key = self.environment.random_bytes().map_err(FatalError::Random)?;
         let identity = SharedIdentity { ensemble_id, password_key };
-        match self.disk.adopt(identity.clone()) {
-            Ok(()) => {}
-            Err(error) if error.is_full() => {
-                self.disk.block(error.to_string());
-                return Ok(());
-            }
-            Err(error) => return Err(error.to_string()),
+        if !self.adopt_identity(&identity)? {
+            return Ok(());
         }
-        self.set_identity(&identity);
         let incoming = self.connections.iter().filter(|(_, one)| !one.outgoing);
         let incoming: Vec<u64> = incoming.map(|(connection, _)| *connection).collect();
         for connection in incoming {
@@ -281,12 +270,11 @@ impl Driver {
     fn deliver_from_log(&mut self, after: Zxid, through: Zxid) -> CoreResult {
         self.end_read_only_mode();
         let Some(backend) = self.disk.backend() else { return Ok(()) };
-        let failed = |error| format!("cannot read the log: {error}");
-        let mut cursor = backend.reader().read_after(after).map_err(failed)?;
+        let mut cursor = backend.reader().read_after(after).map_err(FatalError::ReadLog)?;
         let mut entries = Vec::new();
         let mut last = after;
         loop {
-            let next = cursor.next_record().map_err(failed)?;
+            let next = cursor.next_record().map_err(FatalError::ReadLog)?;
             let next = next.filter(|(zxid, _)| *zxid <= through);
             if let Some((zxid, payload)) = next {
                 last = zxid;
@@ -301,9 +289,7 @@ impl Driver {
             }
         }
         if last != through {
-            return Err(format!(
-                "the log ends at {last}, transactions up to {through} are missing"
-            ));
+            return Err(FatalError::LogIncomplete { last, through });
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use znodefs_core::zab;
 
 use crate::ensemble::CoreResult;
 use crate::ensemble::driver::Driver;
+use crate::error::FatalError;
 
 /// Free space in bytes that a member needs to rejoin; with less it would soon leave again.
 const SPACE_NEEDED: u64 = 4 << 20;
@@ -93,8 +94,8 @@ impl Driver {
         {
             return Ok(());
         }
-        let saved = self.disk.save_pending_configuration().map_err(|error| error.to_string())?;
-        if !saved {
+        let saved = self.disk.save_pending_configuration();
+        if !saved.map_err(|error| FatalError::SaveConfiguration(error.into()))? {
             return Ok(());
         }
         self.full_disk.space_found();

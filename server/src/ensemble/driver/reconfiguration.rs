@@ -16,6 +16,7 @@ use super::Driver;
 use crate::ensemble::CoreResult;
 use crate::ensemble::member_io::Peers;
 use crate::ensemble::membership::{members_of, one_line, own_member, peers};
+use crate::error::FatalError;
 use crate::link::Plane;
 
 /// Returns the ports of a member. The client port, which defaults to `client_port`, has no plane.
@@ -50,7 +51,7 @@ impl Driver {
         let before = std::mem::replace(&mut self.configured, committed.version);
         self.disk
             .save_configuration(committed)
-            .map_err(|error| format!("cannot save the configuration: {error}"))?;
+            .map_err(|error| FatalError::SaveConfiguration(error.into()))?;
         info!(
             members = %one_line(committed), version = %committed.version, "configuration committed"
         );
@@ -121,7 +122,7 @@ impl Driver {
             return Ok(());
         }
         let saved = self.disk.save_initial_configuration(&committed);
-        saved.map_err(|error| format!("cannot save the configuration: {error}"))
+        saved.map_err(|error| FatalError::SaveConfiguration(error.into()))
     }
 
     /// Listens on new addresses of this replica's line.
