@@ -3,7 +3,6 @@
 
 pub(crate) mod address;
 pub(crate) mod clock;
-pub(crate) mod complaints;
 pub(crate) mod distribution;
 pub(crate) mod environment;
 pub(crate) mod mailbox;

@@ -107,7 +107,7 @@ async fn admit(
 ) {
     let Some(socket) = reserve_socket(shared).await else {
         shared.metrics.connections_rejected.add(1);
-        shared.complain(
+        shared.warn_limited(
             "rejected client connection: no file descriptors left (raise LimitNOFILE or `ulimit -n`, or \
              lower maxCnxns)",
         );

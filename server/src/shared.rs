@@ -23,10 +23,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::task::TaskTracker;
 use tracing::warn;
+use znodefs::program::log::Limiter;
 use znodefs_core::authentication::FailedAttempts;
 
 use crate::base::clock::Clock;
-use crate::base::complaints::Complaints;
 use crate::base::mailbox::Mailbox;
 use crate::config::ServerConfig;
 use crate::security::sasl::ReloadedUsers;
@@ -73,7 +73,7 @@ pub struct SharedState {
     pub mailbox: Mailbox<CoreEvent>,
     /// The state that the core thread last published.
     pub status: watch::Sender<ReplicaStatus>,
-    complaints: Mutex<Complaints>,
+    warnings: Mutex<Limiter<String>>,
     /// The trace mask that `stmk` sets and `gtmk` returns. It does not affect the log.
     pub trace_mask: AtomicI64,
     /// Monotonic time of the start in milliseconds.
@@ -101,7 +101,7 @@ impl SharedState {
             client_tls: None,
             database,
             status: watch::Sender::new(ReplicaStatus::default()),
-            complaints: Mutex::default(),
+            warnings: Mutex::new(Limiter::once_per_minute()),
             trace_mask: AtomicI64::new(DEFAULT_TRACE_MASK),
             metrics,
             sasl: None,
@@ -122,12 +122,12 @@ impl SharedState {
     }
 
     /// Logs a warning about a client; repeats it at most once per minute.
-    pub fn complain(&self, complaint: &str) {
+    pub fn warn_limited(&self, warning: &str) {
         let now = Duration::from_millis(self.clock.monotonic_ms());
-        match self.complaints.lock().record(complaint, now) {
+        match self.warnings.lock().admit_with_count(warning.into(), now) {
             None => {}
-            Some(0) => warn!("{complaint}"),
-            Some(suppressed) => warn!(suppressed, "{complaint}"),
+            Some(0) => warn!("{warning}"),
+            Some(suppressed) => warn!(suppressed, "{warning}"),
         }
     }
 }

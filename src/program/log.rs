@@ -29,6 +29,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::escape::{Escaper, FOREIGN_LENGTH_MAX};
+pub use limit::Limiter;
 use queue::{LOG, LogQueue};
 use sink::LogSink;
 

@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_rustls::TlsStream;
+use znodefs::program::log::Limiter;
 
 use super::LinkOptions;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
-use crate::base::complaints::Complaints;
 use crate::base::newcomers::{InUse, Newcomers};
 use crate::security::tls::{QuorumTls, verify};
 
@@ -58,7 +58,7 @@ impl PeerStream {
 pub(super) struct Endpoint {
     pub(super) options: LinkOptions,
     ensemble_id: Mutex<Option<EnsembleId>>,
-    complaints: Mutex<Complaints>,
+    warnings: Mutex<Limiter<String>>,
     started: Instant,
 }
 
@@ -92,7 +92,7 @@ impl Endpoint {
         Endpoint {
             options,
             ensemble_id: Mutex::new(ensemble_id),
-            complaints: Mutex::default(),
+            warnings: Mutex::new(Limiter::once_per_minute()),
             started: Instant::now(),
         }
     }
@@ -113,12 +113,12 @@ impl Endpoint {
     }
 
     /// Logs a rejected connection; limits repetitions.
-    pub(super) fn complain(&self, complaint: &str) {
+    pub(super) fn warn_limited(&self, warning: &str) {
         let plane = self.options.plane;
-        match self.complaints.lock().record(complaint, self.started.elapsed()) {
+        match self.warnings.lock().admit_with_count(warning.into(), self.started.elapsed()) {
             None => {}
-            Some(0) => tracing::warn!(%plane, "{complaint}"),
-            Some(suppressed) => tracing::warn!(%plane, suppressed, "{complaint}"),
+            Some(0) => tracing::warn!(%plane, "{warning}"),
+            Some(suppressed) => tracing::warn!(%plane, suppressed, "{warning}"),
         }
     }
 
@@ -362,7 +362,7 @@ async fn accept_peer<H: Host>(
         // Omit the port, which differs every time, so that repetitions are recognized.
         Err(error) => {
             let address = address.ip().to_canonical();
-            endpoint.complain(&format!("rejected a connection from peer {address}: {error}"));
+            endpoint.warn_limited(&format!("rejected a connection from peer {address}: {error}"));
         }
     }
 }

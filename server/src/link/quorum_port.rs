@@ -104,8 +104,8 @@ impl QuorumPort {
                 Err(error) => {
                     let reason = error.reason;
                     if error.is_rejection {
-                        let complaint = format!("cannot connect to leader {peer}: {reason}");
-                        shared.endpoint.complain(&complaint);
+                        let warning = format!("cannot connect to leader {peer}: {reason}");
+                        shared.endpoint.warn_limited(&warning);
                     }
                     (shared.sink)(PortEvent::ConnectFailed { peer, reason });
                 }

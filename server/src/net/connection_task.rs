@@ -102,7 +102,9 @@ fn log_ending(client: &ClientConnection, ending: &Result<(), CloseReason>) {
             info!(client = %peer, reason = %ending, "closed connection");
         }
         // Without the port, so that repeated warnings about the same program are suppressed.
-        Err(ending) => shared.complain(&format!("closed connection from {}: {ending}", peer.ip())),
+        Err(ending) => {
+            shared.warn_limited(&format!("closed connection from {}: {ending}", peer.ip()))
+        }
     }
 }
 

@@ -130,7 +130,7 @@ impl Login {
                 outbox.close();
             }
             Err(Rejection::OtherEnsemble) => {
-                shared.complain(&format!(
+                shared.warn_limited(&format!(
                     "closed connection from {}: wrong ensemble name (ensembleAuthName)",
                     connection.peer.ip()
                 ));

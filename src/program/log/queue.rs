@@ -13,11 +13,15 @@ use nix::sys::signal::SigSet;
 use tracing::callsite::Identifier;
 use tracing::{Level, Metadata};
 
-use super::limit::{Limiter, WINDOW};
+use super::limit::Limiter;
 use super::sink::{Line, LogSink};
 
 /// The capacity of the queue in bytes.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
+
+/// The number of lines that one place in the source may log per window.
+const LINES_PER_WINDOW: u32 = 20;
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The name of the log itself.
 pub(super) const LOG: &str = "log";
@@ -55,7 +59,7 @@ impl LogQueue {
             length: 0,
             is_writing: false,
             lost: 0,
-            limiter: Limiter::new(),
+            limiter: Limiter::new(LINES_PER_WINDOW, WINDOW),
         };
         let queue = Arc::new(LogQueue {
             state: Mutex::new(state),

@@ -34,7 +34,7 @@ pub(super) async fn require_superuser(
         return Ok(());
     }
     shared.note_failed_authentication(peer.ip());
-    shared.complain(&format!(
+    shared.warn_limited(&format!(
         "admin server: rejected {command} for {}: wrong credentials",
         peer.ip()
     ));
