@@ -23,8 +23,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use znodefs::tls::Transport;
 
-use endpoint::{Endpoint, Host, Members, PeerStream};
+use endpoint::{Endpoint, Host, Members};
 use handshake::Hello;
 pub use handshake::Plane;
 pub(crate) use handshake::{EnsembleId, ServerId};
@@ -240,14 +241,14 @@ impl Host for SharedLinks {
         (!is_admitted).then(|| handshake::id_conflict(hello.own_id))
     }
 
-    async fn run_accepted(self: Arc<SharedLinks>, peer: ServerId, stream: PeerStream) {
+    async fn run_accepted(self: Arc<SharedLinks>, peer: ServerId, stream: Transport) {
         self.run_link(peer, stream).await;
     }
 }
 
 impl SharedLinks {
     /// Runs a link after the handshake until it ends.
-    async fn run_link(self: &Arc<SharedLinks>, peer_id: ServerId, stream: PeerStream) {
+    async fn run_link(self: &Arc<SharedLinks>, peer_id: ServerId, stream: Transport) {
         let queue = Arc::new(SendQueue::new());
         let (number, turn) = {
             let mut state = self.state.lock();

@@ -1,16 +1,17 @@
-//! A TCP connection with or without TLS, for servers and clients. Both look like a non-blocking
-//! socket that carries plain data. Certificates and their errors are elsewhere.
+//! A TCP connection with or without TLS, for clients, servers and the links between replicas. Both
+//! look like a non-blocking socket or a stream that carries plain data. Certificates and their errors are elsewhere.
 
 use std::future::poll_fn;
 use std::io::{self, BufRead, IoSlice, Read, Write};
 use std::os::fd::AsRawFd;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use nix::sys::socket::{Shutdown, shutdown};
 use rustls::pki_types::CertificateDer;
-use tokio::io::{Interest, Ready};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
 /// A connection.
@@ -43,6 +44,17 @@ impl Transport {
     /// Returns the socket for writes of other threads; `None` with TLS.
     pub fn shared_plain(&self) -> Option<Arc<TcpStream>> {
         self.tls.is_none().then(|| Arc::clone(&self.tcp))
+    }
+
+    /// Returns the socket of a connection without TLS that no other thread shares.
+    ///
+    /// # Errors
+    /// Returns other connections unchanged.
+    pub fn into_plain(self) -> Result<TcpStream, Transport> {
+        match self.tls {
+            None => Arc::try_unwrap(self.tcp).map_err(|tcp| Transport { tcp, tls: None }),
+            Some(_) => Err(self),
+        }
     }
 
     /// Performs the TLS handshake. All data is encrypted afterwards.
@@ -124,15 +136,8 @@ impl Transport {
     }
 
     /// Writes all data.
-    pub async fn write_all(&mut self, mut data: &[u8]) -> io::Result<()> {
-        while !data.is_empty() {
-            match self.try_write(data) {
-                Ok(count) => data = &data[count..],
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable().await?,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+    pub async fn write_all(&mut self, data: &[u8]) -> io::Result<()> {
+        AsyncWriteExt::write_all(self, data).await
     }
 
     /// Waits for data and appends it to `buffer`. Returns 0 at the end of the connection.
@@ -174,16 +179,72 @@ impl Transport {
 
     /// Ends the outgoing data. The peer may still send.
     pub async fn finish(&mut self) -> io::Result<()> {
-        if let Some(tls) = &mut self.tls {
-            tls.session.send_close_notify();
-            while let Err(error) = tls.flush(&self.tcp) {
-                if error.kind() != io::ErrorKind::WouldBlock {
-                    return Err(error);
-                }
-                self.tcp.writable().await?;
+        self.shutdown().await
+    }
+
+    /// Repeats a non-blocking write until the socket accepts it.
+    fn poll_written<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl Fn(&mut Transport) -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        loop {
+            match write(self) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return Poll::Ready(result),
+            }
+            ready!(self.tcp.poll_write_ready(context))?;
+        }
+    }
+}
+
+impl AsyncRead for Transport {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Transport { tcp, tls } = self.get_mut();
+        loop {
+            let read = match tls {
+                None => tcp.try_read(buffer.initialize_unfilled()),
+                Some(tls) => tls.session.reader().read(buffer.initialize_unfilled()),
+            };
+            match read {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return Poll::Ready(result.map(|count| buffer.advance(count))),
+            }
+            ready!(tcp.poll_read_ready(context))?;
+            match tls.as_mut().map(|tls| tls.receive(tcp)) {
+                Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error)?,
+                _ => {}
             }
         }
-        Ok(shutdown(self.tcp.as_raw_fd(), Shutdown::Write)?)
+    }
+}
+
+/// A write that is pending must be repeated with the same data, as for [`Transport::try_write`].
+impl AsyncWrite for Transport {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_written(context, |transport| transport.try_write(data))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_written(context, |Transport { tcp, tls }| {
+            if let Some(tls) = tls {
+                tls.session.send_close_notify();
+                tls.flush(tcp)?;
+            }
+            Ok(shutdown(tcp.as_raw_fd(), Shutdown::Write)?)
+        })
     }
 }
 

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConnection, ServerConnection};
 use socket2::SockRef;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_rustls::TlsStream;
 use znodefs::program::log::Limiter;
+use znodefs::tls::Transport;
 
 use super::LinkOptions;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
@@ -34,25 +35,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// sent to the peer.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: u64 = 64 << 10;
-
-/// A connection after the handshake.
-pub(super) enum PeerStream {
-    Plain(TcpStream),
-    /// Encrypted, with mutual authentication.
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-impl PeerStream {
-    /// Lets the current runtime wait for a plain socket. With TLS the previous one continues to.
-    pub(super) fn move_here(self) -> io::Result<PeerStream> {
-        match self {
-            PeerStream::Plain(stream) => {
-                TcpStream::from_std(stream.into_std()?).map(PeerStream::Plain)
-            }
-            tls @ PeerStream::Tls(_) => Ok(tls),
-        }
-    }
-}
 
 /// The state of a port for peers.
 pub(super) struct Endpoint {
@@ -75,7 +57,7 @@ pub(super) trait Host: Send + Sync + 'static {
     fn run_accepted(
         self: Arc<Self>,
         peer: ServerId,
-        stream: PeerStream,
+        stream: Transport,
     ) -> impl Future<Output = ()> + Send;
 }
 
@@ -127,7 +109,7 @@ impl Endpoint {
         &self,
         peer: ServerId,
         addresses: &[String],
-    ) -> Result<PeerStream, DialError> {
+    ) -> Result<Transport, DialError> {
         let mut reasons = Vec::new();
         let mut is_rejection = false;
         for address in addresses {
@@ -149,14 +131,12 @@ impl Endpoint {
         &self,
         peer: ServerId,
         address: &str,
-    ) -> Result<PeerStream, HandshakeError> {
+    ) -> Result<Transport, HandshakeError> {
         let hello = Hello { meant: Some(peer), ..self.hello() };
-        let Some(tls) = self.options.tls.as_ref().filter(|tls| tls.dials) else {
-            return dial_plain(address, &hello).await;
-        };
-        match dial_tls(tls, address, &hello).await {
-            Err(HandshakeError::Tls(_)) if tls.falls_back_to_plaintext() => {
-                dial_plain(address, &hello).await
+        let tls = self.options.tls.as_deref().filter(|tls| tls.dials);
+        match connect(address, tls, &hello).await {
+            Err(HandshakeError::Tls(_)) if tls.is_some_and(QuorumTls::falls_back_to_plaintext) => {
+                connect(address, None, &hello).await
             }
             dialled => dialled,
         }
@@ -165,17 +145,16 @@ impl Endpoint {
     /// Performs the handshake on an incoming connection.
     pub(super) async fn accept(
         &self,
-        mut stream: TcpStream,
+        stream: TcpStream,
         members: &Members,
         object: impl Fn(&Hello) -> Option<String>,
-    ) -> Result<(ServerId, PeerStream), HandshakeError> {
+    ) -> Result<(ServerId, Transport), HandshakeError> {
         stream.set_nodelay(true)?;
-        let hello = self.hello();
-        let tls = self.options.tls.as_ref();
         let protocol = IncomingProtocol::detect(&stream).await?;
-        let result = match (protocol, tls) {
+        let mut stream = Transport::new(stream);
+        let result = match (protocol, &self.options.tls) {
             (IncomingProtocol::Tls, Some(tls)) => {
-                return self.accept_tls(tls, stream, members, object).await;
+                self.accept_tls(tls, &mut stream, members, object).await
             }
             (IncomingProtocol::Foreign(protocol), _) => Err(HandshakeError::Foreign(protocol)),
             (IncomingProtocol::Tls, None) => {
@@ -184,10 +163,10 @@ impl Endpoint {
             (IncomingProtocol::Plain, Some(tls)) if !tls.accepts_plaintext => {
                 handshake::reject(&mut stream, HandshakeError::MissingTls).await
             }
-            _ => handshake::accept(&mut stream, &hello, object).await,
+            _ => handshake::accept(&mut stream, &self.hello(), object).await,
         };
         match result {
-            Ok(peer) => Ok((peer, PeerStream::Plain(stream))),
+            Ok(peer) => Ok((peer, stream)),
             Err(error) => {
                 linger(stream).await;
                 Err(error)
@@ -198,33 +177,19 @@ impl Endpoint {
     async fn accept_tls(
         &self,
         tls: &QuorumTls,
-        stream: TcpStream,
+        stream: &mut Transport,
         members: &Members,
         object: impl Fn(&Hello) -> Option<String>,
-    ) -> Result<(ServerId, PeerStream), HandshakeError> {
-        let mut stream = match tls.ends().acceptor.accept(stream).into_fallible().await {
-            Ok(stream) => TlsStream::from(stream),
-            Err((error, stream)) => {
-                linger(stream).await;
-                return Err(error.into());
-            }
-        };
-        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    ) -> Result<ServerId, HandshakeError> {
+        let session = ServerConnection::new(Arc::clone(&tls.ends().server));
+        stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
         let certificate =
-            shown.filter(|_| tls.verifies_dialler()).map(|one| one.clone().into_owned());
+            stream.peer_certificates().first().filter(|_| tls.verifies_dialler()).cloned();
         let object = |hello: &Hello| {
             let mismatch = certificate.as_ref().and_then(|one| self.mismatch(one, hello, members));
             mismatch.or_else(|| object(hello))
         };
-        let result = handshake::accept(&mut stream, &self.hello(), object).await;
-        match result {
-            Ok(peer) => Ok((peer, PeerStream::Tls(Box::new(stream)))),
-            Err(error) => {
-                // The peer is rejected even if this fails.
-                let _ = stream.shutdown().await;
-                Err(error)
-            }
-        }
+        handshake::accept(stream, &self.hello(), object).await
     }
 
     /// Returns a reason to reject the peer's certificate, if any. It must be for the host of the
@@ -256,36 +221,27 @@ impl Endpoint {
     }
 }
 
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let (host, port) = split(address)?;
-    let stream = TcpStream::connect((host, port)).await?;
+async fn connect(
+    address: &str,
+    tls: Option<&QuorumTls>,
+    hello: &Hello,
+) -> Result<Transport, HandshakeError> {
+    let stream = TcpStream::connect(split(address)?).await?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_keepalive(true)?;
+    let mut stream = Transport::new(stream);
+    if let Some(tls) = tls {
+        let session = ClientConnection::new(Arc::clone(&tls.ends().client), server_name(address)?);
+        stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
+    }
+    handshake::dial(&mut stream, hello).await?;
     Ok(stream)
 }
 
-async fn dial_plain(address: &str, hello: &Hello) -> Result<PeerStream, HandshakeError> {
-    let mut stream = connect(address).await?;
-    handshake::dial(&mut stream, hello).await?;
-    Ok(PeerStream::Plain(stream))
-}
-
-async fn dial_tls(
-    tls: &QuorumTls,
-    address: &str,
-    hello: &Hello,
-) -> Result<PeerStream, HandshakeError> {
-    let stream = connect(address).await?;
-    let connected = tls.ends().connector.connect(server_name(address)?, stream).await;
-    let mut stream = TlsStream::from(connected?);
-    handshake::dial(&mut stream, hello).await?;
-    Ok(PeerStream::Tls(Box::new(stream)))
-}
-
 /// Lets the peer read the reason before closing the connection.
-async fn linger(mut stream: TcpStream) {
+async fn linger(mut stream: Transport) {
     // The peer is rejected even if this fails.
-    let _ = stream.shutdown().await;
+    let _ = stream.finish().await;
     let mut sink = tokio::io::sink();
     let mut rest = (&mut stream).take(LINGER_BYTES_MAX);
     let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut rest, &mut sink)).await;

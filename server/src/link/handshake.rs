@@ -162,7 +162,7 @@ impl IncomingProtocol {
 /// Rejects an incoming connection with a frame without TLS. A peer that uses TLS cannot read it,
 /// but reports an invalid TLS message.
 pub(super) async fn reject(
-    stream: &mut TcpStream,
+    stream: &mut (impl AsyncWrite + Unpin),
     error: HandshakeError,
 ) -> Result<ServerId, HandshakeError> {
     let reason = match &error {

@@ -8,8 +8,8 @@ use std::os::fd::AsFd;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::Notify;
+use znodefs::tls::Transport;
 
-use super::endpoint::PeerStream;
 use super::frame::{self, HEADER_LENGTH, Header};
 
 /// Size of the read buffer in bytes.
@@ -186,19 +186,24 @@ impl Unsent {
 
 /// Runs the connection until it ends; returns the reason. Passes each received payload to `take`.
 pub(super) async fn run(
-    stream: PeerStream,
+    stream: Transport,
     queue: &SendQueue,
     frame_length_max: usize,
     take: impl Fn(Vec<u8>),
 ) -> String {
-    match stream {
-        PeerStream::Plain(stream) => {
+    match stream.into_plain() {
+        Ok(stream) => {
+            // Lets the current runtime wait for the socket. With TLS the previous one continues to.
+            let stream = match stream.into_std().and_then(tokio::net::TcpStream::from_std) {
+                Ok(stream) => stream,
+                Err(error) => return format!("cannot use the socket: {error}"),
+            };
             let socket = stream.as_fd().try_clone_to_owned();
             queue.unsent.lock().socket = socket.ok().map(TcpStream::from);
             let (reader, writer) = stream.into_split();
             run_halves(reader, writer, queue, frame_length_max, take).await
         }
-        PeerStream::Tls(stream) => {
+        Err(stream) => {
             let (reader, writer) = tokio::io::split(stream);
             run_halves(reader, writer, queue, frame_length_max, take).await
         }
@@ -234,8 +239,7 @@ async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) ->
                     tokio::task::yield_now().await;
                 }
             }
-            // TLS buffers its output.
-            writer.flush().await
+            Ok::<(), std::io::Error>(())
         };
         let written = tokio::select! {
             written = write => written,

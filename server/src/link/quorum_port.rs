@@ -13,8 +13,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
+use znodefs::tls::Transport;
 
-use super::endpoint::{Endpoint, Host, Members, PeerStream};
+use super::endpoint::{Endpoint, Host, Members};
 use super::handshake::{self, EnsembleId, Hello, ServerId};
 use super::peer_connection::{self, SendQueue};
 use super::{LinkOptions, Listening};
@@ -205,14 +206,14 @@ impl Host for SharedPort {
         (!is_known).then(|| handshake::not_configured(hello.own_id))
     }
 
-    async fn run_accepted(self: Arc<SharedPort>, peer: ServerId, stream: PeerStream) {
+    async fn run_accepted(self: Arc<SharedPort>, peer: ServerId, stream: Transport) {
         self.run(peer, stream, false).await;
     }
 }
 
 impl SharedPort {
     /// Runs a connection after the handshake until it ends.
-    async fn run(&self, peer: ServerId, stream: PeerStream, outgoing: bool) {
+    async fn run(&self, peer: ServerId, stream: Transport, outgoing: bool) {
         let queue = Arc::new(SendQueue::new());
         let connection = {
             let mut state = self.state.lock();
@@ -230,10 +231,7 @@ impl SharedPort {
         let limit = self.endpoint.options.frame_length_max;
         let sending = Arc::clone(&queue);
         let running = self.core.spawn(self.tasks.track_future(async move {
-            match stream.move_here() {
-                Ok(stream) => peer_connection::run(stream, &sending, limit, take).await,
-                Err(error) => format!("cannot use the socket: {error}"),
-            }
+            peer_connection::run(stream, &sending, limit, take).await
         }));
         // Fails if the core thread has ended.
         let reason = running.await.unwrap_or_else(|error| error.to_string());

@@ -195,7 +195,7 @@ async fn errors_name_the_protocol_of_foreign_connections() {
         let (stream, _) = listener.accept().await.unwrap();
         drop(caller);
         let accepted = one.accept(stream, &HashMap::new(), |_| None).await;
-        let error = accepted.err().expect("an error").to_string();
+        let error = accepted.expect_err("an error").to_string();
         assert!(error.contains(words), "{error}");
     }
 }
@@ -308,15 +308,10 @@ async fn tls_errors(
     let address = [listener.local_addr().unwrap().to_string()];
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
-        acceptor
-            .accept(stream, &HashMap::new(), |_| None)
-            .await
-            .err()
-            .expect("an error")
-            .to_string()
+        acceptor.accept(stream, &HashMap::new(), |_| None).await.expect_err("an error").to_string()
     };
     let dialling = async {
-        let error = dialler.dial(ServerId(1), &address).await.err().expect("an error");
+        let error = dialler.dial(ServerId(1), &address).await.expect_err("an error");
         assert!(error.is_rejection, "{}", error.reason);
         error.reason
     };

@@ -16,7 +16,6 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::tls::{QuorumCertificates, QuorumKeys, QuorumTlsConfig};
 use crate::security::reload::{Reloaded, Watched};
@@ -38,9 +37,9 @@ pub(crate) struct QuorumTls {
 /// The configurations for both directions.
 pub(crate) struct Ends {
     /// For incoming connections.
-    pub acceptor: TlsAcceptor,
+    pub server: Arc<ServerConfig>,
     /// For outgoing connections.
-    pub connector: TlsConnector,
+    pub client: Arc<ClientConfig>,
 }
 
 impl std::fmt::Debug for QuorumTls {
@@ -101,18 +100,12 @@ impl Ends {
         }
     }
 
-    fn new(server: ServerConfig, client: ClientConfig) -> Ends {
-        Ends {
-            acceptor: TlsAcceptor::from(Arc::new(server)),
-            connector: TlsConnector::from(Arc::new(client)),
-        }
-    }
-
     /// Disables session resumption, so that reloaded keys apply to the next connection.
-    fn authenticate_every_connection(server: &mut ServerConfig, client: &mut ClientConfig) {
+    fn new(mut server: ServerConfig, mut client: ClientConfig) -> Ends {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         client.resumption = Resumption::disabled();
+        Ends { server: Arc::new(server), client: Arc::new(client) }
     }
 
     fn with_certificates(files: &QuorumCertificates) -> Result<Ends, TlsError> {
@@ -138,20 +131,19 @@ impl Ends {
             verify_hostname: files.verify_hostname,
             signatures,
         };
-        let mut server = ServerConfig::builder_with_provider(provider.clone())
+        let server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(files.protocols.versions())
             .map_err(unusable)?
             .with_client_cert_verifier(clients)
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
-        let mut client = ClientConfig::builder_with_provider(provider)
+        let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(files.protocols.versions())
             .map_err(unusable)?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(chain, key)
             .map_err(unusable)?;
-        Ends::authenticate_every_connection(&mut server, &mut client);
         Ok(Ends::new(server, client))
     }
 }

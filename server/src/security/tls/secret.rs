@@ -83,18 +83,17 @@ pub(super) fn ends(file: &StoreFile) -> Result<Ends, TlsError> {
     let own = own.ok_or_else(|| failed(Error::General("no secret".into())))?;
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(SecretVerifier { accepted, algorithms });
-    let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
+    let server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(failed)?
         .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-    let mut client = rustls::ClientConfig::builder_with_provider(provider)
+    let client = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(failed)?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-    Ends::authenticate_every_connection(&mut server, &mut client);
     Ok(Ends::new(server, client))
 }
 
