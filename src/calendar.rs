@@ -1,11 +1,15 @@
 //! Converts Unix times in milliseconds to dates in UTC. Accepts any number, since times come from
-//! servers and files; `humantime` panics before 1970 and fails after 9999. No I/O.
+//! servers and files. No I/O.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The period of the Gregorian calendar.
+const MS_IN_400_YEARS: i64 = 146_097 * 86_400_000;
 
 /// Formats a Unix time, such as `2026-01-31T12:00:00.250Z`.
 pub fn format_time(time_ms: i64) -> String {
-    let (year, month, day) = date(time_ms);
-    let (hour, minute, second, millisecond) = time_of_day(time_ms);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
+    let (year, rest) = split_year(time_ms);
+    format!("{year:04}{rest}")
 }
 
 /// Converts a Unix time to hour, minute, second and millisecond.
@@ -14,21 +18,23 @@ pub fn time_of_day(time_ms: i64) -> (i64, i64, i64, i64) {
     (of_day / 3_600_000, of_day / 60_000 % 60, of_day / 1000 % 60, of_day % 1000)
 }
 
-/// Converts a Unix time to year, month and day in the Gregorian calendar. Counts years from the
-/// first of March, which puts the leap day last and makes the lengths of months regular.
+/// Converts a Unix time to year, month and day in the Gregorian calendar.
 pub fn date(time_ms: i64) -> (i64, i64, i64) {
-    const DAYS_TO_1970_FROM_MARCH_OF_0: i64 = 719_468;
-    const DAYS_IN_400_YEARS: i64 = 146_097;
-    let days = time_ms.div_euclid(86_400_000) + DAYS_TO_1970_FROM_MARCH_OF_0;
-    let (era, of_era) = (days.div_euclid(DAYS_IN_400_YEARS), days.rem_euclid(DAYS_IN_400_YEARS));
-    let year_of_era =
-        (of_era - of_era / 1460 + of_era / 36_524 - of_era / (DAYS_IN_400_YEARS - 1)) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    (year, month, day)
+    let (year, rest) = split_year(time_ms);
+    (year, number(&rest[1..3]), number(&rest[4..6]))
+}
+
+/// Returns the year and the rest of the text of RFC 3339. `humantime` knows only the years from
+/// 1970 to 9999, so it gets the same day in the period that begins in 1970.
+fn split_year(time_ms: i64) -> (i64, String) {
+    let in_period = Duration::from_millis(time_ms.rem_euclid(MS_IN_400_YEARS).unsigned_abs());
+    let mut year = humantime::format_rfc3339_millis(UNIX_EPOCH + in_period).to_string();
+    let rest = year.split_off(4);
+    (number(&year) + 400 * time_ms.div_euclid(MS_IN_400_YEARS), rest)
+}
+
+fn number(digits: &str) -> i64 {
+    digits.parse().expect("a field of RFC 3339")
 }
 
 #[cfg(test)]
@@ -46,7 +52,7 @@ mod tests {
         ] {
             assert_eq!(format_time(milliseconds), text);
         }
-        format_time(i64::MIN);
-        format_time(i64::MAX);
+        assert_eq!(date(i64::MIN), (-292_275_055, 5, 16));
+        assert_eq!(date(i64::MAX), (292_278_994, 8, 17));
     }
 }

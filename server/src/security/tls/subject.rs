@@ -4,7 +4,8 @@
 use std::fmt::Write;
 
 use pkcs8::der::asn1::{AnyRef, ObjectIdentifier};
-use pkcs8::der::{Decode, Encode, Reader, Result, SliceReader, Tag, Tagged};
+use pkcs8::der::{Encode, Result, Tag, Tagged};
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
 /// The attributes that Java writes with their names.
@@ -25,44 +26,25 @@ const ESCAPED: &str = ",=+<>#;\"\\";
 
 /// Returns the subject of a certificate; `None` if it is malformed.
 pub(super) fn subject_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    let mut names = names_of(certificate.as_ref()).ok()?;
-    names.reverse();
+    // The only way to a subject in rustls, also for certificates of version 1.
+    let mut parsed = RootCertStore::empty();
+    parsed.add(certificate.clone()).ok()?;
+    let mut names = Vec::new();
+    for set in elements(&parsed.roots.first()?.subject).ok()?.iter().rev() {
+        let attributes = elements(set.value()).ok()?.into_iter().map(format_attribute);
+        names.push(attributes.collect::<Result<Vec<_>>>().ok()?.join("+"));
+    }
     Some(names.join(","))
 }
 
-/// Returns the relative names in the order of the certificate.
-fn names_of(certificate: &[u8]) -> Result<Vec<String>> {
-    let certificate = AnyRef::from_der(certificate)?;
-    let signed = AnyRef::decode(&mut SliceReader::new(certificate.value())?)?;
-    let mut fields = SliceReader::new(signed.value())?;
-    // The version is optional.
-    if fields.peek_tag()?.is_context_specific() {
-        AnyRef::decode(&mut fields)?;
-    }
-    // Serial number, algorithm, issuer and validity.
-    for _ in 0..4 {
-        AnyRef::decode(&mut fields)?;
-    }
-    let subject = AnyRef::decode(&mut fields)?;
-    let mut sets = SliceReader::new(subject.value())?;
-    let mut names = Vec::new();
-    while !sets.is_finished() {
-        let set = AnyRef::decode(&mut sets)?;
-        let mut attributes = SliceReader::new(set.value())?;
-        let mut name = Vec::new();
-        while !attributes.is_finished() {
-            let attribute = AnyRef::decode(&mut attributes)?;
-            let mut pair = SliceReader::new(attribute.value())?;
-            let kind = ObjectIdentifier::decode(&mut pair)?;
-            name.push(format_attribute(kind, AnyRef::decode(&mut pair)?)?);
-        }
-        names.push(name.join("+"));
-    }
-    Ok(names)
+/// Splits the contents of a sequence or set, in the order of the certificate.
+fn elements(contents: &[u8]) -> Result<Vec<AnyRef<'_>>> {
+    AnyRef::new(Tag::Sequence, contents)?.decode_as()
 }
 
-fn format_attribute(kind: ObjectIdentifier, value: AnyRef<'_>) -> Result<String> {
-    let kind = kind.to_string();
+fn format_attribute(attribute: AnyRef<'_>) -> Result<String> {
+    let [kind, value] = attribute.decode_as::<[AnyRef<'_>; 2]>()?;
+    let kind = kind.decode_as::<ObjectIdentifier>()?.to_string();
     let name = NAMES.iter().find(|(known, _)| *known == kind).map(|(_, name)| *name);
     if let (Some(name), Some(text)) = (name, text_of(value)) {
         return Ok(format!("{name}={}", escape(&text)));
