@@ -230,7 +230,7 @@ impl Host for SharedLinks {
         named.map(|(id, peer)| (*id, peer.addresses.clone())).collect()
     }
 
-    fn objection(&self, hello: &Hello) -> Option<String> {
+    fn rejection_reason(&self, hello: &Hello) -> Option<String> {
         let mut state = self.state.lock();
         let peer = state.peers.get(&hello.own_id);
         if peer.is_none() && !self.endpoint.options.accepts_unknown {

@@ -25,7 +25,7 @@ use crate::shared::registry::Refusal;
 const REPLACEMENT_LIMIT: Duration = Duration::from_millis(100);
 
 /// Accepts clients until `Listeners::end`. Must be called inside a tokio runtime.
-pub(crate) fn take_clients(
+pub(crate) fn accept_clients(
     listener: TcpListener,
     security: PortSecurity,
     shared: &Arc<SharedState>,
@@ -38,11 +38,11 @@ pub(crate) fn take_clients(
 /// Accepts clients on `address` instead of other addresses with the same port. Existing connections
 /// stay open. Fails without a change if this machine does not have the address. Must be called
 /// inside a tokio runtime.
-pub(crate) fn move_clients(address: SocketAddr, shared: &Arc<SharedState>) -> io::Result<()> {
+pub(crate) fn move_client_port(address: SocketAddr, shared: &Arc<SharedState>) -> io::Result<()> {
     bind(SocketAddr::new(address.ip(), 0))?;
     shared.listeners.end(address.port());
     let listener = bind(address)?.listen(shared.config.listen_backlog)?;
-    take_clients(listener, shared.config.client_port_security(), shared);
+    accept_clients(listener, shared.config.client_port_security(), shared);
     Ok(())
 }
 

@@ -66,7 +66,7 @@ impl Server {
         let started = Server::start_audited(config, disks, environment, audit.clone()).await;
         if let Some(audit) = audit {
             let result = if started.is_ok() { AuditResult::Success } else { AuditResult::Failure };
-            audit.write_life("serverStart", result);
+            audit.write_lifecycle("serverStart", result);
         }
         started
     }
@@ -139,9 +139,9 @@ impl Server {
         for (listener, offer) in http_ports {
             server.tasks.push(admin::start(listener, offer, Arc::clone(&shared)));
         }
-        net::take_clients(listener, shared.config.client_port_security(), &shared);
+        net::accept_clients(listener, shared.config.client_port_security(), &shared);
         if let Some((address, listener)) = secure_port {
-            net::take_clients(listener, PortSecurity::Tls, &shared);
+            net::accept_clients(listener, PortSecurity::Tls, &shared);
             info!(%address, "listening for clients with TLS");
         }
         Ok(server)
@@ -194,7 +194,7 @@ impl Server {
     /// closes the log.
     pub async fn stop(&self) {
         if let Some(audit) = &self.shared.audit {
-            audit.write_life("serverStop", AuditResult::Invoked);
+            audit.write_lifecycle("serverStop", AuditResult::Invoked);
         }
         self.tasks.iter().for_each(JoinHandle::abort);
         self.shared.listeners.end_all();

@@ -1,5 +1,6 @@
 //! A TCP connection with or without TLS, for clients, servers and the links between replicas. Both
-//! look like a non-blocking socket or a stream that carries plain data. Certificates and their errors are elsewhere.
+//! look like a non-blocking socket or a stream that carries plain data. Certificates and their
+//! errors are elsewhere.
 
 use std::future::poll_fn;
 use std::io::{self, BufRead, IoSlice, Read, Write};

@@ -69,7 +69,7 @@ mutations! {
     /// A follower applies proposals before they are committed.
     ApplyBeforeCommit,
     /// A follower serves clients before it has applied what was committed during its
-    /// synchronization (protocol-spec issue 3).
+    /// synchronization.
     StaleUpToDate,
     /// A replica with an empty dataDir votes and promises.
     EmptyReplicaVotes,

@@ -473,7 +473,7 @@ impl Zab {
         loop {
             next = match next {
                 Next::Stay => return,
-                Next::Look(reason) => self.look(reason),
+                Next::Look(reason) => self.start_election(reason),
                 Next::Appointed(leader) => self.take_role(leader),
                 Next::Retire => self.retire(),
             };
@@ -481,7 +481,7 @@ impl Zab {
     }
 
     /// Starts looking for a leader.
-    fn look(&mut self, reason: &'static str) -> Next {
+    fn start_election(&mut self, reason: &'static str) -> Next {
         self.leave_role();
         self.role = Role::Looking;
         self.state.elections += 1;

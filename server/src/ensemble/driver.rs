@@ -79,7 +79,7 @@ pub struct Driver {
     /// The line that a leader has last announced for itself.
     leader_line: Option<Member>,
     /// The view of the ensemble last passed to the request processor.
-    pub(super) shown: EnsembleView,
+    pub(super) ensemble_view: EnsembleView,
     status: ReplicaStatus,
     /// When the search for a leader began, in microseconds of the monotonic clock.
     looking_since_us: Option<u64>,
@@ -124,7 +124,7 @@ impl Driver {
             listening: parts.listening,
             own_line: None,
             leader_line: None,
-            shown: EnsembleView::default(),
+            ensemble_view: EnsembleView::default(),
             status: ReplicaStatus::default(),
             looking_since_us: None,
             zab_effects: Vec::new(),
@@ -525,7 +525,7 @@ impl Driver {
     }
 
     fn publish_status(&mut self) {
-        self.show_ensemble();
+        self.update_ensemble_view();
         let reads_only = self.replica.refuses_writes();
         let role = match self.zab.role() {
             _ if !self.shared.config.is_member() => ReplicaRole::Standalone,

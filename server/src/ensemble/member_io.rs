@@ -199,7 +199,7 @@ impl MemberIo for SystemIo {
 
     fn listen_for_clients(&self, shared: &Arc<SharedState>, address: SocketAddr) -> io::Result<()> {
         let _inside = self.runtime.enter();
-        net::move_clients(address, shared)
+        net::move_client_port(address, shared)
     }
 
     fn discard(&self, tree: DataTree) {

@@ -79,7 +79,7 @@ pub(super) fn recover(
     let lines = of_server_lines(config);
     if !config.is_member() {
         if let Some(identity) = storage.identity() {
-            check_alone(config, disks, identity.ensemble_id)?;
+            check_no_other_voters(config, disks, identity.ensemble_id)?;
         }
         return Ok(RecoveredMembership { committed: lines, proposed: None });
     }
@@ -89,7 +89,7 @@ pub(super) fn recover(
         let saved = read(disks, identity.ensemble_id)?.filter(|saved| saved.version > Zxid::ZERO);
         let own = config.server_id;
         if saved.is_none() && lines.voters() == [own] {
-            check_alone(config, disks, identity.ensemble_id)?;
+            check_no_other_voters(config, disks, identity.ensemble_id)?;
         }
         found.extend(saved);
     }
@@ -157,7 +157,7 @@ pub(super) fn save(
 
 /// Rejects a standalone start with the data of an ensemble that had other voters, which could lead
 /// to two diverging histories.
-pub(crate) fn check_alone(
+pub(crate) fn check_no_other_voters(
     config: &ServerConfig,
     disks: &Disks,
     ensemble_id: EnsembleId,

@@ -126,7 +126,7 @@ pub fn recover(
     // Use the tree: transactions just applied may have changed the members and are not delivered
     // again.
     let membership = membership::recover(config, &disks, &storage, &tree, delivered)?;
-    show_membership(&membership.committed, &mut tree);
+    set_config_znode(&membership.committed, &mut tree);
     let (mut key, mut epochs) = (None, (Epoch(0), Epoch(0)));
     if let Some(identity) = storage.identity() {
         key = recovery::read_password_key(&disks, identity.ensemble_id)?;
@@ -192,11 +192,11 @@ fn apply_between(
 /// Sets `/zookeeper/config` in a new tree from the server lines, as every member does.
 #[cfg(feature = "harness")]
 pub fn show_server_lines(config: &ServerConfig, tree: &mut DataTree) {
-    show_membership(&membership::of_server_lines(config), tree);
+    set_config_znode(&membership::of_server_lines(config), tree);
 }
 
 /// Sets `/zookeeper/config` unless a reconfiguration has done so.
-fn show_membership(committed: &Ensemble, tree: &mut DataTree) {
+fn set_config_znode(committed: &Ensemble, tree: &mut DataTree) {
     if committed.version > Zxid::ZERO || committed.description().is_empty() {
         // The tree contains that transaction, or receives it before serving clients.
         return;

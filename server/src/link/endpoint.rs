@@ -52,8 +52,8 @@ pub(super) trait Host: Send + Sync + 'static {
     fn endpoint(&self) -> &Endpoint;
     fn members(&self) -> Members;
     /// Returns a reason to reject an incoming connection, if any.
-    fn objection(&self, hello: &Hello) -> Option<String>;
-    /// Uses an incoming connection until it ends.
+    fn rejection_reason(&self, hello: &Hello) -> Option<String>;
+    /// Uses an incoming connection until it configs.
     fn run_accepted(
         self: Arc<Self>,
         peer: ServerId,
@@ -147,14 +147,14 @@ impl Endpoint {
         &self,
         stream: TcpStream,
         members: &Members,
-        object: impl Fn(&Hello) -> Option<String>,
+        reject_if: impl Fn(&Hello) -> Option<String>,
     ) -> Result<(ServerId, Transport), HandshakeError> {
         stream.set_nodelay(true)?;
         let protocol = IncomingProtocol::detect(&stream).await?;
         let mut stream = Transport::new(stream);
         let result = match (protocol, &self.options.tls) {
             (IncomingProtocol::Tls, Some(tls)) => {
-                self.accept_tls(tls, &mut stream, members, object).await
+                self.accept_tls(tls, &mut stream, members, reject_if).await
             }
             (IncomingProtocol::Foreign(protocol), _) => Err(HandshakeError::Foreign(protocol)),
             (IncomingProtocol::Tls, None) => {
@@ -163,7 +163,7 @@ impl Endpoint {
             (IncomingProtocol::Plain, Some(tls)) if !tls.accepts_plaintext => {
                 handshake::reject(&mut stream, HandshakeError::MissingTls).await
             }
-            _ => handshake::accept(&mut stream, &self.hello(), object).await,
+            _ => handshake::accept(&mut stream, &self.hello(), reject_if).await,
         };
         match result {
             Ok(peer) => Ok((peer, stream)),
@@ -179,17 +179,17 @@ impl Endpoint {
         tls: &QuorumTls,
         stream: &mut Transport,
         members: &Members,
-        object: impl Fn(&Hello) -> Option<String>,
+        reject_if: impl Fn(&Hello) -> Option<String>,
     ) -> Result<ServerId, HandshakeError> {
-        let session = ServerConnection::new(Arc::clone(&tls.ends().server));
+        let session = ServerConnection::new(Arc::clone(&tls.configs().server));
         stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
         let certificate =
             stream.peer_certificates().first().filter(|_| tls.verifies_dialler()).cloned();
-        let object = |hello: &Hello| {
+        let reject_if = |hello: &Hello| {
             let mismatch = certificate.as_ref().and_then(|one| self.mismatch(one, hello, members));
-            mismatch.or_else(|| object(hello))
+            mismatch.or_else(|| reject_if(hello))
         };
-        handshake::accept(stream, &self.hello(), object).await
+        handshake::accept(stream, &self.hello(), reject_if).await
     }
 
     /// Returns a reason to reject the peer's certificate, if any. It must be for the host of the
@@ -231,7 +231,8 @@ async fn connect(
     SockRef::from(&stream).set_keepalive(true)?;
     let mut stream = Transport::new(stream);
     if let Some(tls) = tls {
-        let session = ClientConnection::new(Arc::clone(&tls.ends().client), server_name(address)?);
+        let session =
+            ClientConnection::new(Arc::clone(&tls.configs().client), server_name(address)?);
         stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
     }
     handshake::dial(&mut stream, hello).await?;
@@ -310,7 +311,9 @@ async fn accept_peer<H: Host>(
 ) {
     let endpoint = host.endpoint();
     let members = host.members();
-    match with_timeout(endpoint.accept(stream, &members, |hello| host.objection(hello))).await {
+    match with_timeout(endpoint.accept(stream, &members, |hello| host.rejection_reason(hello)))
+        .await
+    {
         Ok((peer, stream)) => {
             established.store(true, Relaxed);
             Arc::clone(&host).run_accepted(peer, stream).await;

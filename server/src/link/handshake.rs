@@ -176,7 +176,7 @@ pub(super) async fn reject(
 }
 
 /// Returns the reason to reject `theirs`, if any.
-fn objection(own: &Hello, theirs: &Hello) -> Option<String> {
+fn rejection_reason(own: &Hello, theirs: &Hello) -> Option<String> {
     if own.plane != theirs.plane {
         return Some(format!(
             "expected the {1} port, reached the {0} port: the ports of a server line are swapped on \
@@ -247,18 +247,18 @@ pub(crate) async fn dial(
         HandshakeReply::Welcome(theirs) => theirs,
         HandshakeReply::Refused(reason) => return Err(HandshakeError::RejectedByPeer(reason)),
     };
-    match objection(own, &theirs) {
+    match rejection_reason(own, &theirs) {
         Some(reason) => Err(HandshakeError::Rejected(reason)),
         None => Ok(()),
     }
 }
 
-/// Performs the handshake on an incoming connection. `object` returns further reasons to reject the
-/// peer.
+/// Performs the handshake on an incoming connection. `reject_if` returns further reasons to reject
+/// the peer.
 pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     own: &Hello,
-    object: impl Fn(&Hello) -> Option<String>,
+    reject_if: impl Fn(&Hello) -> Option<String>,
 ) -> Result<ServerId, HandshakeError> {
     let theirs: Hello = match receive(stream).await {
         Ok(theirs) => theirs,
@@ -269,7 +269,7 @@ pub(crate) async fn accept(
         }
         Err(error) => return Err(error),
     };
-    if let Some(reason) = objection(own, &theirs).or_else(|| object(&theirs)) {
+    if let Some(reason) = rejection_reason(own, &theirs).or_else(|| reject_if(&theirs)) {
         send(stream, &HandshakeReply::Refused(reason.clone())).await?;
         return Err(HandshakeError::Rejected(reason));
     }

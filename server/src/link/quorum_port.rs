@@ -199,7 +199,7 @@ impl Host for SharedPort {
         self.state.lock().peers.clone()
     }
 
-    fn objection(&self, hello: &Hello) -> Option<String> {
+    fn rejection_reason(&self, hello: &Hello) -> Option<String> {
         let state = self.state.lock();
         let is_known =
             self.endpoint.options.accepts_unknown || state.peers.contains_key(&hello.own_id);

@@ -384,17 +384,17 @@ async fn new_certificates_apply_to_new_connections_and_invalid_ones_are_ignored(
     let (here, _) = tls_errors(Some(Arc::clone(&tls)), Some(Arc::clone(&peer))).await;
     assert!(here.contains("does not trust"), "{here}");
     // Invalid files: keep the current certificates.
-    let before = Arc::as_ptr(&tls.ends());
+    let before = Arc::as_ptr(&tls.configs());
     std::fs::write(directories[0].path().join("keyStore"), "rubbish").unwrap();
     assert!(tls.reload().is_err());
-    assert_eq!(before, Arc::as_ptr(&tls.ends()));
+    assert_eq!(before, Arc::as_ptr(&tls.configs()));
     // Install files signed by the new authority.
     quorum_tls(directories[2].path(), &new, &[&new], false);
     for name in ["trustStore", "keyStore"] {
         std::fs::copy(directories[2].path().join(name), directories[0].path().join(name)).unwrap();
     }
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-    while before == Arc::as_ptr(&tls.ends()) {
+    while before == Arc::as_ptr(&tls.configs()) {
         assert!(tokio::time::Instant::now() < deadline, "not reloaded");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

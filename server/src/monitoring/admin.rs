@@ -129,9 +129,11 @@ impl Admin {
             return failure(StatusCode::METHOD_NOT_ALLOWED, &path, "only GET is allowed");
         }
         match path.as_str() {
-            "/metrics" => {
-                whole(StatusCode::OK, METRICS_FORMAT, four_letter_word::prometheus(&self.shared))
-            }
+            "/metrics" => text_response(
+                StatusCode::OK,
+                METRICS_FORMAT,
+                four_letter_word::prometheus(&self.shared),
+            ),
             path if self.offer == Offer::Metrics => {
                 failure(StatusCode::NOT_FOUND, path, "see /metrics")
             }
@@ -176,7 +178,7 @@ impl Admin {
     }
 }
 
-fn whole(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
+fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<Body> {
     let body = Full::new(Bytes::from(text)).map_err(|never| match never {}).boxed();
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -185,11 +187,11 @@ fn whole(status: StatusCode, content_type: &'static str, text: String) -> Respon
 }
 
 fn text(status: StatusCode, text: &str) -> Response<Body> {
-    whole(status, "text/plain; charset=utf-8", text.into())
+    text_response(status, "text/plain; charset=utf-8", text.into())
 }
 
 fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
-    whole(status, "application/json", format!("{value:#}\n"))
+    text_response(status, "application/json", format!("{value:#}\n"))
 }
 
 fn failure(status: StatusCode, command: &str, error: &str) -> Response<Body> {

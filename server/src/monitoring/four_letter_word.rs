@@ -88,7 +88,7 @@ async fn answer_uncounted(
         "isro" if status.read_only => "ro".into(),
         "isro" => if status.serving { "rw" } else { "null" }.into(),
         "srvr" | "stat" | "cons" | "crst" | "srst" | "mntr" | "dump" | "wchs" | "wchp" | "wchc"
-            if !status.serves_anybody() =>
+            if !status.serves_any_client() =>
         {
             let reason = status.waiting.map_or_else(String::new, |waiting| format!("{waiting}\n"));
             format!("{NOT_SERVING}{reason}")

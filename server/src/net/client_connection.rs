@@ -160,7 +160,7 @@ impl ClientConnection {
         self.note_received(1, 4 + frame.len());
         self.connection.outbox().stats.received += 1;
         let request = ConnectRequest::decode(&mut znodefs::wire::Decoder::new(&frame))?;
-        if !self.shared.connections.has_asked(&self.connection) {
+        if !self.shared.connections.mark_connect_request(&self.connection) {
             return Err(CloseReason::Replaced);
         }
         let connection = Arc::clone(&self.connection);
@@ -203,7 +203,7 @@ impl ClientConnection {
     /// Returns the units of buffer memory that the next request must wait for.
     pub fn missing_memory(&self) -> Option<u32> {
         let bytes = self.needs_room?;
-        self.connection.outbox().make_room(bytes).err()
+        self.connection.outbox().reserve_buffer(bytes).err()
     }
 
     /// Adds buffer memory that became available.
@@ -267,7 +267,9 @@ impl ClientConnection {
     fn is_held(&mut self) -> bool {
         let Some((header, body)) = self.batch.front() else { return false };
         let shared = &self.shared;
-        if self.held_until_ms.is_none() && Login::is_guess(&shared.config, header.op_code, body) {
+        if self.held_until_ms.is_none()
+            && Login::is_password_attempt(&shared.config, header.op_code, body)
+        {
             let (peer, now_ms) = (self.connection.peer.ip(), shared.clock.monotonic_ms());
             self.held_until_ms = Some(now_ms + shared.failed_attempts.delay_ms(peer, now_ms));
         }
@@ -337,11 +339,11 @@ impl ClientConnection {
                 };
                 let length = request.body.len();
                 let session_id = outbox.session_id;
-                work += local_request::work_of(&tree, session_id, &request);
+                work += local_request::lock_cost(&tree, session_id, &request);
                 if !self.login.admits(&connection, &request, &mut outbox) {
                     break;
                 } else if let Some(op_code) = needs_core(request.op_code, outbox.read_only) {
-                    if length > outbox.room() && outbox.make_room(length).is_err() {
+                    if length > outbox.room() && outbox.reserve_buffer(length).is_err() {
                         self.batch.push_front((header, request.body));
                         self.needs_room = Some(length);
                         break;
@@ -355,7 +357,8 @@ impl ClientConnection {
                 } else if outbox.pending.is_empty() {
                     let before = outbox.buffer.len();
                     let watches = watches.as_deref_mut();
-                    let answer = answer_in_room(&tree, watches, &connection, &request, &mut outbox);
+                    let answer =
+                        answer_within_budget(&tree, watches, &connection, &request, &mut outbox);
                     if let Err(NeedsRoom(bytes)) = answer {
                         if is_long_listing(&request, bytes) {
                             let pending = UnansweredRequest::Local { request, reply_length: bytes };
@@ -432,7 +435,7 @@ impl ClientConnection {
             let Some((request, reply_length)) = outbox.pop_local() else { break };
             let before = outbox.buffer.len();
             let answer =
-                answer_in_room(&tree, Some(&mut watches), &connection, &request, &mut outbox);
+                answer_within_budget(&tree, Some(&mut watches), &connection, &request, &mut outbox);
             match answer {
                 Err(NeedsRoom(bytes)) if is_long_listing(&request, bytes) => {
                     outbox.put_back_local(request, bytes);
@@ -448,7 +451,7 @@ impl ClientConnection {
             let latency_ms = now_ms.saturating_sub(request.received_us / 1000);
             let (xid, op_code) = (request.xid, request.op_code);
             outbox.note_answered(xid, op_code, tree.last_applied(), latency_ms, now_ms);
-            work += local_request::work_of(&tree, outbox.session_id, &request);
+            work += local_request::lock_cost(&tree, outbox.session_id, &request);
             work += outbox.buffer.len().saturating_sub(before);
         }
         self.take_output(&mut outbox);
@@ -515,7 +518,7 @@ fn submit(shared: &SharedState, connection: Arc<Connection>, writes: Vec<WriteRe
 }
 
 /// Answers a request. Reserves shared buffer memory for a large reply.
-fn answer_in_room(
+fn answer_within_budget(
     tree: &DataTree,
     mut watches: Option<&mut WatchManager>,
     connection: &Connection,
@@ -532,7 +535,7 @@ fn answer_in_room(
         if is_long_listing(request, bytes) {
             return Err(NeedsRoom(bytes));
         }
-        if outbox.make_room(bytes).is_err() {
+        if outbox.reserve_buffer(bytes).is_err() {
             connection.limits().reached(Limit::Buffers);
             return Err(NeedsRoom(bytes));
         }

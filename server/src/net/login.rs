@@ -49,7 +49,7 @@ impl Login {
 
     /// Returns whether a request is an attempt to guess a password: the superuser's, or that of a
     /// SASL user. These are delayed after failed ones.
-    pub(crate) fn is_guess(config: &ServerConfig, op_code: i32, body: &Bytes) -> bool {
+    pub(crate) fn is_password_attempt(config: &ServerConfig, op_code: i32, body: &Bytes) -> bool {
         let Some(op_code @ (OpCode::Auth | OpCode::Sasl)) = OpCode::from_code(op_code) else {
             return false;
         };
@@ -116,10 +116,10 @@ impl Login {
             }
             _ => ("", Err(Rejection::Failed(ErrorCode::MarshallingError))),
         };
-        let is_guess = Login::is_guess(&shared.config, header.op_code, body);
+        let is_password_attempt = Login::is_password_attempt(&shared.config, header.op_code, body);
         let is_super = |identities: &Vec<Identity>| identities.iter().any(Identity::is_superuser);
         let has_failed = matches!(proved, Err(Rejection::Failed(_)));
-        if has_failed || (is_guess && !proved.as_ref().is_ok_and(is_super)) {
+        if has_failed || (is_password_attempt && !proved.as_ref().is_ok_and(is_super)) {
             shared.note_failed_authentication(connection.peer.ip());
         }
         match proved.and_then(|proved| self.add(shared, connection, proved, outbox)) {

@@ -192,7 +192,7 @@ impl SnapshotReader {
     /// Returns the next block. Returns `None` only after checking the whole snapshot.
     pub fn next_block(&mut self) -> Result<Option<&[u8]>, SnapshotError> {
         if self.blocks == self.info.blocks {
-            return self.check_whole().map(|()| None);
+            return self.check_complete().map(|()| None);
         }
         if !self.fill(BLOCK_HEADER_LENGTH)? {
             return Err(self.damaged("missing block"));
@@ -215,7 +215,7 @@ impl SnapshotReader {
         Ok(Some(&self.buffer[payload]))
     }
 
-    fn check_whole(&self) -> Result<(), SnapshotError> {
+    fn check_complete(&self) -> Result<(), SnapshotError> {
         let position = self.offset + self.at as u64;
         if self.bytes != self.expected_bytes
             || self.checksum != self.expected_checksum

@@ -318,7 +318,7 @@ fn remove_temporary_files(disk: &dyn Disk) -> Result<(), DiskError> {
 /// Removes the files of an ensemble that the replica left before it was formed. There is neither
 /// log nor snapshot.
 fn remove_previous_ensemble(data: &dyn Disk, log_disk: &dyn Disk) -> Result<(), StorageError> {
-    let Some((_, Some(left))) = ReplicaIdentity::read_with_left(data)? else { return Ok(()) };
+    let Some((_, Some(left))) = ReplicaIdentity::read_with_previous(data)? else { return Ok(()) };
     for disk in [log_disk, data] {
         for name in disk.list()? {
             if parse_segment_name(&name).or(parse_snapshot_name(&name)).is_some() {

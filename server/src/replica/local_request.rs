@@ -114,7 +114,7 @@ pub(crate) fn reply_length(tree: &DataTree, session_id: SessionId, request: &Raw
 
 /// Estimates how long a request holds the locks, as the number of bytes that could be copied in
 /// this time.
-pub(crate) fn work_of(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
+pub(crate) fn lock_cost(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
     let length = request.body.len();
     match OpCode::from_code(request.op_code) {
         Some(OpCode::GetEphemerals) => length + 8 * tree.ephemerals_length(session_id),

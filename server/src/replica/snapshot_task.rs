@@ -31,7 +31,8 @@ pub struct SnapshotTask {
 struct Begun {
     cursor: SnapshotCursor,
     writer: SnapshotWriter,
-    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the beginning.
+    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the
+    /// beginning.
     replacements: u64,
 }
 

@@ -31,11 +31,11 @@ pub(crate) struct QuorumTls {
     /// Whether to accept replicas without TLS.
     pub accepts_plaintext: bool,
     keys: QuorumKeys,
-    ends: Arc<Reloaded<Ends>>,
+    configs: Arc<Reloaded<TlsConfigs>>,
 }
 
 /// The configurations for both directions.
-pub(crate) struct Ends {
+pub(crate) struct TlsConfigs {
     /// For incoming connections.
     pub server: Arc<ServerConfig>,
     /// For outgoing connections.
@@ -64,7 +64,7 @@ impl QuorumTls {
             dials: config.dials,
             accepts_plaintext: config.accepts_plaintext,
             keys: config.keys.clone(),
-            ends: Reloaded::new(watched, move || Ends::load(&keys))?,
+            configs: Reloaded::new(watched, move || TlsConfigs::load(&keys))?,
         }))
     }
 
@@ -81,34 +81,34 @@ impl QuorumTls {
     }
 
     /// Returns the configurations for new connections.
-    pub(crate) fn ends(&self) -> Arc<Ends> {
-        self.ends.current()
+    pub(crate) fn configs(&self) -> Arc<TlsConfigs> {
+        self.configs.current()
     }
 
     /// Reloads the files; keeps the current configurations if that fails.
     #[cfg(test)]
     pub(crate) fn reload(&self) -> Result<(), String> {
-        self.ends.reload()
+        self.configs.reload()
     }
 }
 
-impl Ends {
-    fn load(keys: &QuorumKeys) -> Result<Ends, TlsError> {
+impl TlsConfigs {
+    fn load(keys: &QuorumKeys) -> Result<TlsConfigs, TlsError> {
         match keys {
-            QuorumKeys::Certificates(files) => Ends::with_certificates(files),
-            QuorumKeys::Secret(file) => secret::ends(file),
+            QuorumKeys::Certificates(files) => TlsConfigs::with_certificates(files),
+            QuorumKeys::Secret(file) => secret::configs(file),
         }
     }
 
     /// Disables session resumption, so that reloaded keys apply to the next connection.
-    fn new(mut server: ServerConfig, mut client: ClientConfig) -> Ends {
+    fn new(mut server: ServerConfig, mut client: ClientConfig) -> TlsConfigs {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         client.resumption = Resumption::disabled();
-        Ends { server: Arc::new(server), client: Arc::new(client) }
+        TlsConfigs { server: Arc::new(server), client: Arc::new(client) }
     }
 
-    fn with_certificates(files: &QuorumCertificates) -> Result<Ends, TlsError> {
+    fn with_certificates(files: &QuorumCertificates) -> Result<TlsConfigs, TlsError> {
         let provider = files.protocols.provider();
         let roots = Arc::new(authorities(&files.trust_store)?);
         let credentials = credentials(&files.key_store)?;
@@ -144,7 +144,7 @@ impl Ends {
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(chain, key)
             .map_err(unusable)?;
-        Ok(Ends::new(server, client))
+        Ok(TlsConfigs::new(server, client))
     }
 }
 

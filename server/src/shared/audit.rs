@@ -100,7 +100,7 @@ impl AuditLog {
     }
 
     /// Records the start or the end of the replica.
-    pub fn write_life(&self, operation: &str, result: AuditResult) {
+    pub fn write_lifecycle(&self, operation: &str, result: AuditResult) {
         self.write_own(AuditEntry { operation, result, ..AuditEntry::default() });
         self.lines.flush();
     }

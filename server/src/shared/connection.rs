@@ -5,7 +5,10 @@
 //! The requests of a connection are answered in order. Its task answers reads directly, unless a
 //! write precedes them. In this case the read is queued, and the core answers it after the write.
 //!
-//! Lock order: tree, then watches, then one outbox; never two outboxes. No sockets.
+//! Lock order: tree, then watches, then one outbox; never two outboxes.
+//!
+//! The only I/O here is a non-blocking write: while a connection without TLS is idle, the thread
+//! that has a reply sends it itself instead of waking the task.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -321,7 +324,7 @@ impl Outbox {
         self.buffer.extend_from_slice(frame);
         self.note_sent(frame.len());
         self.event_bytes += frame.len();
-        let has_memory = self.event_bytes <= OUTBOX_SOFT_LIMIT || self.make_room(0).is_ok();
+        let has_memory = self.event_bytes <= OUTBOX_SOFT_LIMIT || self.reserve_buffer(0).is_ok();
         if !has_memory || self.event_bytes > OUTBOX_HARD_LIMIT {
             self.overflowed = true;
             self.buffer = BytesMut::new();
@@ -337,7 +340,7 @@ impl Outbox {
     /// Reserves memory for a long listing. Returns false if there is not enough.
     pub fn reserve_listing(&mut self, bytes: usize) -> bool {
         self.listing_bytes = 0;
-        let is_reserved = self.make_room(bytes).is_ok();
+        let is_reserved = self.reserve_buffer(bytes).is_ok();
         self.listing_bytes = if is_reserved { bytes } else { 0 };
         is_reserved
     }
@@ -354,7 +357,7 @@ impl Outbox {
     }
 
     /// Returns the number of bytes that can be added without calling
-    /// [`make_room`](Self::make_room).
+    /// [`reserve_buffer`](Self::reserve_buffer).
     pub fn room(&self) -> usize {
         let share = self.share.as_ref().map_or(0, |share| self.buffers.bytes_of(share));
         share.saturating_add(FREE_BUFFER_BYTES).saturating_sub(self.held_bytes())
@@ -362,7 +365,7 @@ impl Outbox {
 
     /// Reserves `bytes` of the memory shared by all connections. If there is not enough, returns
     /// the number of units to wait for.
-    pub fn make_room(&mut self, bytes: usize) -> Result<(), u32> {
+    pub fn reserve_buffer(&mut self, bytes: usize) -> Result<(), u32> {
         let buffers = &self.buffers;
         let owned = self.share.as_ref().map_or(0, BufferShare::units);
         let missing = |bytes: usize| {

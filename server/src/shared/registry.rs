@@ -110,7 +110,7 @@ impl ConnectionRegistry {
 
     /// Records that a connection has sent its ConnectRequest. Returns false if it was already
     /// replaced.
-    pub fn has_asked(&self, connection: &Connection) -> bool {
+    pub fn mark_connect_request(&self, connection: &Connection) -> bool {
         self.state.lock().waiting.remove(&connection.id).is_some()
     }
 
@@ -181,7 +181,7 @@ mod tests {
         let registry = ConnectionRegistry::new(2, 3, Arc::default());
         let admit = |ip: &str| {
             let admitted = registry.admit(peer(ip), 0, 0);
-            admitted.inspect(|connection| assert!(registry.has_asked(connection)))
+            admitted.inspect(|connection| assert!(registry.mark_connect_request(connection)))
         };
         let first = admit("127.0.0.1").unwrap();
         admit("127.0.0.1").unwrap();
@@ -202,7 +202,7 @@ mod tests {
     fn connections_without_a_connect_request_are_replaced() {
         let registry = ConnectionRegistry::new(3, 4, Arc::default());
         let served = registry.admit(peer("127.0.0.1"), 0, 0).unwrap();
-        registry.has_asked(&served);
+        registry.mark_connect_request(&served);
         let idle = [(); 2].map(|()| registry.admit(peer("127.0.0.1"), 0, 0).unwrap());
         for _ in 0..100 {
             registry.admit(peer("127.0.0.1"), 0, 0).unwrap();
@@ -210,7 +210,7 @@ mod tests {
         }
         assert_eq!(registry.len(), 4);
         assert!(idle.iter().all(|idle| idle.outbox().phase == Phase::Closing));
-        assert!(!registry.has_asked(&idle[0]), "already replaced");
+        assert!(!registry.mark_connect_request(&idle[0]), "already replaced");
         assert_eq!(served.outbox().phase, Phase::Connecting);
         registry.remove(&idle[0]);
         assert_eq!(registry.len(), 4);

@@ -66,7 +66,7 @@ impl ReplicaStatus {
     }
 
     /// Whether any client is served.
-    pub fn serves_anybody(&self) -> bool {
+    pub fn serves_any_client(&self) -> bool {
         self.serving || self.read_only
     }
 }

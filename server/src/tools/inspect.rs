@@ -79,7 +79,7 @@ impl InspectArguments {
         self.txns || self.from.is_some() || self.to.is_some() || (self.path.is_some() && !self.tree)
     }
 
-    fn wants(&self, txn_zxid: Zxid) -> bool {
+    fn includes(&self, txn_zxid: Zxid) -> bool {
         self.from.is_none_or(|from| txn_zxid >= from) && self.to.is_none_or(|to| txn_zxid <= to)
     }
 }
@@ -338,7 +338,7 @@ impl Inspection<'_> {
         log_scan::scan(disk, &segment.name, ensemble_id, |scanned| {
             // Records after a torn write were never acknowledged.
             let counts = !scanned.is_after_damage || is_damaged;
-            if failed.is_none() && counts && self.arguments.wants(scanned.record.zxid) {
+            if failed.is_none() && counts && self.arguments.includes(scanned.record.zxid) {
                 let is_after = scanned.is_after_damage || segment.whole_header().is_none();
                 failed = self.txn(scanned.record.zxid, scanned.payload, is_after).err();
             }

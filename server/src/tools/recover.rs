@@ -64,7 +64,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), ToolError> {
         plan.end,
         old.ensemble_id
     );
-    show_consequences(&plan, &size, &state::lost(&survey, &plan, &disks)?);
+    print_consequences(&plan, &size, &state::lost(&survey, &plan, &disks)?);
     let replica_id = arguments.id.map_or(old.replica_id, u64::from);
     if !arguments.yes {
         let id = arguments.id.map_or_else(String::new, |id| format!(" --id {id}"));
@@ -99,7 +99,7 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), ToolError> {
     Ok(())
 }
 
-fn show_consequences(plan: &RepairPlan, size: &TreeSize, lost: &state::LostTxns) {
+fn print_consequences(plan: &RepairPlan, size: &TreeSize, lost: &state::LostTxns) {
     say!("creating a new ensemble from this replica has these consequences:");
     say!("  acknowledged transactions that only other replicas have are lost");
     if plan.loses() {

@@ -71,7 +71,7 @@ pub(crate) fn run(arguments: &RepairArguments) -> Result<(), ToolError> {
         return Err(ToolError::DataDirectory(format!("cannot repair {shown}: {reason}")));
     }
     let lost = state::lost(&survey, &plan, &disks)?;
-    show(&plan, &lost);
+    print_plan(&plan, &lost);
     let is_member =
         survey.identity.as_ref().is_ok_and(|one| one.is_some_and(|one| one.replica_id != 0));
     if plan.loses() && is_member && !arguments.accept_rollback {
@@ -136,7 +136,7 @@ fn torn_tail(survey: &Survey) -> String {
 }
 
 /// Prints the changes and losses.
-fn show(plan: &RepairPlan, lost: &LostTxns) {
+fn print_plan(plan: &RepairPlan, lost: &LostTxns) {
     say!("{}", action_text(plan));
     if !plan.damaged_snapshots.is_empty() {
         say!("move unreadable snapshots away: {}", plan.damaged_snapshots.join(" "));

@@ -113,7 +113,10 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         TreeSize::of(&tree).znodes,
         info.zxid
     );
-    say!("created replica {replica_id} of {} ensemble {ensemble_id}", age(arguments));
+    say!(
+        "created replica {replica_id} of {} ensemble {ensemble_id}",
+        ensemble_adjective(arguments)
+    );
     if arguments.ensemble_id.is_none() && replica_id != 0 {
         say!(
             "for each other member, run: znoded restore --id N --ensemble-id {ensemble_id} {} DIR",
@@ -152,7 +155,7 @@ fn restore_online(
     Ok(())
 }
 
-fn age(arguments: &RestoreArguments) -> &'static str {
+fn ensemble_adjective(arguments: &RestoreArguments) -> &'static str {
     match arguments.ensemble_id {
         Some(_) => "the existing",
         None => "the new",

@@ -65,7 +65,7 @@ impl RequestProcessor {
             let succeeded = codes.iter().take_while(|code| **code == 0).count();
             self.prepare_part(tree, request, time_ms, succeeded)?;
         }
-        Ok(closes_badly(txn))
+        Ok(corrupt_close_session(txn))
     }
 
     /// Prepares the first operations of a multi, and forgets the transaction.
@@ -100,11 +100,11 @@ impl RequestProcessor {
         if chosen() == Some(Mutation::ExpiredSessionsStay) {
             txn.body = TxnBody::Error(ErrorCode::SessionExpired.code());
         }
-        Ok(closes_badly(txn))
+        Ok(corrupt_close_session(txn))
     }
 }
 
-fn closes_badly(mut txn: Txn) -> Txn {
+fn corrupt_close_session(mut txn: Txn) -> Txn {
     if let (Some(Mutation::CloseSessionMissesEphemerals), TxnBody::CloseSession { ephemerals }) =
         (chosen(), &mut txn.body)
     {

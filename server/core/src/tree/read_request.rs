@@ -61,7 +61,7 @@ impl From<ErrorCode> for ReadError {
 
 impl Reader<'_> {
     /// Checks the length of a record before anything is appended.
-    fn check_room(&self, list_length: usize) -> Result<(), ReadError> {
+    fn check_reply_length(&self, list_length: usize) -> Result<(), ReadError> {
         let length = SMALL_LENGTH + list_length;
         if length > self.room { Err(ReadError::NeedsRoom(length)) } else { Ok(()) }
     }
@@ -145,7 +145,7 @@ fn answer_unwatched(
     match request {
         Request::GetAcl { path } => get_acl(tree, reader, path, out),
         Request::GetEphemerals { prefix_path } => {
-            reader.check_room(tree.ephemerals_length(reader.session_id))?;
+            reader.check_reply_length(tree.ephemerals_length(reader.session_id))?;
             get_ephemerals(tree, reader.session_id, prefix_path, out);
             Ok(())
         }
@@ -204,7 +204,7 @@ fn get_data(
     out: &mut BytesMut,
 ) -> Result<(), ReadError> {
     let node = readable(tree, reader, path)?;
-    reader.check_room(node.data().map_or(0, <[u8]>::len))?;
+    reader.check_reply_length(node.data().map_or(0, <[u8]>::len))?;
     put_buffer(out, node.data());
     node.stat().encode(out);
     Ok(())
@@ -217,7 +217,7 @@ fn get_children<'t>(
     out: &mut BytesMut,
 ) -> Result<NodeRef<'t>, ReadError> {
     let node = readable(tree, reader, path)?;
-    reader.check_room(node.listing_length())?;
+    reader.check_reply_length(node.listing_length())?;
     out.reserve(node.listing_length());
     out.put_i32(node.num_children());
     for name in node.children_bytes() {
@@ -235,7 +235,7 @@ fn get_acl(
     let node = tree.node(path).ok_or(ErrorCode::NoNode)?;
     let wanted = Permissions::READ.union(Permissions::ADMIN);
     access::check(node.acl(), wanted, reader.identities)?;
-    reader.check_room(access::encoded_length(node.acl()))?;
+    reader.check_reply_length(access::encoded_length(node.acl()))?;
     if access::is_allowed(node.acl(), Permissions::ADMIN, reader.identities) {
         put_acl_list(out, node.acl());
     } else {

@@ -2,7 +2,7 @@
 //! commits them, and all replicas apply them.
 //!
 //! Zab paper (DSN 2011), section 4, phase 3: the leader proposes in increasing order of zxid; a
-//! follower "accepts proposals in the order they are received" and acknowledges once they are
+//! follower logs proposals in the order of their arrival and acknowledges once they are
 //! stable; on acknowledgements from a quorum the leader commits; a follower delivers a transaction
 //! when all before it are delivered. Any number of proposals is in flight. Acknowledgements and
 //! commits are cumulative: one stands for every proposal up to its zxid.
@@ -143,7 +143,7 @@ impl Follower {
         }
     }
 
-    /// Appends new entries and ignores duplicates (TLA+ issue 2). Returns false if there is a gap.
+    /// Appends new entries and ignores duplicates. Returns false if there is a gap.
     fn append(&mut self, state: &mut ZabState, entries: Arc<[LogEntry]>) -> bool {
         let last = state.window.last();
         let known = entries.partition_point(|entry| entry.zxid <= last);

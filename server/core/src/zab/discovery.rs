@@ -1,7 +1,7 @@
 //! Discovery: a quorum promises a new epoch to the leader and reports how recent its histories are.
 //!
-//! Zab paper (DSN 2011), section 4, phase 1: a follower sends CEPOCH(f.p), here FOLLOWERINFO; "upon
-//! receiving CEPOCH(e) messages from a quorum Q", the leader proposes a greater epoch e' (NEWEPOCH,
+//! Zab paper (DSN 2011), section 4, phase 1: a follower sends CEPOCH(f.p), here FOLLOWERINFO; once
+//! it has these from a quorum, the leader proposes a greater epoch e' (NEWEPOCH,
 //! here LEADERINFO); the follower, if f.p < e', makes f.p = e' and acknowledges with f.a and its
 //! history (ACK-E, here ACKEPOCH with currentEpoch and the last zxid). The election should already
 //! have found the longest history: a leader that learns of a longer one steps down.

@@ -2,8 +2,7 @@
 //! majority of the votes in a majority of the groups. During a reconfiguration, a quorum of the old
 //! and one of the new configuration.
 //!
-//! Zab paper (DSN 2011), section 2: "a quorum is a subset of processes such that any two quorums
-//! have a non-empty intersection".
+//! Zab paper (DSN 2011), section 2: any two quorums must have a member in common.
 
 use std::sync::Arc;
 

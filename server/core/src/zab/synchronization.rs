@@ -2,14 +2,13 @@
 //! starts serving clients once a quorum has adopted the new epoch.
 //!
 //! Zab paper (DSN 2011), section 4, phase 2: the leader proposes NEWLEADER(e', history); a follower
-//! accepts all of it, makes f.a = e' and acknowledges; "upon receiving acknowledgements from a
-//! quorum" the leader commits it (COMMIT-LD, here UPTODATE). Instead of the whole history, the
-//! leader sends only the missing entries (DIFF), if necessary after a truncation (TRUNC), or a
+//! accepts all of it, makes f.a = e' and acknowledges; once a quorum has
+//! acknowledged, the leader commits it (COMMIT-LD, here UPTODATE). Instead of the whole history,
+//! the leader sends only the missing entries (DIFF), if necessary after a truncation (TRUNC), or a
 //! snapshot if its log does not reach back far enough (SNAP).
 //!
 //! The learner is registered for new proposals in the same step in which the last history is sent,
-//! so it misses none, and UPTODATE contains the latest commit (TLA+ `protocol-spec/issues.md`, 1
-//! and 3).
+//! so it misses none, and UPTODATE contains the latest commit.
 
 use znodefs_wire::{Epoch, Zxid};
 

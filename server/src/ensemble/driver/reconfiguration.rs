@@ -169,27 +169,27 @@ impl Driver {
     }
 
     /// Updates the leader's request processor, which validates reconfigurations.
-    pub(super) fn show_ensemble(&mut self) {
+    pub(super) fn update_ensemble_view(&mut self) {
         if self.zab.role() != RoleKind::Leading || !self.shared.config.is_member() {
             return;
         }
         let quorum = self.zab.quorum();
         let (version, changes) = (quorum.committed().version, quorum.is_joint());
         let synced = self.zab.synced().to_vec();
-        let same = self.shown.version == version
-            && self.shown.changes == changes
-            && self.shown.synced == synced;
-        if same && !self.shown.members.is_empty() {
+        let same = self.ensemble_view.version == version
+            && self.ensemble_view.changes == changes
+            && self.ensemble_view.synced == synced;
+        if same && !self.ensemble_view.members.is_empty() {
             return;
         }
-        self.shown = EnsembleView {
+        self.ensemble_view = EnsembleView {
             members: members_of(quorum.committed()),
             version,
             changes,
             synced,
             standalone_enabled: self.shared.config.standalone_enabled,
         };
-        self.replica.set_ensemble(self.shown.clone());
+        self.replica.set_ensemble(self.ensemble_view.clone());
     }
 
     /// Turns the leader's server lines into a transaction, if reconfiguration is enabled, so that

@@ -74,7 +74,7 @@ pub(super) async fn answer(name: &str, shared: &SharedState) -> Option<Result<Va
     let (command, _) =
         COMMANDS.iter().find(|(command, others)| *command == name || others.contains(&name))?;
     let status = shared.status.borrow().clone();
-    if !status.serves_anybody() && !ALWAYS_ANSWERED.contains(command) {
+    if !status.serves_any_client() && !ALWAYS_ANSWERED.contains(command) {
         let reason = status.waiting.map_or_else(String::new, |waiting| format!(": {waiting}"));
         return Some(Err(format!("{}{reason}", words::NOT_SERVING.trim_end())));
     }

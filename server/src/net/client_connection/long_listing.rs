@@ -24,7 +24,8 @@ const _: () = assert!(LISTED_AT_ONCE_MAX >= PENDING_REPLY_BYTES_LIMIT);
 
 pub(super) struct LongListing {
     listing: Listing,
-    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the beginning.
+    /// [`Database::replacements`](crate::shared::database::Database::replacements) at the
+    /// beginning.
     replacements: u64,
     beginnings: u32,
 }

@@ -187,12 +187,12 @@ struct ChangedPayload {
 impl ReplicaIdentity {
     /// Reads the identity; `None` if the file does not exist.
     pub fn read(disk: &dyn Disk) -> Result<Option<ReplicaIdentity>, EpochError> {
-        Ok(Self::read_with_left(disk)?.map(|(identity, _)| identity))
+        Ok(Self::read_with_previous(disk)?.map(|(identity, _)| identity))
     }
 
     /// Reads the identity and, if the replica changed ensembles, the previous one, whose files are
     /// obsolete.
-    pub(crate) fn read_with_left(
+    pub(crate) fn read_with_previous(
         disk: &dyn Disk,
     ) -> Result<Option<(ReplicaIdentity, Option<EnsembleId>)>, EpochError> {
         let Some((header, payload)) = files::read(disk, IDENTITY_NAME, FileKind::Identity, None)?

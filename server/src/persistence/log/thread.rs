@@ -332,7 +332,7 @@ impl LogWorker {
                     self.flush()?;
                     // After a full disk, the transactions before the barrier are missing.
                     if !self.halted {
-                        self.do_work(work)?;
+                        self.run_barrier(work)?;
                     }
                 }
                 LogCommand::Resume => {
@@ -368,7 +368,7 @@ impl LogWorker {
         Ok(false)
     }
 
-    fn do_work(&mut self, work: BarrierWork) -> Result<(), LogThreadError> {
+    fn run_barrier(&mut self, work: BarrierWork) -> Result<(), LogThreadError> {
         match work() {
             Err(LogThreadError::Epoch(error)) if error.is_full() => {
                 let path = self.log.reader().disk().path().to_owned();

@@ -21,7 +21,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use sha2::Sha256;
 use znodefs::credential::read_private;
 
-use super::{Ends, TlsError};
+use super::{TlsConfigs, TlsError};
 use crate::config::tls::StoreFile;
 
 /// Both ends are znoded, so older versions are not needed.
@@ -64,7 +64,7 @@ fn signing_key(secret: &str, provider: &CryptoProvider) -> Result<Arc<dyn Signin
 }
 
 /// Creates the configurations for both directions from the secrets in a file.
-pub(super) fn ends(file: &StoreFile) -> Result<Ends, TlsError> {
+pub(super) fn configs(file: &StoreFile) -> Result<TlsConfigs, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let failed = |error: Error| TlsError::new(file, error.to_string());
     let mut own = None;
@@ -94,7 +94,7 @@ pub(super) fn ends(file: &StoreFile) -> Result<Ends, TlsError> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
-    Ok(Ends::new(server, client))
+    Ok(TlsConfigs::new(server, client))
 }
 
 /// Accepts the public keys derived from the secrets.

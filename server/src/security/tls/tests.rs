@@ -77,7 +77,7 @@ pub(crate) fn quorum_tls(
 
 #[track_caller]
 fn assert_rejected(files: &QuorumCertificates, words: &[&str]) {
-    let message = Ends::with_certificates(files).err().expect("an error").to_string();
+    let message = TlsConfigs::with_certificates(files).err().expect("an error").to_string();
     for word in words.iter().chain(&["zoo.cfg:7: "]) {
         assert!(message.contains(word), "{word}: {message}");
     }
@@ -89,7 +89,7 @@ fn errors_name_the_invalid_file_and_the_reason() {
     let authority = Authority::new("one");
     let good = authority.key_store("localhost", |_| {});
     let with = |key_store: &str| files(directory.path(), key_store, &[&authority]);
-    assert!(Ends::with_certificates(&with(&good)).is_ok());
+    assert!(TlsConfigs::with_certificates(&with(&good)).is_ok());
 
     let expired = authority.key_store("localhost", |params| {
         params.not_after = date_time_ymd(2020, 1, 1);
@@ -147,5 +147,5 @@ fn an_own_certificate_from_an_untrusted_authority_is_only_a_warning() {
     let directory = tempfile::tempdir().unwrap();
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let store = files(directory.path(), &new.key_store("localhost", |_| {}), &[&old]);
-    assert!(Ends::with_certificates(&store).is_ok());
+    assert!(TlsConfigs::with_certificates(&store).is_ok());
 }

@@ -44,7 +44,7 @@ pub(crate) fn list(
             continue;
         }
         if let Some(node) = tree.node(&path) {
-            show(node, &path, subtree, arguments.data, out)?;
+            print_znode(node, &path, subtree, arguments.data, out)?;
         }
     }
     Ok(())
@@ -92,7 +92,7 @@ fn enter(node: NodeRef<'_>, path: String) -> TraversedZnode<'_> {
     TraversedZnode { path, node, children, subtree: SubtreeSize::default() }
 }
 
-fn show(
+fn print_znode(
     node: NodeRef<'_>,
     path: &str,
     subtree: SubtreeSize,

@@ -193,7 +193,7 @@ impl Inspection<'_> {
     fn zookeeper_txns(&mut self, file: &DataFile) -> Result<(), ToolError> {
         let mut failed = Ok(());
         let read = log::read(&file.path, &Progress::bytes("reading", None), |_, logged| {
-            if failed.is_ok() && self.arguments.wants(logged.txn.zxid) {
+            if failed.is_ok() && self.arguments.includes(logged.txn.zxid) {
                 failed = self.decoded_txn(&logged.txn, false);
             }
             Ok(())

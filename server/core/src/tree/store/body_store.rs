@@ -66,7 +66,7 @@ impl SizeClass {
         slot
     }
 
-    fn give_back(&mut self, slot: Slot, slot_length: usize) {
+    fn release_slot(&mut self, slot: Slot, slot_length: usize) {
         self.in_use -= 1;
         if self.in_use == 0 {
             *self = SizeClass::new();
@@ -135,7 +135,7 @@ impl BodyStore {
         }
         let class = class_of(length);
         if class > 0 {
-            self.classes[class].give_back(slot, class * STEP);
+            self.classes[class].release_slot(slot, class * STEP);
         }
     }
 

@@ -22,7 +22,7 @@ fn proposals_are_logged_and_sent_in_the_same_step() {
     assert_eq!(leader.zab.next_zxid(), Some(zxid(2, 3)), "any number in flight");
 }
 
-/// "the leader's own ack: its own fsync, same path".
+/// The leader's acknowledgement needs an `fdatasync`, like that of a follower.
 #[test]
 fn a_leader_counts_its_own_log_once_it_is_durable() {
     let mut leader = Replica::with_history(3, 3, 0);
@@ -149,7 +149,7 @@ fn a_follower_leaves_a_leader_that_commits_without_proposal() {
     }
 }
 
-/// TLA+ `protocol-spec/issues.md`, 2.
+/// A proposal can arrive both in the history and in the broadcast after it.
 #[test]
 fn duplicate_proposals_are_ignored() {
     let mut replica = Replica::with_history(1, 3, 0);

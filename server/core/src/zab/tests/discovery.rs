@@ -1,5 +1,5 @@
-//! Discovery. Zab paper, section 4: "upon receiving CEPOCH(e) messages from a quorum Q of
-//! followers, the prospective leader l makes NEWEPOCH(e'), where e' is later than any e received".
+//! Discovery (Zab paper, section 4, phase 1): the choice of an epoch that is newer than any that a
+//! quorum has promised, and the conditions for promising it.
 
 use super::*;
 
@@ -66,8 +66,7 @@ fn a_promise_is_sent_once_it_is_durable() {
     assert_eq!((ack.current_epoch, ack.last_zxid), (Epoch(1), zxid(1, 3)));
 }
 
-/// "e = accepted: ACKEPOCH(-1), which does not count as a promise": two candidates may have chosen
-/// the same number.
+/// Two candidates may have chosen the same number, so a repeated ACKEPOCH is not a promise.
 #[test]
 fn an_epoch_promised_to_another_leader_is_not_promised_again() {
     let mut replica = follower_of_3(2, 1);
@@ -127,7 +126,7 @@ fn leader_adopts_the_epoch_on_a_quorum_of_promises() {
     );
 }
 
-/// "if any acker has (currentEpoch, zxid) greater than its own: abandon leadership".
+/// Histories are compared by currentEpoch, then by the last zxid.
 #[test]
 fn a_leader_steps_down_if_a_follower_has_a_more_recent_history() {
     for (epoch, last) in [(1, zxid(1, 4)), (2, zxid(1, 1))] {

@@ -43,7 +43,8 @@ fn a_smaller_vote_is_answered() {
     assert_eq!(notified(&effects), [(vec![5], looking(1, vote(1, zxid(1, 3), 2)))]);
 }
 
-/// "higher round: adopt it, clear received votes, re-vote max(own initial, received)".
+/// The replica drops the votes of its round, and votes for the better of itself and the received
+/// candidate.
 #[test]
 fn a_later_round_restarts_the_election() {
     let mut replica = Replica::with_history(2, 5, 0);
@@ -108,7 +109,6 @@ fn a_better_vote_ends_the_wait() {
     assert_eq!(replica.zab.role(), RoleKind::Looking, "only two vote for 4");
 }
 
-/// "Observers get an immediate answer; their votes are never counted."
 #[test]
 fn the_vote_of_an_observer_is_answered_but_not_counted() {
     let mut replica = Replica::with_history(3, 3, 2);
@@ -224,7 +224,7 @@ fn a_replica_that_lost_data_is_neither_counted_nor_treated_as_empty() {
     }
 }
 
-/// "Join when a quorum of such votes name the same leader and the leader itself has said LEADING."
+/// It needs the votes of a quorum for one leader, and that leader's own statement that it leads.
 #[test]
 fn zookeeper_1818_and_1732_item_30_a_late_replica_joins_the_established_leader() {
     let mut replica = Replica::with_history(1, 3, 0);

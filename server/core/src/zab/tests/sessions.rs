@@ -46,8 +46,7 @@ fn syncs_during_a_pending_ping_share_the_next_one() {
     assert_eq!(sent(&effects, 1), [Packet::Sync { token: 3 }]);
 }
 
-/// "leader replies after proposals outstanding at arrival are committed, in order on the same
-/// channel".
+/// The reply follows their commits on the same connection, so the learner applies them first.
 #[test]
 fn a_sync_waits_for_earlier_proposals() {
     let mut leader = Replica::with_history(3, 3, 0);

@@ -128,7 +128,7 @@ fn a_snapshot_older_than_the_follower_is_not_sent() {
     assert!(effects.iter().any(|e| matches!(e, Effect::ReadLog { required: true, .. })));
 }
 
-/// TLA+ `protocol-spec/issues.md`, 1.
+/// Otherwise the learner would have a gap between its history and the broadcast.
 #[test]
 fn proposals_made_during_a_synchronization_are_sent_after_it() {
     let mut leader = leader_with_window();
@@ -146,7 +146,7 @@ fn proposals_made_during_a_synchronization_are_sent_after_it() {
     assert_eq!(sent(&effects, 2), [Packet::UpToDate { committed: zxid(3, 1) }]);
 }
 
-/// "Upon receiving ACK-LD from a quorum", which includes the leader itself.
+/// The quorum includes the leader itself.
 #[test]
 fn leader_serves_once_a_quorum_has_adopted_the_epoch() {
     let mut leader = Replica::with_history(3, 3, 0);
