@@ -98,6 +98,11 @@ impl Process {
         }
     }
 
+    /// Returns whether it is stopped by a signal, or dead.
+    pub fn is_suspended(&self) -> bool {
+        !has_running_thread(self.pid())
+    }
+
     /// Kills the process with SIGKILL and waits for it.
     pub fn kill(&mut self) {
         let _ = self.child.kill();

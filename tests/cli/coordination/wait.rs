@@ -1,7 +1,7 @@
 //! `znode wait`: conditions, limits, outages.
 
 use znodefs_tests::deadline::pause;
-use znodefs_tests::{Proxy, on_znoded};
+use znodefs_tests::{Proxy, on_znoded, wait_until};
 
 use crate::world::{SOON, Service};
 
@@ -51,12 +51,16 @@ fn waiting_ends_when_the_condition_becomes_true(service: &mut Service) {
 }
 
 fn waiting_continues_after_the_session_has_expired(service: &mut Service) {
-    let proxy = Proxy::of(&service.server.address());
-    let mut waiting = service.start_to(proxy.address(), "exec znode --timeout 2s wait /a --exists");
-    let mut unlucky =
-        service.start_to(proxy.address(), "exec znode --timeout 2s wait /b --exists -w 4");
-    pause(Duration::from_millis(300));
-    proxy.fall_silent();
+    let start_and_isolate = |condition: &str| {
+        let proxy = Proxy::of(&service.server.address());
+        let script = format!("exec znode --timeout 2s wait {condition}");
+        let command = service.start_to(proxy.address(), &script);
+        wait_until("it has a session", SOON, || proxy.has_answered());
+        proxy.fall_silent();
+        (command, proxy)
+    };
+    let (mut waiting, proxy) = start_and_isolate("/a --exists");
+    let (mut unlucky, _proxy) = start_and_isolate("/b --exists -w 4");
     pause(Duration::from_secs(7));
     service.sh("znode create /a x").ok();
     assert_eq!(unlucky.wait(SOON).and_then(|status| status.code()), Some(1));

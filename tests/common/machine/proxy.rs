@@ -28,6 +28,7 @@ struct Flags {
     delay_us: AtomicU64,
     on_add_watch: OnAddWatch,
     add_watches: AtomicUsize,
+    has_answered: AtomicBool,
 }
 
 /// How to handle requests for persistent watches.
@@ -77,11 +78,11 @@ impl Proxy {
                     servers.rotate_left(1);
                     if let Ok(server) = TcpStream::connect(&servers[0]) {
                         if of_thread.on_add_watch == OnAddWatch::Pass {
-                            forward(&client, &server, &of_thread);
+                            forward(&client, &server, &of_thread, false);
                         } else {
                             forward_requests(&client, &server, &of_thread);
                         }
-                        forward(&server, &client, &of_thread);
+                        forward(&server, &client, &of_thread, true);
                         break;
                     }
                 }
@@ -111,6 +112,11 @@ impl Proxy {
         self.flags.add_watches.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a server has answered a client, which then has its session.
+    pub fn has_answered(&self) -> bool {
+        self.flags.has_answered.load(Ordering::Relaxed)
+    }
+
     /// Closes all connections, and new ones immediately.
     pub fn cut(&self) {
         self.flags.is_cut.store(true, Ordering::Relaxed);
@@ -136,7 +142,7 @@ impl Drop for Proxy {
 }
 
 /// Forwards one direction on a separate thread.
-fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>) {
+fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server: bool) {
     let clone = |stream: &TcpStream| stream.try_clone().expect("a second descriptor of a socket");
     let (mut from, mut to, flags) = (clone(from), clone(to), flags.clone());
     from.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout that is not zero");
@@ -158,6 +164,7 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>) {
                     if to.write_all(&buffer[..length]).is_err() {
                         break;
                     }
+                    flags.has_answered.fetch_or(is_from_server, Ordering::Relaxed);
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 Err(_) => break,

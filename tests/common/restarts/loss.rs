@@ -7,8 +7,10 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// How kazoo and zkCli.sh, and `znode`, report an unknown outcome of any request.
-const OF_CLIENTS: [&str; 2] = ["ConnectionLoss", "the operation may have been applied"];
+/// How kazoo and zkCli.sh, and `znode`, report an unknown outcome of any request. zkCli.sh's
+/// `deleteall` ignores the error, so that only the event shows it.
+const OF_CLIENTS: [&str; 3] =
+    ["ConnectionLoss", "the operation may have been applied", "state:Disconnected"];
 
 /// ETIMEDOUT in the words of the C library. While a quorum returns within the session timeout, a
 /// mount may return it only for creations and for exchanging two names.

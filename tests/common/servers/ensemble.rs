@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use crate::deadline::wait_until;
-use crate::server::{STOP_LIMIT, four_letter_word_to};
+use crate::server::{STOP_LIMIT, four_letter_word_to, probe};
 use crate::{Directory, Network, Process, binary, free_port};
 
 /// The timeout for electing a leader, and for a member to catch up.
@@ -241,7 +241,11 @@ impl Ensemble {
 
     /// Returns the answer to a four-letter word.
     pub fn word(&self, id: u8, word: &str) -> Option<String> {
-        four_letter_word_to(&self.address(id), word)
+        let is_suspended = self.member(id).process.as_ref().is_some_and(Process::is_suspended);
+        match is_suspended || self.network.is_some() {
+            true => probe(&self.address(id), word),
+            false => four_letter_word_to(&self.address(id), word),
+        }
     }
 
     /// Returns a value from a member's `mntr`.

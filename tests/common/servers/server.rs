@@ -13,8 +13,12 @@ use crate::{Directory, Process, binary, free_port};
 /// The timeout for starting a server.
 const START_LIMIT: Duration = Duration::from_secs(60);
 
-/// The timeout for the answer to a four-letter word.
-const WORD_LIMIT: Duration = Duration::from_millis(500);
+/// The timeout for the answer to a four-letter word that a test relies on.
+const WORD_LIMIT: Duration = Duration::from_secs(10);
+
+/// The same for a server that may never answer, and is asked again: one that is suspended or cut
+/// off, or a ZooKeeper that is starting.
+const PROBE_LIMIT: Duration = Duration::from_millis(500);
 
 /// The timeout for stopping a server.
 pub const STOP_LIMIT: Duration = Duration::from_secs(20);
@@ -241,9 +245,18 @@ pub fn four_letter_word(port: u16, word: &str) -> Option<String> {
 
 /// Like [`four_letter_word`], for `IP:PORT`.
 pub fn four_letter_word_to(address: &str, word: &str) -> Option<String> {
+    ask(address, word, WORD_LIMIT)
+}
+
+/// Like [`four_letter_word_to`], but gives up soon.
+pub(crate) fn probe(address: &str, word: &str) -> Option<String> {
+    ask(address, word, PROBE_LIMIT)
+}
+
+fn ask(address: &str, word: &str, limit: Duration) -> Option<String> {
     let address = address.parse().ok()?;
-    let mut stream = TcpStream::connect_timeout(&address, WORD_LIMIT).ok()?;
-    stream.set_read_timeout(Some(WORD_LIMIT)).ok()?;
+    let mut stream = TcpStream::connect_timeout(&address, limit).ok()?;
+    stream.set_read_timeout(Some(limit)).ok()?;
     stream.write_all(word.as_bytes()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
@@ -253,7 +266,7 @@ pub fn four_letter_word_to(address: &str, word: &str) -> Option<String> {
 /// Returns whether the server on `port` accepts clients: `srvr` needs no permission, and shows the
 /// mode only while the server serves.
 pub fn is_serving(port: u16) -> bool {
-    four_letter_word(port, "srvr").is_some_and(|answer| answer.contains("Mode: "))
+    probe(&format!("127.0.0.1:{port}"), "srvr").is_some_and(|answer| answer.contains("Mode: "))
 }
 
 /// # Panics

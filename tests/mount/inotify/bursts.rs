@@ -2,10 +2,12 @@
 //! hangs.
 
 use std::path::Path;
+use std::time::Duration;
 
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode};
+use znodefs::{Acl, CreateMode, ErrorCode};
+use znodefs_tests::deadline::pause;
 use znodefs_tests::{Mount, WireClient, on_znoded, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
@@ -18,13 +20,52 @@ const WINDOW: usize = 500;
 /// The maximum increase of memory during a burst in KiB, without optimization.
 const MEMORY_MAX_KIB: u64 = 200 << 10;
 
-fn send_all(client: &mut WireClient, requests: &[Request<'_>]) {
+/// Sends the requests, many at a time. If a member of an ensemble closes the connection, the next
+/// one gets those again whose outcome is unknown.
+fn send_all(servers: &str, requests: &[Request<'_>]) {
+    let mut members = servers.split(',').cycle();
+    let mut client = None;
     for window in requests.chunks(WINDOW) {
-        let references: Vec<_> = window.iter().collect();
-        client.send(&references).expect("requests are taken");
-        for request in window {
-            client.receive(request).expect("an answer").expect("a change");
+        let mut is_repeated = false;
+        wait_until("a server answers the requests", 4 * LIMIT, || {
+            let connect = || WireClient::try_connect(members.next().expect("a cycle"));
+            let connected = client.take().map_or_else(connect, Ok);
+            match connected.and_then(|connected| send_window(connected, window, is_repeated)) {
+                Ok(connected) => client = Some(connected),
+                Err(error) => assert!(servers.contains(','), "{error}"),
+            }
+            is_repeated = true;
+            client.is_some()
+        });
+    }
+}
+
+fn send_window(
+    mut client: WireClient,
+    window: &[Request<'_>],
+    is_repeated: bool,
+) -> std::io::Result<WireClient> {
+    client.send(&window.iter().collect::<Vec<_>>())?;
+    for request in window {
+        match client.receive(request)? {
+            Err(ErrorCode::NodeExists | ErrorCode::NoNode) if is_repeated => {}
+            answer => drop(answer.expect("a change")),
         }
+    }
+    Ok(client)
+}
+
+/// Waits until `count` reaches [`CHANGES`], for as long as it grows.
+#[track_caller]
+fn wait_for_all(what: &str, count: impl Fn() -> usize) {
+    let mut seen = 0;
+    while seen < CHANGES {
+        wait_until(&format!("more than {seen} {what}"), 4 * LIMIT, || {
+            // Counting takes CPU from the mount.
+            pause(Duration::from_millis(200));
+            count() > seen
+        });
+        seen = count();
     }
 }
 
@@ -53,8 +94,7 @@ fn count(events: &[String], start: &str) -> usize {
 }
 
 fn the_last_of_ten_thousand_values_of_a_file_is_reported(mounts: &mut TwoMounts) {
-    let mut client = WireClient::connect(&mounts.server.address());
-    client.create("/f", Some(b"first"));
+    WireClient::connect(&mounts.server.address()).create("/f", Some(b"first"));
     let watching = Inotifywait::of(&mounts.here);
     let values: Vec<_> = (1..=CHANGES).map(|number| number.to_string()).collect();
     let set = |value: &String| Request::SetData {
@@ -62,7 +102,7 @@ fn the_last_of_ten_thousand_values_of_a_file_is_reported(mounts: &mut TwoMounts)
         data: Some(value.clone().into()),
         version: -1,
     };
-    send_all(&mut client, &values.iter().map(set).collect::<Vec<_>>());
+    send_all(&mounts.server.address(), &values.iter().map(set).collect::<Vec<_>>());
     let seen = || std::fs::read_to_string(mounts.here.join("f")).expect("the file");
     let last = CHANGES.to_string();
     wait_until("the last value is read", LIMIT, || seen() == last);
@@ -76,21 +116,17 @@ fn the_last_of_ten_thousand_values_of_a_file_is_reported(mounts: &mut TwoMounts)
 fn ten_thousand_new_files_are_each_reported_once(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
-    let mut client = WireClient::connect(&mounts.server.address());
     let paths: Vec<_> = (0..CHANGES).map(|number| format!("/d/f{number:05}")).collect();
-    send_all(&mut client, &paths.iter().map(|path| create(path)).collect::<Vec<_>>());
-    let long = 4 * LIMIT;
+    send_all(&mounts.server.address(), &paths.iter().map(|path| create(path)).collect::<Vec<_>>());
     let reported = || count(&watching.events(), "CREATE f");
-    wait_until("all creations", long, || reported() >= CHANGES);
+    wait_for_all("creations", reported);
     let names = std::fs::read_dir(mounts.here.join("d")).expect("the directory").count();
     assert_eq!((reported(), names), (CHANGES, CHANGES));
     let delete = |path: &String| -> Request<'static> {
         Request::Delete { path: path.clone().leak(), version: -1 }
     };
-    // The first client's session may have expired.
-    let mut client = WireClient::connect(&mounts.server.address());
-    send_all(&mut client, &paths.iter().map(delete).collect::<Vec<_>>());
-    wait_until("all deletions", long, || count(&watching.events(), "DELETE f") >= CHANGES);
+    send_all(&mounts.server.address(), &paths.iter().map(delete).collect::<Vec<_>>());
+    wait_for_all("deletions", || count(&watching.events(), "DELETE f"));
     assert_eq!(std::fs::read_dir(mounts.here.join("d")).expect("the directory").count(), 0);
     check_afterwards(mounts);
 }
@@ -98,17 +134,16 @@ fn ten_thousand_new_files_are_each_reported_once(mounts: &mut TwoMounts) {
 fn a_file_recreated_five_thousand_times_exists_at_the_end(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
-    let mut client = WireClient::connect(&mounts.server.address());
     let pair = || [create("/d/n"), Request::Delete { path: "/d/n", version: -1 }];
     let mut requests: Vec<_> = (0..CHANGES / 2).flat_map(|_| pair()).collect();
     requests.push(create("/d/n"));
-    send_all(&mut client, &requests);
+    send_all(&mounts.server.address(), &requests);
     mounts.there.sh("touch d/last").ok();
     let events = watching.wait_for("CREATE last");
     let last = events.iter().rfind(|event| event.starts_with("CREATE n") || *event == "DELETE n");
     assert_eq!(last.map(String::as_str), Some("CREATE n"), "{events:?}");
     assert_eq!(mounts.here.sh("cat d/n; ls d").ok(), "xlast\nn\n");
-    client.delete("/d/n").expect("it is there");
+    WireClient::connect(&mounts.server.address()).delete("/d/n").expect("it is there");
     watching.wait_for("DELETE n");
     let is_gone = |path: &Path| !path.exists();
     wait_until("it is gone", LIMIT, || is_gone(&mounts.here.join("d/n")));

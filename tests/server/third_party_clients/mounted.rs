@@ -25,7 +25,9 @@ fn zk_cli_and_the_mount_see_each_others_changes(world: &World) {
     world.sh("rm service/file").ok();
     let listed = zk_cli(&world.address, &["ls", "/service"]);
     assert_eq!(last_line(&listed.stdout), "[other]", "{listed:#?}");
-    zk_cli(&world.address, &["deleteall", "/service"]).ok();
+    // `deleteall` would not report a lost connection.
+    zk_cli(&world.address, &["delete", "/service/other"]).ok();
+    zk_cli(&world.address, &["delete", "/service"]).ok();
     world.sh("ls service").fails("No such file or directory");
 }
 
