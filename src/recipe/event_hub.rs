@@ -8,6 +8,10 @@ use tokio::sync::oneshot;
 use crate::client::{Delivery, SessionState, Sink};
 use crate::wire::WatchedEvent;
 
+/// The number of new waiters after which paths whose waiters were all cancelled are forgotten. No
+/// event ever comes for a znode that was deleted before it could be watched.
+const SWEEP_INTERVAL: u64 = 1024;
+
 /// Distributes events by path. Clones share their waiters; pass one clone to the client as its
 /// [`Sink`].
 #[derive(Clone, Default)]
@@ -36,6 +40,9 @@ impl EventHub {
         let mut waiters = self.lock();
         waiters.count += 1;
         let number = waiters.count;
+        if number.is_multiple_of(SWEEP_INTERVAL) {
+            waiters.by_path.retain(|_, all| all.iter().any(|(_, waiter)| !waiter.is_closed()));
+        }
         let waiting = waiters.by_path.entry(path.to_string()).or_default();
         // Remove cancelled waiters, or a path without events would collect them.
         waiting.retain(|(_, waiter)| !waiter.is_closed());
@@ -79,5 +86,22 @@ impl Sink for EventHub {
             ) => self.session_ended(),
             Delivery::State(_) | Delivery::Reply { .. } | Delivery::OutsideEvent(_) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_without_events_are_forgotten_with_their_waiters() {
+        let hub = EventHub::new();
+        let mut patient = hub.next_event("/patient");
+        for number in 0..10 * SWEEP_INTERVAL {
+            drop(hub.next_event(&format!("/contender-{number}")));
+        }
+        assert!(hub.lock().by_path.len() as u64 <= SWEEP_INTERVAL + 1);
+        hub.wake("/patient");
+        assert_eq!(patient.try_recv(), Ok(()));
     }
 }

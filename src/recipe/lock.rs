@@ -338,7 +338,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         let mut events = Vec::with_capacity(contenders.len());
         for contender in contenders {
             events.push(self.events.next_event(contender));
-            if self.service.exists(contender, true).await?.is_none() {
+            if watch_if_exists(&self.service, contender).await?.is_none() {
                 return Ok(());
             }
         }
@@ -388,7 +388,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// false, so that the caller asks again. Also returns false during outages.
     pub async fn is_deleted(&self, ticket: &LockTicket) -> bool {
         let event = self.events.next_event(&ticket.contender);
-        match self.service.exists(&ticket.contender, true).await {
+        match watch_if_exists(&self.service, &ticket.contender).await {
             Ok(Some(_)) => {
                 let _ = event.await;
                 false
@@ -484,9 +484,26 @@ pub async fn identifier(
 /// expire within its timeout after this request was sent.
 pub async fn confirm(service: &impl Operations, ephemeral: &str) -> Result<Option<Stat>, Error> {
     let synced = service.sync(ephemeral);
-    let stat = service.exists(ephemeral, true);
+    let stat = watch_if_exists(service, ephemeral).await;
     synced.await?;
-    Ok(stat.await?.filter(|stat| stat.ephemeral_owner == service.session_id()))
+    Ok(stat?.filter(|stat| stat.ephemeral_owner == service.session_id()))
+}
+
+/// Returns the stat of a znode and sets a watch on it; `None`, without a watch, if it is missing.
+///
+/// `exists` would watch for the creation of a missing znode. The name of a contender is never used
+/// again, so that watch would stay until the session ends.
+pub async fn watch_if_exists(
+    service: &impl Operations,
+    znode: &str,
+) -> Result<Option<Stat>, Error> {
+    match service.get_data(znode, true).await {
+        Ok((_, stat)) => Ok(Some(stat)),
+        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
+        // Before version 3.9, ZooKeeper lets clients watch a znode that they may not read.
+        Err(error) if error.code() == Some(ErrorCode::NoAuth) => service.exists(znode, true).await,
+        Err(error) => Err(error),
+    }
 }
 
 /// Creates a persistent znode and its missing ancestors, with null data.

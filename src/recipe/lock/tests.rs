@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::*;
 use crate::client::Reply;
-use crate::wire::{Request, Response};
+use crate::wire::{OpCode, Request, Response};
 use crate::zxid::Zxid;
 
 const SESSION: SessionId = SessionId(7);
@@ -26,6 +26,10 @@ struct State {
     replies_to_lose: usize,
     /// The number of later requests that time out.
     outage: usize,
+    /// The first contender leaves right after the next listing.
+    holder_leaves: bool,
+    /// The paths with a watch.
+    watches: Vec<String>,
 }
 
 impl FakeServer {
@@ -71,17 +75,31 @@ impl Operations for FakeServer {
                 Response::Path(path)
             }
             Request::GetChildren2 { .. } => {
-                Response::Children { names: state.seen.clone(), stat: Stat::default() }
+                let names = state.seen.clone();
+                if std::mem::take(&mut state.holder_leaves) {
+                    state.contenders.remove(0);
+                    state.seen = state.contenders.clone();
+                }
+                Response::Children { names, stat: Stat::default() }
             }
             Request::Delete { .. } => {
                 state.contenders.retain(|name| name != path::name(&path));
                 state.seen = state.contenders.clone();
                 Response::Empty
             }
-            Request::GetData { .. } => {
-                Response::Data { data: Some("another".into()), stat: Stat::default() }
+            Request::GetData { watch, .. } | Request::Exists { watch, .. } => {
+                let exists = state.seen.iter().any(|name| name == path::name(&path));
+                if *watch && (exists || operation == OpCode::Exists) {
+                    state.watches.push(path.clone());
+                }
+                if !exists {
+                    return ready(Err(Error::Service { code: ErrorCode::NoNode, operation, path }));
+                }
+                match operation {
+                    OpCode::Exists => Response::Stat(Stat::default()),
+                    _ => Response::Data { data: Some("another".into()), stat: Stat::default() },
+                }
             }
-            Request::Exists { .. } => Response::Stat(Stat::default()),
             other => panic!("unexpected request {other:?}"),
         };
         ready(Ok(Reply { zxid: Zxid(1), response }))
@@ -137,4 +155,16 @@ async fn a_failed_attempt_names_the_holder_and_leaves_the_queue() {
     assert_eq!(server.state().contenders, [path::name(&holder.contender)]);
     let second = server.queue().with_limit(2).acquire(LockMode::Exclusive, ready(())).await;
     assert!(second.is_ok());
+}
+
+#[tokio::test]
+async fn no_watch_is_set_on_a_contender_that_has_left() {
+    let server = FakeServer::default();
+    let queue = server.queue();
+    let first = queue.acquire(LockMode::Exclusive, ready(())).await.expect("free");
+    server.state().holder_leaves = true;
+    queue.acquire(LockMode::Exclusive, std::future::pending()).await.expect("the holder has left");
+    assert!(queue.is_deleted(&first).await);
+    assert_eq!(confirm(&server, &first.contender).await, Ok(None));
+    assert_eq!(server.state().watches, [""; 0]);
 }

@@ -1,11 +1,13 @@
 //! There is no thundering herd: each contender watches only the previous one, and a release wakes
-//! only the next one. The server's statistics verify that.
+//! only the next one. No watch outlives the contest. The server's statistics verify that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use znodefs_tests::server::four_letter_word;
-use znodefs_tests::{Background, Ensemble, Mount, WireClient, wait_until};
+use znodefs_tests::server::{four_letter_word, four_letter_word_to};
+use znodefs_tests::{
+    Background, DebianZooKeeper, Ensemble, Mount, Server, WireClient, Znoded, wait_until,
+};
 
 const LIMIT: Duration = Duration::from_secs(40);
 const LOCK: &str = "/znodefs/locks/%2Ff";
@@ -67,4 +69,31 @@ fn a_release_wakes_one_of_twenty_waiters() {
     assert!(needed < WAITERS as u64 / 2, "{needed} requests for one release");
     let in_now = contenders.iter().filter(|contender| contender.has_said("in")).count();
     assert_eq!(in_now, 1);
+}
+
+/// A contender that leaves between the listing of the queue and the request for a watch must not
+/// be watched, since no event would ever remove that watch.
+fn contended_locks_leave_no_watches(server: &dyn Server) {
+    let address = server.address();
+    let mounts = [Mount::of(&address, &[]), Mount::of(&address, &[])];
+    mounts[0].sh("touch f").ok();
+    mounts[1].sh("sync .; test -e f").ok();
+    let script = "for i in {1..50}; do exec 9<f; flock 9 || exit; exec 9<&-; done; echo finished";
+    let contenders: Vec<_> = (0..4).map(|n| Background::start(&mounts[n % 2], script)).collect();
+    for contender in &contenders {
+        wait_until("it has had all its turns", 3 * LIMIT, || contender.has_said("finished"));
+    }
+    wait_until("no contender is watched", LIMIT, || {
+        four_letter_word_to(&address, "wchp").is_some_and(|paths| !paths.contains(LOCK))
+    });
+}
+
+#[test]
+fn contended_locks_leave_no_watches_on_znoded() {
+    contended_locks_leave_no_watches(&Znoded::configured("", ""));
+}
+
+#[test]
+fn contended_locks_leave_no_watches_on_zookeeper() {
+    contended_locks_leave_no_watches(&DebianZooKeeper::start());
 }

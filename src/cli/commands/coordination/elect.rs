@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use znodefs::client::{Client, Error, Operations};
 use znodefs::recipe::contender;
-use znodefs::recipe::lock::identifier;
+use znodefs::recipe::lock::{identifier, watch_if_exists};
 use znodefs::recipe::{EventHub, LockMode};
 use znodefs::{ErrorCode, path};
 
@@ -179,7 +179,7 @@ impl ElectCommand {
         // Watching only the leader's znode avoids an event for every candidate that joins.
         let leader_path = path::join(&self.path, leader.name);
         let leader_changed = hub.next_event(&leader_path);
-        if client.exists(&leader_path, true).await?.is_some() {
+        if watch_if_exists(client, &leader_path).await?.is_some() {
             self.print(identifier(client, &self.path, leader).await, printed)?;
             let _ = leader_changed.await;
         }
