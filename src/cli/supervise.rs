@@ -8,3 +8,11 @@ mod process_tree;
 pub mod signals;
 mod terminal;
 mod watchdog;
+
+/// Sleeps until the deadline; forever if there is none.
+pub async fn sleep_until(deadline: Option<tokio::time::Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
+    }
+}

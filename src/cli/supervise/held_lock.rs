@@ -19,6 +19,7 @@ use znodefs::recipe::{EventHub, LockMode, LockQueue};
 use super::child::{ChildCommand, ChildExit, CommandLine};
 use super::lease::Lease;
 use super::signals::Signals;
+use super::sleep_until;
 use super::watchdog::{Escalation, Watchdog, boot_time};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
@@ -274,12 +275,4 @@ pub fn default_identifier(command: &[OsString]) -> String {
     let program = command.first().and_then(|program| Path::new(program).file_name());
     let program = program.unwrap_or_default().to_string_lossy();
     format!("{host}:{}:{program}", std::process::id())
-}
-
-/// Sleeps until the deadline; forever if there is none.
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
 }

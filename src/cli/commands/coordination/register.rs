@@ -19,6 +19,7 @@ use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::supervise::child::{ChildCommand, CommandLine};
 use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::supervise::sleep_until;
 
 /// Keep an ephemeral znode while a command runs
 ///
@@ -180,15 +181,9 @@ impl RegisterCommand {
                     self.path
                 ));
             }
-            let sleep = async {
-                match deadline {
-                    Some(deadline) => tokio::time::sleep_until(deadline).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 _ = deletion => {}
-                () = sleep => {
+                () = sleep_until(deadline) => {
                     let message = format!("{}: still owned by session {owner}", self.path);
                     return Err(Failure::failed(message));
                 }

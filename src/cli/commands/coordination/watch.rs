@@ -18,6 +18,7 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{format_json, print_line, reader_closed};
 use crate::cli::supervise::child::{ChildCommand, ChildExit, CommandLine};
 use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::supervise::sleep_until;
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
 use crate::cli::watch::watched_tree::{ChangeKind, TreeChange};
 
@@ -230,14 +231,8 @@ async fn command_event(
     if let Some(child) = child {
         return CommandEvent::Exited(child.wait(signals, true).await);
     }
-    let is_due = async {
-        match due {
-            Some(due) => tokio::time::sleep_until(due).await,
-            None => std::future::pending().await,
-        }
-    };
     tokio::select! {
-        () = is_due => CommandEvent::Due,
+        () = sleep_until(due) => CommandEvent::Due,
         signal = signals.next_terminating() => CommandEvent::Terminated(signal),
     }
 }
