@@ -7,7 +7,8 @@
 #
 # BARRIER is a directory on a znodefs mount. It is persistent.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -eq 2 ] || usage
 case $1 in
     close | pass | open) on_mount "$2" ;;
@@ -19,7 +20,7 @@ case $1 in
     open) rmdir -- "$path" ;;
     pass)
         # The mount's cache may be older than the barrier.
-        sync -- "${path%/*}/"
+        sync -- "$parent"
         while :; do
             answered=0
             exists "$path" || answered=$?

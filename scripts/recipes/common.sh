@@ -13,21 +13,73 @@ usage() { sed -n 's/^#   /usage: /p' "$0" >&2; exit 2; }
 say() { printf '%s: %s\n' "${0##*/}" "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
-# on_mount PATH: sets path to the absolute PATH, status to the status directory of its mount, and session to
-# the mount's session.
+NEWLINE='
+'
+
+# on_mount PATH: sets path to the absolute PATH, parent to its directory, status to the status directory of its
+# mount, and session to the mount's session. Fails unless all that PATH can refer to is on that mount.
 on_mount() {
     command -v inotifywait >/dev/null || fail "inotifywait not found: install the package inotify-tools"
-    parent=$(LC_ALL=C stat --format=%m -- "$(dirname -- "$1")" 2>&1) || fail "${parent#stat: }"
-    status=$parent/@status
-    path=$(CDPATH='' cd -- "$(dirname -- "$1")" && pwd -P) || exit 1
-    path=${path%/}/$(basename -- "$1")
-    read_session || fail "$1: not on a znodefs mount"
+    case $1 in
+        '' | . | .. | */. | */.. | */) resolve "$1" ;;
+        */*) resolve "${1%/*}/" && path=${path%/}/${1##*/} ;;
+        *) resolve . && path=${path%/}/$1 ;;
+    esac
+    parent=${path%/*}/
+    # The mountpoints of the parent and, if it exists, of the path.
+    roots=$(stat --format=%m -- "$parent" "$path" 2>/dev/null) || :
+    root=${roots%%"$NEWLINE"*}
+    status=$root/@status
+    [ -n "$root" ] && [ "$root" = "${roots#*"$NEWLINE"}" ] && read_session || fail "$1: not on a znodefs mount"
+    [ -L "$path" ] || return 0
+    case $(realpath --canonicalize-missing -- "$path") in
+        "$root"/*) ;;
+        *) fail "$1: symbolic link that leaves the mount" ;;
+    esac
+}
+
+# resolve PATH: sets path to the absolute PATH without symbolic links. The shell's pwd would report no failure.
+resolve() {
+    path=$(LC_ALL=C realpath -- "$1" 2>&1) || fail "${path#realpath: }"
 }
 
 # Reads the mount's session and its timeout in hundredths of a second.
 read_session() {
-    session=$(cat "$status/session" 2>/dev/null) || return
+    read_mount_session || return
+    session=$mount_session
     timeout=$((${session##*timeout_ms } / 10))
+}
+
+read_mount_session() {
+    { read -r mount_session && read -r line; } 2>/dev/null <"$status/session" && mount_session="$mount_session $line"
+}
+
+is_same_session() { read_mount_session && [ "$mount_session" = "$session" ]; }
+
+# list_members DIRECTORY: sets members to the names in it, each followed by a newline, which no name contains.
+list_members() {
+    members=$(ls --literal --ignore=@data -- "$1") || return
+    members=${members:+$members$NEWLINE}
+}
+
+# for_each LINES CMD [ARG…]: runs CMD with each line as its last argument, until it fails.
+for_each() {
+    lines=$1
+    shift
+    while IFS= read -r each; do
+        [ -z "$each" ] || "$@" "$each" || return
+    done <<END
+$lines
+END
+}
+
+# read_line FILE: sets value to what another client has stored, as one line that cannot control a terminal.
+# Does not follow a symbolic link, which may lead to a local file.
+read_line() {
+    [ ! -L "$1" ] && value=$(cat -- "$1" 2>/dev/null) || return
+    case $value in
+        *[[:cntrl:]]*) value=$(printf %s "$value" | tr '\001-\010\012-\037\177' '[?*]') ;;
+    esac
 }
 
 # exists PATH: returns 0 if it exists, 1 if not, 2 if that cannot be determined; found has the reason.
@@ -139,26 +191,32 @@ if_changed() {
 
 # Processes.
 
-# started PID: prints the start time, which identifies the process with its PID, or nothing if it has ended.
-started() {
-    line=$(cat "/proc/$1/stat" 2>/dev/null) || return 0
+# read_stat PID: sets fields to those in /proc/PID/stat after the name, which may contain anything.
+read_stat() {
+    fields=''
+    { while read -r line; do fields=${line##*) }; done; } 2>/dev/null <"/proc/$1/stat" && [ -n "$fields" ]
+}
+
+# read_start PID: sets started to the start time, which identifies the process with its PID. Fails if it has ended.
+read_start() {
+    started=''
+    read_stat "$1" || return
     # shellcheck disable=SC2086 # words are meant
-    set -- ${line##*) }
+    set -- $fields
     case $1 in
-        [ZX]) ;;
-        *) echo "${20}" ;;
+        [ZX]) return 1 ;;
+        *) started=${20} ;;
     esac
 }
 
 # runs PID START: checks whether this process is still running.
-runs() { [ -n "$2" ] && [ "$(started "$1")" = "$2" ]; }
+runs() { read_start "$1" && [ "$started" = "$2" ]; }
 
 # tree PID: prints PID/START of the process and all its descendants.
 tree() {
-    start=$(started "$1")
     # In a container without an init the keeper is a child of the command.
-    [ -n "$start" ] && [ "$1" != "${keeper-}" ] || return 0
-    echo "$1/$start"
+    read_start "$1" && [ "$1" != "${keeper-}" ] || return 0
+    echo "$1/$started"
     for child in $(cat "/proc/$1/task/"*/children 2>/dev/null); do tree "$child"; done
 }
 
@@ -200,8 +258,6 @@ now() {
 # seconds HUNDREDTHS
 seconds() { printf '%d.%02d' "$(($1 / 100))" "$(($1 % 100))"; }
 
-is_same_session() { [ "$(cat "$status/session" 2>/dev/null)" = "$session" ]; }
-
 # ask: asks the servers whether we still own path, and prints yes, no or unknown. Run it in a process of its
 # own: a process that waits for the mount cannot be killed.
 ask() {
@@ -240,6 +296,11 @@ hold() {
     done
 }
 
+# check_lock_name: a suffix after a final @ would become a part of the name.
+check_lock_name() {
+    case $path in *@) fail "$path: the name of a lock must not end with @" ;; esac
+}
+
 # keep PID: ends PID when we may no longer own path. Call it after hold.
 keep() {
     (keeper "$1" &)
@@ -256,10 +317,14 @@ detach() {
 
 keeper() {
     detach
-    kept=$1 start=$(started "$1")
+    read_start "$1" || return 0
+    kept=$1 start=$started
+    # Most commands end before a watch would be set up. The first question covers this time.
+    sleep 0.05
+    runs "$kept" "$start" || return 0
     read -r keeper _ </proc/self/stat
     make_pipe
-    number=0 pending='' ask_at=$((confirmed + timeout / 6))
+    number=0 pending='' ask_at=0
     while :; do
         watch_path
         now
@@ -333,9 +398,9 @@ end_silent() {
 
 # in_foreground: checks whether the command gets the terminal's signals directly.
 in_foreground() {
-    line=$(cat "/proc/$$/stat")
+    read_stat $$ || return
     # shellcheck disable=SC2086 # words are meant
-    set -- ${line##*) }
+    set -- $fields
     [ "$3" = "$6" ]
 }
 
@@ -432,14 +497,15 @@ place() {
 
 registrar() {
     detach
-    registered=$1 start=$(started "$1")
+    read_start "$1" || return 0
+    registered=$1 start=$started
     while :; do
         inotifywait -qq --timeout "$LOOK_INTERVAL" --event delete_self,modify -- "$path" "$status/state" 2>/dev/null ||
             sleep 0.1
         runs "$registered" "$start" || return 0
         # It cannot be read while the mount is disconnected.
-        now_session=$(cat "$status/session" 2>/dev/null) || continue
-        if [ "$now_session" != "$session" ]; then
+        read_mount_session || continue
+        if [ "$mount_session" != "$session" ]; then
             [ "$(cat "$status/state" 2>/dev/null)" = connected ] || continue
             before=$session
             if place "$registered" 2>/dev/null; then
@@ -452,8 +518,7 @@ registrar() {
         is_there=0
         exists "$path" || is_there=$?
         # Check the session last: the file disappears together with it.
-        if [ "$is_there" -eq 1 ] && [ "$(cat "$status/session" 2>/dev/null)" = "$session" ] &&
-            runs "$registered" "$start"; then
+        if [ "$is_there" -eq 1 ] && is_same_session && runs "$registered" "$start"; then
             say "$path: no longer registered: another client deleted it; the command continues"
             return
         fi

@@ -9,14 +9,15 @@
 # file. CMD does not run twice for the same content, nor if FILE is deleted. Failures are reported on standard
 # error.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
 shift 2
 
 publish() {
-    next=$(dirname -- "$path")/.$(basename -- "$path").$(uname -n).$$
+    next=$parent.${path##*/}.$(uname -n).$$
     trap 'stop_waiting; rm -f -- "$next"' EXIT
     cat >"$next"
     mv --no-target-directory -- "$next" "$path"
@@ -34,7 +35,7 @@ case $action in
         [ $# -ge 1 ] || usage
         values=$(mktemp -d)
         trap 'stop_waiting; rm -r -- "$values"' EXIT
-        look_until "$(dirname -- "$path")" if_changed value "$@"
+        look_until "${path%/*}" if_changed value "$@"
         ;;
     *) usage ;;
 esac

@@ -6,7 +6,8 @@
 # BARRIER is a directory on a znodefs mount. Use a different NAME for each process, and a new BARRIER for each
 # run. A process that dies counts as finished.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 4 ] || usage
 case $2 in
     *[!0-9]* | '' | 0) usage ;;
@@ -25,7 +26,7 @@ hold || fail "$path: lost: the session of the mount ended"
 all_there() {
     is_same_session || fail "$path: lost while waiting for the others"
     exists "$barrier/.ready" && return
-    members=$(ls -- "$barrier") && [ "$(printf '%s\n' "$members" | wc -l)" -ge "$count" ] || return
+    list_members "$barrier" && [ "$(printf %s "$members" | wc -l)" -ge "$count" ] || return
     mkdir -- "$barrier/.ready" 2>/dev/null || exists "$barrier/.ready"
 }
 look_until "$barrier" all_there
@@ -35,7 +36,7 @@ exit_on_signals
 [ "$(ask)" = no ] || rmdir -- "$path"
 
 none_there() {
-    members=$(ls -- "$barrier") && [ -z "$members" ]
+    list_members "$barrier" && [ -z "$members" ]
 }
 look_until "$barrier" none_there
 exit "$code"

@@ -8,25 +8,28 @@
 # GROUP is a directory on a znodefs mount. A member that dies leaves at once. If its machine dies, it leaves when
 # the mount's session expires. If the session ends while CMD is running, it joins again.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
 group=$path
 shift 2
 
+# print_unless_in LINES SIGN NAME
+print_unless_in() {
+    case $NEWLINE$1 in
+        *"$NEWLINE$3$NEWLINE"*) ;;
+        *) printf '%s %s\n' "$2" "$3" ;;
+    esac
+}
+
 print_changes() {
     # Without an answer from the servers, nothing has changed.
-    listed=$(ls -- "$group") || return
-    # shellcheck disable=SC2086 # one word for each
-    listed=$(printf ' %s ' $listed)
-    for member in $listed; do
-        case $there in *" $member "*) ;; *) echo "+ $member" ;; esac
-    done
-    for member in $there; do
-        case $listed in *" $member "*) ;; *) echo "- $member" ;; esac
-    done
-    there=$listed
+    list_members "$group" || return
+    for_each "$members" print_unless_in "$there" +
+    for_each "$there" print_unless_in "$members" -
+    there=$members
     return 1
 }
 
@@ -41,7 +44,8 @@ case $action in
         ;;
     list)
         [ $# -eq 0 ] || usage
-        exec ls -- "$group"
+        list_members "$group"
+        printf %s "$members"
         ;;
     follow)
         [ $# -eq 0 ] || usage

@@ -10,7 +10,8 @@
 # and everything it starts inherit it as descriptor 9. ELECTION_TERM, in the environment of CMD, increases from
 # leader to leader.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
@@ -19,7 +20,7 @@ shift 2
 
 # Prints the candidates' files in queue order.
 candidates() {
-    names=$(LC_ALL=C ls -- "$election") || return
+    names=$(LC_ALL=C ls --literal -- "$election") || return
     printf '%s\n' "$names" | sed -n '/^candidate-[0-9]*$/p'
 }
 
@@ -28,7 +29,7 @@ find_leader() {
     leader=''
     queue=$(candidates) || return
     for candidate in $queue; do
-        if leader=$(cat -- "$election/$candidate" 2>/dev/null); then return; fi
+        if read_line "$election/$candidate"; then leader=$value; return; fi
         # Deleted meanwhile: the next one leads.
         exists "$election/$candidate" || [ $? -eq 1 ] || return
     done
@@ -61,7 +62,7 @@ wait_for_turn() {
 
 print_leader() {
     find_leader || return
-    [ "${printed-unknown}" = "$leader" ] || echo "leader: ${leader:-none}"
+    [ "$printed" = "$leader" ] || printf 'leader: %s\n' "${leader:-none}"
     printed=$leader
     return 1
 }
@@ -91,6 +92,7 @@ case $action in
     observe)
         [ $# -eq 0 ] || usage
         mkdir -p -- "$election"
+        printed=$NEWLINE
         look_until "$election" print_leader
         ;;
     *) usage ;;

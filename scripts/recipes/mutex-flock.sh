@@ -6,7 +6,8 @@
 # On a znodefs mount, flock(1) works across machines. CMD and everything it starts inherit the lock as
 # descriptor 9. It is released when the last of them has exited or closed it.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 on_mount "$1"
 shift

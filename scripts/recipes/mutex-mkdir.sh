@@ -8,9 +8,11 @@
 # (mutex-pid.sh solves that). All waiting processes wake up together, and any of them may win (mutex-flock.sh
 # solves that too).
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 on_mount "$1"
+check_lock_name
 shift
 
 made=''

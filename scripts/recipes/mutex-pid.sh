@@ -8,9 +8,11 @@
 # keep the lock (they do with mutex-flock.sh). All waiting processes wake up together, and any of them may
 # win.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 on_mount "$1"
+check_lock_name
 shift
 
 until error=$(LC_ALL=C mkdir -- "$path@pid=$$" 2>&1); do

@@ -8,7 +8,8 @@
 # renaming it, which succeeds for only one. A consumer that is killed meanwhile leaves the item as
 # .taken-NUMBER.HOST.PID.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -eq 2 ] || usage
 case $1 in
     put | take) on_mount "$2" ;;
@@ -34,6 +35,8 @@ put() {
 
 take() {
     for item in "$queue"/item-*; do
+        # A symbolic link may lead to a local file.
+        [ -f "$item" ] && [ ! -L "$item" ] || continue
         taken=$queue/.taken-${item#"$queue/item-"}.$own
         mv --no-target-directory -- "$item" "$taken" 2>/dev/null || continue
         # If the output fails, the item stays there.

@@ -7,7 +7,8 @@
 # LOCK is a file on a znodefs mount. First come, first served: new readers queue after a waiting writer. As with
 # mutex-flock.sh, CMD and everything it starts inherit the lock as descriptor 9.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 3 ] || usage
 case $1 in
     read) mode=--shared ;;

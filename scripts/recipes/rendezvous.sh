@@ -7,7 +7,8 @@
 # MEETING is a file on a znodefs mount. It is deleted when the host ends, and created again if the mount's session
 # ends while CMD is running.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
@@ -15,7 +16,7 @@ shift 2
 
 meet() {
     # The file appears complete, so any content is an address.
-    address=$(cat -- "$path" 2>/dev/null) && [ -n "$address" ]
+    [ ! -L "$path" ] && address=$(cat -- "$path" 2>/dev/null) && [ -n "$address" ]
 }
 
 case $action in
@@ -23,12 +24,12 @@ case $action in
         [ $# -ge 2 ] || usage
         address=$1
         shift
-        register "$(dirname -- "$path")" "$(basename -- "$path")" "$address"
+        register "${path%/*}" "${path##*/}" "$address"
         exec "$@"
         ;;
     meet)
         [ $# -eq 0 ] || usage
-        look_until "$(dirname -- "$path")" meet
+        look_until "${path%/*}" meet
         printf '%s\n' "$address"
         ;;
     *) usage ;;

@@ -9,24 +9,24 @@
 # SERVICE is a directory on a znodefs mount. If the mount's session ends while CMD is running, the instance is
 # registered again.
 set -eu
-. "$(dirname -- "$0")/common.sh"
+recipes=${0%"${0##*/}"}
+. "${recipes:-.}/common.sh"
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
 service=$path
 shift 2
 
-# Fails if the servers do not answer: then no instance is known to have ended.
-list() {
-    names=$(ls -- "$service") || return
-    for name in $names; do
-        if address=$(cat -- "$service/$name" 2>/dev/null); then
-            printf '%s %s\n' "$name" "$address"
-        else
-            exists "$service/$name" || [ $? -eq 1 ] || return
-        fi
-    done
+print_instance() {
+    if read_line "$service/$1"; then
+        printf '%s %s\n' "$1" "$value"
+    else
+        exists "$service/$1" || [ $? -eq 1 ]
+    fi
 }
+
+# Fails if the servers do not answer: then no instance is known to have ended.
+list() { list_members "$service" && for_each "$members" print_instance; }
 
 case $action in
     run)

@@ -112,7 +112,8 @@ fn every_recipe_is_a_posix_shell_script() {
          shellcheck --severity=warning --shell=sh --external-sources *.sh",
         directory.display()
     );
-    world.sh_to("", &script).ok();
+    // shellcheck needs several seconds of CPU time.
+    world.shell_to("").time_limit(15 * SOON).sh(&script).ok();
 }
 
 fn recipes_print_their_usage_on_usage_errors(server: &mut dyn Server) {
@@ -147,6 +148,56 @@ fn recipes_report_a_missing_mount(server: &mut dyn Server) {
     world.mounts[0].stop(Signal::SIGTERM);
     assert_eq!(waiting.wait(SOON).and_then(|status| status.code()), Some(1));
     assert!(waiting.log_text().contains("not mounted"), "{}", waiting.log_text());
+}
+
+fn recipes_never_act_outside_the_mount(server: &mut dyn Server) {
+    let world = Mounted::on(server, 1);
+    world.sh("mkdir local $mount/d; ln -s $PWD/local/x $mount/out; ln -s $mount/d in").ok();
+    for recipe in HOLDERS.into_iter().chain(["group-membership.sh join $mount/held ann"]) {
+        let run = |path: &str| format!("{} touch $OLDPWD/ran", recipe.replace("$mount/held", path));
+        let run_in = |directory: &str, path| world.sh(&format!("cd {directory}; {}", run(path)));
+        run_in(".", "$mount/out").says_only(1, &["leaves the mount"]);
+        for path in ["$mount/..", "$mount/d/../../x", "in", "local/", "local/x"] {
+            run_in(".", path).says_only(1, &["not on a znodefs mount"]);
+        }
+        // The working directory has no path any more, as for a moment after a remote change.
+        let lost = run_in("$mount; mkdir gone; cd gone; rmdir ../gone", "held");
+        lost.ends_saying(1, &["No such file"]);
+        assert!(!world.shells.path("ran").exists(), "{recipe}");
+        for (directory, path) in [(".", "in/held"), ("$mount/d", "held"), ("$mount", "d//held/")] {
+            run_in(directory, path).ok();
+            world.sh("rm ran && rm -rf $mount/d/held").ok();
+        }
+    }
+    assert_eq!(world.sh("ls -A local").ok(), "");
+    world.sh("mutex-mkdir.sh $mount/x@ true").says_only(1, &["must not end with @"]);
+}
+
+fn names_and_values_of_other_clients_stay_text(server: &mut dyn Server) {
+    let world = Mounted::on(server, 1);
+    let script = r#"echo secret > local; mkdir $mount/g $mount/e $mount/q; cd $mount/g
+        for name in 'web 1' '*' 'a\nb' ' -n' @data; do echo at > "./$name"; done
+        printf 'one\nforged two\033' > lines
+        for link in link ../e/candidate-0 ../q/item-0; do ln -s $OLDPWD/local $link; done
+        printf '%s' 'a\tb  *' > ../e/candidate-1; echo job > '../q/item-1 *'"#;
+    world.sh(script).ok();
+    let members = [" -n", "*", r"a\nb", "lines", "link", "web 1"];
+    let lines = |prefix: &str| members.map(|name| format!("{prefix}{name}\n")).concat();
+    assert_eq!(world.sh("QUOTING_STYLE=c group-membership.sh list $mount/g").ok(), lines(""));
+    assert_eq!(
+        world.sh("service-registration.sh list $mount/g").ok(),
+        " -n at\n* at\na\\nb at\nlines one?forged two?\nweb 1 at\n"
+    );
+    let _follower = world.start(0, "LC_ALL=C exec group-membership.sh follow $mount/g > reported");
+    world.shells.wait_for_line("reported", "+ web 1");
+    world.sh("rm $mount/g/'*'").ok();
+    world.shells.wait_for_line("reported", "- *");
+    assert_eq!(world.shells.read("reported"), lines("+ ") + "- *\n");
+    let _observer = world.start(0, "exec leader-election.sh observe $mount/e > leaders");
+    world.shells.wait_for_line("leaders", r"leader: a\tb  *");
+    assert_eq!(world.sh("queue.sh take $mount/q").ok(), "job\n");
+    // The data of a barrier is not a process that has yet to finish.
+    world.sh("mkdir $mount/b; echo x > $mount/b/@data; double-barrier.sh $mount/b 1 ann true").ok();
 }
 
 fn recipes_pass_arguments_input_and_status(server: &mut dyn Server) {
@@ -286,8 +337,11 @@ fn a_group_lists_its_running_members(server: &mut dyn Server) {
     // Another one with the same name waits until it is free.
     let second = join(1, "ann");
     wait_until("it waits", SOON, || second.log_text().contains("waiting until it is deleted"));
+    // A follower compares listings, so it misses a member that is replaced between two of them.
+    second.signal(Signal::SIGSTOP);
     ann.kill();
     world.shells.wait_for_line("reported", "- ann");
+    second.signal(Signal::SIGCONT);
     wait_until("it is there", SOON, || {
         world.shells.read("reported") == "+ ann\n+ bob\n- ann\n+ ann\n"
     });
@@ -397,6 +451,8 @@ fn running_services_are_listed_with_their_address(server: &mut dyn Server) {
 on_znoded![
     recipes_print_their_usage_on_usage_errors,
     recipes_report_a_missing_mount,
+    recipes_never_act_outside_the_mount,
+    names_and_values_of_other_clients_stay_text,
     recipes_pass_arguments_input_and_status,
     a_signal_ends_the_command_and_releases_the_lock,
     killed_holders_and_waiters_leave_no_locks_or_queue_entries,
