@@ -32,8 +32,8 @@ impl Terminal {
         tcgetpgrp(&self.file) == Ok(getpgrp())
     }
 
-    /// Returns the descriptor that a new command uses to [`take`] the terminal, if it should have
-    /// it. The terminal then counts as given.
+    /// Returns the descriptor that a new command passes to [`claim_foreground`], if it should have
+    /// the terminal from the start.
     pub fn hand_over_at_start(&mut self) -> Option<RawFd> {
         self.is_given = self.is_wanted && self.is_ours();
         self.is_given.then(|| self.file.as_raw_fd())
