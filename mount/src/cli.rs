@@ -1,10 +1,7 @@
 //! Parses the command line of `znode-mount`, and of `mount.znodefs` when mount(8) calls it. Does
-//! not access the disk or the network; [`crate::cli::plan`] does that next.
+//! not access the disk or the network; `process` does that next.
 
-pub mod invocation;
-pub mod mountpoint;
-pub mod options;
-pub mod plan;
+mod options;
 
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
@@ -15,19 +12,47 @@ use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
 use znodefs::program::packaging::{self, Manual};
-use znodefs::program::{log, output};
 
-use crate::cli::invocation::{Invocation, MountSource};
-use crate::cli::options::{Accounts, Options, SystemAccounts};
-use crate::cli::plan::MountPlan;
-use crate::mount_process;
-use crate::mount_process::daemon::{self, ForkedProcess, Readiness};
+use options::Accounts;
+pub(crate) use options::{Access, Options};
 
-const LISTEN_EXAMPLE: &str = "127.0.0.1:2181";
+/// The parsed command line, not yet checked against the system.
+#[derive(Debug, Clone)]
+pub(crate) struct Invocation {
+    /// The program name for messages.
+    pub program: String,
+    pub source: MountSource,
+    /// The mountpoint as given.
+    pub mountpoint: PathBuf,
+    /// Stay in the foreground (`-f`).
+    pub foreground: bool,
+    /// Check everything without mounting (`mount.znodefs -f`).
+    pub fake: bool,
+    /// Print nothing on success, as mount(8) expects.
+    pub quiet: bool,
+    pub verbosity: u8,
+    pub options: Options,
+    /// Written once the mount works, removed at the end.
+    pub pid_file: Option<PathBuf>,
+}
+
+/// The tree to mount.
+#[derive(Debug, Clone)]
+pub(crate) enum MountSource {
+    /// Servers and an optional chroot.
+    Servers(ConnectString),
+    /// A replica in this process.
+    Embedded {
+        /// The data directory as given.
+        directory: PathBuf,
+        /// The address for other clients.
+        listen: Option<SocketAddr>,
+    },
+}
 
 /// Reasons to exit without mounting.
 #[derive(Debug)]
-pub enum EarlyExit {
+pub(crate) enum EarlyExit {
     /// `--help` or `--version`: printed on standard output, status 0.
     Answer(String),
     /// A usage error: printed on standard error, status 2.
@@ -162,43 +187,14 @@ struct HelperArguments {
 const MANUAL: Manual =
     Manual { section: "8", text: include_str!("../../docs/man/znode-mount.roff") };
 
-/// Runs the program and returns its exit status.
-pub fn run(arguments: Vec<OsString>) -> ExitCode {
-    if let Some(code) = packaging::answer(MountArguments::command, MANUAL) {
-        return code;
-    }
-    let invocation = match parse(arguments, &SystemAccounts) {
-        Ok(invocation) => invocation,
-        Err(EarlyExit::Answer(text)) => return output::print_result("znode-mount", text),
-        Err(EarlyExit::Usage(text)) => {
-            log::message(text);
-            return ExitCode::from(2);
-        }
-    };
-    let program = invocation.program.clone();
-    let (foreground, fake) = (invocation.foreground, invocation.fake);
-    let failed = |reason: String| Readiness::foreground(&program).failed(&reason);
-    let plan = match MountPlan::new(invocation) {
-        Ok(_) if fake => return ExitCode::SUCCESS,
-        Ok(plan) => plan,
-        Err(error) => return failed(error.to_string()),
-    };
-    if foreground {
-        return mount_process::run(&plan, Readiness::foreground(&program));
-    }
-    match daemon::into_background(&program) {
-        Ok(ForkedProcess::Parent(status)) => status,
-        Ok(ForkedProcess::Child(readiness)) => mount_process::run(&plan, readiness),
-        Err(error) => failed(format!("cannot start in the background: {error}")),
-    }
+/// Prints the manual page or completions if the environment asks for them.
+pub(crate) fn answer_packaging() -> Option<ExitCode> {
+    packaging::answer(MountArguments::command, MANUAL)
 }
 
 /// Parses the command line, including the program name.
-///
-/// # Errors
-///
-/// [`EarlyExit::Answer`] for `--help` and `--version`, [`EarlyExit::Usage`] for usage errors.
-pub fn parse(arguments: Vec<OsString>, accounts: &dyn Accounts) -> Result<Invocation, EarlyExit> {
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Invocation, EarlyExit> {
+    let accounts = &options::SystemAccounts;
     let called = arguments.first().map(Path::new).and_then(Path::file_name).unwrap_or_default();
     let program = match called.to_str() {
         Some(name) if !name.is_empty() => name.to_owned(),
@@ -220,7 +216,7 @@ fn parse_mount(
     let usage = |reason: String| EarlyExit::Usage(format!("{program}: {reason}"));
     let mut options = Options::default();
     for list in &read.options {
-        options.add(list, accounts).map_err(|error| usage(error.to_string()))?;
+        options.add(list, false, accounts).map_err(|error| usage(error.to_string()))?;
     }
     if read.log_file.is_some() {
         options.log_file = read.log_file;
@@ -268,9 +264,7 @@ fn parse_helper(
     let usage = |reason: String| EarlyExit::Usage(format!("{program}: {reason}"));
     let mut options = Options::default();
     for list in &read.options {
-        options
-            .add_sloppy(list, read.sloppy, accounts)
-            .map_err(|error| usage(error.to_string()))?;
+        options.add(list, read.sloppy, accounts).map_err(|error| usage(error.to_string()))?;
     }
     let source = MountSource::Servers(servers(&read.source).map_err(usage)?);
     Ok(Invocation {
@@ -323,8 +317,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
     };
     numeric.parse().map_err(|_| {
         format!(
-            "invalid --listen {text:?}: expected ADDR:PORT, such as {LISTEN_EXAMPLE} or \
-                 [::1]:2181"
+            "invalid --listen {text:?}: expected ADDR:PORT, such as 127.0.0.1:2181 or [::1]:2181"
         )
     })
 }
@@ -332,10 +325,9 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::options::Access;
 
     fn run(line: &str) -> Result<Invocation, EarlyExit> {
-        parse(line.split_whitespace().map(OsString::from).collect(), &SystemAccounts)
+        parse(line.split_whitespace().map(OsString::from).collect())
     }
 
     fn usage(line: &str) -> String {
@@ -356,9 +348,9 @@ mod tests {
         let invocation =
             run("/usr/bin/znode-mount -f -o ro,allow_other -o uid=7 a:1,b:2/app /mnt").unwrap();
         assert_eq!(invocation.program, "znode-mount");
-        assert!(invocation.foreground && invocation.options.read_only && !invocation.quiet);
+        assert!(invocation.foreground && invocation.options.mount.read_only && !invocation.quiet);
         assert_eq!(invocation.options.access, Access::Everyone);
-        assert_eq!(invocation.options.uid, Some(7));
+        assert_eq!(invocation.options.mount.uid, Some(7));
         assert_eq!(invocation.mountpoint, Path::new("/mnt"));
         match invocation.source {
             MountSource::Servers(servers) => assert_eq!(servers.to_string(), "a:1,b:2/app"),

@@ -1,45 +1,29 @@
-//! Communication with the kernel: requests arrive in [`fuse`], invalidations leave through
-//! [`notify`]. This file defines what the file system needs from a kernel: to drop cached data, and
-//! to repeat remote changes on the mountpoint for their inotify events. The simulator implements it
-//! too.
+//! What the file system needs from its machine: clocks, a kernel that drops cached data, and a way
+//! to repeat remote changes on the mountpoint. The simulator implements them too.
 
-pub(crate) mod cacheable;
-pub(crate) mod caller;
-pub(crate) mod fuse;
-pub(crate) mod interruption;
-pub(crate) mod mounted;
-pub(crate) mod notify;
-pub(crate) mod recent_lookups;
-
-use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use crate::kernel::notify::KernelNotifier;
-use crate::replay::process::ReplayError;
-use crate::replay::{ReplayCommand, ReplayHelper};
+use serde::{Deserialize, Serialize};
 
 /// An operation that may wait for pending requests.
 pub type Waiting<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Cached data that the kernel must request again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forget {
-    /// The attributes of an inode.
-    Attributes(u64),
-    /// The attributes and the listing of a directory.
-    Listing(u64),
-    /// Every name, absent ones included.
-    Names,
+/// Reads clocks and sleeps.
+pub trait Timer: Send + Sync + 'static {
+    /// Returns the time since some moment before the mount.
+    fn now(&self) -> Duration;
+
+    fn wall(&self) -> SystemTime;
+
+    fn sleep(&self, duration: Duration) -> Waiting<()>;
 }
 
 /// The kernel that serves the mountpoint.
 pub trait Kernel: Send + Sync + 'static {
-    /// Invalidates cached data at once.
-    ///
-    /// # Errors
-    /// `EINVAL` if the kernel cannot invalidate all names at once, `ENOENT` for an unknown inode.
+    /// Invalidates cached data at once. Fails with `EINVAL` if the kernel cannot invalidate all
+    /// names at once, and with `ENOENT` for an unknown inode.
     fn forget(&self, what: Forget) -> io::Result<()>;
 
     /// Makes the kernel look up these names of a directory again. Waits for pending requests in it,
@@ -53,57 +37,50 @@ pub trait Kernel: Send + Sync + 'static {
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>>;
 }
 
-/// The kernel of this machine, through the mount's device and the helper process.
-pub(crate) struct MountedKernel {
-    notifier: Arc<KernelNotifier>,
-    helper: Arc<ReplayHelper>,
+/// Cached data that the kernel must request again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Forget {
+    /// The attributes of an inode.
+    Attributes(u64),
+    /// The attributes and the listing of a directory. May wait for pending requests.
+    Listing(u64),
+    /// Every name, absent ones included.
+    Names,
 }
 
-impl MountedKernel {
-    /// Connects a device with the helper for the same mountpoint.
-    pub(crate) fn new(notifier: KernelNotifier, helper: Arc<ReplayHelper>) -> MountedKernel {
-        MountedKernel { notifier: Arc::new(notifier), helper }
-    }
-
-    /// Calls the kernel on a thread that may wait.
-    fn wait(&self, call: impl FnOnce(&KernelNotifier) + Send + 'static) -> Waiting<()> {
-        let notifier = self.notifier.clone();
-        Box::pin(async move {
-            // It fails only when the runtime ends.
-            let _ = tokio::task::spawn_blocking(move || call(&notifier)).await;
-        })
-    }
+/// A change to repeat on the mountpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplayCommand {
+    /// The path relative to the mountpoint, without slashes at its ends. Empty for the root.
+    pub directory: String,
+    /// The name in that directory.
+    pub name: String,
+    pub action: ReplayAction,
 }
 
-impl Kernel for MountedKernel {
-    fn forget(&self, what: Forget) -> io::Result<()> {
-        match what {
-            Forget::Attributes(inode) => self.notifier.invalidate_attributes(inode),
-            Forget::Listing(inode) => self.notifier.invalidate_listing(inode),
-            Forget::Names => self.notifier.increment_epoch(),
-        }
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplayAction {
+    /// `open(O_CREAT|O_EXCL)`, followed by a modification unless the file is empty.
+    CreateFile {
+        is_empty: bool,
+    },
+    CreateDirectory,
+    CreateLink,
+    /// `open` for writing, and a modification.
+    Modify,
+    Unlink,
+    RemoveDirectory,
+}
 
-    fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
-        self.wait(move |notifier| {
-            for name in names {
-                // The kernel may not know the name.
-                let _ = notifier.expire_entry(directory, &name);
-            }
-        })
-    }
-
-    fn drop_name(&self, directory: u64, name: &str) -> Waiting<()> {
-        let name = name.to_string();
-        self.wait(move |notifier| {
-            // An unknown name needs no invalidation.
-            let _ = notifier.invalidate_entry(directory, &name);
-            let _ = notifier.invalidate_listing(directory);
-        })
-    }
-
-    fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
-        let helper = self.helper.clone();
-        Box::pin(async move { helper.perform(command).await })
-    }
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplayError {
+    /// The system call failed.
+    #[error("{0}")]
+    Refused(nix::errno::Errno),
+    /// The helper is being restarted.
+    #[error("the replay helper process died")]
+    Lost,
+    /// The mount is stopping.
+    #[error("replay has stopped")]
+    Stopped,
 }

@@ -1,38 +1,34 @@
-//! Acquires and releases the locks of local processes. Each waits in a [`LockQueue`] as a separate
-//! task; [`crate::locks::table`] records who holds what.
+//! File locks, and the [`lifetimes`] of znodes that end with a file or a process. Each lock request
+//! waits in a [`LockQueue`] as a separate task; [`table`] records who holds what.
 
-pub(crate) mod path;
+pub(crate) mod lifetimes;
 pub(crate) mod table;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::Errno;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use znodefs::ErrorCode;
-use znodefs::client::Error;
+use znodefs::client::{Error, Operations};
 use znodefs::recipe::lock::{Entering, QueuePosition, leave};
 use znodefs::recipe::{LockMode, LockQueue, LockTicket};
 
-use crate::kernel::caller::read_proc;
-use crate::kernel::interruption::interrupted;
-use crate::locks::path::lock_path;
-use crate::locks::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
-use crate::service::Znodes;
-use crate::service::errno;
+use crate::caller::Caller;
+use crate::caller::signals::interrupted;
+use crate::failure::{Failure, Result, require};
+use crate::naming::{OWN_ZNODE, percent_encode};
+use crate::tree::Tree;
+use table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 
 /// A lock request of a process.
 #[derive(Clone, Copy, Debug)]
 pub struct LockRequest {
-    /// The file and the owner.
     pub key: LockKey,
     /// The open file that is used.
     pub handle: u64,
-    /// The range.
     pub range: Range,
-    /// Exclusive or shared.
     pub mode: LockMode,
     /// The PID, which is published in the queue; 0 if unknown.
     pub process: u32,
@@ -43,7 +39,6 @@ pub struct LockRequest {
 /// A conflicting lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Obstacle {
-    /// Exclusive or shared.
     pub mode: LockMode,
     /// The PID of its holder, or 0 if that is on another machine.
     pub process: u32,
@@ -52,13 +47,11 @@ pub struct Obstacle {
 /// Called with the open files whose lock was lost.
 type OnLost = dyn Fn(&[u64]) + Send + Sync;
 
-type ZnodeLockQueue = LockQueue<Znodes>;
-
 /// All locks of the mount. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Locks {
     /// Operations with paths from the real root.
-    znodes: Znodes,
+    tree: Tree,
     shared: Arc<SharedLocks>,
 }
 
@@ -72,7 +65,7 @@ struct SharedLocks {
 
 impl Locks {
     /// Creates an empty table. `on_lost` is called with the open files whose lock was lost.
-    pub(crate) fn new(znodes: &Znodes, on_lost: impl Fn(&[u64]) + Send + Sync + 'static) -> Locks {
+    pub(crate) fn new(tree: &Tree, on_lost: impl Fn(&[u64]) + Send + Sync + 'static) -> Locks {
         let host = nix::sys::utsname::uname()
             .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
         let shared = SharedLocks {
@@ -81,55 +74,52 @@ impl Locks {
             on_lost: Box::new(on_lost),
             is_refusal_logged: AtomicBool::new(false),
         };
-        Locks { znodes: znodes.at_real_root(), shared: Arc::new(shared) }
+        Locks { tree: tree.at_real_root(), shared: Arc::new(shared) }
     }
 
-    /// Returns whether any local owner has locked a file.
-    pub(crate) fn is_locked(&self, inode: u64) -> bool {
-        self.shared.table.lock().is_locked(inode)
+    /// Locks the table of local locks. Pass contenders that are removed from it to
+    /// [`Locks::release`].
+    pub(crate) fn table(&self) -> MutexGuard<'_, LockTable> {
+        self.shared.table.lock()
     }
 
-    /// Returns whether an owner has locked any part of a file.
-    pub(crate) fn holds(&self, key: LockKey) -> bool {
-        self.shared.table.lock().holds(key)
+    /// Returns the queue of a file. `who` identifies new contenders, after the host.
+    fn queue(&self, znode_path: &str, who: &str) -> LockQueue<Tree> {
+        let service = self.tree.service();
+        let (path, identifier) =
+            (lock_path(service.chroot(), znode_path), format!("{}:{who}", self.shared.host));
+        LockQueue::new(self.tree.clone(), service.events().clone(), path, identifier).in_container()
     }
 
-    /// Returns the open files that an owner has used for its locks of a file.
-    pub(crate) fn handles_of(&self, key: LockKey) -> Vec<u64> {
-        self.shared.table.lock().handles_of(key)
+    async fn queue_of(&self, znode_path: &str, process: u32) -> LockQueue<Tree> {
+        let command = Caller { uid: 0, gid: 0, thread: process }.inspect(|caller| caller.command());
+        self.queue(znode_path, &format!("{process}:{}", command.await))
     }
 
-    fn queue(&self, znode_path: &str, process: u32) -> ZnodeLockQueue {
-        let path = lock_path(self.znodes.service().chroot(), znode_path);
-        let command = read_proc(process, "comm").unwrap_or_default();
-        let identifier = format!("{}:{process}:{}", self.shared.host, command.trim_end());
-        let events = self.znodes.service().events().clone();
-        LockQueue::new(self.znodes.clone(), events, path, identifier).in_container()
-    }
-
-    /// Locks the file of this znode. Joins the queue when the future is first polled.
+    /// Locks the file of this znode.
     ///
     /// # Errors
     ///
     /// `EAGAIN` if another owner holds a lock and the request does not wait, `EINTR` if the waiting
     /// thread got a signal, `ESTALE` if the lock was lost during a downgrade, or the error
     /// of the servers.
-    pub(crate) async fn lock(&self, znode_path: &str, request: LockRequest) -> Result<(), Errno> {
+    pub(crate) async fn lock(&self, znode_path: &str, request: LockRequest) -> Result<()> {
         let LockRequest { key, handle, range, mode, process, waiting } = request;
-        let plan = self.shared.table.lock().plan(key, handle, range, mode);
+        let plan = self.table().plan(key, handle, range, mode);
         let shared_before = match plan {
             LockPlan::Covered => return Ok(()),
             LockPlan::Weaken(held) => {
                 let session = held.session;
-                self.weaken(self.queue(znode_path, process), key, held).await;
-                let is_kept = self.holds(key) && self.znodes.service().session_id() == session;
-                return if is_kept { Ok(()) } else { Err(Errno::ESTALE) };
+                self.weaken(self.queue_of(znode_path, process).await, key, held).await;
+                let is_kept = self.table().holds(key) && self.tree.session_id() == session;
+                return require(is_kept, Errno::ESTALE);
             }
             LockPlan::Acquire => None,
             LockPlan::Upgrade(held) => Some(held),
         };
-        let queue = self.queue(znode_path, process);
-        let attempt = PendingLock { locks: self.clone(), queue, request, shared_before };
+        let queue = self.queue_of(znode_path, process).await;
+        let attempt =
+            PendingLock { locks: self.clone(), queue: queue.clone(), request, shared_before };
         let (result, mut granted) = oneshot::channel();
         // Sent here so that local contenders queue in the order of their requests.
         let entering = attempt.queue.enter(mode);
@@ -137,48 +127,38 @@ impl Locks {
         let thread = waiting.unwrap_or(0);
         let granted = tokio::select! {
             biased;
-            result = &mut granted => result.unwrap_or(Err(Errno::EIO)),
+            result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
             () = interrupted(thread) => {
                 granted.close();
                 // The lock may have been granted at the same moment.
-                granted.try_recv().unwrap_or(Err(Errno::EINTR))
+                granted.try_recv().unwrap_or(Err(Errno::EINTR.into()))
             }
         }?;
         let asked = (range, mode);
         let contender = granted.clone();
-        let replaced = self.shared.table.lock().granted(key, (handle, process), asked, granted);
+        let replaced = self.table().granted(key, (handle, process), asked, granted);
         if replaced.as_ref() != Some(&contender) {
-            self.start_to_guard(self.queue(znode_path, process), key, contender);
+            self.start_to_guard(queue, key, contender);
         }
         if let Some(replaced) = replaced {
-            leave(&self.znodes, replaced).await;
+            leave(&self.tree, replaced).await;
         }
         Ok(())
     }
 
     /// Unlocks a range. When this returns, others can acquire the lock.
     pub(crate) async fn unlock(&self, znode_path: &str, key: LockKey, range: Range) {
-        let unlocked = self.shared.table.lock().unlock(key, range);
+        let unlocked = self.table().unlock(key, range);
         match unlocked {
             Unlocked::Nothing => {}
-            Unlocked::Release(held) => leave(&self.znodes, held).await,
-            Unlocked::Weaken(held) => self.weaken(self.queue(znode_path, 0), key, held).await,
+            Unlocked::Release(held) => leave(&self.tree, held).await,
+            Unlocked::Weaken(held) => self.weaken(self.queue(znode_path, "0:"), key, held).await,
         }
-    }
-
-    /// Removes an owner's locks of a file. Pass the result to [`Locks::release`].
-    pub(crate) fn take(&self, key: LockKey) -> Option<LockTicket> {
-        self.shared.table.lock().unlock_all(key)
-    }
-
-    /// Removes the locks that only this closed file held. Pass the results to [`Locks::release`].
-    pub(crate) fn take_of_closed(&self, handle: u64) -> Vec<LockTicket> {
-        self.shared.table.lock().closed(handle)
     }
 
     /// Deletes a contender, so that the next one gets the lock.
     pub(crate) async fn release(&self, held: LockTicket) {
-        leave(&self.znodes, held).await;
+        leave(&self.tree, held).await;
     }
 
     /// Returns a lock that currently conflicts with a request.
@@ -187,29 +167,27 @@ impl Locks {
         znode_path: &str,
         key: LockKey,
         mode: LockMode,
-    ) -> Result<Option<Obstacle>, Errno> {
-        let own = self.shared.table.lock().held(key).cloned();
-        let queue = self.queue(znode_path, 0);
-        let obstacle = queue.obstacle(mode, own.as_ref()).await;
-        let obstacle = obstacle.map_err(|error| errno::from_service(&error))?;
-        Ok(obstacle.map(|(contender, mode)| {
-            let process = self.shared.table.lock().process_of(&contender).unwrap_or(0);
+    ) -> Result<Option<Obstacle>> {
+        let own = self.table().held(key).cloned();
+        let queue = self.queue(znode_path, "0:");
+        Ok(queue.obstacle(mode, own.as_ref()).await?.map(|(contender, mode)| {
+            let process = self.table().process_of(&contender).unwrap_or(0);
             Obstacle { mode, process }
         }))
     }
 
     /// Watches a contender that holds a lock, in case it is deleted.
-    fn start_to_guard(&self, queue: ZnodeLockQueue, key: LockKey, held: LockTicket) {
+    fn start_to_guard(&self, queue: LockQueue<Tree>, key: LockKey, held: LockTicket) {
         let locks = self.clone();
         tokio::spawn(async move {
             loop {
-                let is_ours = locks.shared.table.lock().held(key) == Some(&held);
+                let is_ours = locks.table().held(key) == Some(&held);
                 if !is_ours {
                     return;
                 }
-                let has_ended = locks.znodes.service().session_id() != held.session;
+                let has_ended = locks.tree.session_id() != held.session;
                 if has_ended || queue.is_deleted(&held).await {
-                    let handles = locks.shared.table.lock().lost(key, &held.contender);
+                    let handles = locks.table().lost(key, &held.contender);
                     if !handles.is_empty() {
                         tracing::error!(
                             contender = %held.contender, session_ended = has_ended,
@@ -227,37 +205,41 @@ impl Locks {
     /// get the lock in between. In that case the exclusive one remains, which only delays other
     /// readers. The owner must wait for this: its next request would conflict with the contender
     /// that is not in the table.
-    async fn weaken(&self, queue: ZnodeLockQueue, key: LockKey, old: LockTicket) {
+    async fn weaken(&self, queue: LockQueue<Tree>, key: LockKey, old: LockTicket) {
         let Ok(new) = queue.entered(queue.enter(LockMode::Shared), || false).await else { return };
         let may = queue.may_replace(&new, &old).await.unwrap_or(false);
-        let is_replaced =
-            may && self.shared.table.lock().weakened(key, &old.contender, new.clone());
+        let is_replaced = may && self.table().weakened(key, &old.contender, new.clone());
         if is_replaced {
             self.start_to_guard(queue, key, new);
-            leave(&self.znodes, old).await;
+            leave(&self.tree, old).await;
         } else {
-            leave(&self.znodes, new).await;
+            leave(&self.tree, new).await;
         }
     }
 
-    /// Returns the errno of a failed attempt, and logs missing permissions once.
-    fn refusal(&self, queue: &ZnodeLockQueue, error: &Error) -> Errno {
+    /// Explains missing permissions, once.
+    fn refusal(&self, queue: &LockQueue<Tree>, error: Error) -> Failure {
         let is_refusal = error.code() == Some(ErrorCode::NoAuth);
-        if is_refusal && !self.shared.is_refusal_logged.swap(true, Ordering::Relaxed) {
-            tracing::error!(
-                path = %queue.path(),
-                "no permission to create or list lock znodes: give /znodefs/locks and everything \
-                 below it the ACL world:anyone:cdrwa (logged once)"
-            );
+        if !is_refusal || self.shared.is_refusal_logged.swap(true, Ordering::Relaxed) {
+            return error.into();
         }
-        errno::from_service(error)
+        let reason = "no permission to create or list lock znodes: give /znodefs/locks and \
+                      everything below it the ACL world:anyone:cdrwa (logged once)";
+        Failure::explained(Errno::EACCES, queue.path(), reason)
     }
+}
+
+/// Returns the path of a file's queue, whose name is the file's percent-encoded path from the real
+/// root.
+fn lock_path(chroot: &str, znode_path: &str) -> String {
+    let below_chroot = if znode_path == "/" && !chroot.is_empty() { "" } else { znode_path };
+    format!("/{OWN_ZNODE}/locks/{}", percent_encode([chroot, below_chroot].concat().as_bytes()))
 }
 
 /// An attempt to acquire a lock.
 struct PendingLock {
     locks: Locks,
-    queue: ZnodeLockQueue,
+    queue: LockQueue<Tree>,
     request: LockRequest,
     /// The owner's existing contender.
     shared_before: Option<LockTicket>,
@@ -265,65 +247,68 @@ struct PendingLock {
 
 impl PendingLock {
     /// Waits in the queue until the contender holds the lock or the request is cancelled.
-    async fn run<F>(
-        self,
-        entering: Entering<F>,
-        mut result: oneshot::Sender<Result<LockTicket, Errno>>,
-    ) where
+    async fn run<F>(self, entering: Entering<F>, mut result: oneshot::Sender<Result<LockTicket>>)
+    where
         F: Future<Output = Result<LockTicket, Error>>,
     {
-        let znodes = self.locks.znodes.clone();
+        let tree = self.locks.tree.clone();
         // A process that waits for a lock also waits for the servers.
         let is_wanted = || self.request.waiting.is_some() && !result.is_closed();
         let mut own = match self.queue.entered(entering, is_wanted).await {
             Ok(own) => own,
             Err(error) => {
-                let _ = result.send(Err(self.locks.refusal(&self.queue, &error)));
+                let _ = result.send(Err(self.locks.refusal(&self.queue, error)));
                 return;
             }
         };
         let outcome = tokio::select! {
             biased;
-            () = result.closed() => Err(Errno::EINTR),
+            () = result.closed() => Err(Errno::EINTR.into()),
             outcome = self.stand(&mut own) => outcome,
         };
         match outcome {
             // The request was cancelled at the same moment: pass the lock on.
             Ok(()) => {
                 if let Err(Ok(own)) = result.send(Ok(own)) {
-                    leave(&znodes, own).await;
+                    leave(&tree, own).await;
                 }
             }
             // Leave the queue before returning the error, since the process may retry at once.
             Err(error) => {
-                leave(&znodes, own).await;
+                leave(&tree, own).await;
                 let _ = result.send(Err(error));
             }
         }
     }
 
-    async fn stand(&self, own: &mut LockTicket) -> Result<(), Errno> {
-        let position = self.queue.position(own, self.shared_before.as_ref()).await;
-        let error = match position {
+    async fn stand(&self, own: &mut LockTicket) -> Result<()> {
+        let waits = self.request.waiting.is_some();
+        match self.queue.position(own, self.shared_before.as_ref()).await {
             Ok(QueuePosition::Holds) => return Ok(()),
-            Ok(QueuePosition::WaitsFor(_) | QueuePosition::Deleted)
-                if self.request.waiting.is_none() =>
-            {
-                return Err(Errno::EAGAIN);
-            }
-            Ok(_) => None,
-            Err(error) => Some(error),
-        };
-        if let Some(error) = error.filter(|_| self.request.waiting.is_none()) {
-            return Err(self.locks.refusal(&self.queue, &error));
+            Ok(_) => require(waits, Errno::EAGAIN)?,
+            Err(error) if !waits => return Err(self.locks.refusal(&self.queue, error)),
+            Err(_) => {}
         }
         // Two holders of shared locks that both want an exclusive one would deadlock. Release the
         // shared lock first, as flock(2) does.
-        if self.shared_before.is_some()
-            && let Some(held) = self.locks.take(self.request.key)
-        {
+        let shared = self.shared_before.as_ref();
+        if let Some(held) = shared.and_then(|_| self.locks.table().unlock_all(self.request.key)) {
             self.locks.release(held).await;
         }
-        self.queue.wait(own).await.map_err(|error| self.locks.refusal(&self.queue, &error))
+        self.queue.wait(own).await.map_err(|error| self.locks.refusal(&self.queue, error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_path_of_a_file_is_encoded_into_one_name() {
+        assert_eq!(lock_path("", "/a/b-1.c_~"), "/znodefs/locks/%2Fa%2Fb-1.c_~");
+        assert_eq!(lock_path("/app", "/a%2Fb"), "/znodefs/locks/%2Fapp%2Fa%252Fb");
+        assert_eq!(lock_path("/app", "/"), "/znodefs/locks/%2Fapp");
+        assert_eq!(lock_path("", "/"), "/znodefs/locks/%2F");
+        assert_eq!(lock_path("", "/é @x"), "/znodefs/locks/%2F%C3%A9%20%40x");
     }
 }

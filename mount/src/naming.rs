@@ -11,6 +11,7 @@ pub(crate) mod suffix;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use fuser::Errno;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode};
 use znodefs::path::is_forbidden;
 
@@ -18,6 +19,12 @@ use crate::naming::suffix::{Suffix, SuffixError};
 
 /// The maximum length of names in bytes (`NAME_MAX`).
 pub const NAME_LENGTH_MAX: usize = 255;
+
+/// The number of digits that servers append to a sequential name.
+pub(crate) const COUNTER_LENGTH: usize = 10;
+
+/// The mount's own znode below the real root, which is not listed.
+pub(crate) const OWN_ZNODE: &str = "znodefs";
 
 /// The file with a directory's data.
 pub(crate) const DATA: &str = "@data";
@@ -54,6 +61,13 @@ pub(crate) enum NameError {
     /// An invalid suffix such as `@ttl=x` or `@eph,eph`.
     #[error("{0}")]
     Suffix(SuffixError),
+}
+
+/// The errno for a name that must exist.
+impl From<NameError> for Errno {
+    fn from(error: NameError) -> Errno {
+        if error == NameError::TooLong { Errno::ENAMETOOLONG } else { Errno::ENOENT }
+    }
 }
 
 /// The meaning of the text after the last `@`.

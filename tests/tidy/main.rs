@@ -1,6 +1,7 @@
 //! Conventions that no compiler checks: state machines without I/O, the length of files, and
 //! references in the documentation. Reads only the sources.
 
+mod layers;
 mod restarts;
 
 use std::path::{Path, PathBuf};
@@ -23,15 +24,15 @@ const PURE: &[&str] = &[
     "server/core",
     "server/src/replica",
     "server/src/replica.rs",
-    "mount/src/locks/path.rs",
+    "mount/src/cache",
+    "mount/src/files/changes.rs",
+    "mount/src/files/open_file.rs",
+    "mount/src/files/policy.rs",
     "mount/src/locks/table.rs",
     "mount/src/metadata/permission.rs",
     "mount/src/naming",
     "mount/src/naming.rs",
-    "mount/src/open_file.rs",
-    "mount/src/open_file/changes.rs",
-    "mount/src/view",
-    "mount/src/view.rs",
+    "mount/src/tree/znode.rs",
 ];
 
 /// Names that give access to clocks, randomness or I/O.

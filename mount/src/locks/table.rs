@@ -13,7 +13,6 @@ use znodefs::recipe::{LockMode, LockTicket};
 /// An owner's lock on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LockKey {
-    /// The inode of the file.
     pub inode: u64,
     /// The kernel's number of the owner.
     pub owner: u64,
@@ -38,7 +37,6 @@ pub(crate) enum LockPlan {
 /// The action that an unlock requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Unlocked {
-    /// Nothing.
     Nothing,
     /// Delete the contender.
     Release(LockTicket),
@@ -105,7 +103,6 @@ impl LockTable {
         }
     }
 
-    /// Unlocks a range.
     pub(crate) fn unlock(&mut self, key: LockKey, range: Range) -> Unlocked {
         let Some(owner) = self.owners.get_mut(&key) else { return Unlocked::Nothing };
         owner.ranges.set(range, None);

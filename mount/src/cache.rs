@@ -1,0 +1,162 @@
+//! What the kernel and the mount know about the tree, and how long that is valid: inodes, values,
+//! listings, and the changes that programs have not been notified of. [`view`] is the state
+//! machine, and most other modules are its tables. [`Cache`] shares it and executes its effects.
+
+pub(crate) mod announced;
+mod directory_times;
+pub(crate) mod echo;
+mod expiring;
+pub(crate) mod inode_table;
+pub(crate) mod journal;
+pub(crate) mod listing;
+pub(crate) mod prefetch;
+pub(crate) mod recent;
+pub(crate) mod remote_changes;
+mod value_cache;
+pub(crate) mod view;
+
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use fuser::Errno;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use znodefs::Stat;
+
+use crate::failure::{Result, require};
+use crate::kernel::{Forget, Kernel, Timer};
+pub(crate) use inode_table::{Inode, Presence, ROOT};
+pub(crate) use journal::Moment;
+pub(crate) use view::KernelView;
+use view::{ViewEffect, ViewOptions};
+
+pub(crate) struct Cache {
+    view: Mutex<KernelView>,
+    clock: Arc<dyn Timer>,
+    kernel: OnceLock<Arc<dyn Kernel>>,
+    task_ready: Notify,
+}
+
+/// The locked view. Dropping it unlocks the view and then executes the effects.
+pub(crate) struct LockedView<'a>(&'a Cache, Option<MutexGuard<'a, KernelView>>);
+
+impl Deref for LockedView<'_> {
+    type Target = KernelView;
+
+    fn deref(&self) -> &KernelView {
+        self.1.as_ref().expect("locked until the drop")
+    }
+}
+
+impl DerefMut for LockedView<'_> {
+    fn deref_mut(&mut self) -> &mut KernelView {
+        self.1.as_mut().expect("locked until the drop")
+    }
+}
+
+impl Drop for LockedView<'_> {
+    fn drop(&mut self) {
+        for effect in self.1.take().map(|mut view| view.take_effects()).unwrap_or_default() {
+            match effect {
+                ViewEffect::Wake => self.0.wake_replayer(),
+                ViewEffect::Forget(what) => drop(self.0.forget(what)),
+            }
+        }
+    }
+}
+
+impl Cache {
+    pub(crate) fn new(options: ViewOptions, clock: Arc<dyn Timer>) -> Cache {
+        let view = Mutex::new(KernelView::new(options));
+        Cache { view, clock, kernel: OnceLock::new(), task_ready: Notify::new() }
+    }
+
+    /// Locks the view at the current time. Never hold it across an await.
+    pub(crate) fn lock(&self) -> LockedView<'_> {
+        let mut view = self.view.lock();
+        view.set_time(self.clock.now());
+        LockedView(self, Some(view))
+    }
+
+    /// Starts reporting remote changes to a kernel. Only the first one counts.
+    pub(crate) fn attach(&self, kernel: Arc<dyn Kernel>) {
+        let _ = self.kernel.set(kernel);
+        self.lock().start_announcing();
+    }
+
+    pub(crate) fn kernel(&self) -> Option<&Arc<dyn Kernel>> {
+        self.kernel.get()
+    }
+
+    /// Lets the kernel cache replies. It must be ready for notifications.
+    pub(crate) fn start_caching(&self) {
+        let Some(kernel) = self.kernel() else { return };
+        let has_epochs = kernel.forget(Forget::Names).inspect_err(|error| {
+            tracing::info!(%error, "not caching absent names: requires Linux 6.16");
+        });
+        self.lock().start_caching(has_epochs.is_ok());
+    }
+
+    /// Makes the kernel drop cached data. Returns false if it cannot, or has forgotten the inode.
+    pub(crate) fn forget(&self, what: Forget) -> bool {
+        self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
+    }
+
+    /// Invalidates all names if the kernel may still use an outdated one. Call this before passing
+    /// a server's reply to the kernel.
+    pub(crate) fn before_answer(&self) {
+        let noted = self.view.lock().must_forget_names();
+        if let Some(noted) = noted.filter(|_| self.forget(Forget::Names)) {
+            self.lock().names_covered(noted);
+        }
+    }
+
+    /// Returns the moment before a request, which determines the validity of its answer.
+    pub(crate) fn moment(&self) -> Moment {
+        self.view.lock().moment()
+    }
+
+    pub(crate) fn inode(&self, number: u64) -> Result<Inode> {
+        Ok(self.view.lock().inodes.get(number).cloned().ok_or(Errno::ESTALE)?)
+    }
+
+    /// Returns an inode whose znode exists. After `ESTALE` the kernel looks up the name again.
+    pub(crate) fn live_inode(&self, number: u64) -> Result<Inode> {
+        let inode = self.inode(number)?;
+        require(inode.is_live(), Errno::ESTALE).map(|()| inode)
+    }
+
+    pub(crate) fn directory(&self, number: u64) -> Result<Inode> {
+        let inode = self.inode(number)?;
+        require(inode.view.is_directory(), Errno::ENOTDIR)?;
+        require(inode.is_live(), Errno::ENOENT).map(|()| inode)
+    }
+
+    /// Returns the inode that the kernel holds under a name.
+    pub(crate) fn find(&self, parent: u64, name: &str) -> Option<Inode> {
+        self.view.lock().inodes.find(parent, name).cloned()
+    }
+
+    /// Returns a stat whose `mtime` includes the last change of a directory's entries.
+    pub(crate) fn dated(&self, path: &str, stat: Stat, is_directory: bool) -> Stat {
+        if is_directory { self.lock().date(path, stat, self.since_epoch()) } else { stat }
+    }
+
+    pub(crate) fn wall(&self) -> SystemTime {
+        self.clock.wall()
+    }
+
+    pub(crate) fn since_epoch(&self) -> Duration {
+        self.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    }
+
+    pub(crate) fn wake_replayer(&self) {
+        self.task_ready.notify_one();
+    }
+
+    /// Waits until [`KernelView::next_task`] may have a task.
+    pub(crate) async fn task_ready(&self) {
+        self.task_ready.notified().await;
+    }
+}

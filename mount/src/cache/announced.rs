@@ -1,0 +1,486 @@
+//! The state known to programs: for every directory that the kernel holds, its znodes with the
+//! transactions that created and last set them. A later comparison with the servers finds changes
+//! that were not reported, and a deleted znode is reported with its former type. A state machine
+//! without I/O and with bounded memory.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+
+use znodefs::{Stat, Zxid, path};
+
+use crate::tree::InodeView;
+
+/// The maximum number of znodes to remember in all directories.
+pub(crate) const NAMES_MAX: usize = 1 << 18;
+
+/// The reported type of a znode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum AnnouncedKind {
+    #[default]
+    Unknown,
+    File,
+    Directory,
+}
+
+impl AnnouncedKind {
+    /// Returns the type of a view.
+    pub(crate) fn of(is_directory: bool) -> AnnouncedKind {
+        if is_directory { AnnouncedKind::Directory } else { AnnouncedKind::File }
+    }
+
+    /// Returns the view of this type. An unknown type counts as a file.
+    pub(crate) fn view(self) -> InodeView {
+        if self == AnnouncedKind::Directory { InodeView::Directory } else { InodeView::File }
+    }
+}
+
+/// A znode as programs know it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Child {
+    /// The transaction that created it, or 0.
+    pub czxid: Zxid,
+    /// The transaction that last set its data, or 0.
+    pub mzxid: Zxid,
+    pub kind: AnnouncedKind,
+}
+
+impl Child {
+    /// Creates the entry of a znode with this stat.
+    pub(crate) fn new(stat: &Stat, kind: AnnouncedKind) -> Child {
+        Child { czxid: stat.czxid, mzxid: stat.mzxid, kind }
+    }
+
+    /// Returns whether the znode was replaced. Unknown transactions count as reported up to
+    /// `reported_up_to`.
+    pub(crate) fn was_replaced(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+        match self.czxid {
+            Zxid::ZERO => now.czxid > reported_up_to,
+            known => known != now.czxid,
+        }
+    }
+
+    /// Returns whether the data was set since.
+    pub(crate) fn was_set(&self, now: &Stat, reported_up_to: Zxid) -> bool {
+        match self.mzxid {
+            Zxid::ZERO => now.mzxid > reported_up_to,
+            known => known != now.mzxid,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct AnnouncedDirectory {
+    children: BTreeMap<Box<str>, Child>,
+    /// Whether all children are known.
+    is_complete: bool,
+    /// Whether the directory was deleted since. Another one at its path has other children.
+    is_outdated: bool,
+    /// The number of failed attempts to list the children.
+    attempts: u32,
+}
+
+/// The maximum number of attempts to list a directory that keeps changing.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// The state reported to local programs.
+#[derive(Debug)]
+pub(crate) struct Announced {
+    directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
+    names: usize,
+    names_max: usize,
+    /// Directories to be listed.
+    unsurveyed: VecDeque<Arc<str>>,
+    /// After missed changes: the transaction up to which all changes were reported.
+    reported_up_to: Option<Zxid>,
+    /// The number of times that changes were missed.
+    misses: u64,
+    /// Znodes with differences found by a comparison that are still to be reported, even if a
+    /// program or a listing sees them first. Each with the transaction up to which everything was
+    /// reported.
+    due: HashMap<Box<str>, Zxid>,
+}
+
+/// Missed changes as of some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Missed {
+    /// Everything up to this transaction was reported.
+    pub reported_up_to: Zxid,
+    misses: u64,
+}
+
+impl Default for Announced {
+    fn default() -> Announced {
+        Announced::new(NAMES_MAX)
+    }
+}
+
+impl Announced {
+    /// Creates an empty state that remembers at most `names_max` znodes.
+    pub(crate) fn new(names_max: usize) -> Announced {
+        Announced {
+            directories: BTreeMap::new(),
+            names: 0,
+            names_max,
+            unsurveyed: VecDeque::new(),
+            reported_up_to: None,
+            misses: 0,
+            due: HashMap::new(),
+        }
+    }
+
+    /// Records that the kernel holds a directory. Returns whether that is new.
+    pub(crate) fn hold(&mut self, directory: &Arc<str>) -> bool {
+        if self.directories.contains_key(directory) {
+            return false;
+        }
+        self.directories.insert(directory.clone(), AnnouncedDirectory::default());
+        self.unsurveyed.push_back(directory.clone());
+        true
+    }
+
+    /// Records that the kernel is about to hold an empty directory.
+    pub(crate) fn hold_empty(&mut self, directory: &str) {
+        let is_complete = self.reported_up_to.is_none();
+        let known = self.directories.entry(directory.into());
+        known
+            .or_insert_with(|| AnnouncedDirectory { is_complete, ..AnnouncedDirectory::default() });
+    }
+
+    /// Records that the kernel no longer holds a directory, or that it was deleted.
+    pub(crate) fn release(&mut self, directory: &str) {
+        if let Some(released) = self.directories.remove(directory) {
+            self.names -= released.children.len();
+        }
+    }
+
+    /// Returns the next directory to list. Pass the result to [`Announced::surveyed`].
+    pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
+        while let Some(directory) = self.unsurveyed.pop_front() {
+            if self.directories.get(&directory).is_some_and(|known| !known.is_complete) {
+                return Some(directory);
+            }
+        }
+        None
+    }
+
+    /// Records that a directory could not be listed. It is tried again a few times.
+    pub(crate) fn survey_failed(&mut self, directory: &Arc<str>) {
+        let Some(known) = self.directories.get_mut(directory) else { return };
+        known.attempts += 1;
+        if known.attempts < ATTEMPTS_MAX {
+            self.unsurveyed.push_back(directory.clone());
+        }
+    }
+
+    /// Records all children of a directory if there is space. Those already known keep their
+    /// reported state.
+    pub(crate) fn surveyed(&mut self, directory: &str, mut children: Vec<(String, Child)>) {
+        let Some(known) = self.directories.get_mut(directory) else { return };
+        if known.is_complete || self.reported_up_to.is_some() {
+            return;
+        }
+        let due = &self.due;
+        children.retain(|(name, _)| {
+            !known.children.contains_key(name.as_str())
+                && (due.is_empty() || !due.contains_key(path::join(directory, name).as_str()))
+        });
+        let new = children.len();
+        if self.names + new > self.names_max {
+            return;
+        }
+        for (name, child) in children {
+            known.children.insert(name.into(), child);
+        }
+        known.is_complete = true;
+        self.names += new;
+    }
+
+    /// Records that a program has seen a znode. If all children of its directory are known, a new
+    /// znode is still to be reported.
+    pub(crate) fn observe(&mut self, znode: &str, child: Child) {
+        let is_announced = self.reported_up_to.is_none_or(|reported| child.czxid <= reported)
+            && !self.due.contains_key(znode);
+        let Some((directory, name)) = self.place(znode) else { return };
+        match directory.children.get_mut(name) {
+            Some(known) if known.kind == AnnouncedKind::Unknown && known.czxid == child.czxid => {
+                known.kind = child.kind;
+            }
+            Some(_) => {}
+            None if directory.is_complete || !is_announced => {}
+            None => self.note(znode, child),
+        }
+    }
+
+    /// Records a difference found by a comparison, which is still to be reported.
+    pub(crate) fn found(&mut self, znode: &str, reported_up_to: Zxid) {
+        self.due.entry(znode.into()).or_insert(reported_up_to);
+    }
+
+    /// Returns the transaction up to which changes of a znode were reported, if some may have been
+    /// missed.
+    pub(crate) fn missed_of(&self, znode: &str) -> Option<Zxid> {
+        self.due.get(znode).copied().or(self.reported_up_to)
+    }
+
+    /// Records that a znode was reported in this state.
+    pub(crate) fn note(&mut self, znode: &str, child: Child) {
+        self.due.remove(znode);
+        let has_room = self.names < self.names_max;
+        let Some((directory, name)) = self.place(znode) else { return };
+        if let Some(known) = directory.children.get_mut(name) {
+            let kind = if child.kind == AnnouncedKind::Unknown { known.kind } else { child.kind };
+            *known = Child { kind, ..child };
+        } else if has_room {
+            directory.children.insert(name.into(), child);
+            self.names += 1;
+        } else {
+            directory.is_complete = false;
+        }
+    }
+
+    /// Records that a change of a znode's data was reported.
+    pub(crate) fn note_set(&mut self, znode: &str, mzxid: Zxid) {
+        if let Some((directory, name)) = self.place(znode)
+            && let Some(child) = directory.children.get_mut(name)
+        {
+            child.mzxid = mzxid;
+        }
+    }
+
+    /// Records that the deletion of a znode was reported, but not yet its successor.
+    pub(crate) fn note_replaced(&mut self, znode: &str) {
+        self.due.remove(znode);
+        if let Some((directory, name)) = self.place(znode)
+            && directory.children.remove(name).is_some()
+        {
+            self.names -= 1;
+        }
+    }
+
+    /// Records that the deletion of a znode was reported.
+    pub(crate) fn note_deleted(&mut self, znode: &str) {
+        self.note_replaced(znode);
+        self.release(znode);
+    }
+
+    /// Records that a znode has a child.
+    pub(crate) fn note_parent(&mut self, znode: &str) {
+        if let Some((directory, name)) = self.place(znode)
+            && let Some(child) = directory.children.get_mut(name)
+        {
+            child.kind = AnnouncedKind::Directory;
+        }
+    }
+
+    fn place<'a>(&mut self, znode: &'a str) -> Option<(&mut AnnouncedDirectory, &'a str)> {
+        let directory = self.directories.get_mut(path::parent(znode)?)?;
+        Some((directory, path::name(znode)))
+    }
+
+    /// Returns the reported state of a znode.
+    pub(crate) fn child(&self, znode: &str) -> Option<Child> {
+        let directory = self.directories.get(path::parent(znode)?)?;
+        directory.children.get(path::name(znode)).copied()
+    }
+
+    /// Records that an event has reported a deletion of which programs were not notified yet.
+    pub(crate) fn outdate(&mut self, znode: &str) {
+        if let Some(directory) = self.directories.get_mut(znode) {
+            directory.is_outdated = true;
+        }
+    }
+
+    /// Returns whether all children of a znode's directory are known and it is not among them.
+    pub(crate) fn is_absent(&self, znode: &str) -> bool {
+        let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
+        self.reported_up_to.is_none()
+            && !self.due.contains_key(znode)
+            && directory.is_some_and(|known| {
+                known.is_complete
+                    && !known.is_outdated
+                    && !known.children.contains_key(path::name(znode))
+            })
+    }
+
+    /// Returns the directories that the kernel holds.
+    pub(crate) fn directories(&self) -> Vec<Arc<str>> {
+        self.directories.keys().cloned().collect()
+    }
+
+    /// Returns the reported names in a directory, and whether they are complete.
+    pub(crate) fn names(&self, directory: &str) -> Option<(Vec<Box<str>>, bool)> {
+        let known = self.directories.get(directory)?;
+        Some((known.children.keys().cloned().collect(), known.is_complete))
+    }
+
+    /// Records that changes after this transaction are not reported.
+    pub(crate) fn miss(&mut self, reported_up_to: Zxid) {
+        self.reported_up_to =
+            Some(self.reported_up_to.map_or(reported_up_to, |known| known.min(reported_up_to)));
+        self.misses += 1;
+    }
+
+    /// Returns the missed changes, if any.
+    pub(crate) fn missed(&self) -> Option<Missed> {
+        let reported_up_to = self.reported_up_to?;
+        Some(Missed { reported_up_to, misses: self.misses })
+    }
+
+    /// Records that all changes missed up to a time were found. Returns false if more were missed
+    /// meanwhile and the search must be repeated.
+    pub(crate) fn caught_up(&mut self, missed: Missed) -> bool {
+        if self.misses != missed.misses {
+            return false;
+        }
+        self.reported_up_to = None;
+        let incomplete = self.directories.iter().filter(|(_, known)| !known.is_complete);
+        self.unsurveyed.extend(incomplete.map(|(directory, _)| directory.clone()));
+        true
+    }
+
+    /// Returns the number of znodes remembered.
+    pub(crate) fn len(&self) -> usize {
+        self.names
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn child(zxid: i64, kind: AnnouncedKind) -> Child {
+        Child { czxid: Zxid(zxid), mzxid: Zxid(zxid), kind }
+    }
+
+    fn holding(directory: &str) -> Announced {
+        let mut announced = Announced::default();
+        assert!(announced.hold(&directory.into()) && !announced.hold(&directory.into()));
+        announced
+    }
+
+    #[test]
+    fn a_znode_first_seen_by_a_program_counts_as_reported() {
+        let mut announced = holding("/d");
+        announced.observe("/d/a", child(5, AnnouncedKind::File));
+        announced.observe("/d/a", child(9, AnnouncedKind::Directory));
+        assert_eq!(
+            announced.child("/d/a"),
+            Some(child(5, AnnouncedKind::File)),
+            "the rest comes by replay"
+        );
+        announced.observe("/elsewhere/a", child(5, AnnouncedKind::File));
+        assert_eq!(announced.len(), 1);
+    }
+
+    #[test]
+    fn new_children_of_a_known_directory_are_still_to_be_reported() {
+        let mut announced = holding("/d");
+        assert_eq!(announced.next_unsurveyed().as_deref(), Some("/d"));
+        announced.surveyed("/d", vec![("a".into(), child(5, AnnouncedKind::File))]);
+        announced.observe("/d/b", child(6, AnnouncedKind::File));
+        assert_eq!(announced.child("/d/b"), None);
+        announced.note("/d/b", child(6, AnnouncedKind::File));
+        announced.note_deleted("/d/a");
+        let (names, is_complete) = announced.names("/d").unwrap();
+        assert!(is_complete && names == [Box::from("b")]);
+        announced.release("/d");
+        assert_eq!(announced.len(), 0);
+    }
+
+    #[test]
+    fn missed_changes_do_not_count_as_reported() {
+        let mut announced = holding("/d");
+        announced.miss(Zxid(10));
+        announced.miss(Zxid(12));
+        announced.observe("/d/old", child(9, AnnouncedKind::File));
+        announced.observe("/d/new", child(11, AnnouncedKind::File));
+        announced.surveyed("/d", vec![("other".into(), child(12, AnnouncedKind::File))]);
+        let names = announced.names("/d").unwrap();
+        assert_eq!(names, (vec!["old".into()], false));
+        let missed = announced.missed().unwrap();
+        assert_eq!(missed.reported_up_to, Zxid(10));
+        announced.miss(Zxid(13));
+        assert!(!announced.caught_up(missed), "more was missed");
+        let missed = announced.missed().unwrap();
+        assert_eq!(missed.reported_up_to, Zxid(10));
+        assert!(announced.caught_up(missed));
+        assert_eq!(announced.missed(), None);
+        assert_eq!(announced.next_unsurveyed().as_deref(), Some("/d"));
+    }
+
+    #[test]
+    fn differences_found_by_a_comparison_are_unknown_until_reported() {
+        let mut announced = holding("/d");
+        announced.miss(Zxid(10));
+        announced.found("/d/a", Zxid(10));
+        announced.found("/d/b", Zxid(10));
+        assert!(announced.caught_up(announced.missed().unwrap()));
+        announced.observe("/d/a", child(11, AnnouncedKind::File));
+        let listed = ["a", "b", "c"].map(|name| (name.into(), child(11, AnnouncedKind::File)));
+        announced.surveyed("/d", listed.to_vec());
+        let (names, is_complete) = announced.names("/d").unwrap();
+        assert!(is_complete && names == [Box::from("c")], "{names:?}");
+        assert_eq!(announced.missed_of("/d/a"), Some(Zxid(10)));
+        announced.note("/d/a", child(11, AnnouncedKind::File));
+        announced.note_deleted("/d/b");
+        assert_eq!(announced.missed_of("/d/a"), None);
+        assert_eq!(announced.names("/d").unwrap().0.len(), 2);
+        assert!(announced.due.is_empty() && announced.len() == 2);
+    }
+
+    #[test]
+    fn changes_are_recognized_by_their_transactions() {
+        let stat =
+            |czxid, mzxid| Stat { czxid: Zxid(czxid), mzxid: Zxid(mzxid), ..Stat::default() };
+        let known = Child { czxid: Zxid(5), mzxid: Zxid(7), kind: AnnouncedKind::File };
+        assert!(!known.was_replaced(&stat(5, 7), Zxid(1)) && !known.was_set(&stat(5, 7), Zxid(1)));
+        assert!(known.was_replaced(&stat(9, 9), Zxid(20)));
+        assert!(known.was_set(&stat(5, 8), Zxid(20)));
+        let unknown = Child::default();
+        assert!(!unknown.was_replaced(&stat(5, 7), Zxid(7)));
+        assert!(unknown.was_replaced(&stat(8, 8), Zxid(7)));
+        assert!(!unknown.was_set(&stat(5, 7), Zxid(7)) && unknown.was_set(&stat(5, 8), Zxid(7)));
+    }
+
+    #[test]
+    fn a_known_file_type_is_kept_until_a_child_appears() {
+        let mut announced = holding("/d");
+        announced.note("/d/a", child(5, AnnouncedKind::File));
+        announced.note("/d/a", child(6, AnnouncedKind::Unknown));
+        assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File);
+        announced.note_parent("/d/a");
+        announced.note_set("/d/a", Zxid(8));
+        let expected = Child { czxid: Zxid(6), mzxid: Zxid(8), kind: AnnouncedKind::Directory };
+        assert_eq!(announced.child("/d/a"), Some(expected));
+    }
+
+    #[test]
+    fn memory_is_bounded() {
+        let mut announced = Announced::new(3);
+        announced.hold(&"/d".into());
+        announced.hold(&"/e".into());
+        let many = |count: usize| (0..count).map(|n| (n.to_string(), Child::default())).collect();
+        announced.surveyed("/d", many(4));
+        assert_eq!(announced.names("/d").unwrap(), (vec![], false));
+        announced.surveyed("/d", many(3));
+        assert!(announced.names("/d").unwrap().1);
+        announced.note("/d/3", Child::default());
+        assert!(!announced.names("/d").unwrap().1, "one of them is not remembered");
+        announced.note("/e/1", Child::default());
+        assert_eq!(announced.len(), 3);
+        announced.release("/d");
+        announced.note("/e/1", Child::default());
+        assert_eq!(announced.len(), 1);
+    }
+
+    #[test]
+    fn a_directory_that_keeps_changing_is_surveyed_a_few_times() {
+        let mut announced = holding("/d");
+        let mut count = 0;
+        while let Some(directory) = announced.next_unsurveyed() {
+            announced.survey_failed(&directory);
+            count += 1;
+        }
+        assert_eq!(count, ATTEMPTS_MAX);
+    }
+}

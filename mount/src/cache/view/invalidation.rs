@@ -1,0 +1,198 @@
+//! Invalidates what the kernel and this process have cached when a change is reported: attributes
+//! and listings at once, names as soon as no request blocks their directory.
+
+use znodefs::{Zxid, path};
+
+use super::{KernelView, ViewEffect};
+use crate::cache::echo::{ZnodeChange, ZnodeChangeKind};
+use crate::cache::inode_table::{Inode, InodeTable, ROOT};
+use crate::kernel::Forget;
+use crate::naming;
+use crate::tree::Content;
+
+impl KernelView {
+    /// Invalidates the value and attributes of a changed znode, and replies to earlier requests
+    /// about it.
+    pub(super) fn invalidate(&mut self, change: &ZnodeChange) {
+        self.journal.note(&change.path);
+        self.values.outdate(&*change.path);
+        if change.kind == ZnodeChangeKind::Deleted {
+            self.announced.outdate(&change.path);
+            self.save_last_read(&change.path);
+        }
+        let parent = path::parent(&change.path).filter(|_| change.is_of_names());
+        if let Some(parent) = parent {
+            self.directory_times.note(parent, self.now);
+        }
+        let paths = [Some(change.path.as_str()), parent];
+        for path in paths.into_iter().flatten() {
+            self.inodes.note_change(path, change.after);
+        }
+        let touched = paths.into_iter().flatten().flat_map(|path| self.inodes.at_path(path));
+        self.effects
+            .extend(touched.map(|inode| ViewEffect::Forget(Forget::Attributes(inode.number))));
+    }
+
+    /// Keeps the last value of a deleted znode for files that the kernel still holds.
+    fn save_last_read(&mut self, znode: &str) {
+        let Some(value) = self.values.remove(znode) else { return };
+        let held = self
+            .inodes
+            .at_path(znode)
+            .filter(|inode| !inode.view.is_directory() && inode.czxid() == value.stat.czxid);
+        for inode in held {
+            let data = Some(value.data.clone().unwrap_or_default());
+            self.removed.insert(inode.number.into(), Content { data, stat: value.stat }, self.now);
+        }
+    }
+
+    /// Invalidates the listings and names that a change affects.
+    pub(super) fn invalidate_names(&mut self, change: &ZnodeChange) {
+        if !self.is_caching {
+            return;
+        }
+        let mut names = Vec::new();
+        let changed_directories = match path::parent(&change.path) {
+            Some(parent) if change.is_of_names() => parent,
+            _ => change.path.as_str(),
+        };
+        for directory in directories(&self.inodes, changed_directories) {
+            self.effects.push(ViewEffect::Forget(Forget::Listing(directory.number)));
+            if !change.is_of_names() {
+                names.push((directory.number, naming::DATA.to_string()));
+            } else if let Some(shown) =
+                naming::file_name(path::name(&change.path), directory.number == ROOT)
+            {
+                names.push((directory.number, format!("{shown}@dir")));
+                names.push((directory.number, shown));
+            }
+        }
+        find_disproved_files(&self.inodes, change, &mut names);
+        self.expire(names);
+    }
+
+    /// Invalidates other names of a znode after a local change.
+    pub(super) fn invalidate_other_names(&mut self, change: &ZnodeChange) {
+        if !self.is_caching {
+            return;
+        }
+        let mut names = Vec::new();
+        find_disproved_files(&self.inodes, change, &mut names);
+        let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
+        let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
+        let found: Vec<_> = match change.kind {
+            ZnodeChangeKind::Changed => {
+                directories(&self.inodes, &change.path).map(of_directories).collect()
+            }
+            ZnodeChangeKind::Deleted => self.inodes.at_path(&change.path).map(of_itself).collect(),
+            ZnodeChangeKind::Created => Vec::new(),
+        };
+        if found.len() > 1 {
+            names.extend(found);
+        }
+        self.expire(names);
+    }
+
+    /// Records that a znode was created here under another name than requested, so that programs
+    /// that watch the directory are notified.
+    pub(crate) fn note_other_name(
+        &mut self,
+        (parent, shown): (u64, &str),
+        znode: &str,
+        answered: Zxid,
+    ) {
+        if self.is_announcing && self.changes.note_announcement(znode, answered) {
+            self.effects.push(ViewEffect::Wake);
+        }
+        if self.is_caching {
+            self.effects.push(ViewEffect::Forget(Forget::Listing(parent)));
+            self.expire(vec![(parent, shown.to_string())]);
+        }
+    }
+
+    /// Records that a file was changed here under another name than its own.
+    pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid) {
+        let after = Zxid(zxid.0 - 1);
+        if self.is_announcing
+            && self.changes.note(znode, ZnodeChangeKind::Changed, Some(zxid), after)
+        {
+            self.effects.push(ViewEffect::Wake);
+        }
+    }
+
+    /// Makes the kernel look up these names in these directories again.
+    pub(crate) fn expire(&mut self, names: Vec<(u64, String)>) {
+        if !names.is_empty() {
+            self.effects.push(ViewEffect::Wake);
+        }
+        for (directory, name) in names {
+            self.expiring.add(directory, name);
+        }
+    }
+
+    /// Invalidates the attributes of a znode after a change that no event reports, and replies to
+    /// earlier requests.
+    pub(crate) fn forget_attributes(&mut self, znode: &str) {
+        self.journal.note(znode);
+        let inodes = self.inodes.at_path(znode);
+        self.effects
+            .extend(inodes.map(|inode| ViewEffect::Forget(Forget::Attributes(inode.number))));
+    }
+
+    /// Invalidates everything cached, since no server reports changes any more. Takes effect at
+    /// once, because the first replies of the next server may be newer.
+    pub(super) fn invalidate_all(&mut self) {
+        self.journal.interrupt();
+        self.values.outdate_all();
+        if self.is_caching {
+            self.effects.push(ViewEffect::Forget(Forget::Names));
+        }
+        self.effects.extend(self.inodes.iter().map(|inode| match inode.view.is_directory() {
+            true => ViewEffect::Forget(Forget::Listing(inode.number)),
+            false => ViewEffect::Forget(Forget::Attributes(inode.number)),
+        }));
+    }
+
+    /// Returns the names of a directory that the kernel must look up again; `None` if there are no
+    /// more.
+    pub(crate) fn names_to_expire(&mut self, directory: u64) -> Option<Vec<String>> {
+        self.expiring.take(directory)
+    }
+
+    /// Records that the kernel has expired this many names.
+    pub(crate) fn names_expired(&mut self, count: usize) {
+        self.expiring.expired(count);
+    }
+
+    /// Returns all names, with their directories, if the kernel has no epochs and must expire them
+    /// one by one.
+    pub(crate) fn names_to_drop(&self) -> Vec<(u64, String)> {
+        if self.has_epochs {
+            return Vec::new();
+        }
+        self.inodes.iter().map(|inode| (inode.parent, inode.name.to_string())).collect()
+    }
+
+    /// Returns whether all names must be invalidated before the next reply to the kernel, since
+    /// some are already invalid. Call [`KernelView::names_covered`] afterwards.
+    pub(crate) fn must_forget_names(&self) -> Option<u64> {
+        self.expiring.uncovered().filter(|_| self.has_epochs)
+    }
+
+    /// Records that the kernel looks up again all names that were invalid by then.
+    pub(crate) fn names_covered(&mut self, noted: u64) {
+        self.expiring.cover(noted);
+    }
+}
+
+/// Finds files that have become directories because of a child.
+fn find_disproved_files(inodes: &InodeTable, change: &ZnodeChange, names: &mut Vec<(u64, String)>) {
+    let parent = path::parent(&change.path).filter(|_| change.kind == ZnodeChangeKind::Created);
+    let files = parent.into_iter().flat_map(|parent| inodes.at_path(parent));
+    let files = files.filter(|inode| inode.view.is_leaf());
+    names.extend(files.map(|file| (file.parent, file.name.to_string())));
+}
+
+fn directories<'a>(inodes: &'a InodeTable, znode: &str) -> impl Iterator<Item = &'a Inode> {
+    inodes.at_path(znode).filter(|inode| inode.view.is_directory())
+}

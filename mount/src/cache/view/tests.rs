@@ -1,0 +1,87 @@
+//! The state machine as a whole: what the kernel may cache, and what it must forget.
+
+use std::ffi::OsStr;
+
+use znodefs::Acl;
+use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+
+use super::*;
+use crate::cache::ROOT;
+use crate::tree::Content;
+
+fn znode(czxid: i64, is_null: bool) -> Znode {
+    let zxid = Zxid(czxid);
+    let stat = Stat { czxid: zxid, mzxid: zxid, data_length: 1, ..Stat::default() };
+    Znode { stat, acl: Acl::open().into(), null_data: Some(is_null) }
+}
+
+/// A view in which programs know the directory `/d` with the file `f`. Returns their inodes.
+fn view() -> (KernelView, u64, u64) {
+    let options = ViewOptions { value_bytes_max: 1 << 20, ..ViewOptions::default() };
+    let mut view = KernelView::new(options);
+    view.start_announcing();
+    view.start_caching(true);
+    let directory = view.add_lookup((ROOT, "d"), InodeView::Directory, "/d", znode(1, true)).number;
+    let file = view.add_lookup((directory, "f"), InodeView::File, "/d/f", znode(2, false)).number;
+    (view, directory, file)
+}
+
+fn report(view: &mut KernelView, event_type: EventType, path: &str, zxid: i64) -> Vec<ViewEffect> {
+    let (zxid, state) = (Some(Zxid(zxid)), KeeperState::SYNC_CONNECTED);
+    let event = WatchedEvent { zxid, event_type, state, path: path.into() };
+    view.step(ViewInput::Reported { event: &event, answered: Zxid::ZERO });
+    view.take_effects()
+}
+
+#[test]
+fn an_answer_from_before_a_change_is_not_cached_after_it() {
+    let (mut view, directory, file) = view();
+    let asked = view.moment();
+    assert!(view.may_keep_name(asked, directory, "f", file));
+    let effects = report(&mut view, EventType::NodeDataChanged, "/d/f", 3);
+    assert!(effects.contains(&ViewEffect::Forget(Forget::Attributes(file))), "{effects:?}");
+    assert!(!view.may_keep_attributes(asked, file));
+    assert!(view.may_keep_attributes(view.moment(), file));
+}
+
+#[test]
+fn an_absent_name_is_not_cached_before_its_deletion_is_announced() {
+    let (mut view, directory, _) = view();
+    let may_keep =
+        |view: &KernelView, name| view.may_keep_absence(view.moment(), directory, OsStr::new(name));
+    assert!(may_keep(&view, "other"));
+    assert!(!may_keep(&view, "f"), "a comparison after an outage has yet to find its deletion");
+    view.note_announced("/d/f", None);
+    assert!(may_keep(&view, "f"));
+}
+
+#[test]
+fn a_lost_connection_makes_everything_invalid() {
+    let (mut view, directory, file) = view();
+    let asked = view.moment();
+    let state = SessionState::Suspended;
+    view.step(ViewInput::Session { state, answered: Zxid(2) });
+    let effects = view.take_effects();
+    let expected = [Forget::Names, Forget::Listing(directory), Forget::Attributes(file)];
+    for forgotten in expected {
+        assert!(effects.contains(&ViewEffect::Forget(forgotten)), "{forgotten:?}: {effects:?}");
+    }
+    assert!(!view.may_keep_name(asked, directory, "f", file));
+}
+
+#[test]
+fn a_file_deleted_right_after_a_commit_keeps_the_committed_content() {
+    let (mut view, _, file) = view();
+    let inode = view.inodes.get(file).unwrap().clone();
+    let value = |zxid, data: &'static str| {
+        let stat = Stat { czxid: Zxid(2), mzxid: Zxid(zxid), ..Stat::default() };
+        Content { data: Some(data.into()), stat }
+    };
+    let asked = view.moment();
+    view.keep_value(asked, &inode, value(2, "old"));
+    report(&mut view, EventType::NodeDataChanged, "/d/f", 3);
+    report(&mut view, EventType::NodeDeleted, "/d/f", 4);
+    assert_eq!(view.removed.last(&file), Some(value(2, "old")));
+    view.keep_committed(asked, &inode, value(3, "new"));
+    assert_eq!(view.removed.last(&file), Some(value(3, "new")));
+}

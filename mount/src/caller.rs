@@ -1,0 +1,205 @@
+//! Facts about the process behind a request, of which the kernel only reports the thread. This is
+//! the only reader of `/proc`. Such a read can wait for the process, so the mount makes it through
+//! [`Caller::inspect`], never on a thread that serves requests or while it holds a lock.
+
+pub(crate) mod mounts;
+pub(crate) mod process;
+pub(crate) mod signals;
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use nix::errno::Errno;
+use nix::unistd::Pid;
+
+/// The user, group and thread behind a request of the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// The effective user ID.
+    pub uid: u32,
+    /// The effective group ID.
+    pub gid: u32,
+    /// The thread ID in our PID namespace, or 0.
+    pub thread: u32,
+}
+
+/// The capabilities(7) that override file permissions, with their numbers.
+#[derive(Clone, Copy, Debug)]
+pub enum Capability {
+    Chown = 0,
+    DacOverride = 1,
+    DacReadSearch = 2,
+    Fowner = 3,
+}
+
+impl Caller {
+    pub fn of(request: &fuser::Request) -> Caller {
+        Caller { uid: request.uid(), gid: request.gid(), thread: request.pid() }
+    }
+
+    /// Runs a function that reads `/proc` on a thread that may wait.
+    pub(crate) async fn inspect<T: Default + Send + 'static>(
+        self,
+        read: impl FnOnce(Caller) -> T + Send + 'static,
+    ) -> T {
+        if !exists(self.thread) {
+            return read(Caller { thread: 0, ..self });
+        }
+        // It fails only when the runtime ends.
+        tokio::task::spawn_blocking(move || read(self)).await.unwrap_or_default()
+    }
+
+    /// Returns whether the caller is a thread of a process.
+    pub(crate) fn belongs_to(self, process: u32) -> bool {
+        is_thread_of(process, self.thread)
+    }
+
+    /// Like [`Caller::process`]. Most calls come from a main thread or from the last process.
+    pub(crate) async fn find_process(self) -> u32 {
+        static LAST: AtomicU32 = AtomicU32::new(0);
+        let guesses = [self.thread, LAST.load(Ordering::Relaxed)];
+        if let Some(process) = guesses.into_iter().find(|guess| self.belongs_to(*guess)) {
+            return process;
+        }
+        let process = self.inspect(|caller| caller.process()).await;
+        LAST.store(process, Ordering::Relaxed);
+        process
+    }
+
+    /// Returns the PID of the calling thread, or 0 if unknown.
+    pub fn process(&self) -> u32 {
+        let status = read_proc(self.thread, "status").unwrap_or_default();
+        number_of(&status, "Tgid:", 10).unwrap_or(0) as u32
+    }
+
+    /// Returns the name of the calling program.
+    pub(crate) fn command(&self) -> String {
+        read_proc(self.thread, "comm").unwrap_or_default().trim_end().to_string()
+    }
+
+    /// Returns whether the caller belongs to a group, including supplementary ones.
+    pub fn is_in_group(&self, gid: u32) -> bool {
+        self.gid == gid
+            || read_proc(self.thread, "status")
+                .is_some_and(|status| groups(&status).any(|one| one == gid))
+    }
+
+    /// Returns whether the caller has a capability for the files of a user, who must exist in the
+    /// caller's user namespace.
+    pub fn is_capable(&self, capability: Capability, owner: u32) -> bool {
+        let read = |name| read_proc(self.thread, name).unwrap_or_default();
+        let maps_owner = |line: &str| {
+            let mut numbers = line.split_whitespace().skip(1).map(|text| text.parse::<u32>().ok());
+            Some(owner.checked_sub(numbers.next()??)? < numbers.next()??)
+        };
+        number_of(&read("status"), "CapEff:", 16)
+            .is_some_and(|set| set >> capability as u32 & 1 == 1)
+            && read("uid_map").lines().any(|line| maps_owner(line) == Some(true))
+    }
+
+    /// Returns whether the calling process has an open descriptor of this inode, as far as that can
+    /// be determined. A descriptor that is being closed does not count.
+    pub fn has_open(&self, inode: u64) -> bool {
+        let list = || std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread)).ok();
+        let Some(descriptors) = (self.thread != 0).then(list).flatten() else { return true };
+        descriptors.flatten().any(|descriptor| {
+            // Another thread may close it meanwhile.
+            let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
+            // Linux before 5.14 does not show the inode.
+            !text.is_empty() && inode_of(&text).is_none_or(|found| found == inode)
+        })
+    }
+
+    /// Returns whether a shell may have redirected output of the caller to this inode: one of the
+    /// descriptors 0 to 9 has it open only for writing.
+    pub fn is_redirected_to(&self, inode: u64) -> bool {
+        (0..10).filter_map(|number| read_proc(self.thread, &format!("fdinfo/{number}"))).any(
+            |text| {
+                let access =
+                    number_of(&text, "flags:", 8).map(|flags| flags as i32 & libc::O_ACCMODE);
+                inode_of(&text) == Some(inode) && access == Some(libc::O_WRONLY)
+            },
+        )
+    }
+}
+
+/// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
+/// cuts it after 15 bytes.
+fn read_proc(thread: u32, name: &str) -> Option<String> {
+    let bytes = (thread != 0).then(|| std::fs::read(format!("/proc/{thread}/{name}")))?.ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the rest of the line that starts with `name` in a file of `/proc`.
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| line.strip_prefix(name))
+}
+
+/// Returns whether a thread belongs to a process. This takes a fraction of the time of reading
+/// `/proc`.
+pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
+    // SAFETY: signal 0 is not sent, only its target is looked up.
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
+    // EPERM: it was found, but belongs to another user.
+    result == 0 || Errno::last() == Errno::EPERM
+}
+
+fn groups(status: &str) -> impl Iterator<Item = u32> {
+    let line = field(status, "Groups:").unwrap_or_default();
+    line.split_whitespace().filter_map(|group| group.parse().ok())
+}
+
+fn inode_of(descriptor: &str) -> Option<u64> {
+    number_of(descriptor, "ino:", 10)
+}
+
+/// Returns whether a thread exists, even if `/proc` hides it (hidepid).
+fn exists(thread: u32) -> bool {
+    thread != 0 && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
+}
+
+fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
+    u64::from_str_radix(field(text, name)?.trim(), radix).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn supplementary_groups_count() {
+        let status = "Tgid:\t7\nGroups:\t4 27 1000 \nVmPeak:\t1 kB\n";
+        assert_eq!(groups(status).collect::<Vec<_>>(), [4, 27, 1000]);
+        assert_eq!(groups("Groups:\t\n").count(), 0);
+        assert!(Caller { uid: 1, gid: 5, thread: 0 }.is_in_group(5));
+        assert!(!Caller { uid: 1, gid: 5, thread: 0 }.is_in_group(4));
+    }
+
+    #[test]
+    fn the_process_of_a_thread_is_its_thread_group() {
+        let main = std::process::id();
+        let thread = nix::unistd::gettid().as_raw() as u32;
+        assert_ne!(thread, main, "tests run on threads of their own");
+        assert!(is_thread_of(main, main) && !is_thread_of(thread, thread) && !is_thread_of(0, 0));
+        assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), main);
+        assert_eq!(Caller { uid: 0, gid: 0, thread: main }.process(), main);
+        assert_eq!(Caller { uid: 0, gid: 0, thread: 0 }.process(), 0);
+    }
+
+    #[test]
+    fn a_thread_whose_name_is_cut_inside_a_character_has_a_process() {
+        nix::sys::prctl::set_name(c"обработчик").unwrap();
+        let thread = nix::unistd::gettid().as_raw() as u32;
+        assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), std::process::id());
+    }
+
+    #[test]
+    fn an_open_file_is_found_until_it_is_closed() {
+        use std::os::unix::fs::MetadataExt;
+        let caller = Caller { uid: 0, gid: 0, thread: nix::unistd::gettid().as_raw() as u32 };
+        let file = tempfile::tempfile().unwrap();
+        let inode = file.metadata().unwrap().ino();
+        assert!(caller.has_open(inode));
+        drop(file);
+        assert!(!caller.has_open(inode));
+    }
+}

@@ -1,0 +1,235 @@
+//! Detects signals of threads that wait for an answer. The kernel sends a FUSE request for each,
+//! but `fuser` does not pass it on, so this module reads `/proc`.
+
+use std::time::Duration;
+
+use super::{Caller, exists, number_of, read_proc};
+
+/// The interval between checks of a waiting thread.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// How many checks may find a thread exiting before it is released: one second. Commits take that
+/// long only while no server answers.
+const EXIT_LOOKS_MAX: u32 = 50;
+
+/// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
+/// in another PID namespace.
+pub(crate) async fn interrupted(thread: u32) {
+    let mut was_pending_for_all = false;
+    wait_for(thread, |signals, _| match signals.pending() {
+        PendingSignal::No => {
+            was_pending_for_all = false;
+            false
+        }
+        // Another thread of the process may be about to handle it.
+        PendingSignal::ForAll => std::mem::replace(&mut was_pending_for_all, true),
+        PendingSignal::ForThread => true,
+    })
+    .await;
+}
+
+/// Waits until this thread is being killed or has ended, and only waits for the answer. Signals
+/// that a program handles do not count, since programs do not expect them to interrupt file
+/// operations. Also returns when the thread has been closing its files at exit for `EXIT_LOOKS_MAX`
+/// checks: it no longer gets signals and cannot use an error. Never returns for thread 0.
+pub(crate) async fn killed(thread: u32) {
+    let mut looks_at_exit = 0;
+    wait_for(thread, |signals, stat| {
+        looks_at_exit += u32::from(is_exiting(stat));
+        signals.is_fatal() || was_killed(stat) || looks_at_exit > EXIT_LOOKS_MAX
+    })
+    .await;
+}
+
+/// Checks a thread until `is_due` returns true for its signals and `/proc/TID/stat`. The latter is
+/// empty while the thread still has its memory, which it releases before its files.
+async fn wait_for(thread: u32, mut is_due: impl FnMut(&SignalSets, &str) -> bool) {
+    if thread == 0 {
+        return std::future::pending().await;
+    }
+    loop {
+        // Most requests end before the first check.
+        tokio::time::sleep(INTERVAL).await;
+        let ends = match (Caller { uid: 0, gid: 0, thread }).inspect(read_state).await {
+            Some((signals, stat)) => is_due(&signals, &stat),
+            // `/proc` may hide the thread (hidepid), or no descriptor is left.
+            None => !exists(thread),
+        };
+        if ends {
+            return;
+        }
+    }
+}
+
+/// Reads the arguments for [`wait_for`]. A thread keeps its ID until its request is answered.
+fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, String)> {
+    let status = read_proc(thread, "status")?;
+    // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
+    // this mount to close a file.
+    let stat =
+        if status.contains("\nVmSize:") { String::new() } else { read_proc(thread, "stat")? };
+    Some((SignalSets::read(&status)?, stat))
+}
+
+/// Returns whether a signal terminated a thread that is now closing its files, according to its
+/// exit code, the last field of `/proc/TID/stat`.
+fn was_killed(stat: &str) -> bool {
+    let exit_code = stat.split_ascii_whitespace().next_back().and_then(|code| code.parse().ok());
+    exit_code.is_some_and(|code: i32| code & 0x7f != 0)
+}
+
+/// Returns whether a thread is exiting, according to its flags, the ninth field of
+/// `/proc/TID/stat`.
+fn is_exiting(stat: &str) -> bool {
+    /// `PF_EXITING`
+    const EXITING: u32 = 4;
+    // The name, in parentheses, may contain anything.
+    let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(6));
+    flags.and_then(|flags| flags.parse::<u32>().ok()).is_some_and(|flags| flags & EXITING != 0)
+}
+
+/// Signals that by default terminate a process with a core dump.
+const CORE_SIGNALS: [i32; 10] = {
+    use libc::*;
+    [SIGQUIT, SIGILL, SIGTRAP, SIGABRT, SIGBUS, SIGFPE, SIGSEGV, SIGXCPU, SIGXFSZ, SIGSYS]
+};
+
+/// Returns the bit of a signal in the kernel's signal sets.
+fn bit(signal: i32) -> u64 {
+    1 << (signal - 1)
+}
+
+/// The signal sets of a thread.
+struct SignalSets {
+    thread_pending: u64,
+    process_pending: u64,
+    blocked: u64,
+    ignored: u64,
+    caught: u64,
+    threads: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PendingSignal {
+    No,
+    /// Pending for any thread of a multithreaded process.
+    ForAll,
+    ForThread,
+}
+
+impl SignalSets {
+    /// Parses `/proc/TID/status`.
+    fn read(status: &str) -> Option<SignalSets> {
+        let set = |name| number_of(status, name, 16);
+        Some(SignalSets {
+            thread_pending: set("SigPnd:")?,
+            process_pending: set("ShdPnd:")?,
+            blocked: set("SigBlk:")?,
+            ignored: set("SigIgn:")?,
+            caught: set("SigCgt:")?,
+            threads: number_of(status, "Threads:", 10)?,
+        })
+    }
+
+    /// Returns whether a pending signal terminates the process. For most signals the kernel makes
+    /// SIGKILL pending for all threads; signals with a core dump remain as they are.
+    fn is_fatal(&self) -> bool {
+        let dumping = CORE_SIGNALS.iter().fold(0, |set, signal| set | bit(*signal));
+        let dumping = dumping & !self.blocked & !self.ignored & !self.caught;
+        (self.thread_pending | self.process_pending) & (bit(libc::SIGKILL) | dumping) != 0
+    }
+
+    fn pending(&self) -> PendingSignal {
+        let wanted = !self.blocked & !self.ignored;
+        if self.thread_pending & wanted != 0 {
+            PendingSignal::ForThread
+        } else if self.process_pending & wanted == 0 {
+            PendingSignal::No
+        } else if self.threads == 1 {
+            PendingSignal::ForThread
+        } else {
+            PendingSignal::ForAll
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(thread: &str, process: &str, blocked: &str, ignored: &str, threads: u32) -> String {
+        format!(
+            "Name:\tflock\nThreads:\t{threads}\nSigQ:\t0/1\nSigPnd:\t{thread}\nShdPnd:\t{process}\n\
+             SigBlk:\t{blocked}\nSigIgn:\t{ignored}\nSigCgt:\t0\n"
+        )
+    }
+
+    fn pending(
+        thread: &str,
+        process: &str,
+        blocked: &str,
+        ignored: &str,
+        threads: u32,
+    ) -> PendingSignal {
+        SignalSets::read(&status(thread, process, blocked, ignored, threads)).unwrap().pending()
+    }
+
+    #[test]
+    fn blocked_and_ignored_signals_do_not_interrupt() {
+        assert_eq!(pending("0", "0", "0", "0", 1), PendingSignal::No);
+        assert_eq!(pending("0000000000000100", "0", "0", "0", 5), PendingSignal::ForThread);
+        assert_eq!(pending("0", "4000", "0", "0", 1), PendingSignal::ForThread);
+        assert_eq!(pending("0", "4000", "4000", "0", 1), PendingSignal::No);
+        assert_eq!(pending("4000", "0", "0", "4000", 1), PendingSignal::No);
+        assert_eq!(pending("0", "4100", "4000", "0", 1), PendingSignal::ForThread);
+    }
+
+    #[test]
+    fn a_process_signal_may_be_handled_by_another_thread() {
+        assert_eq!(pending("0", "4000", "0", "0", 2), PendingSignal::ForAll);
+    }
+
+    #[test]
+    fn only_signals_that_end_the_process_are_fatal() {
+        let is_fatal = |thread: &str, process: &str, caught: &str| {
+            let status = status(thread, process, "0", "0", 2);
+            let status = status.replace("SigCgt:\t0", &format!("SigCgt:\t{caught}"));
+            SignalSets::read(&status).unwrap().is_fatal()
+        };
+        assert!(is_fatal("100", "0", "0"), "SIGKILL, or what the kernel makes of SIGTERM");
+        assert!(is_fatal("0", "4", "0"), "SIGQUIT");
+        assert!(!is_fatal("0", "4", "4"), "SIGQUIT with a handler");
+        assert!(!is_fatal("0", "12000", "12000"), "SIGCHLD and SIGALRM with handlers");
+        assert!(!is_fatal("0", "0", "0"));
+    }
+
+    #[test]
+    fn a_killed_thread_is_recognized_while_it_closes_its_files() {
+        assert!(was_killed("7 (a b) D 1 2 3 9\n"));
+        assert!(!was_killed("7 (exit) D 1 2 3 0\n"));
+        assert!(!was_killed("7 (exit 3) D 1 2 3 768\n"));
+        assert!(!was_killed(""));
+    }
+
+    #[test]
+    fn exiting_threads_are_recognized() {
+        assert!(is_exiting("7 (a ) b) D 1 7 7 0 -1 4194308 90 0"));
+        assert!(!is_exiting("7 (a ) b) D 1 7 7 0 -1 4194304 90 0"));
+        assert!(!is_exiting(""));
+        assert!(!is_exiting(&std::fs::read_to_string("/proc/thread-self/stat").unwrap()));
+    }
+
+    #[test]
+    fn the_kernel_provides_the_required_fields() {
+        let own = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+        assert!(SignalSets::read(&own).is_some());
+        assert!(SignalSets::read("Name:\tx\n").is_none());
+    }
+
+    #[tokio::test]
+    async fn waiting_ends_when_the_thread_has_ended() {
+        let thread = std::thread::spawn(|| nix::unistd::gettid().as_raw() as u32).join().unwrap();
+        interrupted(thread).await;
+        killed(thread).await;
+    }
+}

@@ -1,0 +1,127 @@
+//! Why a request fails. A failure keeps its path and cause until [`Failure::report`] logs it and
+//! returns the errno for the reply.
+
+use std::fmt::Display;
+
+use fuser::Errno;
+use znodefs::ErrorCode;
+use znodefs::client::Error;
+
+pub(crate) type Result<T, E = Failure> = std::result::Result<T, E>;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    /// The errno says it all, as on any file system.
+    #[error("{}", std::io::Error::from_raw_os_error(.0.code()))]
+    Plain(Errno),
+    #[error(transparent)]
+    Server(#[from] Error),
+    /// The user needs the reason to understand the errno.
+    #[error("{reason}")]
+    Explained { errno: Errno, path: String, reason: String },
+}
+
+impl From<Errno> for Failure {
+    fn from(errno: Errno) -> Failure {
+        Failure::Plain(errno)
+    }
+}
+
+impl Failure {
+    pub(crate) fn explained(errno: Errno, path: &str, reason: impl Display) -> Failure {
+        Failure::Explained { errno, path: path.into(), reason: reason.to_string() }
+    }
+
+    /// Returns the error that a server has reported.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Failure::Server(error) = self { error.code() } else { None }
+    }
+
+    pub(crate) fn errno(&self) -> Errno {
+        match self {
+            Failure::Plain(errno) | Failure::Explained { errno, .. } => *errno,
+            Failure::Server(error) => errno_of_error(error),
+        }
+    }
+
+    /// Logs the failure of a request about the path that `subject` returns.
+    pub(crate) fn report(self, subject: impl FnOnce() -> String) -> Errno {
+        match &self {
+            Failure::Explained { path, .. } => tracing::warn!(%path, "request rejected: {self}"),
+            _ => tracing::debug!(path = %subject(), "request failed: {self}"),
+        }
+        self.errno()
+    }
+}
+
+/// Fails with an errno unless a condition holds.
+pub(crate) fn require(condition: bool, errno: Errno) -> Result<()> {
+    if condition { Ok(()) } else { Err(errno.into()) }
+}
+
+pub(crate) trait Unless<T> {
+    /// Turns an expected error of the servers into `None`.
+    fn unless(self, expected: ErrorCode) -> Result<Option<T>>;
+}
+
+impl<T, E: Into<Failure>> Unless<T> for Result<T, E> {
+    fn unless(self, expected: ErrorCode) -> Result<Option<T>> {
+        match self.map_err(Into::into) {
+            Err(failure) if failure.code() == Some(expected) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+fn errno_of_code(code: ErrorCode) -> Errno {
+    match code {
+        ErrorCode::NoNode => Errno::ENOENT,
+        ErrorCode::NodeExists => Errno::EEXIST,
+        ErrorCode::NotEmpty => Errno::ENOTEMPTY,
+        ErrorCode::NoAuth | ErrorCode::AuthFailed | ErrorCode::SessionClosedRequireSaslAuth => {
+            Errno::EACCES
+        }
+        // Ephemeral znodes cannot have children, whatever the permissions.
+        ErrorCode::NoChildrenForEphemerals => Errno::EPERM,
+        ErrorCode::BadArguments | ErrorCode::InvalidAcl => Errno::EINVAL,
+        ErrorCode::BadVersion
+        | ErrorCode::SessionExpired
+        | ErrorCode::SessionMoved
+        | ErrorCode::UnknownSession => Errno::ESTALE,
+        ErrorCode::NotReadOnly => Errno::EROFS,
+        ErrorCode::QuotaExceeded => Errno::EDQUOT,
+        ErrorCode::Unimplemented
+        | ErrorCode::EphemeralOnLocalSession
+        | ErrorCode::ReconfigDisabled => Errno::EOPNOTSUPP,
+        ErrorCode::ConnectionLoss | ErrorCode::OperationTimeout | ErrorCode::RequestTimeout => {
+            Errno::ETIMEDOUT
+        }
+        ErrorCode::ThrottledOp | ErrorCode::ReconfigInProgress => Errno::EAGAIN,
+        ErrorCode::SystemError
+        | ErrorCode::RuntimeInconsistency
+        | ErrorCode::DataInconsistency
+        | ErrorCode::MarshallingError
+        | ErrorCode::NewConfigNoQuorum
+        | ErrorCode::ApiError
+        | ErrorCode::InvalidCallback
+        | ErrorCode::NoWatcher
+        | ErrorCode::Unknown(_) => Errno::EIO,
+    }
+}
+
+fn errno_of_error(error: &Error) -> Errno {
+    match error {
+        Error::Service { code, .. } | Error::MultiFailed { code, .. } => errno_of_code(*code),
+        Error::AuthFailed { .. } => errno_of_code(ErrorCode::AuthFailed),
+        Error::TimedOut { .. } | Error::ConnectionLoss { .. } | Error::NoServer { .. } => {
+            Errno::ETIMEDOUT
+        }
+        Error::SessionExpired => Errno::ESTALE,
+        Error::RequestTooLarge { .. } | Error::ReplyTooLarge { .. } => Errno::EFBIG,
+        Error::InvalidPath(_) => Errno::EINVAL,
+        Error::MissingChroot { .. } => Errno::ENOENT,
+        Error::UnexpectedReply { .. } | Error::InvalidConnectString { .. } | Error::Closed => {
+            Errno::EIO
+        }
+    }
+}

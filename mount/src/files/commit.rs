@@ -1,0 +1,299 @@
+//! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use fuser::Errno;
+use tokio::sync::{RwLock, RwLockReadGuard};
+use znodefs::client::{Error, Operations};
+use znodefs::{ErrorCode, Permissions};
+
+use super::changes::Changes;
+use super::open_file::{Commit, Value};
+use super::policy::{Blame, Relation, Trigger, decide};
+use super::{FileHandle, OpenFiles};
+use crate::cache::{Cache, Inode, Moment, Presence};
+use crate::caller::is_thread_of;
+use crate::failure::{Failure, Result, Unless};
+use crate::metadata::permission::ProvedIdentities;
+use crate::tree::{Content, Tree};
+
+/// How often an operation is repeated in a new session.
+pub(crate) const EXPIRIES_MAX: u32 = 3;
+
+/// A trigger with the system call that causes it.
+#[derive(Clone, Copy)]
+pub(crate) struct Occasion<'a> {
+    pub trigger: Trigger,
+    /// The calling thread or its process; 0 if unknown or irrelevant.
+    pub thread: u32,
+    /// The open file through which the call was made.
+    pub named: Option<&'a FileHandle>,
+}
+
+impl Occasion<'_> {
+    pub(crate) fn decide(self, file: &FileHandle) -> Option<Blame> {
+        let (state, thread) = (file.state(), self.thread);
+        let opener = state.opener();
+        let is_known = thread != 0 && opener != 0 && state.is_changed();
+        let is_callers = is_known.then(|| opener == thread || is_thread_of(opener, thread));
+        let is_named = self.named.is_some_and(|named| std::ptr::eq(named, file));
+        decide(self.trigger, &state, Relation { is_named, is_callers })
+    }
+}
+
+pub(crate) struct Committer {
+    tree: Tree,
+    cache: Arc<Cache>,
+    files: Arc<OpenFiles>,
+    identities: ProvedIdentities,
+    /// Shared by renames from their request until the inodes have their new paths.
+    renaming: RwLock<()>,
+    changes: AtomicU64,
+    commits: AtomicU64,
+}
+
+impl Committer {
+    pub(crate) fn new(
+        tree: Tree,
+        cache: Arc<Cache>,
+        files: Arc<OpenFiles>,
+        identities: ProvedIdentities,
+    ) -> Committer {
+        let (renaming, changes, commits) = Default::default();
+        Committer { tree, cache, files, identities, renaming, changes, commits }
+    }
+
+    pub(crate) fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Relaxed)
+    }
+
+    /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
+    pub(crate) fn note_change(&self, file: &FileHandle, empties: bool) {
+        let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
+        file.changed.store(number, Ordering::Relaxed);
+        if empties {
+            file.emptied.store(number, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes commits that miss their znode wait until the guard is dropped.
+    pub(crate) async fn begin_rename(&self) -> RwLockReadGuard<'_, ()> {
+        self.renaming.read().await
+    }
+
+    /// Commits those of the files that the policy selects, in the order of their changes. Returns
+    /// the first error that is not only the writer's.
+    pub(crate) async fn commit(
+        &self,
+        occasion: Occasion<'_>,
+        mut files: Vec<Arc<FileHandle>>,
+    ) -> Result<()> {
+        files.sort_by_cached_key(|file| file.last_change());
+        let mut result = Ok(());
+        for file in files {
+            result = result.and(self.commit_one(occasion, &file).await);
+        }
+        result
+    }
+
+    /// Like [`Committer::commit`] for the file through which a call of an unknown thread was made.
+    pub(crate) async fn commit_named(&self, trigger: Trigger, file: &FileHandle) -> Result<()> {
+        self.commit_one(Occasion { trigger, thread: 0, named: Some(file) }, file).await
+    }
+
+    async fn commit_one(&self, occasion: Occasion<'_>, file: &FileHandle) -> Result<()> {
+        let Some(blame) = occasion.decide(file) else { return Ok(()) };
+        // Boxed, since most calls commit nothing and should not carry its state.
+        match Box::pin(self.commit_in_order(file, blame)).await {
+            Err(_) if blame == Blame::Writer => Ok(()),
+            Err(failure) if blame == Blame::Both && failure.errno() == Errno::ESTALE => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn commit_in_order(&self, file: &FileHandle, blame: Blame) -> Result<()> {
+        let occasion = Occasion { trigger: Trigger::LaterChange, thread: 0, named: Some(file) };
+        for other in self.files.of(file.inode) {
+            let is_earlier = other.was_emptied_before(file) && file.state().is_modifying();
+            if let Some(blame) = occasion.decide(&other).filter(|_| is_earlier) {
+                // Its own close reports the error.
+                let _ = self.commit_alone(&other, blame).await;
+            }
+        }
+        self.commit_alone(file, blame).await
+    }
+
+    async fn commit_alone(&self, file: &FileHandle, blame: Blame) -> Result<()> {
+        let _turn = file.committing.lock().await;
+        let Some(pending) = file.state().begin_commit() else { return Ok(()) };
+        let mut expiries = 0;
+        let failure = loop {
+            let asked = self.cache.moment();
+            let gone =
+                |path: &str| Failure::explained(Errno::ESTALE, path, "the file no longer exists");
+            let inode = match self.cache.inode(file.inode) {
+                Ok(inode) if inode.is_live() => inode,
+                // The file was removed here and remains usable without a name.
+                Ok(inode) if inode.presence == Presence::Unlinked => {
+                    self.commit_removed(file, &inode, pending);
+                    return Ok(());
+                }
+                Ok(inode) => break gone(&inode.path),
+                Err(failure) => break failure,
+            };
+            if file.check_session(self.tree.session_id()).is_err() {
+                break Error::SessionExpired.into();
+            }
+            match self.send_as_creator(file, &inode.path, &pending).await {
+                Ok(content) => {
+                    self.note_committed(file, &inode, asked, content, &pending);
+                    return Ok(());
+                }
+                Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => {
+                    expiries += 1
+                }
+                Err(failure) if failure.code() == Some(ErrorCode::NoNode) => {
+                    // The task of a rename may not have seen its earlier reply yet.
+                    drop(self.renaming.write().await);
+                    let inodes = &mut self.cache.lock().inodes;
+                    if inodes
+                        .get(file.inode)
+                        .is_none_or(|now| now.path == inode.path && now.is_live())
+                    {
+                        inodes.update(file.inode, None);
+                        break gone(&inode.path);
+                    }
+                }
+                Err(failure) => break failure,
+            }
+        };
+        let keeps =
+            matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
+        file.state().fail_commit(keeps.then(|| pending.into_changes()));
+        Err(failure)
+    }
+
+    fn note_committed(
+        &self,
+        file: &FileHandle,
+        inode: &Inode,
+        asked: Moment,
+        content: Content,
+        commit: &Commit,
+    ) {
+        let value =
+            Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
+        self.cache.lock().keep_committed(asked, inode, content.clone());
+        for other in self.files.of(file.inode) {
+            // Not those that have emptied it since.
+            if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {
+                other.state().other_committed(&value, matches!(commit, Commit::Replace(_)));
+            }
+        }
+        file.state().end_commit(value);
+        self.commits.fetch_add(1, Ordering::Relaxed);
+        let mut view = self.cache.lock();
+        view.inodes.note_content(inode.number, &content);
+        if file.has_other_name.load(Ordering::Relaxed) {
+            view.announce_own_change(&inode.path, content.stat.mzxid);
+        }
+    }
+
+    /// Lets a program write a file that it has created without write permission, as `cp`, tar and
+    /// git do. Servers check the ACL at the commit, so the mount grants itself access meanwhile.
+    async fn send_as_creator(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        commit: &Commit,
+    ) -> Result<Content> {
+        let result = self.send(path, commit).await;
+        let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
+        if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
+            return result;
+        }
+        let (acl, stat) = self.tree.get_acl(path).await?;
+        let Some(wider) = self.identities.with_own(&acl, Permissions::WRITE) else { return result };
+        let Some(widened) = self.tree.update_acl(path, &wider, Some(stat.aversion)).await? else {
+            return result;
+        };
+        let result = self.send(path, commit).await;
+        let restored = self.tree.update_acl(path, &acl, Some(widened.aversion)).await;
+        if let Err(error) = restored.unless(ErrorCode::NoNode) {
+            tracing::error!(
+                %path, %error,
+                "cannot restrict the ACL: this mount's identity keeps write permission; repeat the \
+                 chmod"
+            );
+        }
+        result
+    }
+
+    /// Sets the data of a znode. Changes that do not depend on what was read are applied to the
+    /// newest value, again after concurrent changes.
+    pub(crate) async fn send(&self, path: &str, commit: &Commit) -> Result<Content> {
+        let (changes, mut base) = match commit {
+            Commit::Replace(data) => return self.tree.replace_data(path, Some(data.clone())).await,
+            Commit::Modify { changes, base } => (changes, base.clone()),
+            Commit::ReadModify { changes, base } => (changes, Some(base.clone())),
+        };
+        loop {
+            let base = match base.take() {
+                Some(base) => base,
+                None => Value::of(self.tree.get_data(path, false).await?.into()),
+            };
+            if let Some(content) = self.apply(path, changes, base).await? {
+                return Ok(content);
+            }
+            if let Commit::ReadModify { .. } = commit {
+                let reason = "the value has changed since it was read";
+                return Err(Failure::explained(Errno::ESTALE, path, reason));
+            }
+        }
+    }
+
+    async fn apply(&self, path: &str, changes: &Changes, base: Value) -> Result<Option<Content>> {
+        if changes.length(base.data.len()) > self.tree.value_length_max(path) {
+            return Err(self.too_large(path));
+        }
+        let data = Some(Bytes::from(changes.apply(&base.data)));
+        let appended_at = changes.is_append().then_some(base.data.len());
+        self.tree.update_data(path, data, base.version, appended_at).await
+    }
+
+    pub(crate) fn too_large(&self, path: &str) -> Failure {
+        let reason = format!(
+            "value too large: limit {} bytes (mount with -o jute_maxbuffer=BYTES if the servers' \
+             jute.maxbuffer is higher)",
+            self.tree.value_length_max(path)
+        );
+        Failure::explained(Errno::EFBIG, path, reason)
+    }
+
+    /// Makes the open files of a removed inode share its content, including their changes.
+    pub(crate) fn detach(&self, inode: Option<u64>) {
+        let Some(inode) = inode.and_then(|inode| self.cache.inode(inode).ok()) else { return };
+        let content = self.cache.lock().removed_content(inode.number);
+        for file in self.files.of(inode.number) {
+            let mut state = file.state();
+            state.detach(content.clone());
+            let pending = state.begin_commit();
+            drop(state);
+            pending.into_iter().for_each(|pending| self.commit_removed(&file, &inode, pending));
+        }
+    }
+
+    /// Commits changes to a file that was removed here, for all of its descriptors.
+    fn commit_removed(&self, file: &FileHandle, inode: &Inode, pending: Commit) {
+        let mut view = self.cache.lock();
+        let content = pending.apply(view.removed_content(inode.number));
+        view.keep_removed(inode, content.clone());
+        drop(view);
+        for other in self.files.of(inode.number) {
+            other.state().replace_detached(content.clone());
+        }
+        file.state().end_commit_detached(content);
+    }
+}

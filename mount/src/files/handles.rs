@@ -1,0 +1,77 @@
+//! A table of what programs have opened, by the kernel's handle and by inode.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+pub(crate) struct Handles<T>(Mutex<Tables<T>>);
+
+struct Tables<T> {
+    last: u64,
+    by_handle: HashMap<u64, (u64, Arc<T>)>,
+    by_inode: HashMap<u64, Vec<Arc<T>>>,
+}
+
+impl<T> Default for Handles<T> {
+    fn default() -> Handles<T> {
+        Handles(Mutex::new(Tables { last: 0, by_handle: HashMap::new(), by_inode: HashMap::new() }))
+    }
+}
+
+impl<T> Handles<T> {
+    /// Returns the new handle.
+    pub(crate) fn insert(&self, inode: u64, opened: T) -> u64 {
+        let (tables, opened) = (&mut *self.0.lock(), Arc::new(opened));
+        tables.last += 1;
+        tables.by_inode.entry(inode).or_default().push(opened.clone());
+        tables.by_handle.insert(tables.last, (inode, opened));
+        tables.last
+    }
+
+    pub(crate) fn get(&self, handle: u64) -> Option<Arc<T>> {
+        self.0.lock().by_handle.get(&handle).map(|(_, opened)| opened.clone())
+    }
+
+    pub(crate) fn remove(&self, handle: u64) -> Option<Arc<T>> {
+        let mut tables = self.0.lock();
+        let (inode, closed) = tables.by_handle.remove(&handle)?;
+        let others = tables.by_inode.get_mut(&inode)?;
+        others.retain(|other| !Arc::ptr_eq(other, &closed));
+        if others.is_empty() {
+            tables.by_inode.remove(&inode);
+        }
+        Some(closed)
+    }
+
+    /// Returns those of an inode, oldest first.
+    pub(crate) fn of(&self, inode: u64) -> Vec<Arc<T>> {
+        self.0.lock().by_inode.get(&inode).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<T>> {
+        self.0.lock().by_inode.values().flatten().cloned().collect()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().by_handle.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handles_are_found_by_number_and_by_inode() {
+        let table = Handles::default();
+        let (one, two) = (table.insert(7, "one"), table.insert(7, "two"));
+        assert_ne!(one, two);
+        assert_eq!(table.of(7).len(), 2);
+        table.remove(one);
+        assert_eq!(table.of(7).len(), 1);
+        assert!(table.get(one).is_none() && table.get(two).is_some());
+        table.remove(two);
+        assert!(table.of(7).is_empty());
+    }
+}

@@ -1,0 +1,100 @@
+//! The length of a file as each process sees it. A writing process sees the future length, and one
+//! that has opened the file for reading sees that of the value that it reads. Others see the
+//! committed length, except while a program reads and writes the file: the kernel has only one
+//! length for all, and such a program relies on it.
+
+use super::OpenFiles;
+use super::open_file::OpenMode;
+use crate::caller::{Caller, is_thread_of};
+
+/// The facts about an open file, copied so that no lock is held while `/proc` is read.
+struct Lengths {
+    opener: u32,
+    mode: OpenMode,
+    pending: Option<usize>,
+    held: Option<usize>,
+}
+
+/// In all methods, `length` is that of the znode's value.
+impl OpenFiles {
+    /// Returns the length that a caller sees, who may have named an open file.
+    pub(crate) async fn length_seen_by(
+        &self,
+        caller: Caller,
+        handle: Option<u64>,
+        inode: u64,
+        length: usize,
+    ) -> usize {
+        if let Some(file) = handle.and_then(|handle| self.get(handle)) {
+            let file = file.state();
+            return file.pending_length(length).or(file.length_held()).unwrap_or(length);
+        }
+        let files = self.lengths(inode, length);
+        for file in files.iter().rev() {
+            if let Some(pending) = file.pending.filter(|_| file.mode.write) {
+                let is_redirected = caller.inspect(move |caller| caller.is_redirected_to(inode));
+                if file.mode.read || caller.belongs_to(file.opener) || is_redirected.await {
+                    return pending;
+                }
+            } else if let Some(held) =
+                file.held.filter(|_| file.opener == caller.thread && file.opener != 0)
+            {
+                return held;
+            }
+        }
+        let writes = files.iter().any(|file| file.mode.write && caller.belongs_to(file.opener));
+        if writes || files.iter().all(|file| file.held.is_none_or(|held| held == length)) {
+            return length;
+        }
+        // fstat(2) does not name its file, and Node.js and Go call it from any thread. If the
+        // process reads several values, the longest cuts none of them short.
+        let process = caller.find_process().await;
+        let own = files.iter().filter(|file| is_thread_of(process, file.opener));
+        own.filter_map(|file| file.held).max().unwrap_or(length)
+    }
+
+    /// Returns whether a process that has an inode open may see another length.
+    pub(crate) fn has_own_length(&self, inode: u64, length: usize) -> bool {
+        let differs =
+            |file: &Lengths| file.pending.is_some() || file.held.is_some_and(|held| held != length);
+        self.lengths(inode, length).iter().any(differs)
+    }
+
+    /// Returns the length with pending changes, or that of a deleted file that is still open.
+    pub(crate) fn future_length(&self, inode: u64, length: usize) -> usize {
+        self.lengths(inode, length).iter().rev().find_map(|file| file.pending).unwrap_or(length)
+    }
+
+    fn lengths(&self, inode: u64, length: usize) -> Vec<Lengths> {
+        let files = self.of(inode);
+        let lengths = files.iter().map(|file| file.state()).map(|file| Lengths {
+            opener: file.opener(),
+            mode: file.mode(),
+            pending: file.pending_length(length),
+            held: file.length_held(),
+        });
+        lengths.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::FileHandle;
+    use crate::files::open_file::OpenFile;
+
+    #[tokio::test]
+    async fn a_writing_process_sees_the_length_with_its_pending_changes() {
+        let (files, own) = (OpenFiles::default(), std::process::id());
+        let seen =
+            |thread, inode| files.length_seen_by(Caller { uid: 0, gid: 0, thread }, None, inode, 3);
+        let state = OpenFile::created(OpenMode::of(libc::O_WRONLY), own);
+        let handle = files.insert(7, FileHandle::new(7, state, None));
+        assert_eq!(seen(own, 7).await, 3);
+        files.get(handle).unwrap().state().write(0, b"12345", 100).unwrap();
+        assert_eq!(seen(own, 7).await, 5);
+        assert_eq!(seen(1, 7).await, 3, "another process");
+        assert_eq!(seen(own, 8).await, 3, "another file");
+        assert!(files.has_own_length(7, 5));
+    }
+}

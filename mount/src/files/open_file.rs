@@ -1,0 +1,541 @@
+//! The state of an open file: its value and its uncommitted changes. No I/O: the caller supplies
+//! values and performs commits.
+
+use bytes::Bytes;
+
+use super::changes::Changes;
+use crate::tree::Content;
+
+/// How a file was opened.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OpenMode {
+    pub read: bool,
+    pub write: bool,
+    /// `O_APPEND`: writes are appended to the newest value.
+    pub append: bool,
+    /// `O_SYNC` or `O_DSYNC`: reads catch up with the leader.
+    pub synchronous: bool,
+    /// The same flags, or `-o sync`: every change is committed immediately.
+    pub write_through: bool,
+    /// `O_TRUNC`: the written data replaces the value.
+    pub truncate: bool,
+}
+
+impl OpenMode {
+    pub(crate) fn of(flags: i32) -> OpenMode {
+        let (access, truncate) = (flags & libc::O_ACCMODE, flags & libc::O_TRUNC != 0);
+        // O_SYNC includes the bit of O_DSYNC.
+        let synchronous = flags & libc::O_DSYNC != 0;
+        // Linux truncates with any access mode, and requires permission to write.
+        let (read, write) = (access != libc::O_WRONLY, access != libc::O_RDONLY || truncate);
+        let append = flags & libc::O_APPEND != 0;
+        OpenMode { read, write, append, synchronous, write_through: synchronous, truncate }
+    }
+}
+
+/// A value of the znode with its version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Value {
+    /// The data. Null counts as empty.
+    pub data: Bytes,
+    pub version: i32,
+}
+
+impl Value {
+    pub(crate) fn of(Content { data, stat }: Content) -> Value {
+        /// Shorter values are copied, so that they do not keep a large network buffer alive.
+        const COPIED_MAX: usize = 16 * 1024;
+        let data = data.unwrap_or_default();
+        let data = if data.len() <= COPIED_MAX { Bytes::copy_from_slice(&data) } else { data };
+        Value { data, version: stat.version }
+    }
+}
+
+/// The result of a read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ReadStep {
+    /// The bytes, empty at the end of the file.
+    Data(Bytes),
+    /// Pass the newest value to [`OpenFile::supply`] and read again.
+    NeedsValue,
+}
+
+/// Changes to commit with one `setData`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Commit {
+    /// Sets this value unconditionally.
+    Replace(Bytes),
+    /// Applies the changes to the newest value, starting with `base`, and retries after concurrent
+    /// changes.
+    Modify { changes: Changes, base: Option<Value> },
+    /// Applies the changes only if the value is still the one that was read.
+    ReadModify { changes: Changes, base: Value },
+}
+
+impl Commit {
+    /// Returns the resulting content of a deleted file. `current` is its content, if known.
+    pub(crate) fn apply(self, current: Option<Bytes>) -> Bytes {
+        let (changes, base) = match self {
+            Commit::Replace(data) => return data,
+            Commit::Modify { changes, base } => (changes, base),
+            Commit::ReadModify { changes, base } => (changes, Some(base)),
+        };
+        let current = current.or(base.map(|base| base.data)).unwrap_or_default();
+        changes.apply(&current).into()
+    }
+
+    pub(crate) fn into_changes(self) -> Changes {
+        let mut whole = Changes::truncation(0);
+        match self {
+            Commit::Replace(data) => whole.write(0, &data),
+            Commit::Modify { changes, .. } | Commit::ReadModify { changes, .. } => return changes,
+        }
+        whole
+    }
+}
+
+/// The file would exceed the maximum length of a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct TooLarge;
+
+/// How much of its value a program has read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Progress {
+    #[default]
+    Nothing,
+    Part,
+    All,
+}
+
+/// Where reads and writes take place.
+#[derive(Debug, Default)]
+enum Position {
+    /// At the kernel's offset.
+    #[default]
+    Kernel,
+    /// A sequential file has no offset in the kernel, and returns the rest of its name until
+    /// something is written.
+    Name(Bytes),
+    Cursor(usize),
+}
+
+/// How the file came to be open.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    #[default]
+    Existing,
+    /// This open created the file, or came before a chmod on this mount.
+    Privileged,
+    /// It was created like those of mkstemp(3), with `O_RDWR` and `O_EXCL`.
+    Temporary,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct OpenFile {
+    mode: OpenMode,
+    /// The process that opened it for writing, or the thread that opened it for reading; 0 if
+    /// unknown.
+    opener: u32,
+    origin: Origin,
+    position: Position,
+    value: Option<Value>,
+    progress: Progress,
+    /// Whether the next read takes a new value, because a program has reached the end or the server
+    /// has caught up.
+    take_anew: bool,
+    /// Whether the znode was deleted, so that `value` is final.
+    detached: bool,
+    /// The newer content of a deleted file, for the next pass of a reader.
+    next_content: Option<Bytes>,
+    changes: Changes,
+    /// The changes of a pending commit.
+    committing: Option<Changes>,
+    /// Whether the file is unchanged since this open created it.
+    is_new: bool,
+    /// Whether this open created or emptied the file, and this mount has not changed a part of it
+    /// since. A commit that writes from the start then replaces the value.
+    starts_empty: bool,
+}
+
+impl OpenFile {
+    /// Creates the state of an opened file. `value` is its value, if known.
+    pub(crate) fn new(mode: OpenMode, opener: u32, value: Option<Value>) -> OpenFile {
+        let changes = if mode.truncate { Changes::truncation(0) } else { Changes::default() };
+        OpenFile { mode, opener, value, changes, ..OpenFile::default() }
+    }
+
+    /// Creates the state of a new, empty file with version 0.
+    pub(crate) fn created(mode: OpenMode, opener: u32) -> OpenFile {
+        let value = Value { data: Bytes::new(), version: 0 };
+        let mode = OpenMode { truncate: false, ..mode };
+        let file = OpenFile::new(mode, opener, Some(value));
+        OpenFile { origin: Origin::Privileged, is_new: true, starts_empty: !mode.append, ..file }
+    }
+
+    /// Like [`OpenFile::created`], for `O_EXCL`.
+    pub(crate) fn created_exclusively(mode: OpenMode, opener: u32) -> OpenFile {
+        let origin = if mode.read { Origin::Temporary } else { Origin::Privileged };
+        OpenFile { origin, ..OpenFile::created(mode, opener) }
+    }
+
+    /// Creates the state of a sequential file, which returns its name until something is written.
+    pub(crate) fn sequential(mode: OpenMode, opener: u32, name: &str) -> OpenFile {
+        let position = Position::Name(format!("{name}\n").into());
+        OpenFile { position, ..OpenFile::created(mode, opener) }
+    }
+
+    pub(crate) fn opener(&self) -> u32 {
+        self.opener
+    }
+
+    fn has_read(&self) -> bool {
+        self.progress != Progress::Nothing
+    }
+
+    pub(crate) fn mode(&self) -> OpenMode {
+        self.mode
+    }
+
+    /// Returns whether this open created the file and nothing has changed since. New times need no
+    /// separate commit then.
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// Records a chmod on this mount, which does not affect open files.
+    pub(crate) fn mode_changed(&mut self) {
+        self.origin = self.origin.max(Origin::Privileged);
+    }
+
+    /// Returns whether writing is permitted whatever the mode.
+    pub(crate) fn overrides_mode(&self) -> bool {
+        self.origin != Origin::Existing
+    }
+
+    /// Returns whether the file uses its own cursor instead of the kernel's position.
+    pub(crate) fn has_cursor(&self) -> bool {
+        !matches!(self.position, Position::Kernel)
+    }
+
+    /// Reads `length` bytes at `offset`, or at the cursor.
+    pub(crate) fn read(&mut self, offset: u64, length: usize) -> ReadStep {
+        let offset = match &mut self.position {
+            Position::Name(rest) => return ReadStep::Data(rest.split_to(length.min(rest.len()))),
+            Position::Cursor(cursor) => *cursor,
+            Position::Kernel => usize::try_from(offset).unwrap_or(usize::MAX),
+        };
+        if let Some(content) = self.next_content.take_if(|_| offset == 0 || self.take_anew) {
+            self.progress = Progress::Nothing;
+            self.replace_detached(content);
+        }
+        if self.must_take_value(offset) {
+            return ReadStep::NeedsValue;
+        }
+        let content = self.content();
+        let part = slice(&content, offset, length);
+        self.take_anew = part.is_empty() && length > 0;
+        if self.depends_on_value() {
+            let is_at_end = offset.saturating_add(part.len()) >= content.len();
+            self.progress = if is_at_end { Progress::All } else { Progress::Part };
+        }
+        if let Position::Cursor(cursor) = &mut self.position {
+            *cursor += part.len();
+        }
+        ReadStep::Data(part)
+    }
+
+    /// Returns whether a read needs a new value: without a value, at the start of the file, and
+    /// after the end was reached, but never while changes overlay the value.
+    fn must_take_value(&self, offset: usize) -> bool {
+        if self.detached || !self.depends_on_value() {
+            return false;
+        }
+        let anew = (offset == 0 && self.has_read()) || self.take_anew;
+        self.value.is_none() || (anew && self.changes.is_empty() && self.committing.is_none())
+    }
+
+    /// Returns whether the content depends on the znode's value.
+    fn depends_on_value(&self) -> bool {
+        self.changes.need_value() && self.committing.as_ref().is_none_or(Changes::need_value)
+    }
+
+    /// Returns the value with this file's changes.
+    fn content(&self) -> Bytes {
+        let value = self.value.as_ref().map(|value| value.data.clone()).unwrap_or_default();
+        let committed = match &self.committing {
+            Some(changes) => changes.apply(&value).into(),
+            None => value,
+        };
+        if self.changes.is_empty() { committed } else { self.changes.apply(&committed).into() }
+    }
+
+    /// Supplies the value requested by [`ReadStep::NeedsValue`].
+    pub(crate) fn supply(&mut self, value: Value) {
+        self.value = Some(value);
+        self.progress = Progress::Nothing;
+        self.take_anew = false;
+    }
+
+    /// Records that the server has caught up: unless reading has begun, the next read takes a new
+    /// value.
+    pub(crate) fn synced(&mut self) {
+        self.take_anew |= !self.has_read();
+    }
+
+    /// Makes the next read take a new value at any offset, after the process has locked the file or
+    /// truncated it by name.
+    pub(crate) fn forget_value(&mut self) {
+        self.starts_empty = false;
+        if self.changes.is_empty() && !self.detached && self.committing.is_none() {
+            self.value = None;
+            self.progress = Progress::Nothing;
+        }
+    }
+
+    /// Updates the version after a rename or a touch, which do not change the value.
+    pub(crate) fn moved(&mut self, from: i32, to: i32) {
+        if let Some(value) = &mut self.value
+            && value.version == from
+        {
+            value.version = to;
+        }
+    }
+
+    /// Records that the znode was deleted. The file keeps the value that it has, or gets the last
+    /// known `content`.
+    pub(crate) fn detach(&mut self, content: Option<Bytes>) {
+        self.detached = true;
+        if let Some(content) = content.filter(|_| self.value.is_none()) {
+            self.replace_detached(content);
+        }
+    }
+
+    /// Sets the content of a deleted file, which another of its open files has changed. A
+    /// reader in the middle of another value keeps it.
+    pub(crate) fn replace_detached(&mut self, content: Bytes) {
+        let is_other = self.value.as_ref().is_some_and(|value| !content.starts_with(&value.data));
+        if is_other && self.has_read() && !self.take_anew && !self.mode.write {
+            self.next_content = Some(content);
+            return;
+        }
+        self.next_content = None;
+        let version = self.value.as_ref().map_or(0, |value| value.version);
+        self.detached = true;
+        self.value = Some(Value { data: content, version });
+    }
+
+    /// Sets or clears `O_APPEND` for later writes. Appended bytes must be committed before a write
+    /// without it ([`OpenFile::has_appended`]).
+    pub(crate) fn set_append(&mut self, append: bool) {
+        self.mode.append = append;
+    }
+
+    /// Writes bytes. The file may grow to `length_max` bytes.
+    pub(crate) fn write(
+        &mut self,
+        offset: u64,
+        bytes: &[u8],
+        length_max: usize,
+    ) -> Result<(), TooLarge> {
+        let offset = match self.position {
+            Position::Kernel => usize::try_from(offset).map_err(|_| TooLarge)?,
+            Position::Name(_) => 0,
+            Position::Cursor(cursor) => cursor,
+        };
+        let end = if self.mode.append {
+            self.size_known() + bytes.len()
+        } else {
+            offset.checked_add(bytes.len()).ok_or(TooLarge)?
+        };
+        if end > length_max {
+            return Err(TooLarge);
+        }
+        self.is_new = false;
+        if self.mode.append {
+            self.changes.append(bytes);
+        } else {
+            self.changes.write(offset, bytes);
+        }
+        if self.has_cursor() {
+            self.position = Position::Cursor(offset + bytes.len());
+        }
+        Ok(())
+    }
+
+    /// Sets the length. Appended bytes must be committed first ([`OpenFile::has_appended`]).
+    pub(crate) fn truncate(&mut self, length: u64, length_max: usize) -> Result<(), TooLarge> {
+        let length = usize::try_from(length).map_err(|_| TooLarge)?;
+        if length > length_max {
+            return Err(TooLarge);
+        }
+        self.is_new = false;
+        self.changes.truncate(length);
+        Ok(())
+    }
+
+    /// Returns whether appended bytes are uncommitted. Their offset is unknown until then.
+    pub(crate) fn has_appended(&self) -> bool {
+        self.changes.has_appended() || self.committing.as_ref().is_some_and(Changes::has_appended)
+    }
+
+    /// Returns the known length of the file, to check the limit.
+    fn size_known(&self) -> usize {
+        let length = self.value.as_ref().map_or(0, |value| value.data.len());
+        let committed = self.committing.as_ref().map_or(length, |changes| changes.length(length));
+        self.changes.length(committed)
+    }
+
+    /// Returns the length of the file if pending changes or the deletion of the znode determine it.
+    /// `length` is that of the znode's value.
+    pub(crate) fn pending_length(&self, length: usize) -> Option<usize> {
+        if self.detached && self.value.is_some() {
+            return Some(self.size_known());
+        }
+        if self.changes.is_empty() && self.committing.is_none() {
+            return None;
+        }
+        let committed = self.committing.as_ref().map_or(length, |changes| changes.length(length));
+        Some(self.changes.length(committed))
+    }
+
+    /// Returns the length of the value that the next read continues, or `None` if it takes a new
+    /// one.
+    pub(crate) fn length_held(&self) -> Option<usize> {
+        let value = self.value.as_ref().filter(|_| self.mode.read && !self.mode.write)?;
+        (self.progress != Progress::All && !self.take_anew).then_some(value.data.len())
+    }
+
+    pub(crate) fn is_written_through(&self) -> bool {
+        self.mode.write_through
+    }
+
+    pub(crate) fn is_changed(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    /// Returns whether bytes were written since the last commit.
+    pub(crate) fn has_data(&self) -> bool {
+        self.changes.has_data()
+    }
+
+    /// Returns whether the pending changes discard the whole value.
+    pub(crate) fn is_truncating(&self) -> bool {
+        !self.changes.need_value()
+    }
+
+    /// Returns whether appending is the only pending change.
+    pub(crate) fn is_appending(&self) -> bool {
+        self.changes.is_append()
+    }
+
+    /// Returns whether the next commit is a [`Commit::Modify`].
+    pub(crate) fn is_modifying(&self) -> bool {
+        self.is_changed() && !self.is_truncating() && !self.replaces() && !self.is_conditional()
+    }
+
+    fn replaces(&self) -> bool {
+        self.starts_empty && !self.has_read() && self.changes.writes_start()
+    }
+
+    /// After reading, the value must still be the same. Appends do not require that.
+    fn is_conditional(&self) -> bool {
+        self.has_read() && !self.mode.append && !self.changes.is_append()
+    }
+
+    /// Returns whether other processes need its changes before a close. Programs pass temporary
+    /// files to commands without closing them. A file that was extended may be mapped, and a
+    /// reader of the shorter value would make the kernel unmap its end.
+    pub(crate) fn is_shared_early(&self) -> bool {
+        let length = self.value.as_ref().map_or(0, |value| value.data.len());
+        self.origin == Origin::Temporary || (self.mode.read && self.changes.pads(length))
+    }
+
+    /// Starts to commit all pending changes, if any. Only one commit may be pending.
+    pub(crate) fn begin_commit(&mut self) -> Option<Commit> {
+        if self.changes.is_empty() || self.committing.is_some() {
+            return None;
+        }
+        self.is_new = false;
+        let is_conditional = self.is_conditional();
+        if self.replaces() {
+            self.changes.replace_value();
+        }
+        self.starts_empty = false;
+        let mut changes = std::mem::take(&mut self.changes);
+        // A write-only file needs no copy of committed changes.
+        if !self.mode.read
+            && let Some(whole) = changes.take_whole()
+        {
+            self.value = None;
+            return Some(Commit::Replace(whole.into()));
+        }
+        self.committing = Some(changes.clone());
+        let base = self.value.clone();
+        Some(match base {
+            Some(base) if is_conditional => Commit::ReadModify { changes, base },
+            base if changes.need_value() => Commit::Modify { changes, base },
+            _ => Commit::Replace(changes.apply(&[]).into()),
+        })
+    }
+
+    /// Ends the commit of a deleted file with this content.
+    pub(crate) fn end_commit_detached(&mut self, content: Bytes) {
+        self.committing = None;
+        self.replace_detached(content);
+    }
+
+    /// Returns whether the znode was deleted.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.detached
+    }
+
+    /// Returns the last known value.
+    pub(crate) fn last_value(&self) -> Option<Bytes> {
+        self.value.as_ref().map(|value| value.data.clone())
+    }
+
+    /// Ends a successful commit with the new value.
+    pub(crate) fn end_commit(&mut self, committed: Value) {
+        self.committing = None;
+        // Write-only files only need the value for appends.
+        self.value = (self.mode.read || self.mode.append).then_some(committed);
+    }
+
+    /// Records that another open file of this mount has committed a value, which `is_whole` unless
+    /// it contains parts of the previous one.
+    pub(crate) fn other_committed(&mut self, committed: &Value, is_whole: bool) {
+        // The truncation came first, as in `(flock 9; echo new > f) 9> f`.
+        if self.changes == Changes::truncation(0) && !self.has_read() {
+            self.changes = Changes::default();
+            self.starts_empty = true;
+        }
+        self.starts_empty &= is_whole;
+        let Some(value) = &self.value else { return };
+        let follows = match self.mode.write {
+            // A commit after a read must notice the conflict.
+            true => !self.has_read() && self.committing.is_none(),
+            false => committed.data.starts_with(&value.data),
+        };
+        if follows && !self.detached && committed.version.wrapping_sub(value.version) > 0 {
+            self.value = Some(committed.clone());
+        }
+    }
+
+    /// Ends a failed commit. The changes in `keep` remain pending, below later ones; otherwise they
+    /// are lost, and the caller has reported that.
+    pub(crate) fn fail_commit(&mut self, keep: Option<Changes>) {
+        self.committing = None;
+        if let Some(mut changes) = keep {
+            changes.extend(&self.changes);
+            self.changes = changes;
+        }
+    }
+}
+
+pub(crate) fn slice(content: &Bytes, offset: usize, length: usize) -> Bytes {
+    let start = offset.min(content.len());
+    content.slice(start..start.saturating_add(length).min(content.len()))
+}
+
+#[cfg(test)]
+mod tests;

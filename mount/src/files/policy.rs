@@ -1,0 +1,172 @@
+//! The commit policy: which open files a system call commits, and who gets the error. No I/O. The
+//! table in `docs/semantics.md` is tested against it.
+
+use super::open_file::OpenFile;
+
+/// An occasion to commit. Each names a program that needs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// After a write or an ftruncate(2): `dd oflag=sync`.
+    Change,
+    /// Before a write without `O_APPEND` or an ftruncate(2), since the offset of appended bytes is
+    /// unknown until their commit: programs that clear the flag with fcntl(2).
+    Overwrite,
+    /// A close(2). `is_last` if the process has no other descriptor of the file: `{ a; b; } > f`
+    /// closes a duplicate before the first write.
+    Close { is_last: bool },
+    /// The last descriptor is closed: `(date) > f`, whose opener writes nothing.
+    Release,
+    /// An fsync(2). `has_written` is false for sync(1), which opens the file itself.
+    Fsync { has_written: bool },
+    /// git reads a pack while it writes it, and programs pass temporary files to commands.
+    Open,
+    /// A truncate(2), which follows the writes before it, or a chmod(2) that changes the ACL,
+    /// which may forbid the commit: `install`.
+    ChangeByName,
+    /// Times apply after the writes before them: `cp -p`, `tar`.
+    SetTimes,
+    /// Programs rename a new file before they close it.
+    Rename,
+    /// An unlock or a conversion to a shared lock: SQLite.
+    Unlock,
+    /// A close has ended a lock of the process: `(flock 9; exec 8>f; echo x >&8; exec 9>&-) 9<f`.
+    LockClosed,
+    /// Another open file commits a partial change that followed this one's truncation, which would
+    /// erase it: `(echo x >> f) > f`.
+    LaterChange,
+    /// The mount stops. Appends are whole lines of a log; other changes may be half of a value.
+    Stop,
+}
+
+/// How an open file is related to the system call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Relation {
+    /// Whether the call was made through it.
+    pub is_named: bool,
+    /// Whether the calling process has opened it; `None` if either process is unknown.
+    pub is_callers: Option<bool>,
+}
+
+/// Who gets the error of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Blame {
+    /// The calling program. The changes are dropped, unless a later attempt may succeed.
+    Caller,
+    /// The writer, at its own commit, for which the changes remain.
+    Writer,
+    /// Both, but a conflict or a lost lock concerns only the writer.
+    Both,
+    /// No program can get it.
+    Log,
+}
+
+/// Returns whether to commit an open file, and who gets the error.
+pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> Option<Blame> {
+    let Relation { is_named, is_callers } = relation;
+    let has_callers_data = is_callers == Some(true) && file.has_data();
+    let may_be_callers = is_callers != Some(false) && file.is_changed();
+    let (commits, blame) = match trigger {
+        // A removed file needs no server.
+        Trigger::Change => {
+            (is_named && (file.is_written_through() || file.is_detached()), Blame::Caller)
+        }
+        Trigger::Overwrite => (is_named && file.has_appended(), Blame::Caller),
+        Trigger::Close { is_last } => {
+            (is_named && may_be_callers && (file.has_data() || is_last), Blame::Caller)
+        }
+        Trigger::Release => (is_named, Blame::Log),
+        Trigger::Fsync { .. } if is_named => (true, Blame::Caller),
+        Trigger::Fsync { has_written } => (!has_written && file.has_data(), Blame::Both),
+        Trigger::Open if !has_callers_data => {
+            (file.is_changed() && file.is_shared_early(), Blame::Writer)
+        }
+        Trigger::Open | Trigger::ChangeByName => (has_callers_data, Blame::Caller),
+        Trigger::SetTimes => (may_be_callers, Blame::Both),
+        Trigger::Rename => (file.is_changed(), Blame::Caller),
+        Trigger::Unlock => (is_named && file.is_changed() || has_callers_data, Blame::Caller),
+        Trigger::LockClosed => (has_callers_data, Blame::Writer),
+        Trigger::LaterChange => (!is_named && file.is_truncating(), Blame::Writer),
+        Trigger::Stop => (file.is_appending(), Blame::Log),
+    };
+    commits.then_some(blame)
+}
+
+#[cfg(test)]
+mod tests {
+    use libc::{O_APPEND, O_RDWR, O_SYNC, O_TRUNC, O_WRONLY};
+
+    use super::*;
+    use crate::files::open_file::OpenMode;
+
+    /// The rows of the table, with whether the call names a descriptor and a process.
+    const ROWS: [(&str, Trigger, bool, bool); 15] = [
+        ("after `write`", Trigger::Change, true, true),
+        ("before `write`", Trigger::Overwrite, true, true),
+        ("`close` by the", Trigger::Close { is_last: false }, true, true),
+        ("its last `close`", Trigger::Close { is_last: true }, true, true),
+        ("the end of the last", Trigger::Release, true, false),
+        ("`fsync`, `fdatasync`", Trigger::Fsync { has_written: true }, true, true),
+        ("`fsync` through", Trigger::Fsync { has_written: false }, true, true),
+        ("`open`", Trigger::Open, false, true),
+        ("`truncate`", Trigger::ChangeByName, false, true),
+        ("setting times", Trigger::SetTimes, false, true),
+        ("`rename`", Trigger::Rename, false, true),
+        ("unlocking", Trigger::Unlock, true, true),
+        ("a `close` that ends", Trigger::LockClosed, false, true),
+        ("the commit of", Trigger::LaterChange, true, false),
+        ("a signal", Trigger::Stop, false, false),
+    ];
+
+    /// The words of the table, with the first letters of the [`samples`] that they mean.
+    const WORDS: [(&str, &str); 8] = [
+        ("", ""),
+        ("all", "twasmx"),
+        ("data", "wasm"),
+        ("appends", "a"),
+        ("truncations", "t"),
+        ("synchronous", "s"),
+        ("temporary", "mx"),
+        ("data, temporary", "wasmx"),
+    ];
+
+    fn samples() -> [(char, OpenFile); 6] {
+        let open = |flags| OpenFile::new(OpenMode::of(flags), 1, None);
+        let written = |mut file: OpenFile| file.write(1, b"x", 9).map(|()| file).unwrap();
+        let mut extended = open(O_RDWR);
+        extended.truncate(5, 9).unwrap();
+        [
+            ('t', open(O_WRONLY | O_TRUNC)),
+            ('w', written(open(O_WRONLY))),
+            ('a', written(open(O_WRONLY | O_APPEND))),
+            ('s', written(open(O_WRONLY | O_SYNC))),
+            ('m', written(OpenFile::created_exclusively(OpenMode::of(O_RDWR), 1))),
+            ('x', extended),
+        ]
+    }
+
+    #[test]
+    fn the_documented_table_is_the_policy() {
+        let page = include_str!("../../../docs/semantics.md");
+        let table = page.lines().skip_while(|line| !line.starts_with("| occasion |")).skip(2);
+        let rows: Vec<_> = table.take_while(|line| line.starts_with('|')).collect();
+        assert_eq!(rows.len(), ROWS.len());
+        for (row, (start, trigger, has_descriptor, has_process)) in rows.into_iter().zip(ROWS) {
+            let (mut expected, mut blames) = (Vec::new(), Vec::new());
+            for (is_named, is_callers) in [(true, true), (false, true), (false, false)] {
+                let relation = Relation { is_named, is_callers: has_process.then_some(is_callers) };
+                let mut letters = String::new();
+                for (letter, file) in samples().iter().filter(|_| has_descriptor || !is_named) {
+                    let blame = decide(trigger, file, relation);
+                    letters.extend(blame.map(|_| letter));
+                    blames.extend(blame.map(|blame| format!("{blame:?}").to_lowercase()));
+                }
+                expected.push(WORDS.iter().find(|word| word.1 == letters).expect(row).0);
+            }
+            blames.dedup();
+            let (cells, blames): (Vec<_>, _) =
+                (row.split('|').map(str::trim).collect(), blames.join(", "));
+            assert!(cells[1].starts_with(start), "{row}");
+            assert_eq!((&cells[2..5], cells[5]), (&expected[..], &*blames), "{row}");
+        }
+    }
+}

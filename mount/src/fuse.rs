@@ -1,0 +1,114 @@
+//! The boundary to the kernel and to the client's [`session`]. The [`adapter`] decodes a request
+//! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
+//! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches.
+
+mod adapter;
+pub(crate) mod call;
+mod notify;
+pub(crate) mod replay;
+mod reply;
+pub(crate) mod route;
+pub(crate) mod session;
+mod status;
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use crate::inotify::supervisor::ReplayHelper;
+use crate::ops::{Filesystem, files};
+use crate::options::MountOptions;
+use crate::tree::Service;
+use session::EventStream;
+
+/// The components that report remote changes to local programs.
+pub struct Watching {
+    /// Receives the session's events.
+    pub events: Arc<EventStream>,
+    /// The replay helper, which must be started before mounting.
+    pub helper: ReplayHelper,
+}
+
+/// A tree that is served until the caller unmounts it.
+pub struct Served {
+    filesystem: Arc<Filesystem>,
+    finished: watch::Receiver<bool>,
+    helper: Option<Arc<ReplayHelper>>,
+}
+
+/// Serves a mount that the caller has made and will unmount. `device` is its open `/dev/fuse`.
+/// Without `watching`, local programs get no events for remote changes, and nothing is cached.
+/// Fails if the handshake with the kernel does.
+pub fn serve(
+    service: Arc<dyn Service>,
+    options: MountOptions,
+    device: OwnedFd,
+    runtime: Handle,
+    watching: Option<Watching>,
+) -> io::Result<Served> {
+    let filesystem = Arc::new(Filesystem::new(service, &options));
+    let mut helper = None;
+    if let Some(watching) = watching {
+        let helper = helper.insert(Arc::new(watching.helper)).clone();
+        let device = Arc::new(device.try_clone()?.into());
+        filesystem.attach(Arc::new(notify::MountedKernel { device, helper }));
+        watching.events.attach(&filesystem);
+    }
+    let router = Arc::new(route::Router::new(filesystem.clone(), helper.clone()));
+    let adapter = adapter::Adapter { router, runtime: runtime.clone() };
+    let access = match (options.allow_other, options.allow_root) {
+        (true, _) => fuser::SessionACL::All,
+        (false, true) => fuser::SessionACL::RootAndOwner,
+        (false, false) => fuser::SessionACL::Owner,
+    };
+    let mut config = fuser::Config::default();
+    // A single thread preserves the kernel's order (a release before the next open). Handlers
+    // never block: they start tasks.
+    config.n_threads = Some(1);
+    let session = fuser::Session::from_fd(adapter, device, access, config)?;
+    if options.cache {
+        filesystem.cache.start_caching();
+    }
+    let (finish, finished) = watch::channel(false);
+    let replaying = runtime.spawn(filesystem.replayer.clone().run());
+    let served = Served { filesystem: filesystem.clone(), finished, helper };
+    std::thread::Builder::new().name("fuse".into()).spawn(move || {
+        if let Err(error) = session.run() {
+            tracing::error!(%error, "FUSE connection failed");
+        }
+        replaying.abort();
+        // Commits changes from the last closes before the process may exit.
+        runtime.block_on(filesystem.barriers.settle(None));
+        finish.send_replace(true);
+    })?;
+    Ok(served)
+}
+
+impl Served {
+    /// Commits appends to files that are still open. Call it before closing the session.
+    pub async fn commit_at_stop(&self) {
+        files::commit_at_stop(&self.filesystem).await;
+    }
+
+    /// Stops replay, which would keep the mount busy.
+    pub async fn stop_replay(&self) {
+        if let Some(helper) = &self.helper {
+            helper.stop().await;
+        }
+    }
+
+    /// Waits until the tree is unmounted and no longer in use.
+    pub async fn finished(&self) {
+        let mut finished = self.finished.clone();
+        // An error means that the thread has ended too.
+        let _ = finished.wait_for(|finished| *finished).await;
+    }
+
+    /// Returns whether the tree is unmounted and no longer in use.
+    pub fn is_finished(&self) -> bool {
+        *self.finished.borrow() || self.finished.has_changed().is_err()
+    }
+}

@@ -1,0 +1,87 @@
+//! A request of the kernel about an inode, and its answer.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::FileAttr;
+
+use crate::cache::listing::DirectoryEntry;
+use crate::locks::table::{LockKey, Range};
+use crate::locks::{LockRequest, Obstacle};
+use crate::ops::attributes::AttributeChange;
+use crate::ops::cacheable::LookupOutcome;
+use crate::ops::directories::ListingValidity;
+use crate::ops::files::Opened;
+use crate::ops::lookup::LookupReply;
+use crate::ops::rename::RenameKind;
+
+/// The fields are the arguments of the function in `ops` that answers it.
+pub(crate) enum Call {
+    Lookup(OsString),
+    GetAttributes(Option<u64>),
+    SetAttributes(Option<u64>, AttributeChange),
+    Access(u16),
+    ReadLink,
+    Mknod(OsString, u32),
+    Mkdir(OsString, u32),
+    Symlink(OsString, Bytes),
+    Create(OsString, u32, i32),
+    Unlink(OsString),
+    Rmdir(OsString),
+    Rename(OsString, u64, OsString, RenameKind),
+    Open(i32),
+    Read(u64, u64, usize),
+    Write { handle: u64, offset: u64, data: Vec<u8>, append: bool },
+    Allocate,
+    Flush(LockKey, u64),
+    Fsync(u64),
+    Release(u64),
+    OpenDirectory,
+    ReadDirectory(u64, u64, Box<dyn Fn(&DirectoryEntry) -> bool + Send + Sync>),
+    FsyncDirectory,
+    ReleaseDirectory(u64),
+    Statfs,
+    GetXattr(OsString),
+    ListXattr,
+    SetXattr(OsString, Option<Vec<u8>>, i32),
+    TestLock(LockRequest),
+    Lock(LockRequest),
+    Unlock(LockKey, u64, Range),
+}
+
+/// Durations say how long the kernel may cache the answer.
+pub(crate) enum Answer {
+    Done,
+    Entry(LookupOutcome),
+    Attributes((FileAttr, Duration)),
+    Data(Bytes),
+    Opened(Opened),
+    Created((LookupReply, Opened, Duration)),
+    OpenedDirectory((u64, ListingValidity)),
+    /// With the directory, if the kernel must forget the listing after it has received it.
+    Listed(Option<u64>),
+    Space(Space),
+    Obstacle(Option<Obstacle>),
+}
+
+/// The result of statfs(2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Space {
+    pub blocks: u64,
+    pub blocks_free: u64,
+    pub files: u64,
+    pub files_free: u64,
+}
+
+impl Space {
+    /// Each znode counts as one block, since the protocol does not report the size of a tree.
+    pub const BLOCK_SIZE: u32 = 4096;
+
+    /// ZooKeeper has no limit, but programs do not write without free space: the size is 1 TiB.
+    pub(crate) fn with(znodes: u64) -> Space {
+        let all = (1 << 40) / u64::from(Space::BLOCK_SIZE);
+        let free = all.saturating_sub(znodes);
+        Space { blocks: all, blocks_free: free, files: all, files_free: free }
+    }
+}

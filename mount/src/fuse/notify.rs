@@ -1,0 +1,82 @@
+//! The kernel of this machine. Its caches are invalidated with notifications on the mount's device,
+//! encoded here because `fuser` lacks that of the epoch and does not report all failures.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use crate::inotify::supervisor::ReplayHelper;
+use crate::kernel::{Forget, Kernel, ReplayCommand, ReplayError, Waiting};
+
+/// `FUSE_NOTIFY_INVAL_INODE`.
+const INVALIDATE_INODE: i32 = 2;
+/// `FUSE_NOTIFY_INVAL_ENTRY`.
+const INVALIDATE_ENTRY: i32 = 3;
+/// `FUSE_EXPIRE_ONLY`, a flag of `FUSE_NOTIFY_INVAL_ENTRY`, ignored before Linux 6.2.
+const EXPIRE_ONLY: u32 = 1;
+/// `FUSE_NOTIFY_INC_EPOCH`, since Linux 6.16.
+const INCREMENT_EPOCH: i32 = 8;
+
+#[derive(Clone)]
+pub(super) struct MountedKernel {
+    /// A duplicate of the mount's open device.
+    pub device: Arc<File>,
+    pub helper: Arc<ReplayHelper>,
+}
+
+impl MountedKernel {
+    fn send(&self, code: i32, parts: &[&[u8]]) -> io::Result<()> {
+        const HEADER_LENGTH: usize = 16;
+        let payload = parts.concat();
+        let length = (HEADER_LENGTH + payload.len()) as u32;
+        let message = [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &[0; 8], &payload].concat();
+        // The kernel expects one message per write.
+        (&*self.device).write(&message).map(drop)
+    }
+
+    /// The kernel may not know the name, which needs no invalidation then.
+    fn send_entry(&self, parent: u64, name: &str, flags: u32) {
+        let (parent, length) = (parent.to_ne_bytes(), (name.len() as u32).to_ne_bytes());
+        let _ = self.send(
+            INVALIDATE_ENTRY,
+            &[&parent, &length, &flags.to_ne_bytes(), name.as_bytes(), &[0]],
+        );
+    }
+
+    /// Calls the kernel on a thread that may wait for the lock of a directory.
+    fn wait(&self, call: impl FnOnce(MountedKernel) + Send + 'static) -> Waiting<()> {
+        let kernel = self.clone();
+        // It fails only when the runtime ends.
+        Box::pin(async move { drop(tokio::task::spawn_blocking(move || call(kernel)).await) })
+    }
+}
+
+impl Kernel for MountedKernel {
+    fn forget(&self, what: Forget) -> io::Result<()> {
+        let (inode, offset) = match what {
+            Forget::Attributes(inode) => (inode, -1_i64),
+            Forget::Listing(inode) => (inode, 0),
+            Forget::Names => return self.send(INCREMENT_EPOCH, &[]),
+        };
+        self.send(INVALIDATE_INODE, &[&inode.to_ne_bytes(), &offset.to_ne_bytes(), &[0; 8]])
+    }
+
+    fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
+        self.wait(move |kernel| {
+            names.iter().for_each(|name| kernel.send_entry(directory, name, EXPIRE_ONLY))
+        })
+    }
+
+    fn drop_name(&self, directory: u64, name: &str) -> Waiting<()> {
+        let name = name.to_string();
+        self.wait(move |kernel| {
+            kernel.send_entry(directory, &name, 0);
+            let _ = kernel.forget(Forget::Listing(directory));
+        })
+    }
+
+    fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
+        let helper = self.helper.clone();
+        Box::pin(async move { helper.perform(command).await })
+    }
+}

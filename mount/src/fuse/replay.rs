@@ -1,0 +1,72 @@
+//! Answers the replay helper. Its calls change nothing at the servers, and nothing is cached.
+
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr, FileType};
+
+use super::call::{Answer, Call};
+use crate::ops::Filesystem;
+use crate::ops::cacheable::{LookupOutcome, Validity};
+use crate::ops::files::Opened;
+use crate::ops::lookup::{LookupReply, entry};
+
+/// All files that the helper opens, which need no state.
+const OPENED: Opened = Opened { handle: u64::MAX, is_stream: false, needs_flush: false };
+
+/// Returns `None` for calls that are answered like those of other programs.
+pub(super) fn answer(
+    fs: &Filesystem,
+    inode: u64,
+    call: &Call,
+    is_status: bool,
+) -> Option<Result<Answer, Errno>> {
+    let found = |entry| Answer::Entry(LookupOutcome::Found(entry, Validity::default()));
+    Some(match call {
+        Call::Open(_) => Ok(Answer::Opened(OPENED)),
+        Call::Allocate => Ok(Answer::Done),
+        _ if is_status => return None,
+        Call::Lookup(name) => lookup(fs, inode, name).map(found),
+        Call::GetAttributes(_) | Call::SetAttributes(..) => {
+            attributes(fs, inode).map(|attributes| Answer::Attributes((attributes, Duration::ZERO)))
+        }
+        Call::Mkdir(name, _) => create(fs, inode, name, FileType::Directory).map(found),
+        Call::Symlink(name, _) => create(fs, inode, name, FileType::Symlink).map(found),
+        Call::Create(name, ..) => create(fs, inode, name, FileType::RegularFile)
+            .map(|entry| Answer::Created((entry, OPENED, Duration::ZERO))),
+        Call::Unlink(name) | Call::Rmdir(name) => remove(fs, inode, name).map(|()| Answer::Done),
+        _ => return None,
+    })
+}
+
+pub(crate) fn lookup(fs: &Filesystem, parent: u64, name: &OsStr) -> Result<LookupReply, Errno> {
+    let mut view = fs.cache.lock();
+    let inode = fs.replayer.intents().lookup(&mut view, (parent, &name.to_string_lossy()));
+    Ok(entry(fs, &mut view, &inode.ok_or(Errno::ENOENT)?))
+}
+
+pub(crate) fn create(
+    fs: &Filesystem,
+    parent: u64,
+    name: &OsStr,
+    kind: FileType,
+) -> Result<LookupReply, Errno> {
+    let mut view = fs.cache.lock();
+    let inode = fs.replayer.intents().create(&mut view, (parent, &name.to_string_lossy()), kind);
+    Ok(entry(fs, &mut view, &inode.ok_or(Errno::EBUSY)?))
+}
+
+pub(crate) fn remove(fs: &Filesystem, parent: u64, name: &OsStr) -> Result<(), Errno> {
+    let mut view = fs.cache.lock();
+    fs.replayer.intents().remove(&mut view, (parent, &name.to_string_lossy()))
+}
+
+pub(crate) fn attributes(fs: &Filesystem, number: u64) -> Result<FileAttr, Errno> {
+    let mut view = fs.barriers.is_settled(number).then(|| fs.cache.lock()).ok_or(Errno::ESTALE)?;
+    let inode = fs.replayer.intents().attributes(&mut view, number).ok_or(Errno::ESTALE)?;
+    let known = entry(fs, &mut view, &inode).attributes;
+    // In a shared mount the kernel checks permissions, and asks again before it denies access. The
+    // helper only repeats completed changes, so it gets full access. The reply is not cached, so
+    // other users are checked against the actual bits.
+    Ok(FileAttr { perm: known.perm | 0o777, ..known })
+}

@@ -1,0 +1,131 @@
+//! Encodes an answer as the reply to a request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{
+    Errno, FileHandle, FopenFlags, Generation, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+};
+use parking_lot::Mutex;
+use znodefs::recipe::LockMode;
+
+use super::call::{Answer, Space};
+use crate::locks::table::Range;
+use crate::naming::NAME_LENGTH_MAX;
+use crate::ops::access::NO_ATTRIBUTES;
+use crate::ops::cacheable::LookupOutcome;
+use crate::ops::directories::ListingValidity;
+use crate::ops::files::Opened;
+
+pub(super) enum Reply {
+    Empty(ReplyEmpty),
+    Entry(ReplyEntry),
+    Attributes(ReplyAttr),
+    Data(ReplyData),
+    Open(ReplyOpen),
+    Create(ReplyCreate),
+    Write(ReplyWrite, u32),
+    /// Shared with the call, which adds the entries.
+    Directory(Arc<Mutex<Option<ReplyDirectory>>>),
+    Statfs(ReplyStatfs),
+    /// With the size of the caller's buffer, or 0 if it asks for the length.
+    Xattr(ReplyXattr, u32),
+    Lock(ReplyLock, Range),
+}
+
+impl Reply {
+    pub(super) fn send(self, answer: Answer) {
+        match (self, answer) {
+            (Reply::Empty(reply), _) => reply.ok(),
+            (Reply::Write(reply, length), _) => reply.written(length),
+            (Reply::Directory(reply), _) => {
+                reply.lock().take().into_iter().for_each(ReplyDirectory::ok)
+            }
+            (Reply::Entry(reply), Answer::Entry(LookupOutcome::Found(entry, kept))) => {
+                let generation = Generation(entry.generation);
+                reply.entry_with_ttls(&kept.attributes, &kept.name, &entry.attributes, generation);
+            }
+            (Reply::Entry(reply), Answer::Entry(LookupOutcome::Absent(kept))) => match kept {
+                Duration::ZERO => reply.error(Errno::ENOENT),
+                _ => reply.entry_with_ttls(&Duration::ZERO, &kept, &NO_ATTRIBUTES, Generation(0)),
+            },
+            (Reply::Attributes(reply), Answer::Attributes((attributes, kept))) => {
+                reply.attr(&kept, &attributes)
+            }
+            (Reply::Data(reply), Answer::Data(data)) => reply.data(&data),
+            (Reply::Xattr(reply, size), Answer::Data(value)) => match size as usize {
+                0 => reply.size(value.len() as u32),
+                size if size < value.len() => reply.error(Errno::ERANGE),
+                _ => reply.data(&value),
+            },
+            (Reply::Open(reply), Answer::Opened(opened)) => {
+                reply.opened(FileHandle(opened.handle), open_flags(opened))
+            }
+            (Reply::Open(reply), Answer::OpenedDirectory((handle, validity))) => {
+                let mut flags = FopenFlags::empty();
+                flags.set(FopenFlags::FOPEN_CACHE_DIR, validity != ListingValidity::None);
+                flags.set(FopenFlags::FOPEN_KEEP_CACHE, validity == ListingValidity::Kept);
+                reply.opened(FileHandle(handle), flags);
+            }
+            (Reply::Create(reply), Answer::Created((entry, opened, kept))) => {
+                let (generation, handle) =
+                    (Generation(entry.generation), FileHandle(opened.handle));
+                reply.created(&kept, &entry.attributes, generation, handle, open_flags(opened));
+            }
+            (
+                Reply::Statfs(reply),
+                Answer::Space(Space { blocks, blocks_free: free, files, files_free }),
+            ) => {
+                let size = Space::BLOCK_SIZE;
+                reply.statfs(
+                    blocks,
+                    free,
+                    free,
+                    files,
+                    files_free,
+                    size,
+                    NAME_LENGTH_MAX as u32,
+                    size,
+                );
+            }
+            (Reply::Lock(reply, (start, end)), Answer::Obstacle(None)) => {
+                reply.locked(start, end, libc::F_UNLCK, 0)
+            }
+            (Reply::Lock(reply, _), Answer::Obstacle(Some(obstacle))) => {
+                let kind =
+                    if obstacle.mode == LockMode::Shared { libc::F_RDLCK } else { libc::F_WRLCK };
+                // Every lock applies to the whole file.
+                reply.locked(0, i64::MAX as u64, kind, obstacle.process);
+            }
+            (reply, _) => reply.fail(Errno::EIO),
+        }
+    }
+
+    pub(super) fn fail(self, errno: Errno) {
+        match self {
+            Reply::Empty(reply) => reply.error(errno),
+            Reply::Entry(reply) => reply.error(errno),
+            Reply::Attributes(reply) => reply.error(errno),
+            Reply::Data(reply) => reply.error(errno),
+            Reply::Open(reply) => reply.error(errno),
+            Reply::Create(reply) => reply.error(errno),
+            Reply::Write(reply, _) => reply.error(errno),
+            Reply::Directory(reply) => {
+                reply.lock().take().into_iter().for_each(|reply| reply.error(errno))
+            }
+            Reply::Statfs(reply) => reply.error(errno),
+            Reply::Xattr(reply, _) => reply.error(errno),
+            Reply::Lock(reply, _) => reply.error(errno),
+        }
+    }
+}
+
+/// All files bypass the page cache, since two descriptors may have different values. Read-only
+/// files need no request at each close.
+fn open_flags(opened: Opened) -> FopenFlags {
+    let mut flags = FopenFlags::FOPEN_DIRECT_IO;
+    flags.set(FopenFlags::FOPEN_STREAM, opened.is_stream);
+    flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.needs_flush);
+    flags
+}

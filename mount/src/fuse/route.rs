@@ -1,0 +1,204 @@
+//! Decides who answers a call, and is the one place that logs a failure and replies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::Errno;
+use znodefs::client::Operations;
+
+use super::call::{Answer, Call, Space};
+use super::replay;
+use super::reply::Reply;
+use super::status::{self, Status};
+use crate::caller::Caller;
+use crate::caller::signals::killed;
+use crate::failure::Result;
+use crate::inotify::supervisor::ReplayHelper;
+use crate::kernel::Forget;
+use crate::ops::cacheable::{self, LookupOutcome};
+use crate::ops::{Filesystem, attributes, create, files, locking, lookup, remove, rename, xattr};
+
+pub(crate) struct Router {
+    filesystem: Arc<Filesystem>,
+    status: Status,
+    helper: Option<Arc<ReplayHelper>>,
+}
+
+impl Router {
+    pub(crate) fn new(filesystem: Arc<Filesystem>, helper: Option<Arc<ReplayHelper>>) -> Router {
+        Router { filesystem, status: Status::default(), helper }
+    }
+
+    pub(super) fn filesystem(&self) -> &Filesystem {
+        &self.filesystem
+    }
+
+    /// Answers a call. The kernel releases a killed process only after a reply, so it gets one at
+    /// once. The work continues, so that commits are not interrupted.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        caller: Caller,
+        inode: u64,
+        call: Call,
+        reply: Reply,
+    ) {
+        let fs = self.filesystem();
+        // Locks handle the signals of their callers themselves.
+        let thread = if let Call::Lock(_) = call { 0 } else { caller.thread };
+        let mut answer = std::pin::pin!(self.answer(caller, inode, &call));
+        let answer = tokio::select! {
+            biased;
+            answer = &mut answer => answer,
+            () = killed(thread) => {
+                reply.fail(Errno::EINTR);
+                return Box::pin(undo(fs, answer.await)).await;
+            }
+        };
+        match answer {
+            Ok(Answer::Listed(Some(outdated))) => {
+                reply.send(Answer::Done);
+                let cache = fs.cache.clone();
+                tokio::task::spawn_blocking(move || cache.forget(Forget::Listing(outdated)));
+            }
+            Ok(answer) => reply.send(answer),
+            Err(failure) => {
+                let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
+                reply.fail(failure.report(|| path().unwrap_or_default()));
+            }
+        }
+    }
+
+    pub(crate) async fn answer(&self, caller: Caller, inode: u64, call: &Call) -> Result<Answer> {
+        let fs = self.filesystem();
+        let is_replay = self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread));
+        let is_status = status::concerns(inode, call);
+        match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
+            Some(answer) => Ok(answer?),
+            None if is_status => self.status.answer(fs, inode, call),
+            None => {
+                self.status.count_request();
+                let answer = answer_from_tree(fs, caller, inode, call).await;
+                fs.cache.before_answer();
+                answer
+            }
+        }
+    }
+}
+
+#[allow(clippy::too_many_lines, reason = "one arm for each call")]
+async fn answer_from_tree(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    call: &Call,
+) -> Result<Answer> {
+    let done = |()| Answer::Done;
+    let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
+    match call {
+        Call::Lookup(name) => {
+            let found = lookup::lookup(fs, caller, inode, name);
+            cacheable::entry(fs, caller, (inode, name), found).await.map(Answer::Entry)
+        }
+        Call::GetAttributes(handle) => {
+            match cacheable::known_attributes(fs, caller, inode, *handle).await {
+                Some(known) => Ok(Answer::Attributes((known, Duration::ZERO))),
+                None => {
+                    cacheable::attributes(fs, caller, inode, *handle).await.map(Answer::Attributes)
+                }
+            }
+        }
+        Call::SetAttributes(handle, change) => {
+            let changed =
+                Box::pin(attributes::setattr(fs, caller, inode, *handle, *change)).await?;
+            Ok(Answer::Attributes((changed, Duration::ZERO)))
+        }
+        Call::Access(wanted) => lookup::access(fs, caller, inode, *wanted).await.map(done),
+        Call::ReadLink => lookup::readlink(fs, inode).await.map(Answer::Data),
+        Call::Mknod(name, _) | Call::Mkdir(name, _) | Call::Symlink(name, _) => {
+            let name = (inode, name.as_os_str());
+            let created = Box::pin(async {
+                match call {
+                    Call::Mknod(_, mode) => create::mknod(fs, caller, name, *mode).await,
+                    Call::Mkdir(_, mode) => create::mkdir(fs, caller, name, *mode).await,
+                    Call::Symlink(_, target) => {
+                        create::symlink(fs, caller, name, target.clone()).await
+                    }
+                    _ => unreachable!("matched above"),
+                }
+            });
+            match cacheable::entry(fs, caller, name, created).await? {
+                LookupOutcome::Absent(_) => Err(Errno::ENOENT.into()),
+                found => Ok(Answer::Entry(found)),
+            }
+        }
+        Call::Create(name, mode, flags) => {
+            Box::pin(cacheable::create(fs, caller, (inode, name), *mode, *flags))
+                .await
+                .map(Answer::Created)
+        }
+        Call::Unlink(name) => remove::unlink(fs, caller, (inode, name)).await.map(done),
+        Call::Rmdir(name) => remove::rmdir(fs, caller, (inode, name)).await.map(done),
+        Call::Rename(name, parent, new_name, kind) => {
+            Box::pin(rename::rename(fs, caller, (inode, name), (*parent, new_name), *kind))
+                .await
+                .map(done)
+        }
+        Call::Open(flags) => cacheable::open(fs, caller, inode, *flags).await.map(Answer::Opened),
+        Call::Read(handle, offset, length) => {
+            files::read(fs, &*file(handle)?, *offset, *length).await.map(Answer::Data)
+        }
+        Call::Write { handle, offset, data, append } => {
+            files::write(fs, &*file(handle)?, *offset, data, *append).await.map(done)
+        }
+        Call::Allocate => Err(Errno::EOPNOTSUPP.into()),
+        Call::Flush(key, handle) => locking::flush(fs, caller, *key, *handle).await.map(done),
+        Call::Fsync(handle) => files::fsync(fs, *handle).await.map(done),
+        Call::Release(handle) => {
+            release(fs, *handle).await;
+            Ok(Answer::Done)
+        }
+        Call::OpenDirectory => {
+            cacheable::opendir(fs, caller, inode).await.map(Answer::OpenedDirectory)
+        }
+        Call::ReadDirectory(handle, offset, add) => {
+            fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)
+        }
+        // All changes of a directory are already durable.
+        Call::FsyncDirectory => Ok(fs.tree.sync(&fs.cache.inode(inode)?.path).await.map(done)?),
+        Call::ReleaseDirectory(handle) => {
+            fs.listings.release(*handle);
+            Ok(Answer::Done)
+        }
+        Call::Statfs => Ok(Answer::Space(Space::with(fs.tree.count().await))),
+        Call::GetXattr(name) => Ok(Answer::Data(xattr::get(fs, caller, inode, name).await?.into())),
+        Call::ListXattr => Ok(Answer::Data(xattr::list(fs, inode).into())),
+        Call::SetXattr(name, value, flags) => {
+            xattr::set(fs, caller, inode, name, value.as_deref(), *flags).await.map(done)
+        }
+        Call::TestLock(request) => locking::obstacle(fs, *request).await.map(Answer::Obstacle),
+        Call::Lock(request) => Box::pin(locking::lock(fs, caller, *request)).await.map(done),
+        Call::Unlock(key, handle, range) => {
+            Box::pin(locking::unlock(fs, caller, *key, *handle, *range)).await.map(done)
+        }
+    }
+}
+
+async fn release(fs: &Filesystem, handle: u64) {
+    if let Some(closing) = locking::release(fs, handle) {
+        Box::pin(locking::finish_release(fs, closing)).await;
+    }
+}
+
+/// Gives back what an answer holds for the kernel, which has not received it.
+async fn undo(fs: &Filesystem, answer: Result<Answer>) {
+    match answer {
+        Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.attributes.ino.0, 1),
+        Ok(Answer::Opened(opened)) => release(fs, opened.handle).await,
+        Ok(Answer::Created((entry, opened, _))) => {
+            release(fs, opened.handle).await;
+            fs.forget(entry.attributes.ino.0, 1);
+        }
+        Ok(Answer::OpenedDirectory((handle, _))) => fs.listings.release(handle),
+        _ => {}
+    }
+}

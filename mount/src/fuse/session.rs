@@ -1,0 +1,190 @@
+//! Connects the client's session with the file system. Requests, replies and events reach the cache
+//! in order, so that echoes of the mount's own changes can be distinguished from remote changes.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use znodefs::client::{Client, Delivery, Error, Reply, SessionState};
+use znodefs::recipe::EventHub;
+use znodefs::wire::{MultiResult, Request, Response};
+use znodefs::{SessionId, Zxid};
+
+use crate::cache::echo::EchoFilter;
+use crate::cache::view::ViewInput;
+use crate::ops::Filesystem;
+use crate::tree::{PendingReply, Service};
+
+/// Implements [`Service`] for a client.
+pub struct ClientService {
+    client: Client,
+    outside: RootEvents,
+    changes: Arc<EventStream>,
+}
+
+/// Events by paths from the real root, including those outside the mount.
+#[derive(Clone)]
+pub struct RootEvents {
+    chroot: Arc<str>,
+    events: EventHub,
+}
+
+impl RootEvents {
+    /// Creates the source for a client with this chroot, or an empty string.
+    pub fn new(chroot: &str) -> RootEvents {
+        RootEvents { chroot: chroot.into(), events: EventHub::new() }
+    }
+
+    /// Processes a delivery of the client. Call it for each one.
+    pub fn take(&self, delivery: Delivery<'_>) {
+        match delivery {
+            Delivery::OutsideEvent(event) => self.events.wake(&event.path),
+            Delivery::Event(event) if self.chroot.is_empty() => self.events.wake(&event.path),
+            Delivery::Event(event) => {
+                self.events.wake(&format!("{}{}", self.chroot, event.path));
+            }
+            Delivery::State(SessionState::Expired | SessionState::Closed) => {
+                self.events.session_ended();
+            }
+            Delivery::State(_) | Delivery::Reply { .. } => {}
+        }
+    }
+}
+
+impl ClientService {
+    /// Creates the service of a client whose sink passes everything to `outside` and `changes`.
+    pub fn new(client: Client, outside: RootEvents, changes: Arc<EventStream>) -> ClientService {
+        ClientService { client, outside, changes }
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Service for ClientService {
+    fn submit(&self, request: &Request<'_>) -> PendingReply {
+        self.changes.submit(request, || {
+            let pending = self.client.submit(request);
+            (pending.request_id(), pending)
+        })
+    }
+
+    fn submit_absolute(&self, request: &Request<'_>) -> PendingReply {
+        Box::pin(self.client.submit_absolute(request))
+    }
+
+    fn chroot(&self) -> &str {
+        &self.outside.chroot
+    }
+
+    fn events(&self) -> &EventHub {
+        &self.outside.events
+    }
+
+    fn session_id(&self) -> SessionId {
+        self.client.session_id()
+    }
+
+    fn state(&self) -> SessionState {
+        self.client.state()
+    }
+
+    fn session_timeout(&self) -> Duration {
+        self.client.negotiated_timeout()
+    }
+
+    fn server(&self) -> Option<SocketAddr> {
+        self.client.server_address()
+    }
+
+    fn last_zxid(&self) -> Zxid {
+        self.client.last_zxid()
+    }
+
+    fn request_length_max(&self) -> usize {
+        self.client.request_length_max()
+    }
+}
+
+/// Connects a session with a file system. Create it before the session.
+#[derive(Default)]
+pub struct EventStream {
+    filesystem: OnceLock<Weak<Filesystem>>,
+}
+
+impl EventStream {
+    /// Handles everything that the client receives.
+    pub fn deliver(&self, delivery: Delivery<'_>) {
+        let Some(filesystem) = self.filesystem() else { return };
+        let answered = filesystem.tree.service().last_zxid();
+        let input = match delivery {
+            Delivery::Event(event) => ViewInput::Reported { event, answered },
+            Delivery::Reply { request_id, zxid, result, .. } => {
+                let succeeded = match result {
+                    Ok(Response::Multi(results)) => {
+                        results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
+                    }
+                    result => result.is_ok(),
+                };
+                ViewInput::Answered { request_id, zxid: succeeded.then_some(zxid) }
+            }
+            // Events outside the mount's root are not shown.
+            Delivery::OutsideEvent(_) => return,
+            Delivery::State(state) => ViewInput::Session { state, answered },
+        };
+        filesystem.cache.lock().step(input);
+    }
+
+    fn filesystem(&self) -> Option<Arc<Filesystem>> {
+        self.filesystem.get()?.upgrade()
+    }
+
+    /// Starts passing events to a file system.
+    pub fn attach(&self, filesystem: &Arc<Filesystem>) {
+        // A session has only one file system.
+        let _ = self.filesystem.set(Arc::downgrade(filesystem));
+    }
+
+    /// Sends a request and recognizes its echo. `send` returns the request's ID and its reply.
+    pub fn submit<R>(
+        self: &Arc<Self>,
+        request: &Request<'_>,
+        send: impl FnOnce() -> (u64, R),
+    ) -> PendingReply
+    where
+        R: Future<Output = Result<Reply, Error>> + Send + 'static,
+    {
+        let filesystem = EchoFilter::is_write(request).then(|| self.filesystem()).flatten();
+        let Some(filesystem) = filesystem else { return Box::pin(send().1) };
+        // Sent under the view's lock, so that the view records it before its reply.
+        let mut view = filesystem.cache.lock();
+        let (request_id, pending) = send();
+        view.step(ViewInput::Submitted { request_id, request });
+        drop(view);
+        let unanswered = Unanswered { events: self.clone(), request_id };
+        Box::pin(async move {
+            let result = pending.await;
+            drop(unanswered);
+            result
+        })
+    }
+}
+
+/// Releases events that wait for a reply that will not arrive.
+struct Unanswered {
+    events: Arc<EventStream>,
+    request_id: u64,
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        if let Some(filesystem) = self.events.filesystem() {
+            // Has no effect after a reply.
+            filesystem
+                .cache
+                .lock()
+                .step(ViewInput::Answered { request_id: self.request_id, zxid: None });
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! The read-only files in `@status` at the root, which describe the mount. Nothing is cached.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr, FileType};
+use znodefs::client::{SessionState, format_address};
+
+use super::call::{Answer, Call};
+use crate::cache::ROOT;
+use crate::cache::listing::DirectoryEntry;
+use crate::failure::{Result, require};
+use crate::files::handles::Handles;
+use crate::files::open_file::{OpenMode, slice};
+use crate::naming;
+use crate::ops::Filesystem;
+use crate::ops::access::want;
+use crate::ops::cacheable::{LookupOutcome, Validity};
+use crate::ops::directories::ListingValidity;
+use crate::ops::files::Opened;
+use crate::ops::lookup::LookupReply;
+
+/// The inode of the directory. Its files have the following numbers.
+const DIRECTORY: u64 = ROOT + 1;
+
+const FILES: [&str; 4] = ["state", "session", "server", "stats"];
+
+pub(super) fn concerns(inode: u64, call: &Call) -> bool {
+    let is_status = |number| (DIRECTORY..=DIRECTORY + FILES.len() as u64).contains(&number);
+    match call {
+        Call::Lookup(name) if inode == ROOT => name == naming::STATUS,
+        Call::Rename(_, new_parent, ..) => is_status(inode) || is_status(*new_parent),
+        _ => is_status(inode),
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Status {
+    /// The number of the kernel's requests about the tree.
+    requests: AtomicU64,
+    /// The open files, with their texts at the time of opening.
+    open: Handles<Bytes>,
+}
+
+impl Status {
+    pub(super) fn count_request(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn answer(&self, fs: &Filesystem, inode: u64, call: &Call) -> Result<Answer> {
+        let files = || FILES.into_iter().zip(DIRECTORY + 1..);
+        Ok(match call {
+            Call::Lookup(name) => {
+                fs.cache.lock().note_status_seen();
+                let file = files().find(|(file, _)| name == file).map(|(_, number)| number);
+                let number = if inode == ROOT { DIRECTORY } else { file.ok_or(Errno::ENOENT)? };
+                let entry = LookupReply {
+                    attributes: self.attributes(fs, number),
+                    generation: 0,
+                    as_of: None,
+                };
+                Answer::Entry(LookupOutcome::Found(entry, Validity::default()))
+            }
+            Call::GetAttributes(_) => {
+                Answer::Attributes((self.attributes(fs, inode), Duration::ZERO))
+            }
+            Call::Access(wanted) => {
+                require(wanted & want::WRITE == 0, Errno::EACCES).map(|()| Answer::Done)?
+            }
+            Call::Open(flags) if OpenMode::of(*flags).write => {
+                return fs.access.check_writable().and(Err(Errno::EACCES.into()));
+            }
+            Call::Open(_) => {
+                let handle = self.open.insert(inode, self.text(fs, inode).into());
+                Answer::Opened(Opened { handle, is_stream: false, needs_flush: false })
+            }
+            Call::Read(handle, offset, length) => Answer::Data(slice(
+                &*self.open.get(*handle).ok_or(Errno::EBADF)?,
+                *offset as usize,
+                *length,
+            )),
+            Call::Release(handle) => {
+                self.open.remove(*handle);
+                Answer::Done
+            }
+            Call::OpenDirectory => Answer::OpenedDirectory((0, ListingValidity::None)),
+            Call::ReadDirectory(_, offset, add) => {
+                let names = [(".", DIRECTORY), ("..", ROOT)].into_iter().chain(files()).enumerate();
+                names.skip(*offset as usize).any(|(index, (name, number))| {
+                    add(&DirectoryEntry::new(number, index, kind_of(number), name))
+                });
+                Answer::Done
+            }
+            Call::ListXattr => Answer::Data(Bytes::new()),
+            Call::Flush(..)
+            | Call::Fsync(_)
+            | Call::Unlock(..)
+            | Call::FsyncDirectory
+            | Call::ReleaseDirectory(_) => Answer::Done,
+            Call::SetAttributes(..) => Err(Errno::EPERM)?,
+            Call::GetXattr(_) | Call::SetXattr(_, None, _) => Err(Errno::ENODATA)?,
+            Call::SetXattr(..) | Call::Lock(_) | Call::TestLock(_) | Call::Allocate => {
+                Err(Errno::EOPNOTSUPP)?
+            }
+            _ => Err(Errno::EACCES)?,
+        })
+    }
+
+    fn attributes(&self, fs: &Filesystem, number: u64) -> FileAttr {
+        let (perm, size) =
+            if number == DIRECTORY { (0o555, 0) } else { (0o444, self.text(fs, number).len()) };
+        FileAttr { size: size as u64, ..fs.access.attributes(number, kind_of(number), perm) }
+    }
+
+    fn text(&self, fs: &Filesystem, number: u64) -> String {
+        let service = fs.tree.service();
+        match FILES.get(number.wrapping_sub(DIRECTORY + 1) as usize).copied() {
+            Some("state") => String::from(match service.state() {
+                SessionState::Connected => "connected\n",
+                SessionState::Connecting | SessionState::Suspended => "suspended\n",
+                SessionState::Expired | SessionState::AuthFailed | SessionState::Closed => "lost\n",
+            }),
+            Some("session") => {
+                let timeout_ms = service.session_timeout().as_millis();
+                format!("id {}\ntimeout_ms {timeout_ms}\n", service.session_id())
+            }
+            Some("server") => service.server().map_or_else(String::new, |server| {
+                format!("{}\n", format_address(&server.ip().to_string(), server.port()))
+            }),
+            _ => {
+                let view = fs.cache.lock();
+                let counts = [
+                    ("requests", self.requests.load(Ordering::Relaxed) as usize),
+                    ("requests_sent", fs.tree.requests_sent() as usize),
+                    ("commits", fs.committer.commits() as usize),
+                    ("inodes", view.inodes.len()),
+                    ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),
+                ];
+                let lines = counts
+                    .into_iter()
+                    .chain(view.sizes())
+                    .map(|(name, count)| format!("{name} {count}\n"));
+                lines.chain([format!("last_zxid {}\n", service.last_zxid())]).collect()
+            }
+        }
+    }
+}
+
+fn kind_of(number: u64) -> FileType {
+    if number > DIRECTORY { FileType::RegularFile } else { FileType::Directory }
+}

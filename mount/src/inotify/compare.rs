@@ -1,0 +1,169 @@
+//! Searches for missed changes: compares what was reported to local programs with the servers, one
+//! directory at a time, and replays the differences. ZooKeeper does not repeat missed events of
+//! persistent watches after a reconnection.
+//!
+//! Requests are pipelined in windows, so that memory remains bounded on both sides.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::Errno;
+use tokio::task::JoinSet;
+use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::client::Operations;
+use znodefs::{Stat, Zxid, path};
+
+use super::replayer::Replayer;
+use crate::cache::Moment;
+use crate::cache::announced::{AnnouncedKind, Child};
+use crate::failure::{Result, Unless};
+
+/// The number of directories to compare concurrently.
+const DIRECTORIES_AT_ONCE: usize = 8;
+
+/// The number of concurrent requests per directory.
+const WINDOW: usize = 128;
+
+/// The maximum number of children of a directory that is listed only to remember their names.
+const SURVEY_NAMES_MAX: i32 = 1 << 16;
+
+/// The maximum number of children whose types are requested too.
+const SURVEY_KINDS_MAX: usize = 1 << 12;
+
+/// How long to wait when the replay queue is full.
+const ROOM_PAUSE: Duration = Duration::from_millis(10);
+
+impl Replayer {
+    /// Compares everything that was reported with the servers. Returns false if more changes were
+    /// missed meanwhile.
+    pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
+        let Some(missed) = self.cache.lock().announced.missed() else { return Ok(true) };
+        let reported_up_to = missed.reported_up_to;
+        // The root's data is not an entry of any other directory.
+        if self.tree.probe("/").await?.is_some_and(|stat| stat.mzxid > reported_up_to) {
+            self.hand_to_replay("/", reported_up_to).await;
+        }
+        let directories = self.cache.lock().announced.directories();
+        let (count, mut directories) = (directories.len(), directories.into_iter());
+        let mut comparing = JoinSet::new();
+        loop {
+            for directory in directories.by_ref().take(DIRECTORIES_AT_ONCE - comparing.len()) {
+                let this = self.clone();
+                comparing
+                    .spawn(async move { this.compare_directory(&directory, reported_up_to).await });
+            }
+            let Some(compared) = comparing.join_next().await else { break };
+            // A task fails only at shutdown.
+            compared.map_err(|_| Errno::EIO)??;
+        }
+        tracing::info!(directories = count, "searched for missed changes");
+        Ok(self.cache.lock().announced.caught_up(missed))
+    }
+
+    async fn compare_directory(&self, directory: &str, reported_up_to: Zxid) -> Result<()> {
+        // A deleted directory is reported by its parent.
+        let Some(stat) = self.tree.probe(directory).await? else { return Ok(()) };
+        let Some((mut names, is_complete)) = self.cache.lock().announced.names(directory) else {
+            return Ok(());
+        };
+        if stat.pzxid > reported_up_to {
+            let listed = self.tree.get_children(directory, false).await.unless(NoAuth);
+            let Some(listed) = listed.unless(NoNode)? else { return Ok(()) };
+            // An unreadable directory has no names that a local program has seen.
+            let listed: BTreeSet<_> =
+                listed.unwrap_or_default().0.into_iter().map(Box::from).collect();
+            for name in names.iter().filter(|name| !listed.contains(*name)) {
+                self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
+            }
+            names = listed.into_iter().collect();
+        }
+        for window in names.chunks(WINDOW) {
+            let paths = window.iter().map(|name| path::join(directory, name));
+            for (stat, znode) in
+                paths.map(|path| (self.tree.probe(&path), path)).collect::<Vec<_>>()
+            {
+                let stat = stat.await?;
+                let reported = self.cache.lock().announced.child(&znode);
+                if differs(reported, stat.as_ref(), reported_up_to, is_complete) {
+                    self.hand_to_replay(&znode, reported_up_to).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn hand_to_replay(&self, znode: &str, reported_up_to: Zxid) {
+        while !self.cache.lock().note_compared(znode, reported_up_to) {
+            self.tree.sleep(ROOM_PAUSE).await;
+        }
+    }
+
+    /// Lists the children of a directory that the kernel holds, so that later deletions can be
+    /// detected with their types. Returns false if they changed meanwhile.
+    pub(crate) async fn survey(&self, directory: &str) -> bool {
+        let begun = self.cache.moment();
+        let Ok(children) = self.children_to_remember(directory, begun).await else { return true };
+        let mut view = self.cache.lock();
+        let is_unchanged = !view.has_changed(begun, directory);
+        if let Some(children) = children.filter(|_| is_unchanged) {
+            view.announced.surveyed(directory, children);
+        }
+        is_unchanged
+    }
+
+    /// Lists a directory for a survey. Returns `None` if it does not exist, has too many children,
+    /// or changes while their types are being requested.
+    async fn children_to_remember(
+        &self,
+        directory: &str,
+        begun: Moment,
+    ) -> Result<Option<Vec<(String, Child)>>> {
+        let stat = self.tree.probe(directory).await?;
+        if stat.is_none_or(|stat| stat.num_children > SURVEY_NAMES_MAX) {
+            return Ok(None);
+        }
+        let (names, _) = self.tree.get_children(directory, false).await?;
+        let asks_kinds = names.len() <= SURVEY_KINDS_MAX;
+        let mut children: Vec<_> = names.into_iter().map(|name| (name, Child::default())).collect();
+        for window in children.chunks_mut(WINDOW).filter(|_| asks_kinds) {
+            if self.cache.lock().has_changed(begun, directory) {
+                return Ok(None);
+            }
+            let znodes: Vec<_> =
+                window.iter().map(|(name, _)| (path::join(directory, name), None)).collect();
+            for ((_, child), znode) in
+                window.iter_mut().zip(self.tree.classify(&znodes, false).await?)
+            {
+                let Some(znode) = znode else { continue };
+                let kind = AnnouncedKind::of(znode.view(None).is_directory());
+                *child = Child::new(
+                    &znode.stat,
+                    if znode.is_ambiguous() { AnnouncedKind::Unknown } else { kind },
+                );
+            }
+        }
+        Ok(Some(children))
+    }
+}
+
+/// Returns whether a znode differs from its reported state.
+fn differs(
+    reported: Option<Child>,
+    now: Option<&Stat>,
+    reported_up_to: Zxid,
+    is_complete: bool,
+) -> bool {
+    match (reported, now) {
+        (Some(reported), Some(now)) => {
+            reported.was_replaced(now, reported_up_to)
+                || reported.was_set(now, reported_up_to)
+                || reported.kind == AnnouncedKind::File && now.num_children > 0
+        }
+        (Some(_), None) => true,
+        (None, Some(now)) => {
+            is_complete || now.czxid > reported_up_to || now.mzxid > reported_up_to
+        }
+        (None, None) => false,
+    }
+}

@@ -1,0 +1,234 @@
+//! The replay helper. It is a separate process without `/dev/fuse`, because a process that waits
+//! for the mount cannot be killed while it holds the device through which the reply would come.
+//!
+//! It never accesses the directory below the mount: for each command it opens the mountpoint,
+//! compares the device, and does not enter other file systems.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Arc, mpsc};
+
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, open, openat2};
+use nix::sys::signal::Signal;
+use nix::sys::stat::{Mode, mkdirat};
+use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, unlinkat};
+use parking_lot::Mutex;
+
+use super::WORKERS;
+use crate::kernel::{ReplayAction, ReplayCommand};
+use crate::system::{Role, receive, send, statx};
+
+pub(super) const ROLE: Role = Role(c"znode-replay");
+
+/// A command with its number and the device (major, minor) of the mount. The helper first sends the
+/// IDs of its threads, and then for each order its number and errno, 0 for success.
+pub(super) type Order = (u64, (u32, u32), ReplayCommand);
+
+/// Returns whether the arguments, including the program name, are those of a helper.
+pub fn is_helper(arguments: &[OsString]) -> bool {
+    ROLE.is_selected(arguments)
+}
+
+/// Runs the helper. `arguments` are the process name, the PID of the mount process and the
+/// mountpoint. It exits when its standard input is closed or the mount process ends.
+pub fn run(arguments: &[OsString]) -> ExitCode {
+    // If this fails, the helper still exits when its standard input is closed.
+    let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
+    if ROLE.enter(arguments) != Some(getppid()) {
+        return ExitCode::from(2);
+    }
+    ExitCode::from(u8::from(serve(PathBuf::from(&arguments[2])).is_err()))
+}
+
+fn serve(mountpoint: PathBuf) -> io::Result<()> {
+    let ((orders, queue), (announce, announced)) = (mpsc::channel::<Order>(), mpsc::channel());
+    let queue = Arc::new(Mutex::new(queue));
+    for _ in 0..WORKERS {
+        let (mountpoint, queue, announce) = (mountpoint.clone(), queue.clone(), announce.clone());
+        std::thread::Builder::new().stack_size(128 * 1024).spawn(move || {
+            let _ = announce.send(gettid().as_raw() as u32);
+            let next = || queue.lock().recv();
+            while let Ok((number, device, command)) = next() {
+                let errno =
+                    perform(&mountpoint, device, &command).err().map_or(0, |errno| errno as i32);
+                // The mount process may have ended.
+                let _ = send(&mut io::stdout().lock(), (number, errno));
+            }
+        })?;
+    }
+    // The kernel reports threads to the mount process, not processes.
+    send(&mut io::stdout(), announced.iter().take(WORKERS).collect::<Vec<_>>())?;
+    // Threads that wait for a mount process that has ended end with this process.
+    while let Ok(order) = receive(&mut io::stdin().lock()) {
+        orders.send(order).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+fn perform(mountpoint: &Path, device: (u32, u32), command: &ReplayCommand) -> Result<(), Errno> {
+    let directory = descend(open_root(mountpoint, device)?, &command.directory)?;
+    let name = command.name.as_str();
+    match command.action {
+        ReplayAction::CreateFile { is_empty } => {
+            let file =
+                open_below(&directory, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
+            if is_empty { Ok(()) } else { report_modification(&file) }
+        }
+        ReplayAction::CreateDirectory => mkdirat(&directory, name, Mode::S_IRWXU),
+        ReplayAction::CreateLink => symlinkat(".", &directory, name),
+        ReplayAction::Modify => {
+            report_modification(&open_below(&directory, name, OFlag::O_WRONLY)?)
+        }
+        ReplayAction::Unlink => unlinkat(&directory, name, UnlinkatFlags::NoRemoveDir),
+        ReplayAction::RemoveDirectory => unlinkat(&directory, name, UnlinkatFlags::RemoveDir),
+    }
+}
+
+/// Makes the kernel report a modification. An ftruncate(2) would too, but until it ends, fstat(2)
+/// returns the old length to programs that have opened the new value.
+fn report_modification(file: &OwnedFd) -> Result<(), Errno> {
+    fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, 1)
+}
+
+/// Opens the root of the mount if it is mounted. The descriptor is not kept, since that would
+/// prevent an unmount.
+fn open_root(mountpoint: &Path, device: (u32, u32)) -> Result<OwnedFd, Errno> {
+    let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let root = open(mountpoint, flags, Mode::empty())?;
+    let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
+    let found = statx(&root, Path::new(""), flags, libc::STATX_TYPE)?;
+    let is_ours = (found.stx_dev_major, found.stx_dev_minor) == device;
+    if is_ours { Ok(root) } else { Err(Errno::ENODEV) }
+}
+
+/// Opens a directory in steps that do not exceed the maximum path length.
+fn descend(root: OwnedFd, path: &str) -> Result<OwnedFd, Errno> {
+    const STEP_LENGTH_MAX: usize = 3500;
+    let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
+    let (mut directory, mut rest) = (root, path);
+    while !rest.is_empty() {
+        let end = if rest.len() <= STEP_LENGTH_MAX {
+            rest.len()
+        } else {
+            // Names are much shorter than a step.
+            rest.as_bytes()[..STEP_LENGTH_MAX]
+                .iter()
+                .rposition(|byte| *byte == b'/')
+                .ok_or(Errno::ENAMETOOLONG)?
+        };
+        directory = open_below(&directory, &rest[..end], flags)?;
+        rest = rest[end..].trim_start_matches('/');
+    }
+    Ok(directory)
+}
+
+fn open_below(directory: impl AsFd, path: &str, flags: OFlag) -> Result<OwnedFd, Errno> {
+    let resolve = ResolveFlag::RESOLVE_BENEATH
+        | ResolveFlag::RESOLVE_NO_XDEV
+        | ResolveFlag::RESOLVE_NO_SYMLINKS;
+    let creates = flags.contains(OFlag::O_CREAT);
+    let mode = if creates { Mode::S_IRUSR | Mode::S_IWUSR } else { Mode::empty() };
+    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).mode(mode).resolve(resolve);
+    loop {
+        match openat2(&directory, path, how) {
+            // The kernel could not rule out a race with a rename.
+            Err(Errno::EAGAIN | Errno::EINTR) => {}
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn device_of(path: &Path) -> (u32, u32) {
+        use std::os::unix::fs::MetadataExt;
+        let device = std::fs::metadata(path).unwrap().dev();
+        (libc::major(device), libc::minor(device))
+    }
+
+    /// A mountpoint and the device that is expected there.
+    struct Work(PathBuf, (u32, u32));
+
+    impl Work {
+        fn perform(&self, command: &ReplayCommand) -> Result<(), Errno> {
+            perform(&self.0, self.1, command)
+        }
+    }
+
+    fn work(mountpoint: &Path, device: (u32, u32)) -> Work {
+        Work(mountpoint.to_owned(), device)
+    }
+
+    fn command(directory: &str, name: &str, action: ReplayAction) -> ReplayCommand {
+        ReplayCommand { directory: directory.into(), name: name.into(), action }
+    }
+
+    #[test]
+    fn commands_are_executed() {
+        let directory = tempfile::tempdir().unwrap();
+        let work = work(directory.path(), device_of(directory.path()));
+        let perform =
+            |directory: &str, name: &str, action| work.perform(&command(directory, name, action));
+        perform("", "d", ReplayAction::CreateDirectory).unwrap();
+        perform("d", "f", ReplayAction::CreateFile { is_empty: false }).unwrap();
+        assert_eq!(
+            perform("d", "f", ReplayAction::CreateFile { is_empty: false }),
+            Err(Errno::EEXIST)
+        );
+        perform("d", "f", ReplayAction::Modify).unwrap();
+        assert_eq!(std::fs::read(directory.path().join("d/f")).unwrap(), b"");
+        assert_eq!(perform("d", "f", ReplayAction::RemoveDirectory), Err(Errno::ENOTDIR));
+        perform("d", "f", ReplayAction::Unlink).unwrap();
+        perform("d", "l", ReplayAction::CreateLink).unwrap();
+        perform("d", "l", ReplayAction::Unlink).unwrap();
+        perform("", "d", ReplayAction::RemoveDirectory).unwrap();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn other_file_systems_are_never_accessed() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("f"), "precious").unwrap();
+        let other = work(directory.path(), (0, 0));
+        assert_eq!(other.perform(&command("", "f", ReplayAction::Unlink)), Err(Errno::ENODEV));
+        std::fs::create_dir(directory.path().join("root")).unwrap();
+        std::os::unix::fs::symlink("..", directory.path().join("root/up")).unwrap();
+        let root = work(&directory.path().join("root"), device_of(directory.path()));
+        for above in ["..", "up"] {
+            assert!(root.perform(&command(above, "f", ReplayAction::Unlink)).is_err(), "{above}");
+        }
+        assert_eq!(std::fs::read(directory.path().join("f")).unwrap(), b"precious");
+    }
+
+    #[test]
+    fn paths_beyond_the_maximum_length_are_opened_in_steps() {
+        let directory = tempfile::tempdir().unwrap();
+        let work = work(directory.path(), device_of(directory.path()));
+        let name = "n".repeat(200);
+        let mut path = String::new();
+        for _ in 0..40 {
+            work.perform(&command(&path, &name, ReplayAction::CreateDirectory)).unwrap();
+            path = if path.is_empty() { name.clone() } else { format!("{path}/{name}") };
+        }
+        work.perform(&command(&path, "f", ReplayAction::CreateFile { is_empty: true })).unwrap();
+        assert_eq!(
+            work.perform(&command(&path, "f", ReplayAction::CreateFile { is_empty: true })),
+            Err(Errno::EEXIST)
+        );
+    }
+
+    #[test]
+    fn the_helper_is_recognized_by_its_process_name() {
+        let helper =
+            |line: &str| is_helper(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        assert!(helper("znode-replay 12 /mnt"));
+        assert!(!helper("znode-replay 12"));
+        assert!(!helper("znode-mount 12 /mnt"));
+    }
+}

@@ -1,0 +1,166 @@
+//! Starts the replay helper, sends it commands, and restarts it if it dies.
+
+use std::collections::HashMap;
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::WORKERS;
+use super::helper::{Order, ROLE};
+use crate::kernel::{ReplayCommand, ReplayError};
+use crate::system::{receive, send};
+
+/// The time to wait before restarting the helper.
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
+
+/// The replay helper of a mount.
+pub struct ReplayHelper {
+    shared: Arc<SharedHelper>,
+    device: OnceLock<(u32, u32)>,
+    orders: mpsc::Sender<Order>,
+}
+
+#[derive(Default)]
+struct SharedHelper {
+    mountpoint: PathBuf,
+    /// The IDs of the helper's threads, or 0.
+    threads: [AtomicU32; WORKERS],
+    last_number: AtomicU64,
+    /// The pending commands by number. Dropping a sender wakes the waiting task.
+    waiting: Mutex<HashMap<u64, oneshot::Sender<i32>>>,
+    /// The helper's standard input while it is running.
+    pipe: Mutex<Option<ChildStdin>>,
+    is_stopped: AtomicBool,
+}
+
+impl ReplayHelper {
+    /// Starts the helper for `mountpoint`, which must be canonical.
+    pub fn start(mountpoint: &Path) -> io::Result<ReplayHelper> {
+        let shared = Arc::new(SharedHelper { mountpoint: mountpoint.into(), ..Default::default() });
+        let ((orders, queue), (started, first)) = (mpsc::channel::<Order>(), mpsc::channel());
+        let (keeper, writer) = (shared.clone(), shared.clone());
+        let helper = ReplayHelper { shared, device: OnceLock::new(), orders };
+        // The helper dies with the thread that has started it, so that thread must keep running.
+        std::thread::Builder::new().name("replay".into()).spawn(move || keeper.keep(&started))?;
+        first.recv().map_err(io::Error::other)??;
+        // Threads that answer the kernel must not wait for the pipe.
+        std::thread::Builder::new().name("replay-orders".into()).spawn(move || {
+            for order in queue {
+                if writer.pipe.lock().as_mut().is_none_or(|pipe| send(pipe, &order).is_err()) {
+                    writer.waiting.lock().remove(&order.0);
+                }
+            }
+        })?;
+        Ok(helper)
+    }
+
+    /// Sets the device number (major, minor) of the mount, once. Commands are executed from now on.
+    pub fn arm(&self, device: (u32, u32)) {
+        let _ = self.device.set(device);
+    }
+
+    /// Returns whether a thread belongs to the helper.
+    pub fn has_thread(&self, thread: u32) -> bool {
+        thread != 0
+            && self.shared.threads.iter().any(|known| known.load(Ordering::Acquire) == thread)
+    }
+
+    /// Executes a command in the helper, and returns the result of its system call.
+    pub async fn perform(&self, command: ReplayCommand) -> Result<(), ReplayError> {
+        let device = *self.device.get().ok_or(ReplayError::Refused(Errno::ENODEV))?;
+        let number = self.shared.last_number.fetch_add(1, Ordering::Relaxed) + 1;
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut waiting = self.shared.waiting.lock();
+            if self.shared.is_stopped.load(Ordering::Acquire) {
+                return Err(ReplayError::Stopped);
+            }
+            waiting.insert(number, sender);
+        }
+        self.orders.send((number, device, command)).map_err(|_| ReplayError::Stopped)?;
+        match receiver.await {
+            Ok(0) => Ok(()),
+            Ok(errno) => Err(ReplayError::Refused(Errno::from_raw(errno))),
+            Err(_) if self.shared.is_stopped.load(Ordering::Acquire) => Err(ReplayError::Stopped),
+            Err(_) => Err(ReplayError::Lost),
+        }
+    }
+
+    /// Rejects further commands and waits briefly for pending ones, since the mount cannot be
+    /// unmounted while the helper uses it.
+    pub async fn stop(&self) {
+        const WAIT_MAX: Duration = Duration::from_millis(500);
+        self.shared.is_stopped.store(true, Ordering::Release);
+        let idle = async {
+            while !self.shared.waiting.lock().is_empty() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        // Do not wait for stuck commands.
+        let _ = tokio::time::timeout(WAIT_MAX, idle).await;
+    }
+}
+
+impl Drop for ReplayHelper {
+    fn drop(&mut self) {
+        self.shared.is_stopped.store(true, Ordering::Release);
+        // The helper exits when its input is closed.
+        *self.shared.pipe.lock() = None;
+    }
+}
+
+impl SharedHelper {
+    /// Keeps a helper alive until replaying has ended.
+    fn keep(&self, started: &mpsc::Sender<io::Result<()>>) {
+        while !self.is_stopped.load(Ordering::Acquire) {
+            match self.spawn() {
+                Ok((process, answers)) => {
+                    let _ = started.send(Ok(()));
+                    self.serve(process, answers);
+                }
+                Err(error) => {
+                    if let Err(mpsc::SendError(Err(error))) = started.send(Err(error)) {
+                        tracing::error!(
+                            %error,
+                            "cannot start the replay helper; remote changes cause no inotify events"
+                        );
+                    }
+                }
+            }
+            std::thread::sleep(RESTART_PAUSE);
+        }
+    }
+
+    fn spawn(&self) -> io::Result<(Child, BufReader<ChildStdout>)> {
+        // The helper prints nothing, and must not keep our standard error open.
+        let mut process = ROLE.command(&self.mountpoint).stderr(Stdio::null()).spawn()?;
+        let mut answers = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
+        for (slot, thread) in self.threads.iter().zip(receive::<Vec<u32>>(&mut answers)?) {
+            slot.store(thread, Ordering::Release);
+        }
+        *self.pipe.lock() = process.stdin.take();
+        Ok((process, answers))
+    }
+
+    /// Passes answers on until the helper closes its output, which it does by dying.
+    fn serve(&self, mut process: Child, mut answers: BufReader<ChildStdout>) {
+        while let Ok((number, errno)) = receive::<(u64, i32)>(&mut answers) {
+            // The receiver may have been dropped.
+            let _ = self.waiting.lock().remove(&number).map(|waiting| waiting.send(errno));
+        }
+        *self.pipe.lock() = None;
+        self.threads.iter().for_each(|thread| thread.store(0, Ordering::Release));
+        self.waiting.lock().clear();
+        let _ = (process.kill(), process.wait());
+        if !self.is_stopped.load(Ordering::Acquire) {
+            tracing::warn!("the replay helper process died; restarting it");
+        }
+    }
+}

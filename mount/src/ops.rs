@@ -1,0 +1,102 @@
+//! The system calls on znodes, one file for each group. They take inode numbers, names and handles,
+//! and combine the parts of a [`Filesystem`], which hold the state. `@status` and the replay
+//! helper's requests do not get here. No lock of a table is held across an await.
+
+pub(crate) mod access;
+pub(crate) mod attributes;
+pub(crate) mod cacheable;
+pub(crate) mod create;
+pub(crate) mod directories;
+pub(crate) mod files;
+pub(crate) mod locking;
+pub(crate) mod lookup;
+pub(crate) mod remove;
+pub(crate) mod rename;
+#[cfg(test)]
+mod tests;
+pub(crate) mod xattr;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::cache::Cache;
+use crate::cache::recent::Recent;
+use crate::cache::view::ViewOptions;
+use crate::files::barriers::Barriers;
+use crate::files::commit::Committer;
+use crate::files::{LockMark, OpenFiles};
+use crate::inotify::replayer::Replayer;
+use crate::kernel::{Kernel, Timer};
+use crate::locks::Locks;
+use crate::locks::lifetimes::LifetimeTable;
+use crate::metadata::permission::ProvedIdentities;
+use crate::options::MountOptions;
+use crate::system::SystemTimer;
+use crate::tree::{Service, Tree};
+use access::Access;
+use directories::Listings;
+
+/// A tree as a file system.
+pub struct Filesystem {
+    pub(crate) tree: Tree,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) access: Access,
+    pub(crate) files: Arc<OpenFiles>,
+    pub(crate) committer: Committer,
+    pub(crate) barriers: Barriers,
+    pub(crate) listings: Listings,
+    pub(crate) replayer: Arc<Replayer>,
+    locks: Locks,
+    lifetimes: Arc<Mutex<LifetimeTable>>,
+    recent: Recent,
+}
+
+impl Filesystem {
+    pub fn new(service: Arc<dyn Service>, options: &MountOptions) -> Filesystem {
+        Filesystem::with_clock(service, options, Arc::new(SystemTimer::start()))
+    }
+
+    pub fn with_clock(
+        service: Arc<dyn Service>,
+        options: &MountOptions,
+        clock: Arc<dyn Timer>,
+    ) -> Filesystem {
+        let identities = ProvedIdentities::new(options.identities.clone());
+        let view = ViewOptions {
+            identities: identities.clone(),
+            is_whole_tree: service.chroot().is_empty(),
+            value_bytes_max: options.cached_bytes_max,
+        };
+        let (tree, cache) = (Tree::new(service, clock.clone()), Arc::new(Cache::new(view, clock)));
+        let files = Arc::new(OpenFiles::default());
+        let locked = files.clone();
+        let on_lost = move |handles: &[u64]| {
+            let lost = handles.iter().filter_map(|handle| locked.get(*handle));
+            lost.for_each(|file| *file.lock_mark() = LockMark::Lost);
+        };
+        Filesystem {
+            access: Access::new(options, identities.clone()),
+            committer: Committer::new(tree.clone(), cache.clone(), files.clone(), identities),
+            barriers: Barriers::default(),
+            listings: Listings::new(tree.clone(), cache.clone()),
+            replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
+            locks: Locks::new(&tree, on_lost),
+            lifetimes: Arc::default(),
+            recent: Recent::default(),
+            tree,
+            cache,
+            files,
+        }
+    }
+
+    /// Starts reporting remote changes to the kernel. The replayer must run.
+    pub fn attach(&self, kernel: Arc<dyn Kernel>) {
+        self.cache.attach(kernel);
+    }
+
+    /// `FORGET`.
+    pub fn forget(&self, inode: u64, lookups: u64) {
+        self.cache.lock().forget(inode, lookups, self.tree.is_connected());
+    }
+}

@@ -1,0 +1,300 @@
+//! Owners, permission bits and access checks. The servers enforce what the mount itself may do.
+
+use std::time::SystemTime;
+
+use fuser::{Errno, FileAttr, FileType, INodeNo};
+use znodefs::{Acl, Permissions};
+
+use super::attributes::AttributeChange;
+use crate::cache::Inode;
+use crate::caller::{Caller, Capability};
+use crate::failure::{Result, require};
+use crate::files::open_file::OpenMode;
+use crate::metadata::Metadata;
+use crate::metadata::permission::ProvedIdentities;
+use crate::options::MountOptions;
+use crate::tree::Znode;
+
+/// The permission bits for access checks.
+pub(crate) mod want {
+    pub(crate) const READ: u16 = 4;
+    pub(crate) const WRITE: u16 = 2;
+    pub(crate) const SEARCH: u16 = 1;
+
+    pub(crate) fn to_open(flags: i32) -> u16 {
+        /// The kernel sets this flag for execve(2). Programs cannot.
+        const FMODE_EXEC: i32 = 0x20;
+        let mode = super::OpenMode::of(flags);
+        if flags & FMODE_EXEC != 0 {
+            SEARCH
+        } else {
+            u16::from(mode.read) * READ + u16::from(mode.write) * WRITE
+        }
+    }
+}
+
+/// The attributes of a name that does not exist.
+pub(crate) const NO_ATTRIBUTES: FileAttr = FileAttr {
+    ino: INodeNo(0),
+    size: 0,
+    blocks: 0,
+    atime: SystemTime::UNIX_EPOCH,
+    mtime: SystemTime::UNIX_EPOCH,
+    ctime: SystemTime::UNIX_EPOCH,
+    crtime: SystemTime::UNIX_EPOCH,
+    kind: FileType::RegularFile,
+    perm: 0,
+    nlink: 0,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    // The recommended length of reads and writes.
+    blksize: 128 * 1024,
+    flags: 0,
+};
+
+/// The owner, group and permission bits of a file, as shown.
+pub(super) struct Ownership {
+    pub uid: u32,
+    pub gid: u32,
+    /// With the sticky and set-ID bits.
+    pub permissions: u16,
+}
+
+/// How the tree is shown, and to whom.
+pub(crate) struct Access {
+    options: MountOptions,
+    identities: ProvedIdentities,
+    /// The default owner and group.
+    uid: u32,
+    gid: u32,
+    /// The user and group of the mounting process.
+    mounter: (u32, u32),
+    /// Permission bits to hide, and those to hide in files without a stored mode.
+    umask: u16,
+    default_umask: u16,
+}
+
+impl Access {
+    pub(super) fn new(options: &MountOptions, identities: ProvedIdentities) -> Access {
+        let mounter = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let (uid, gid) = (options.uid.unwrap_or(mounter.0), options.gid.unwrap_or(mounter.1));
+        let [umask, default_umask] =
+            [0, options.default_umask].map(|mask| options.umask.unwrap_or(mask));
+        Access { options: options.clone(), identities, uid, gid, mounter, umask, default_umask }
+    }
+
+    /// Returns the attributes of an empty file with the default owner.
+    pub(crate) fn attributes(&self, number: u64, kind: FileType, perm: u16) -> FileAttr {
+        let (ino, perm) = (INodeNo(number), perm & !self.umask);
+        FileAttr { ino, kind, perm, nlink: 1, uid: self.uid, gid: self.gid, ..NO_ATTRIBUTES }
+    }
+
+    pub(super) fn open_mode(&self, flags: i32) -> OpenMode {
+        let mode = OpenMode::of(flags);
+        OpenMode { write_through: mode.write_through || self.options.sync, ..mode }
+    }
+
+    /// Returns whether only the owner and root may enter the root directory.
+    pub(super) fn is_closed_to_others(&self) -> bool {
+        self.options.allow_root && !self.options.allow_other
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        !self.identities.is_empty()
+    }
+
+    /// Returns whether a chmod may have no effect, since it could not exclude other clients anyway.
+    pub(super) fn may_drop_modes(&self) -> bool {
+        !self.has_credentials() && !self.options.strict_chmod
+    }
+
+    pub(super) fn is_own_read_only(&self, acl: &[Acl]) -> bool {
+        let rights = self.identities.rights(acl).owner;
+        self.has_credentials()
+            && rights.intersects(Permissions::ADMIN)
+            && !rights.intersects(Permissions::WRITE)
+    }
+
+    /// Returns the owner, group and permission bits of a znode. The defaults are those of the
+    /// mount.
+    pub(super) fn ownership(&self, acl: &[Acl], is_directory: bool) -> Ownership {
+        self.ownership_with(&Metadata::of(acl), acl, is_directory)
+    }
+
+    /// Like [`Access::ownership`], with the metadata that was already read from the ACL.
+    pub(super) fn ownership_with(
+        &self,
+        metadata: &Metadata,
+        acl: &[Acl],
+        is_directory: bool,
+    ) -> Ownership {
+        let permissions = match metadata.permissions(is_directory) {
+            // The ACL may have been restricted since.
+            Some(given) => given & self.permitted(acl, is_directory) & !self.umask,
+            None => self.default_permissions(acl, is_directory),
+        };
+        Ownership {
+            uid: metadata.uid.unwrap_or(self.uid),
+            gid: metadata.gid.unwrap_or(self.gid),
+            permissions,
+        }
+    }
+
+    /// Returns the permission bits of a znode without a stored mode.
+    fn default_permissions(&self, acl: &[Acl], is_directory: bool) -> u16 {
+        let permissions = self.identities.rights(acl).mode(is_directory);
+        permissions & !self.default_umask & !self.umask
+    }
+
+    /// Returns the permission bits that an ACL allows. The group uses this mount like the owner,
+    /// and ACLs have no permissions for executing and searching.
+    fn permitted(&self, acl: &[Acl], is_directory: bool) -> u16 {
+        let allowed = self.identities.rights(acl).mode(is_directory);
+        let class = |bits: u16| bits & 6 | 1;
+        let (owner, other) = (class(allowed >> 6), class(allowed));
+        0o7000 | owner << 6 | owner << 3 | other
+    }
+
+    /// Returns the ACL of a znode with another mode, including the file type. With credentials, the
+    /// ACL itself follows the mode, and the rest is stored in it.
+    pub(super) fn with_mode(&self, acl: &[Acl], mode: u32) -> Vec<Acl> {
+        let mut metadata = Metadata::of(acl);
+        let plain = Metadata::without(acl);
+        let plain = self.identities.with_mode(&plain, mode).unwrap_or(plain);
+        let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
+        let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
+        let shown = (mode & 0o7777) as u16 & !self.umask;
+        let is_default = !is_link && shown == self.default_permissions(&plain, is_directory);
+        metadata.mode = (!is_default).then_some(mode);
+        metadata.stored_in(&plain)
+    }
+
+    /// Returns the ACL for a new znode in a directory. The mode includes the file type.
+    pub(super) fn acl_of_new(&self, caller: Caller, directory: &[Acl], mode: u32) -> Vec<Acl> {
+        let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
+        let parent = self.ownership(directory, true);
+        let hands_down_group = parent.permissions & libc::S_ISGID as u16 != 0;
+        let mode = mode | if hands_down_group && is_directory { libc::S_ISGID } else { 0 };
+        let acl = self.with_mode(&self.identities.acl_of_new(mode), mode);
+        let gid = if hands_down_group { parent.gid } else { caller.gid };
+        // `uid=` and `gid=` set the owner of the mounting user's files.
+        let is_default = |id, mounter, default| id == mounter || id == default;
+        let metadata = Metadata {
+            uid: (!is_default(caller.uid, self.mounter.0, self.uid)).then_some(caller.uid),
+            gid: (!is_default(gid, self.mounter.1, self.gid)).then_some(gid),
+            ..Metadata::of(&acl)
+        };
+        metadata.stored_in(&acl)
+    }
+
+    /// Returns whether the caller is the mount's owner or root.
+    pub(super) fn is_owner(&self, caller: Caller) -> bool {
+        caller.uid == 0 || caller.uid == self.uid
+    }
+
+    /// Returns whether the caller may change a file's attributes.
+    pub(super) async fn owns(&self, caller: Caller, znode: &Znode) -> bool {
+        let owner = Metadata::of(&znode.acl).uid.unwrap_or(self.uid);
+        let is_capable = caller.inspect(move |caller| caller.is_capable(Capability::Fowner, owner));
+        self.is_owner(caller) || owner == caller.uid || is_capable.await
+    }
+
+    /// Checks that the caller owns a file or may write it.
+    pub(super) async fn check_owner_or_writer(&self, caller: Caller, inode: &Inode) -> Result<()> {
+        if self.owns(caller, &inode.znode).await {
+            Ok(())
+        } else {
+            self.check(caller, inode, want::WRITE).await
+        }
+    }
+
+    /// Checks a caller's access against the permission bits.
+    pub(super) async fn check(&self, caller: Caller, inode: &Inode, wanted: u16) -> Result<()> {
+        let (acl, is_directory) = (&inode.znode.acl, inode.view.is_directory());
+        let Ownership { uid, gid, permissions } = self.ownership(acl, is_directory);
+        // Only the ACL restricts root, which may execute what any user may execute.
+        let of_root = self.identities.rights(acl).mode(is_directory) >> 6
+            | u16::from(permissions & 0o111 != 0);
+        let granted = match caller.uid {
+            0 => of_root,
+            user if user == uid || user == self.uid => permissions >> 6,
+            _ if permissions >> 3 & 7 != permissions & 7 && is_in_group(caller, gid).await => {
+                permissions >> 3
+            }
+            _ => permissions,
+        };
+        let is_capable = caller.inspect(move |caller| {
+            caller.is_capable(Capability::DacOverride, uid)
+                || wanted & want::WRITE == 0 && caller.is_capable(Capability::DacReadSearch, uid)
+        });
+        require(
+            granted & wanted == wanted || of_root & wanted == wanted && is_capable.await,
+            Errno::EACCES,
+        )
+    }
+
+    /// Checks a caller's access to a directory. The servers decide for the mount's owner, unless a
+    /// chmod has denied access.
+    pub(super) async fn check_directory(
+        &self,
+        caller: Caller,
+        directory: &Inode,
+        wanted: u16,
+    ) -> Result<()> {
+        let is_open = caller.uid == 0
+            || caller.uid == self.uid && Metadata::of(&directory.znode.acl).mode.is_none();
+        if is_open { Ok(()) } else { self.check(caller, directory, wanted).await }
+    }
+
+    /// Checks whether the caller may change the mode, owner or group. The owner cannot give the
+    /// file to another user or to a group of others; root can.
+    pub(super) async fn check_ownership_change(
+        &self,
+        caller: Caller,
+        inode: &Inode,
+        change: AttributeChange,
+    ) -> Result<()> {
+        let Ownership { uid, gid, .. } =
+            self.ownership(&inode.znode.acl, inode.view.is_directory());
+        let (gives_away, group) =
+            (change.uid.is_some_and(|new| new != uid), change.gid.unwrap_or(gid));
+        let may_chown = caller.inspect(move |caller| caller.is_capable(Capability::Chown, uid));
+        let is_allowed = caller.uid == 0
+            || self.owns(caller, &inode.znode).await
+                && !gives_away
+                && (group == gid || is_in_group(caller, group).await)
+            || change.mode.is_none() && may_chown.await;
+        let binds_only_mounts =
+            gives_away || group != gid || change.mode.is_some() && !self.has_credentials();
+        require(is_allowed && !(self.options.strict_chmod && binds_only_mounts), Errno::EPERM)
+    }
+
+    /// Returns the ACL of a znode after a chmod or chown. `type_bits` is its `S_IFMT`.
+    pub(super) fn with_ownership(
+        &self,
+        acl: &[Acl],
+        type_bits: u32,
+        change: AttributeChange,
+    ) -> Vec<Acl> {
+        let acl =
+            change.mode.map_or(acl.to_vec(), |mode| self.with_mode(acl, mode & 0o7777 | type_bits));
+        let mut metadata = Metadata::of(&acl);
+        if change.mode.is_none() && type_bits == libc::S_IFREG {
+            // chown(2) clears the set-ID bits.
+            let group = |mode| if mode & libc::S_IXGRP == 0 { 0 } else { libc::S_ISGID };
+            metadata.mode = metadata.mode.map(|mode| mode & !(libc::S_ISUID | group(mode)));
+        }
+        metadata.uid = change.uid.map_or(metadata.uid, |uid| (uid != self.uid).then_some(uid));
+        metadata.gid = change.gid.map_or(metadata.gid, |gid| (gid != self.gid).then_some(gid));
+        metadata.stored_in(&acl)
+    }
+
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        require(!self.options.read_only, Errno::EROFS)
+    }
+}
+
+async fn is_in_group(caller: Caller, gid: u32) -> bool {
+    caller.gid == gid || caller.inspect(move |caller| caller.is_in_group(gid)).await
+}

@@ -1,0 +1,210 @@
+//! Changing attributes: `SETATTR` for truncate, touch, chmod and chown.
+
+use fuser::{Errno, FileAttr, FileType, TimeOrNow};
+use znodefs::Acl;
+use znodefs::client::Operations;
+
+use super::access::want;
+use super::files::{self, commit};
+use super::{Filesystem, lookup};
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::failure::{Result, require};
+use crate::files::changes::Changes;
+use crate::files::open_file::Commit;
+use crate::files::policy::Trigger;
+use crate::metadata::{Metadata, Times, nanoseconds};
+use crate::tree::Znode;
+
+/// The attributes to change; `None` keeps them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AttributeChange {
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub size: Option<u64>,
+    pub atime: Option<TimeOrNow>,
+    pub mtime: Option<TimeOrNow>,
+}
+
+impl AttributeChange {
+    /// Returns whether a time must be stored, as opposed to one that results from a touch.
+    fn sets_times(&self) -> bool {
+        let is_other = |time: Option<TimeOrNow>| time.is_some_and(|time| time != TimeOrNow::Now);
+        is_other(self.atime)
+            || is_other(self.mtime)
+            || (self.atime.is_some() && self.mtime.is_none())
+    }
+}
+
+/// `handle` is the open file for ftruncate.
+pub(crate) async fn setattr(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    handle: Option<u64>,
+    change: AttributeChange,
+) -> Result<FileAttr> {
+    fs.access.check_writable()?;
+    if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
+        set_ownership(fs, caller, number, change).await?;
+    }
+    if change.sets_times() {
+        require(fs.access.owns(caller, &fs.cache.inode(number)?.znode).await, Errno::EPERM)?;
+    }
+    match (change.size, handle.and_then(|handle| fs.files.get(handle))) {
+        (Some(size), Some(file)) => files::truncate(fs, &file, size).await?,
+        (Some(size), None) => truncate(fs, caller, number, size).await?,
+        (None, _) if change.mtime == Some(TimeOrNow::Now) => touch(fs, caller, number).await?,
+        (None, _) => {}
+    }
+    if change.sets_times() {
+        set_times(fs, caller, number, change).await?;
+    }
+    Ok(lookup::seen_by(fs, caller, handle, lookup::getattr(fs, number).await?).await)
+}
+
+/// truncate(2), which is committed immediately.
+async fn truncate(fs: &Filesystem, caller: Caller, number: u64, size: u64) -> Result<()> {
+    fs.barriers.settle(number).await;
+    commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?;
+    let inode = fs.cache.live_inode(number)?;
+    require(!inode.view.is_directory(), Errno::EISDIR)?;
+    fs.access.check(caller, &inode, want::WRITE).await?;
+    let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
+    let content = fs.committer.send(&inode.path, &Commit::Modify { changes, base: None }).await?;
+    fs.cache.lock().inodes.note_content(number, &content);
+    for mut state in fs.files.of(number).iter().map(|file| file.state()) {
+        if state.mode().write && caller.belongs_to(state.opener()) {
+            state.forget_value();
+        }
+    }
+    Ok(())
+}
+
+/// Sets the same data again, which notifies watchers. This is unnecessary if an open file has just
+/// created the znode or has pending changes.
+async fn touch(fs: &Filesystem, caller: Caller, number: u64) -> Result<()> {
+    let (inode, files) = (fs.cache.inode(number)?, fs.files.of(number));
+    let is_busy =
+        files.iter().map(|file| file.state()).any(|file| file.is_new() || file.is_changed());
+    if !inode.is_live() || is_busy && Metadata::of(&inode.znode.acl).times.is_none() {
+        return Ok(());
+    }
+    fs.access.check_owner_or_writer(caller, &inode).await?;
+    let (data, stat) = fs.tree.get_data(&inode.path, false).await?;
+    // A concurrent change has the same effect.
+    if let Some(touched) = fs.tree.update_data(&inode.path, data, stat.version, None).await? {
+        files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
+        fs.cache.lock().inodes.note_content(number, &touched);
+    }
+    Ok(())
+}
+
+/// `chmod` and `chown`. With credentials, the ACL follows the mode.
+async fn set_ownership(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    change: AttributeChange,
+) -> Result<()> {
+    let inode = fs.cache.inode(number)?;
+    fs.access.check_ownership_change(caller, &inode, change).await?;
+    if fs.access.has_credentials() {
+        commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?;
+        fs.files.of(number).iter().for_each(|file| file.state().mode_changed());
+    }
+    let type_bits = match inode.view.file_type() {
+        FileType::Directory => libc::S_IFDIR,
+        FileType::Symlink => libc::S_IFLNK,
+        _ => libc::S_IFREG,
+    };
+    let stored = store(fs, number, |znode| fs.access.with_ownership(&znode.acl, type_bits, change));
+    if fs.access.may_drop_modes() { if_storable(stored.await) } else { stored.await }
+}
+
+/// Ignores that the ACL or the servers do not permit storing metadata.
+fn if_storable(stored: Result<()>) -> Result<()> {
+    stored.or_else(|failure| match failure.errno() {
+        Errno::EACCES | Errno::EINVAL => Ok(()),
+        _ => Err(failure),
+    })
+}
+
+/// Stores times set by a program, which apply after its earlier writes.
+async fn set_times(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    change: AttributeChange,
+) -> Result<()> {
+    commit(fs, Trigger::SetTimes, caller.thread, number, None).await?;
+    let (inode, now) = (fs.cache.inode(number)?, fs.cache.wall());
+    let is_directory = inode.view.is_directory();
+    let stored = store(fs, number, |znode| {
+        let mut metadata = Metadata::of(&znode.acl);
+        let stat = fs.cache.dated(&inode.path, znode.stat, is_directory);
+        let (modified, accessed) = metadata.times(&stat, is_directory);
+        let new = |asked, old| match asked {
+            Some(TimeOrNow::SpecificTime(time)) => nanoseconds(time),
+            Some(TimeOrNow::Now) => nanoseconds(now),
+            None => nanoseconds(old),
+        };
+        metadata.times = Some(Times {
+            // After a touch, the natural time is correct.
+            modified: new(change.mtime.filter(|time| *time != TimeOrNow::Now), modified),
+            accessed: new(change.atime, accessed),
+            version: znode.stat.version,
+            cversion: znode.stat.cversion,
+        });
+        metadata.stored_in(&znode.acl)
+    });
+    if_storable(stored.await)
+}
+
+/// Changes the metadata in the ACL of an inode's znode. Removed files store nothing.
+pub(super) async fn store(
+    fs: &Filesystem,
+    number: u64,
+    change: impl Fn(&Znode) -> Vec<Acl>,
+) -> Result<()> {
+    let inode = fs.cache.inode(number)?;
+    let mut known = inode.znode.clone();
+    while inode.is_live() {
+        // The ACL may not even be readable.
+        require(!known.acl.is_empty(), Errno::EACCES)?;
+        let acl = change(&known);
+        if *acl == *known.acl {
+            break;
+        }
+        let was_set = set_acl(fs, &inode, acl, Some(known.stat.aversion)).await?;
+        let now = fs.cache.inode(number)?.znode.stat;
+        // Times are valid for one version of the data.
+        if was_set && (now.version, now.cversion) == (known.stat.version, known.stat.cversion) {
+            break;
+        }
+        known = fs.tree.fetch(&inode.path, None).await?.ok_or(Errno::ENOENT)?;
+    }
+    Ok(())
+}
+
+/// Sets an ACL, on condition of its version if one is given. Returns false after a concurrent
+/// change.
+pub(super) async fn set_acl(
+    fs: &Filesystem,
+    inode: &Inode,
+    acl: Vec<Acl>,
+    aversion: Option<i32>,
+) -> Result<bool> {
+    let Some(stat) = fs.tree.update_acl(&inode.path, &acl, aversion).await? else {
+        return Ok(false);
+    };
+    let mut view = fs.cache.lock();
+    let null_data = view.inodes.get(inode.number).and_then(|known| known.znode.null_data);
+    // It is unknown how the servers have expanded an `auth` entry.
+    if acl.iter().all(|acl| acl.scheme != "auth") {
+        view.inodes.update(inode.number, Some(Znode { stat, acl: acl.into(), null_data }));
+    }
+    view.forget_attributes(&inode.path);
+    Ok(true)
+}

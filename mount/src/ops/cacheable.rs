@@ -1,0 +1,188 @@
+//! Adds to lookups, attributes and opens how long the kernel may cache them. The view handles the
+//! changes that events report; the time limits here are for all others.
+
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use fuser::{Errno, FileAttr};
+
+use super::directories::ListingValidity;
+use super::files::{self, Opened};
+use super::lookup::{self, LookupReply, seen_by};
+use super::{Filesystem, create};
+use crate::cache::recent::Act;
+use crate::cache::view::validity::ACL_VALIDITY;
+use crate::cache::{KernelView, Moment};
+use crate::caller::Caller;
+use crate::failure::Result;
+
+/// Practically unlimited: 34 years.
+const FOREVER: Duration = Duration::from_secs(1 << 30);
+
+/// How long the kernel may cache an answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Validity {
+    pub name: Duration,
+    pub attributes: Duration,
+}
+
+/// The result of a lookup, and how long it may be cached.
+pub enum LookupOutcome {
+    Found(LookupReply, Validity),
+    Absent(Duration),
+}
+
+/// `LOOKUP`, and every request that creates an entry. `work` returns the entry.
+pub(crate) async fn entry(
+    fs: &Filesystem,
+    caller: Caller,
+    name: (u64, &OsStr),
+    work: impl Future<Output = Result<LookupReply>>,
+) -> Result<LookupOutcome> {
+    let asked = fs.cache.moment();
+    match work.await {
+        Ok(mut entry) => {
+            entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
+            let (asked, number) = (entry.as_of.unwrap_or(asked), entry.attributes.ino.0);
+            fs.recent.note(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
+            Ok(LookupOutcome::Found(entry, entry_validity(fs, asked, name, number)))
+        }
+        Err(failure) if failure.errno() == Errno::ENOENT => {
+            Ok(LookupOutcome::Absent(absence_validity(fs, asked, name)))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+pub(crate) fn entry_validity(
+    fs: &Filesystem,
+    asked: Moment,
+    (parent, name): (u64, &OsStr),
+    number: u64,
+) -> Validity {
+    let view = fs.cache.lock();
+    match name.to_str().is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
+        true => {
+            Validity { name: FOREVER, attributes: attributes_validity(fs, &view, asked, number) }
+        }
+        false => Validity::default(),
+    }
+}
+
+pub(crate) fn absence_validity(
+    fs: &Filesystem,
+    asked: Moment,
+    (parent, name): (u64, &OsStr),
+) -> Duration {
+    if fs.cache.lock().may_keep_absence(asked, parent, name) { FOREVER } else { Duration::ZERO }
+}
+
+/// Attributes are not cached while processes see different lengths of the file.
+pub(crate) fn attributes_validity(
+    fs: &Filesystem,
+    view: &KernelView,
+    asked: Moment,
+    number: u64,
+) -> Duration {
+    let inode = view.inodes.get(number).filter(|_| view.may_keep_attributes(asked, number));
+    let is_shared = inode.is_some_and(|inode| !fs.files.has_own_length(number, inode.length()));
+    if is_shared { ACL_VALIDITY } else { Duration::ZERO }
+}
+
+/// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the reply.
+pub(crate) async fn known_attributes(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    handle: Option<u64>,
+) -> Option<FileAttr> {
+    let [opened, looked] = [Act::Opened, Act::LookedUp]
+        .map(|act| fs.recent.take(caller.thread, act, inode, fs.tree.now()));
+    let is_known = {
+        let view = fs.cache.lock();
+        // Without events, a lookup may only answer the immediately following getattr.
+        looked.is_some_and(|asked| !view.is_caching() || view.is_current(asked, inode))
+            || opened.is_some_and(|asked| view.is_current(asked, inode))
+    };
+    let known = (is_known && fs.barriers.is_settled(inode))
+        .then(|| lookup::cached_attributes(fs, inode))??;
+    Some(seen_by(fs, caller, handle, known).await)
+}
+
+pub(crate) async fn attributes(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    handle: Option<u64>,
+) -> Result<(FileAttr, Duration)> {
+    let asked = fs.cache.moment();
+    let attributes = seen_by(fs, caller, handle, lookup::getattr(fs, inode).await?).await;
+    Ok((attributes, attributes_validity(fs, &fs.cache.lock(), asked, inode)))
+}
+
+/// Records an open, for the fstat(2) after it. That is independent of the lookup before it.
+async fn note_open<T>(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    open: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    fs.recent.take(caller.thread, Act::LookedUp, inode, fs.tree.now());
+    let asked = fs.cache.moment();
+    open.await.inspect(|_| fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now()))
+}
+
+/// `OPEN`. After `ESTALE` the kernel looks up the name again. If it returns with the same inode,
+/// the caller holds the file without its name.
+pub(crate) async fn open(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    flags: i32,
+) -> Result<Opened> {
+    let open = async {
+        let opened = files::open(fs, caller, inode, flags).await;
+        if opened.as_ref().is_err_and(|failure| failure.errno() == Errno::ESTALE) {
+            if fs.recent.take(caller.thread, Act::OpenedStale, inode, fs.tree.now()).is_some() {
+                return files::open_removed(fs, caller, inode, flags).await;
+            }
+            fs.recent.note(
+                caller.thread,
+                Act::OpenedStale,
+                inode,
+                fs.cache.moment(),
+                fs.tree.now(),
+            );
+        }
+        opened
+    };
+    note_open(fs, caller, inode, open).await
+}
+
+/// `CREATE`. The name and the attributes share one validity.
+pub(crate) async fn create(
+    fs: &Filesystem,
+    caller: Caller,
+    name: (u64, &OsStr),
+    mode: u32,
+    flags: i32,
+) -> Result<(LookupReply, Opened, Duration)> {
+    let asked = fs.cache.moment();
+    let (entry, opened) = create::create(fs, caller, name, mode, flags).await?;
+    let validity = entry_validity(fs, entry.as_of.unwrap_or(asked), name, entry.attributes.ino.0);
+    Ok((entry, opened, validity.attributes))
+}
+
+pub(crate) async fn opendir(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+) -> Result<(u64, ListingValidity)> {
+    let open = async {
+        let inode = fs.cache.inode(number)?;
+        crate::failure::require(inode.view.is_directory(), Errno::ENOTDIR)?;
+        fs.access.check(caller, &inode, super::access::want::READ).await?;
+        Ok(fs.listings.open(&inode))
+    };
+    note_open(fs, caller, number, open).await
+}

@@ -1,0 +1,266 @@
+//! Creating files: `MKDIR`, `MKNOD`, `SYMLINK` and `CREATE`, with suffixes and open flags.
+
+use std::ffi::OsStr;
+
+use bytes::Bytes;
+use fuser::Errno;
+use znodefs::client::Operations;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{ErrorCode, path};
+
+use super::Filesystem;
+use super::files::{self, Opened};
+use super::lookup::{LookupReply, directory_to_change, entry, lookup};
+use crate::cache::Inode;
+use crate::cache::recent::Act;
+use crate::caller::Caller;
+use crate::caller::process::Process;
+use crate::failure::{Failure, Result, Unless, require};
+use crate::files::open_file::OpenFile;
+use crate::locks::lifetimes::LifetimeId;
+use crate::naming::suffix::Suffix;
+use crate::naming::{self, FileName, NameError};
+use crate::tree::{InodeView, Znode};
+
+/// A requested znode.
+struct NewFile<'a> {
+    directory: Inode,
+    /// The name that the program has used.
+    requested: &'a OsStr,
+    znode_name: String,
+    suffix: Suffix,
+    /// The file type and the permission bits.
+    mode: u32,
+    data: Option<Bytes>,
+    exclusive: bool,
+}
+
+impl NewFile<'_> {
+    fn new(
+        directory: Inode,
+        requested: &OsStr,
+        mode: u32,
+        data: Option<Bytes>,
+    ) -> Result<NewFile<'_>> {
+        let (znode_name, suffix) = match parse_new(&directory, requested)? {
+            FileName::Znode(znode_name) => (znode_name, Suffix::default()),
+            FileName::Creation(znode_name, suffix) => (znode_name, suffix),
+            // The znode must exist to be shown as a directory.
+            FileName::AsDirectory(_) => return Err(Errno::ENOENT.into()),
+            FileName::Data => return Err(Errno::EINVAL.into()),
+            FileName::Status => return Err(Errno::EEXIST.into()),
+        };
+        Ok(NewFile { directory, requested, znode_name, suffix, mode, data, exclusive: true })
+    }
+
+    fn file_name(&self, znode_name: &str) -> Result<String> {
+        Ok(naming::file_name(znode_name, self.directory.is_root()).ok_or(Errno::ENAMETOOLONG)?)
+    }
+}
+
+/// Parses the name of a file to be created.
+pub(super) fn parse_new(directory: &Inode, name: &OsStr) -> Result<FileName> {
+    naming::parse(name, directory.is_root()).map_err(|error| match error {
+        NameError::TooLong => Errno::ENAMETOOLONG.into(),
+        _ => invalid(directory, name, error),
+    })
+}
+
+fn invalid(directory: &Inode, name: &OsStr, reason: impl std::fmt::Display) -> Failure {
+    Failure::explained(Errno::EINVAL, &path::join(&directory.path, &name.to_string_lossy()), reason)
+}
+
+/// Creates a znode with null data.
+pub(crate) async fn mkdir(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+    mode: u32,
+) -> Result<LookupReply> {
+    let directory = directory_to_change(fs, caller, parent).await?;
+    let new = NewFile::new(directory, name, mode & 0o7777 | libc::S_IFDIR, None)?;
+    let entry = create_unopened(fs, caller, new).await?;
+    let (number, now) = (entry.attributes.ino.0, fs.tree.now());
+    fs.recent.note(caller.thread, Act::CreatedDirectory, number, fs.cache.moment(), now);
+    Ok(entry)
+}
+
+/// Creates a regular file. Other types are not supported.
+pub(crate) async fn mknod(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+    mode: u32,
+) -> Result<LookupReply> {
+    let directory = directory_to_change(fs, caller, parent).await?;
+    require(matches!(mode & libc::S_IFMT, 0 | libc::S_IFREG), Errno::EPERM)?;
+    if name == naming::DATA {
+        return create_data_file(fs, &directory, true).await;
+    }
+    let mode = mode & 0o7777 | libc::S_IFREG;
+    create_unopened(fs, caller, NewFile::new(directory, name, mode, Some(Bytes::new()))?).await
+}
+
+/// Creates a znode with the target as its data and the type in its mode.
+pub(crate) async fn symlink(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+    target: Bytes,
+) -> Result<LookupReply> {
+    let directory = directory_to_change(fs, caller, parent).await?;
+    // The mode applies to other clients: only the owner may change the target.
+    let mode = libc::S_IFLNK | 0o755;
+    create_unopened(fs, caller, NewFile::new(directory, name, mode, Some(target))?).await
+}
+
+async fn create_unopened(fs: &Filesystem, caller: Caller, new: NewFile<'_>) -> Result<LookupReply> {
+    if new.suffix.file_descriptor {
+        return Err(invalid(&new.directory, new.requested, "@fd requires an open file"));
+    }
+    Ok(create_znode(fs, caller, &new).await?.ok_or(Errno::EEXIST)?.0)
+}
+
+/// Creates an empty file and opens it. Without `O_EXCL`, an existing file is opened.
+pub(crate) async fn create(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+    mode: u32,
+    flags: i32,
+) -> Result<(LookupReply, Opened)> {
+    let directory = directory_to_change(fs, caller, parent).await?;
+    let exclusive = flags & libc::O_EXCL != 0;
+    if name == naming::DATA {
+        let entry = create_data_file(fs, &directory, exclusive).await?;
+        return Ok((entry, files::open(fs, caller, entry.attributes.ino.0, flags).await?));
+    }
+    let mode = mode & 0o7777 | libc::S_IFREG;
+    let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
+    if exclusive {
+        // The kernel would reject the flag only after the creation.
+        require(flags & libc::O_NOATIME == 0 || fs.access.is_owner(caller), Errno::EPERM)?;
+        new.suffix.ephemeral |= flags & libc::O_NOATIME != 0;
+        new.suffix.sequential |= flags & libc::O_NONBLOCK != 0;
+        new.suffix.file_descriptor |= flags & libc::O_ASYNC != 0;
+        require(new.suffix.is_consistent(), Errno::EINVAL)?;
+    }
+    let (opener, open_mode) = (caller.find_process().await, fs.access.open_mode(flags));
+    let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
+        None => open_existing(fs, caller, &new, flags).await?,
+        Some((entry, inode, lifetime)) => {
+            let file = match new.suffix.sequential {
+                true => OpenFile::sequential(open_mode, opener, &inode.name),
+                false if exclusive => OpenFile::created_exclusively(open_mode, opener),
+                false => OpenFile::created(open_mode, opener),
+            };
+            let opened = files::add(fs, &inode, file);
+            if let Some(lifetime) = lifetime.filter(|_| new.suffix.file_descriptor) {
+                fs.lifetimes.lock().bind(lifetime, opened.handle);
+            }
+            (entry, inode, opened)
+        }
+    };
+    if let Some(file) = fs.files.get(opened.handle).filter(|_| name != &*inode.name) {
+        file.note_other_name();
+    }
+    Ok((entry, opened))
+}
+
+/// Creates a znode, and returns it under its actual name, with its lifetime if that is shorter than
+/// the session. Returns `None` if it exists.
+async fn create_znode(
+    fs: &Filesystem,
+    caller: Caller,
+    new: &NewFile<'_>,
+) -> Result<Option<(LookupReply, Inode, Option<LifetimeId>)>> {
+    let NewFile { directory, znode_name, suffix, data, .. } = new;
+    let requested = path::join(&directory.path, znode_name);
+    let process = match suffix.process {
+        Some(number) => Some(Process::of_caller(caller, number, &requested).await?),
+        None => None,
+    };
+    if suffix.sequential {
+        new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
+    }
+    let acl = fs.access.acl_of_new(caller, &directory.znode.acl, new.mode);
+    let (kind, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
+    let request = CreateRequest::new(&requested, data.clone(), acl, kind, ttl_ms);
+    let asked = fs.cache.moment();
+    let Some((path, stat)) = fs.tree.create_new(&request, new.exclusive).await? else {
+        fs.cache.lock().note_existing(&requested);
+        return Ok(None);
+    };
+    fs.recent.note(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
+    let has_lifetime = suffix.file_descriptor || process.is_some();
+    let lifetime = has_lifetime.then(|| fs.lifetimes.lock().begin(&path, &stat));
+    if let Some((lifetime, process)) = lifetime.zip(process) {
+        let (lifetimes, tree) = (fs.lifetimes.clone(), fs.tree.clone());
+        tokio::spawn(async move {
+            process.ended().await;
+            let Some(doomed) = lifetimes.lock().end(lifetime) else { return };
+            doomed.delete(&tree).await;
+        });
+    }
+    let shown = new.file_name(path::name(&path))?;
+    let znode = Znode { stat, acl: request.acl.into(), null_data: Some(data.is_none()) };
+    let (name, shown_as, mut view) =
+        ((directory.number, &*shown), znode.view(None), fs.cache.lock());
+    let as_of = view.after_own(asked, &path);
+    if new.requested != &*shown {
+        view.note_other_name(name, &path, fs.tree.service().last_zxid());
+    }
+    if shown_as.is_directory() && as_of.is_some() {
+        view.note_empty(&path);
+    }
+    let inode = view.add_lookup(name, shown_as, &path, znode);
+    Ok(Some((LookupReply { as_of, ..entry(fs, &mut view, &inode) }, inode, lifetime)))
+}
+
+/// Opens an existing file instead of creating it.
+async fn open_existing(
+    fs: &Filesystem,
+    caller: Caller,
+    new: &NewFile<'_>,
+    flags: i32,
+) -> Result<(LookupReply, Inode, Opened)> {
+    require(!new.exclusive, Errno::EEXIST)?;
+    let shown = new.file_name(&new.znode_name)?;
+    let entry = lookup(fs, caller, new.directory.number, OsStr::new(&shown)).await?;
+    let inode = fs.cache.inode(entry.attributes.ino.0)?;
+    let open = async {
+        // A request for an ephemeral file must not open a persistent one or that of another
+        // session.
+        let is_as_requested = match new.suffix.is_ephemeral() {
+            true => fs.tree.own_session(&inode.znode.stat).is_some(),
+            false => new.suffix.time_to_live.is_none() && !new.suffix.container,
+        };
+        require(is_as_requested, Errno::EEXIST)?;
+        require(!inode.view.is_directory(), Errno::EISDIR)?;
+        files::open(fs, caller, inode.number, flags).await
+    };
+    let opened = open.await.inspect_err(|_| fs.forget(inode.number, 1))?;
+    Ok((entry, inode, opened))
+}
+
+/// Sets the data of a directory to empty if it was null, which creates its `@data`.
+async fn create_data_file(
+    fs: &Filesystem,
+    directory: &Inode,
+    exclusive: bool,
+) -> Result<LookupReply> {
+    loop {
+        let mut znode = fs.tree.fetch(&directory.path, None).await?.ok_or(Errno::ENOENT)?;
+        if fs.tree.has_data(&directory.path, &mut znode).await? {
+            require(!exclusive, Errno::EEXIST)?;
+        } else {
+            let set =
+                fs.tree.set_data(&directory.path, Some(Bytes::new()), Some(znode.stat.version));
+            let Some(stat) = set.await.unless(ErrorCode::BadVersion)? else { continue };
+            znode = Znode { stat, null_data: Some(false), ..znode };
+        }
+        let (name, mut view) = ((directory.number, naming::DATA), fs.cache.lock());
+        let inode = view.add_lookup(name, InodeView::Data, &directory.path, znode);
+        return Ok(entry(fs, &mut view, &inode));
+    }
+}

@@ -1,0 +1,216 @@
+//! Reading directories: `OPENDIR`, `READDIR` and `RELEASEDIR`.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use fuser::{Errno, FileType};
+use lru::LruCache;
+use parking_lot::Mutex;
+use znodefs::client::Operations;
+use znodefs::{ErrorCode, path};
+
+use crate::cache::listing::{BATCH, DirectoryEntry, DirectoryListing, EntryKind, Item};
+use crate::cache::prefetch::{PrefetchEntry, Prefetcher};
+use crate::cache::{Cache, Inode, Moment};
+use crate::failure::{Result, Unless};
+use crate::files::handles::Handles;
+use crate::tree::{InodeView, Tree};
+
+/// The number of cached listings of closed directories.
+const LISTINGS_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
+
+/// How the kernel may cache the listing of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListingValidity {
+    None,
+    /// Only a new listing, since the cached one may be outdated.
+    New,
+    /// Use the cached listing.
+    Kept,
+}
+
+struct OpenDirectory {
+    inode: u64,
+    /// Refreshed when a program reads from the start.
+    listing: tokio::sync::Mutex<Option<DirectoryListing>>,
+    /// Whether the kernel caches what it reads through this handle, and when that was read.
+    is_kept: bool,
+    given: Mutex<Option<Moment>>,
+}
+
+/// The open directories, and what is known of their entries.
+pub(crate) struct Listings {
+    tree: Tree,
+    cache: Arc<Cache>,
+    open: Handles<OpenDirectory>,
+    /// The last listings of small closed directories, by inode: `rm -r` opens each twice.
+    closed: Mutex<LruCache<u64, DirectoryListing>>,
+    prefetcher: Prefetcher,
+    is_unshown_logged: AtomicBool,
+}
+
+impl Listings {
+    pub(super) fn new(tree: Tree, cache: Arc<Cache>) -> Listings {
+        let (prefetcher, (open, is_unshown_logged)) =
+            (Prefetcher::new(tree.clone(), cache.clone()), Default::default());
+        let closed = Mutex::new(LruCache::new(LISTINGS_MAX));
+        Listings { tree, cache, open, closed, prefetcher, is_unshown_logged }
+    }
+
+    pub(super) fn prefetcher(&self) -> &Prefetcher {
+        &self.prefetcher
+    }
+
+    pub(crate) fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Returns the handle, and how the kernel may cache listings from now on.
+    pub(super) fn open(&self, directory: &Inode) -> (u64, ListingValidity) {
+        let is_reported = Some(self.cache.lock())
+            .is_some_and(|view| view.is_caching() && view.is_reported(directory));
+        // The kernel may cache a listing that another reader is receiving at any time.
+        let others = self.open.of(directory.number);
+        let is_kept = is_reported && !others.iter().any(|other| self.gives_old_listing(other));
+        let validity = match directory.listed {
+            _ if !is_kept => ListingValidity::None,
+            Some(taken) if !self.is_stale(taken, directory) => ListingValidity::Kept,
+            _ => ListingValidity::New,
+        };
+        let (inode, (listing, given)) = (directory.number, Default::default());
+        (self.open.insert(inode, OpenDirectory { inode, listing, is_kept, given }), validity)
+    }
+
+    fn is_stale(&self, taken: Moment, directory: &Inode) -> bool {
+        self.cache.lock().is_listing_stale(taken, &directory.path)
+    }
+
+    fn gives_old_listing(&self, open: &OpenDirectory) -> bool {
+        let given = open.given.lock().filter(|_| open.is_kept);
+        given
+            .zip(self.cache.inode(open.inode).ok())
+            .is_some_and(|(taken, inode)| self.is_stale(taken, &inode))
+    }
+
+    /// Passes entries from an offset to `add` until it returns that the buffer is full. Offset 0
+    /// refreshes the names. At the end it returns the directory if the listing is already
+    /// outdated: the kernel must forget it after it has received the answer.
+    pub(crate) async fn read(
+        &self,
+        handle: u64,
+        offset: u64,
+        mut add: impl FnMut(&DirectoryEntry) -> bool,
+    ) -> Result<Option<u64>> {
+        let open = self.open.get(handle).ok_or(Errno::EBADF)?;
+        let mut listing = open.listing.lock().await;
+        let (directory, offset) = (self.cache.inode(open.inode)?, offset as usize);
+        let dots = [(".", directory.number), ("..", directory.parent)].into_iter().enumerate();
+        let mut dots = dots.map(|(index, (name, inode))| {
+            DirectoryEntry::new(inode, index, FileType::Directory, name)
+        });
+        if dots.by_ref().skip(offset).any(|entry| add(&entry)) || !directory.is_live() {
+            return Ok(None);
+        }
+        let listing = match &mut *listing {
+            Some(listing) if offset > 0 => listing,
+            listing => listing.insert(self.list(&open, &directory).await?),
+        };
+        for index in offset.saturating_sub(2)..listing.items.len() {
+            let unknown = listing.unknown_from(index);
+            if !unknown.is_empty() {
+                self.find_kinds(&directory, &mut listing.items[unknown]).await?;
+            }
+            if let Item { kind: EntryKind::Known(view, number), name, .. } = &listing.items[index]
+                && add(&DirectoryEntry::new(*number, index + 2, view.file_type(), name))
+            {
+                return Ok(None);
+            }
+        }
+        Ok(listing
+            .taken
+            .filter(|taken| self.is_stale(*taken, &directory))
+            .map(|_| directory.number))
+    }
+
+    async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
+        let last = open.is_kept.then(|| self.closed.lock().pop(&directory.number)).flatten();
+        let listing = match last {
+            Some(last) if last.taken.is_some_and(|taken| !self.is_stale(taken, directory)) => last,
+            _ => self.request_names(directory).await?,
+        };
+        *open.given.lock() = listing.taken;
+        self.cache.lock().inodes.listed(directory.number, listing.taken);
+        Ok(listing)
+    }
+
+    async fn request_names(&self, directory: &Inode) -> Result<DirectoryListing> {
+        let taken = Some(self.cache.moment());
+        self.prefetcher.forget_listed(directory.number);
+        let listed = self.tree.get_children(&directory.path, false).await;
+        let (mut children, stat) = listed.unless(ErrorCode::NoNode)?.unwrap_or_default();
+        let view = self.cache.lock();
+        children.retain(|name| !view.is_hidden(&directory.path, name));
+        drop(view);
+        let (listing, unshown) =
+            DirectoryListing::new(children, stat.data_length > 0, directory.is_root());
+        if let Some(first) = unshown.first()
+            && !self.is_unshown_logged.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                directory = %directory.path,
+                count = unshown.len(),
+                first = %format_args!("{first:.40}"),
+                "znodes not listed: names too long or invalid (logged once)"
+            );
+        }
+        Ok(DirectoryListing { taken, ..listing })
+    }
+
+    async fn find_kinds(&self, directory: &Inode, items: &mut [Item]) -> Result<()> {
+        let known = |item: &Item| match &item.znode_name {
+            Some(name) => {
+                let held = self.cache.find(directory.number, &item.name);
+                (path::join(&directory.path, name), held.map(|inode| inode.znode))
+            }
+            None => (directory.path.to_string(), Some(directory.znode.clone())),
+        };
+        let znodes: Vec<_> = items.iter().map(known).collect();
+        let (found, mut listed) = (self.tree.classify(&znodes, true).await?, Vec::new());
+        let view = self.cache.lock();
+        for ((item, (path, _)), znode) in items.iter_mut().zip(znodes).zip(found) {
+            item.kind = znode.map_or(EntryKind::Gone, |znode| {
+                let mut shown_as = InodeView::Data;
+                if item.znode_name.is_some() {
+                    shown_as = view.inodes.view_of(directory.number, &item.name, &znode);
+                    let null_data = znode.null_data.map(|is_null| (znode.stat.mzxid, is_null));
+                    listed.push(PrefetchEntry {
+                        name: (&*item.name).into(),
+                        path: path.into(),
+                        null_data,
+                    });
+                }
+                let number =
+                    view.inodes.number(directory.number, &item.name, shown_as, znode.stat.czxid);
+                EntryKind::Known(shown_as, number)
+            });
+        }
+        drop(view);
+        self.prefetcher.note_listed(directory.number, listed);
+        Ok(())
+    }
+
+    pub(crate) fn release(&self, handle: u64) {
+        let Some(closed) = self.open.remove(handle) else { return };
+        if closed.is_kept
+            && let Ok(mut listing) = closed.listing.try_lock()
+            && let Some(listing) = listing.take_if(|listing| listing.items.len() <= BATCH)
+        {
+            self.closed.lock().put(closed.inode, listing);
+        }
+        if self.gives_old_listing(&closed) {
+            // The kernel may have cached it after a newer one.
+            self.cache.lock().inodes.listed(closed.inode, None);
+        }
+    }
+}

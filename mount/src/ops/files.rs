@@ -1,0 +1,263 @@
+//! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
+
+use bytes::Bytes;
+use fuser::Errno;
+use znodefs::ErrorCode;
+use znodefs::client::{Error, Operations};
+
+use super::Filesystem;
+use super::access::want;
+use super::lookup::request_content;
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::failure::{Failure, Result, Unless, require};
+use crate::files::FileHandle;
+use crate::files::commit::{EXPIRIES_MAX, Occasion};
+use crate::files::open_file::{OpenFile, OpenMode, ReadStep, TooLarge, Value};
+use crate::files::policy::Trigger;
+use crate::tree::{Content, Znode};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Opened {
+    pub handle: u64,
+    /// Whether the file has its own cursor instead of the kernel's position.
+    pub is_stream: bool,
+    /// Whether closes matter, for a commit or for fcntl(2) locks.
+    pub needs_flush: bool,
+}
+
+/// Commits the open files of an inode that a thread's call requires.
+pub(crate) async fn commit(
+    fs: &Filesystem,
+    trigger: Trigger,
+    thread: u32,
+    inode: u64,
+    named: Option<&FileHandle>,
+) -> Result<()> {
+    fs.committer.commit(Occasion { trigger, thread, named }, fs.files.of(inode)).await
+}
+
+/// Checks the session, permissions and znode, so that errors appear here.
+pub(crate) async fn open(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    flags: i32,
+) -> Result<Opened> {
+    let mode = fs.access.open_mode(flags);
+    if mode.write {
+        fs.access.check_writable()?;
+    }
+    // Determine the process now, while the thread certainly exists.
+    let opener = if mode.write { caller.find_process().await } else { caller.thread };
+    fs.barriers.settle(number).await;
+    commit(fs, Trigger::Open, caller.thread, number, None).await?;
+    let mut inode = fs.cache.live_inode(number)?;
+    let is_plain_read = !mode.write && !mode.synchronous;
+    let known = is_plain_read.then(|| fs.cache.lock().known_value(&inode, false)).flatten();
+    let content = match known.filter(|known| known.stat.aversion <= inode.znode.stat.aversion) {
+        Some(known) => Some(note_read(fs, &inode, known)),
+        None => {
+            let synced = mode.synchronous.then(|| fs.tree.sync(&inode.path));
+            let (znode, content) = content_to_open(fs, &inode, mode).await?;
+            if let Some(synced) = synced {
+                synced.await?;
+            }
+            let (length, mut view) = (inode.length(), fs.cache.lock());
+            inode = view
+                .inodes
+                .update(number, znode)
+                .filter(|now| now.is_live())
+                .ok_or(Errno::ESTALE)?
+                .clone();
+            if inode.length() != length {
+                // The event may arrive later, and fstat must not return the old length until then.
+                view.forget_attributes(&inode.path);
+            }
+            content.map(Value::of)
+        }
+    };
+    fs.access.check(caller, &inode, want::to_open(flags)).await?;
+    Ok(add(fs, &inode, OpenFile::new(mode, opener, content)))
+}
+
+/// Returns the current znode, with its value if that will be read or appended to.
+async fn content_to_open(
+    fs: &Filesystem,
+    inode: &Inode,
+    mode: OpenMode,
+) -> Result<(Option<Znode>, Option<Content>)> {
+    let is_plain_write = !mode.read && !mode.synchronous;
+    let recent = is_plain_write.then(|| fs.cache.lock().known_value(inode, true)).flatten();
+    if let Some(recent) = recent.filter(|recent| recent.stat.aversion == inode.znode.stat.aversion)
+    {
+        let (acl, null_data) = (inode.znode.acl.clone(), Some(recent.data.is_none()));
+        let znode = Znode { stat: recent.stat, acl, null_data };
+        return Ok((Some(znode), (!mode.truncate).then_some(recent)));
+    }
+    if !mode.truncate {
+        match request_content(fs, inode).await.unless(ErrorCode::NoNode) {
+            Ok(Some(content)) => {
+                let (null_data, known) = (Some(content.data.is_none()), Some(&inode.znode));
+                let znode = fs.tree.complete(&inode.path, content.stat, null_data, known, None);
+                return Ok((znode.await?, Some(content)));
+            }
+            // If the file may be written but not read, changes apply to any value.
+            Err(failure) if failure.code() == Some(ErrorCode::NoAuth) && !mode.read => {}
+            absent => return absent.map(|_| (None, None)),
+        }
+    }
+    Ok((fs.tree.fetch(&inode.path, Some(&inode.znode)).await?, None))
+}
+
+/// Opens a removed file that a program holds through a descriptor, a bind mount or as its
+/// executable. One that another client has removed has the content that was last read here.
+pub(crate) async fn open_removed(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    flags: i32,
+) -> Result<Opened> {
+    let (mode, inode) = (fs.access.open_mode(flags), fs.cache.inode(number)?);
+    require(!inode.is_live() && !inode.view.is_directory(), Errno::ESTALE)?;
+    fs.access.check(caller, &inode, want::to_open(flags)).await?;
+    let opener = if mode.write { caller.find_process().await } else { caller.thread };
+    let open = fs.files.of(number).iter().find_map(|file| file.state().last_value());
+    let mut view = fs.cache.lock();
+    let kept = view.removed_content(number).or_else(|| view.last_value(&inode));
+    let data = kept.or(open).or((inode.length() == 0).then(Bytes::new)).ok_or(Errno::ESTALE)?;
+    view.keep_removed(&inode, data.clone());
+    drop(view);
+    let mut file =
+        OpenFile::new(mode, opener, Some(Value { data, version: inode.znode.stat.version }));
+    file.detach(None);
+    Ok(add(fs, &inode, file))
+}
+
+pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
+    let (is_stream, mode) = (file.has_cursor(), file.mode());
+    // Any close by a process releases its fcntl(2) locks on the file.
+    let needs_flush = mode.write || fs.locks.table().is_locked(inode.number);
+    let file = FileHandle::new(inode.number, file, fs.tree.own_session(&inode.znode.stat));
+    if mode.truncate {
+        fs.committer.note_change(&file, true);
+    }
+    Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
+}
+
+/// Records the stat of a value that a program reads, so that others see the same length.
+fn note_read(fs: &Filesystem, inode: &Inode, content: Content) -> Value {
+    if inode.znode.stat.mzxid < content.stat.mzxid {
+        fs.cache.lock().inodes.note_content(inode.number, &content);
+    }
+    Value::of(content)
+}
+
+pub(crate) async fn read(
+    fs: &Filesystem,
+    file: &FileHandle,
+    offset: u64,
+    length: usize,
+) -> Result<Bytes> {
+    file.check_lock(fs.tree.session_id())?;
+    let mut expiries = 0;
+    loop {
+        if let ReadStep::Data(data) = file.state().read(offset, length) {
+            return Ok(data);
+        }
+        fs.barriers.settle(file.inode).await;
+        let inode = fs.cache.inode(file.inode)?;
+        if !inode.is_live() {
+            let content = fs.cache.lock().removed_content(file.inode);
+            file.state().detach(content);
+            continue;
+        }
+        file.check_session(fs.tree.session_id())?;
+        let synced = file.state().mode().synchronous;
+        let synced = synced.then(|| fs.tree.sync(&inode.path));
+        let known = fs.cache.lock().known_value(&inode, false).filter(|_| synced.is_none());
+        if let Some(known) = known {
+            file.state().supply(Value::of(known));
+            continue;
+        }
+        let content = request_content(fs, &inode).await.unless(ErrorCode::NoNode);
+        if let Some(synced) = synced {
+            synced.await?;
+        }
+        match content {
+            // Another znode with the same name is another file.
+            Ok(Some(content)) if content.stat.czxid == inode.czxid() => {
+                let value = note_read(fs, &inode, content);
+                file.state().supply(value);
+            }
+            Ok(_) => drop(fs.cache.lock().inodes.update(file.inode, None)),
+            Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => expiries += 1,
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+/// Writes at an offset, or at the end with `append`, which fcntl(2) can change.
+pub(crate) async fn write(
+    fs: &Filesystem,
+    file: &FileHandle,
+    offset: u64,
+    bytes: &[u8],
+    append: bool,
+) -> Result<()> {
+    file.state().set_append(append);
+    while !append && file.state().has_appended() {
+        fs.committer.commit_named(Trigger::Overwrite, file).await?;
+    }
+    buffer(fs, file, offset, bytes)?;
+    fs.committer.commit_named(Trigger::Change, file).await
+}
+
+pub(crate) fn buffer(fs: &Filesystem, file: &FileHandle, offset: u64, bytes: &[u8]) -> Result<()> {
+    file.check_lock(fs.tree.session_id())?;
+    change(fs, file, false, |state, length_max| state.write(offset, bytes, length_max))
+}
+
+/// ftruncate(2), which is committed together with the writes of the open file.
+pub(super) async fn truncate(fs: &Filesystem, file: &FileHandle, size: u64) -> Result<()> {
+    fs.committer.commit_named(Trigger::Overwrite, file).await?;
+    change(fs, file, size == 0, |state, length_max| state.truncate(size, length_max))?;
+    fs.committer.commit_named(Trigger::Change, file).await
+}
+
+fn change(
+    fs: &Filesystem,
+    file: &FileHandle,
+    empties: bool,
+    apply: impl FnOnce(&mut OpenFile, usize) -> Result<(), TooLarge>,
+) -> Result<()> {
+    let path = fs.cache.inode(file.inode)?.path;
+    let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
+    applied.map(|()| fs.committer.note_change(file, empties)).map_err(|TooLarge| {
+        if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }
+    })
+}
+
+/// Commits and catches up with the leader.
+pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
+    let Some(file) = fs.files.get(handle) else { return Ok(()) };
+    let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
+    commit(fs, trigger, 0, file.inode, Some(&file)).await?;
+    let inode = fs.cache.inode(file.inode)?;
+    if inode.is_live() {
+        fs.tree.sync(&inode.path).await?;
+        file.state().synced();
+    }
+    Ok(())
+}
+
+/// Commits what may be of the files that are still open when the mount stops, and logs the rest.
+pub(crate) async fn commit_at_stop(fs: &Filesystem) {
+    for file in fs.files.all() {
+        let committed = fs.committer.commit_named(Trigger::Stop, &file).await;
+        let is_lost = committed.is_err() || file.state().is_changed();
+        if let (true, Ok(inode)) = (is_lost, fs.cache.inode(file.inode)) {
+            tracing::warn!(path = %inode.path, "file still open; uncommitted changes lost");
+        }
+    }
+}

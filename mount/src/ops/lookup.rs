@@ -1,0 +1,235 @@
+//! Names and their attributes: `LOOKUP`, `GETATTR`, `ACCESS` and `READLINK`.
+
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr, FileType};
+use znodefs::client::Operations;
+use znodefs::{SessionId, path};
+
+use super::Filesystem;
+use super::access::{Ownership, want};
+use crate::cache::recent::Act;
+use crate::cache::{Inode, KernelView, Moment};
+use crate::caller::Caller;
+use crate::failure::{Result, require};
+use crate::metadata::{Metadata, natural_time};
+use crate::naming::{self, FileName};
+use crate::tree::outage::Memory;
+use crate::tree::{Content, InodeView, Znode};
+
+/// The reply to a lookup, which counts as one lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LookupReply {
+    /// The attributes, with the inode number in `ino`.
+    pub attributes: FileAttr,
+    /// Distinguishes inodes with the same number.
+    pub generation: u64,
+    /// The moment as of which it is known, if later than the request.
+    pub as_of: Option<Moment>,
+}
+
+pub(crate) async fn lookup(
+    fs: &Filesystem,
+    caller: Caller,
+    parent: u64,
+    name: &OsStr,
+) -> Result<LookupReply> {
+    let known = |memory| {
+        let (mut view, name) = (fs.cache.lock(), (parent, name.to_str()?));
+        let known = view.last_known(name.0, name.1).filter(|known| may_use(memory, known));
+        // The owner of an ephemeral znode may no longer be alive.
+        let known = known.filter(|known| known.znode.stat.ephemeral_owner == SessionId(0))?.clone();
+        view.interrupt();
+        let inode = view.add_lookup(name, known.view, &known.path, known.znode);
+        Some(entry(fs, &mut view, &inode))
+    };
+    fs.tree.or_known(request_entry(fs, caller, parent, name), known).await
+}
+
+fn may_use(memory: Memory, inode: &Inode) -> bool {
+    memory == Memory::Last || !inode.is_outdated()
+}
+
+async fn request_entry(
+    fs: &Filesystem,
+    caller: Caller,
+    parent: u64,
+    name: &OsStr,
+) -> Result<LookupReply> {
+    let directory = fs.cache.directory(parent)?;
+    fs.access.check_directory(caller, &directory, want::SEARCH).await?;
+    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    let name = (parent, &*name.to_string_lossy());
+    let (path, shown_as, znode) = match parsed {
+        FileName::Znode(znode_name) => {
+            let path = path::join(&directory.path, &znode_name);
+            require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
+            let known = settled_znode(fs, name).await;
+            let znode = fs.listings.prefetcher().fetch(name, &path, known.as_ref()).await?;
+            (path, None, znode)
+        }
+        FileName::AsDirectory(znode_name) => {
+            let path = path::join(&directory.path, &znode_name);
+            let znode = fs.tree.fetch(&path, settled_znode(fs, name).await.as_ref()).await?;
+            (path, Some(InodeView::AsDirectory), znode)
+        }
+        FileName::Data => {
+            settled_znode(fs, name).await;
+            let znode = fs.tree.fetch(&directory.path, Some(&directory.znode)).await?;
+            let mut znode = znode.ok_or(Errno::ENOENT)?;
+            let exists = fs.tree.has_data(&directory.path, &mut znode).await?;
+            (directory.path.to_string(), Some(InodeView::Data), exists.then_some(znode))
+        }
+        FileName::Status | FileName::Creation(..) => return Err(Errno::ENOENT.into()),
+    };
+    let (znode, mut view) = (znode.ok_or(Errno::ENOENT)?, fs.cache.lock());
+    let shown_as = shown_as.unwrap_or_else(|| view.inodes.view_of(parent, name.1, &znode));
+    let inode = view.add_lookup(name, shown_as, &path, znode);
+    Ok(entry(fs, &mut view, &inode))
+}
+
+/// A program that creates one file after another does not have to wait for the servers each time.
+fn is_known_absent(fs: &Filesystem, caller: Caller, parent: u64, znode: &str) -> bool {
+    let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
+    let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
+    let mut view = fs.cache.lock();
+    view.is_known_absent(znode) || creates && view.seems_free(znode)
+}
+
+/// Returns the cached state of a name's znode, after waiting for commits of closed files.
+pub(super) async fn settled_znode(fs: &Filesystem, (parent, name): (u64, &str)) -> Option<Znode> {
+    let inode = fs.cache.find(parent, name)?;
+    fs.barriers.settle(inode.number).await;
+    Some(inode.znode)
+}
+
+/// A deleted inode has its last attributes and no links.
+pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
+    let asked = async {
+        fs.barriers.settle(number).await;
+        let inode = fs.cache.inode(number)?;
+        if inode.is_live() {
+            let name = (inode.parent, &*inode.name);
+            let znode =
+                fs.listings.prefetcher().fetch(name, &inode.path, Some(&inode.znode)).await?;
+            // Without the mount's root znode there is nothing to show.
+            require(znode.is_some() || !inode.is_root(), Errno::ENOENT)?;
+            fs.cache.lock().inodes.update(number, znode);
+        }
+        Ok(cached_attributes(fs, number).ok_or(Errno::ESTALE)?)
+    };
+    let known = |memory| {
+        fs.cache.inode(number).ok().filter(|inode| may_use(memory, inode))?;
+        fs.cache.lock().interrupt();
+        cached_attributes(fs, number)
+    };
+    fs.tree.or_known(asked, known).await
+}
+
+pub(crate) fn cached_attributes(fs: &Filesystem, number: u64) -> Option<FileAttr> {
+    let mut view = fs.cache.lock();
+    let inode = view.inodes.get(number)?.clone();
+    Some(entry(fs, &mut view, &inode).attributes)
+}
+
+/// Returns the reply for an inode, with the pending changes of its open files.
+pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> LookupReply {
+    let (mut stat, acl) = (inode.znode.stat, &inode.znode.acl);
+    let is_directory = inode.view.is_directory();
+    let size = if is_directory {
+        stat = view.date(&inode.path, stat, fs.cache.since_epoch());
+        stat.num_children.max(0) as usize
+    } else {
+        let removed = (!inode.is_live()).then(|| view.removed_content(inode.number)).flatten();
+        removed
+            .map_or_else(|| fs.files.future_length(inode.number, inode.length()), |data| data.len())
+    };
+    let (metadata, kind) = (Metadata::of(acl), inode.view.file_type());
+    let Ownership { uid, gid, permissions } =
+        fs.access.ownership_with(&metadata, acl, is_directory);
+    let perm = match kind {
+        FileType::Symlink => 0o777,
+        _ if inode.is_root() && fs.access.is_closed_to_others() => permissions & 0o700,
+        _ => permissions,
+    };
+    let (mtime, atime) = metadata.times(&stat, is_directory);
+    // ZooKeeper does not date changes of the ACL either, which stores mode, owner and times.
+    let ctime =
+        natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
+    let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
+    let nlink = inode.is_live().into();
+    let attributes =
+        FileAttr { perm, nlink, uid, gid, mtime, atime, ctime, crtime: ctime, ..plain };
+    LookupReply { attributes, generation: inode.generation, as_of: None }
+}
+
+fn with_size(attributes: FileAttr, size: usize) -> FileAttr {
+    FileAttr { size: size as u64, blocks: size.div_ceil(512) as u64, ..attributes }
+}
+
+/// Returns the attributes as a caller sees them, who may have named an open file.
+pub(crate) async fn seen_by(
+    fs: &Filesystem,
+    caller: Caller,
+    handle: Option<u64>,
+    attributes: FileAttr,
+) -> FileAttr {
+    let length = match fs.cache.lock().inodes.get(attributes.ino.0) {
+        Some(inode) if inode.view.is_directory() => return attributes,
+        Some(inode) if inode.is_live() => inode.length(),
+        _ => attributes.size as usize,
+    };
+    with_size(attributes, fs.files.length_seen_by(caller, handle, attributes.ino.0, length).await)
+}
+
+/// Checks whether the caller has the permissions in `wanted`, as in access(2).
+pub(crate) async fn access(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    wanted: u16,
+) -> Result<()> {
+    if wanted & want::WRITE != 0 {
+        fs.access.check_writable()?;
+    }
+    // Changing to a directory does not require an answer from a server.
+    if wanted != want::SEARCH {
+        getattr(fs, number).await?;
+    }
+    fs.access.check(caller, &fs.cache.inode(number)?, wanted).await
+}
+
+pub(crate) async fn readlink(fs: &Filesystem, number: u64) -> Result<Bytes> {
+    let inode = fs.cache.inode(number)?;
+    require(inode.view == InodeView::Link, Errno::EINVAL)?;
+    let known = fs.cache.lock().known_value(&inode, false);
+    let target = match known {
+        Some(known) => known.data,
+        None => request_content(fs, &inode).await?.data,
+    };
+    // Another client may have set any data.
+    let target = target.unwrap_or_default();
+    require(target.len() < libc::PATH_MAX as usize, Errno::ENAMETOOLONG).map(|()| target)
+}
+
+/// Reads the znode at an inode's path, and caches its value unless it has changed since.
+pub(super) async fn request_content(fs: &Filesystem, inode: &Inode) -> Result<Content> {
+    let asked = fs.cache.moment();
+    let content = Content::from(fs.tree.get_data(&inode.path, false).await?);
+    fs.cache.lock().keep_value(asked, inode, content.clone());
+    Ok(content)
+}
+
+/// Returns a directory whose entries the caller may change.
+pub(super) async fn directory_to_change(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+) -> Result<Inode> {
+    fs.access.check_writable()?;
+    let directory = fs.cache.directory(number)?;
+    fs.access.check_directory(caller, &directory, want::WRITE | want::SEARCH).await?;
+    Ok(directory)
+}

@@ -1,0 +1,275 @@
+//! `RENAME`: a single multi, or `EXDEV` so that mv(1) copies.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+
+use fuser::Errno;
+use znodefs::client::Operations;
+use znodefs::{Stat, path};
+
+use super::Filesystem;
+use super::attributes::store;
+use super::create::parse_new;
+use super::lookup::{directory_to_change, settled_znode};
+use super::remove::save_content;
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::failure::{Result, require};
+use crate::files::commit::Occasion;
+use crate::files::policy::Trigger;
+use crate::metadata::{nanoseconds, natural_time};
+use crate::naming::{self, FileName};
+use crate::tree::rename::{
+    MovedZnode, RenameOperation, Renamer, exchange_files, move_subtree, new_acls, replace_file,
+};
+use crate::tree::{InodeView, Znode};
+
+/// The maximum number of attempts after concurrent changes.
+const ATTEMPTS_MAX: usize = 100;
+
+/// The type of rename in renameat2(2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RenameKind {
+    Replace,
+    NoReplace,
+    Exchange,
+}
+
+/// A name in a directory with the path of its znode.
+struct Place {
+    parent: u64,
+    shown: String,
+    path: String,
+}
+
+impl Place {
+    fn new(directory: &Inode, name: &OsStr, znode_name: &str) -> Place {
+        let path = path::join(&directory.path, znode_name);
+        Place { parent: directory.number, shown: name.to_string_lossy().into_owned(), path }
+    }
+
+    fn name(&self) -> (u64, &str) {
+        (self.parent, &self.shown)
+    }
+
+    /// Reads the znode, and returns it with its view.
+    async fn fetch(&self, fs: &Filesystem) -> Result<Option<(Znode, InodeView)>> {
+        let known = settled_znode(fs, self.name()).await;
+        let Some(znode) = fs.tree.fetch(&self.path, known.as_ref()).await? else { return Ok(None) };
+        let view = fs.cache.lock().inodes.view_of(self.parent, &self.shown, &znode);
+        Ok(Some((znode, view)))
+    }
+
+    /// Reads what will move, with the times that programs see.
+    async fn read(&self, fs: &Filesystem, view: InodeView) -> Result<Option<Vec<MovedZnode>>> {
+        let mut sources = fs.tree.read_subtree(&self.path, view.is_directory()).await?;
+        for source in sources.iter_mut().flatten() {
+            source.stat = fs.cache.dated(&source.path, source.stat, source.is_directory());
+        }
+        Ok(sources)
+    }
+}
+
+pub(crate) async fn rename(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+    (new_parent, new_name): (u64, &OsStr),
+    kind: RenameKind,
+) -> Result<()> {
+    let from = directory_to_change(fs, caller, parent).await?;
+    let to = directory_to_change(fs, caller, new_parent).await?;
+    let from = match naming::parse(name, from.is_root()).map_err(Errno::from)? {
+        FileName::Znode(znode_name) => Ok(Place::new(&from, name, &znode_name)),
+        FileName::Creation(..) => Err(Errno::ENOENT),
+        FileName::Status => Err(Errno::EPERM),
+        // Other views of a znode cannot be moved, but mv can copy their content.
+        FileName::AsDirectory(_) | FileName::Data => Err(Errno::EXDEV),
+    }?;
+    let to = match parse_new(&to, new_name)? {
+        FileName::Znode(znode_name) => Ok(Place::new(&to, new_name, &znode_name)),
+        // A suffix requests a creation, which mv does when it copies.
+        FileName::Data | FileName::Creation(..) => Err(Errno::EXDEV),
+        FileName::AsDirectory(_) => Err(Errno::EINVAL),
+        FileName::Status => Err(Errno::EPERM),
+    }?;
+    if from.path == to.path {
+        return Ok(());
+    }
+    require(!path::is_within(&to.path, &from.path), Errno::EINVAL)?;
+    let moves = |inode: Inode| {
+        let is_within = |place: &Place| path::is_within(&inode.path, &place.path);
+        is_within(&from) || kind == RenameKind::Exchange && is_within(&to)
+    };
+    let mut files = fs.files.all();
+    files.retain(|file| fs.cache.live_inode(file.inode).is_ok_and(moves));
+    fs.committer
+        .commit(Occasion { trigger: Trigger::Rename, thread: 0, named: None }, files)
+        .await?;
+    for _ in 0..ATTEMPTS_MAX {
+        let done = match kind {
+            RenameKind::Exchange => try_exchange(fs, &from, &to).await?,
+            kind => try_rename(fs, &from, &to, kind).await?,
+        };
+        if done {
+            return Ok(());
+        }
+    }
+    Err(Errno::EBUSY.into())
+}
+
+/// Returns false after concurrent changes.
+async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind) -> Result<bool> {
+    settled_znode(fs, from.name()).await;
+    let view = match fs.cache.find(from.parent, &from.shown) {
+        Some(held) => held.view,
+        None => from.fetch(fs).await?.ok_or(Errno::ENOENT)?.1,
+    };
+    let mut target = to.fetch(fs).await?;
+    if let Some((target, target_view)) = &target {
+        require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
+        check_kinds(view, *target_view, &target.stat)?;
+    }
+    let Some(sources) = from.read(fs, view).await? else { return Ok(false) };
+    let source = &sources[0];
+    if view.is_leaf() && source.is_directory() {
+        // The next attempt asks for the type.
+        drop_outdated_source(fs, from, to, source);
+        return Ok(false);
+    }
+    let saved = save_content(fs, to.name());
+    let renamer = Renamer { session: fs.tree.session_id(), now: nanoseconds(fs.cache.wall()) };
+    let operations = match &target {
+        // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
+        Some((target, same))
+            if view.is_leaf() && *same == view && !fs.access.is_own_read_only(&target.acl) =>
+        {
+            replace_file(source, &to.path, &target.stat, renamer)
+        }
+        target => move_subtree(
+            &sources,
+            &to.path,
+            target.as_ref().map(|(target, _)| &target.stat),
+            renamer,
+        ),
+    };
+    let operations = operations.map_err(|_| Errno::EXDEV)?;
+    // If the target's data is set, its znode remains the same.
+    let mut kept =
+        target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
+    if let Some((target, InodeView::File)) = &mut kept {
+        restrict_target(fs, &to.path, target, source).await;
+    }
+    // A request with the old path of an inode would conclude that the file was deleted.
+    let renaming = fs.committer.begin_rename().await;
+    let inodes = sources.iter().flat_map(|source| inodes_at(fs, &source.path));
+    let barriers: Vec<_> = inodes.map(|inode| fs.barriers.raise(inode)).collect();
+    let Some(stats) = fs.tree.rename(&operations, Some((source, &to.path))).await? else {
+        return Ok(false);
+    };
+    saved.await;
+    match kept {
+        Some(_) => fs.lifetimes.lock().deleted(&from.path),
+        None => fs.lifetimes.lock().moved(&from.path, &to.path, &stats),
+    }
+    drop_outdated_source(fs, from, to, source);
+    let replaced = {
+        let (mut view, acl) =
+            (fs.cache.lock(), kept.as_ref().map(|(target, _)| target.acl.clone()));
+        let replaced = view.inodes.rename(from.name(), to.name(), &to.path, &stats, acl);
+        new_acls(&operations).for_each(|(path, acl)| view.inodes.set_acl(path, &acl.into()));
+        view.note_moved(&to.path);
+        replaced
+    };
+    fs.committer.detach(replaced);
+    for moved in &sources {
+        move_files(fs, &format!("{}{}", to.path, &moved.path[from.path.len()..]), moved, &stats);
+    }
+    drop((renaming, barriers));
+    if kept.is_some() && stats.contains_key(&to.path) {
+        store_moved(fs, to, source).await;
+    }
+    Ok(true)
+}
+
+/// Checks the file types of source and target as rename(2) specifies.
+fn check_kinds(source: InodeView, target: InodeView, stat: &Stat) -> Result<()> {
+    match (source.is_directory(), target.is_directory()) {
+        (false, is_directory) => require(!is_directory, Errno::EISDIR),
+        (true, false) => Err(Errno::ENOTDIR.into()),
+        (true, true) => require(stat.num_children == 0 && stat.data_length == 0, Errno::ENOTEMPTY),
+    }
+}
+
+/// Removes the permissions that the source lacks from a target before it gets the source's data. A
+/// multi cannot change an ACL, and a later change would let other users read a secret first.
+async fn restrict_target(fs: &Filesystem, path: &str, target: &mut Znode, source: &MovedZnode) {
+    let [before, wanted] = [&*target.acl, &source.acl]
+        .map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
+    if before & !wanted & 0o044 != 0 && !target.acl.is_empty() {
+        let acl = fs.access.with_mode(&target.acl, libc::S_IFREG | before & (wanted | 0o700));
+        // If the mode cannot be stored, `store_moved` logs that.
+        if let Ok(Some(_)) = fs.tree.update_acl(path, &acl, Some(target.stat.aversion)).await {
+            target.acl = acl.into();
+        }
+    }
+}
+
+/// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
+/// inode that it has looked up, even if another client has replaced that znode since.
+fn drop_outdated_source(fs: &Filesystem, from: &Place, to: &Place, moved: &MovedZnode) {
+    let mut view = fs.cache.lock();
+    if let Some(held) = view.inodes.find(from.parent, &from.shown) {
+        let (number, is_same) = (held.number, held.czxid() == moved.stat.czxid);
+        if is_same && (held.view.is_directory() || !moved.is_directory()) {
+            return;
+        }
+        view.inodes.vanish(number, is_same);
+    }
+    view.expire(vec![(to.parent, to.shown.clone())]);
+}
+
+fn inodes_at(fs: &Filesystem, path: &str) -> Vec<u64> {
+    fs.cache.lock().inodes.at_path(path).map(|inode| inode.number).collect()
+}
+
+/// Updates the version in the open files that have moved to a path, so that they can commit.
+fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<String, Stat>) {
+    let Some(stat) = stats.get(path) else { return };
+    for file in inodes_at(fs, path).into_iter().flat_map(|inode| fs.files.of(inode)) {
+        file.state().moved(moved.stat.version, stat.version);
+    }
+}
+
+/// Stores the source's metadata with a target whose data was replaced.
+async fn store_moved(fs: &Filesystem, to: &Place, source: &MovedZnode) {
+    let Some(inode) = fs.cache.find(to.parent, &to.shown) else { return };
+    let stored = store(fs, inode.number, |znode| {
+        let now = nanoseconds(natural_time(&znode.stat, false));
+        source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(&znode.acl)
+    });
+    if let Err(error) = stored.await {
+        // The rename has succeeded and cannot be rolled back.
+        tracing::info!(path = %source.path, %error, "renamed without mode and times");
+    }
+}
+
+/// Exchanges the data of two files. Returns false after concurrent changes.
+async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<bool> {
+    let (mut sources, mut views) = (Vec::new(), Vec::new());
+    for place in [one, other] {
+        views.push(place.fetch(fs).await?.ok_or(Errno::ENOENT)?.1);
+        sources.extend(place.read(fs, InodeView::File).await?.unwrap_or_default());
+    }
+    require(views[0].is_leaf() && views[0] == views[1], Errno::EINVAL)?;
+    let [first, second] = sources.as_slice() else { return Ok(false) };
+    require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
+    let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
+    let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
+    fs.cache.lock().inodes.exchange(one.name(), other.name());
+    for (place, moved) in [(one, second), (other, first)] {
+        move_files(fs, &place.path, moved, &stats);
+        store_moved(fs, place, moved).await;
+    }
+    Ok(true)
+}

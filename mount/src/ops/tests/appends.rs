@@ -1,0 +1,44 @@
+//! Appends while connections are lost or slow.
+
+use super::*;
+
+#[tokio::test]
+async fn an_append_with_a_lost_reply_is_not_repeated() {
+    let mount = Mount::new();
+    mount.tree.create("/log", Some("a"));
+    for lost in [true, false] {
+        let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+        mount.write(handle, 0, "b").await.unwrap();
+        if lost {
+            mount.tree.lose_reply(OpCode::SetData);
+        } else {
+            mount.tree.lose_request(OpCode::SetData);
+        }
+        mount.close(handle).await.unwrap();
+    }
+    assert_eq!(mount.tree.data("/log").as_deref(), Some("abb"));
+}
+
+#[tokio::test]
+async fn an_append_with_a_lost_reply_is_recognized_before_the_appends_of_others() {
+    let mount = Mount::new();
+    mount.tree.create("/log", Some("first,"));
+    let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+    mount.write(handle, 0, "ours,").await.unwrap();
+    mount.tree.lose_reply(OpCode::SetData);
+    mount.tree.before(OpCode::SetData, |tree| tree.set("/log", "first,ours,theirs"));
+    mount.close(handle).await.unwrap();
+    assert_eq!(mount.tree.data("/log").as_deref(), Some("first,ours,theirs"));
+}
+
+#[tokio::test]
+async fn close_waits_for_a_commit_that_another_process_has_started() {
+    let mount = Mount::new();
+    mount.tree.create("/log", Some(""));
+    let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+    let file = mount.filesystem.files.get(handle).unwrap();
+    let committing = file.committing.lock().await;
+    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_some());
+    drop(committing);
+    assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_none());
+}

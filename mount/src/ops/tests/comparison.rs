@@ -1,0 +1,258 @@
+//! Missed changes are found by a comparison.
+
+use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+
+use super::*;
+use crate::cache::remote_changes::ReplayBatch;
+use crate::cache::view::ViewInput;
+use crate::cache::view::tasks::{Task, TaskCapacity};
+use crate::tree::Service;
+
+/// A kernel that only records replays.
+#[derive(Default)]
+struct Recorder(parking_lot::Mutex<Vec<(String, ReplayAction)>>);
+
+impl Kernel for Recorder {
+    fn forget(&self, _: Forget) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn expire_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
+    fn drop_name(&self, _: u64, _: &str) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
+    fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
+        self.0.lock().push((command.name, command.action));
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Returns a mount on which programs have listed `/d`.
+async fn announcing() -> (Mount, Arc<Filesystem>) {
+    let mount = Mount::new();
+    let (tree, filesystem) = (&mount.tree, mount.filesystem.clone());
+    for (path, data) in [("/d", None), ("/d/file", Some("1")), ("/d/other", Some("1"))] {
+        tree.create(path, data);
+    }
+    tree.create("/d/directory", None);
+    tree.create("/unseen", None);
+    filesystem.cache.lock().start_announcing();
+    let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
+    assert_eq!(directory.attributes.kind, FileType::Directory);
+    let capacity = TaskCapacity { replays: false, surveys: true };
+    let next_task = || filesystem.cache.lock().next_task(32, capacity);
+    while let Some(Task::Survey(directory)) = next_task() {
+        filesystem.replayer.survey(&directory).await;
+    }
+    (mount, filesystem)
+}
+
+/// Returns the znodes that a comparison passes to replay.
+async fn found(filesystem: &Arc<Filesystem>) -> Vec<String> {
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let mut found = Vec::new();
+    while let Some(batch) = next_batch(filesystem) {
+        assert!(batch.changes.iter().all(|(_, remote)| remote.compared.is_some()));
+        found.extend(batch.changes.iter().map(|(znode, _)| znode.to_string()));
+        replay(filesystem, &batch).await;
+    }
+    found.sort();
+    found
+}
+
+fn miss(mount: &Mount, filesystem: &Filesystem) {
+    filesystem.cache.lock().announced.miss(mount.tree.last_zxid());
+}
+
+#[tokio::test]
+async fn every_difference_is_found_once() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    assert_eq!(found(&filesystem).await, [""; 0], "nothing has changed");
+    miss(&mount, &filesystem);
+    mount.tree.set("/d/file", "2");
+    mount.tree.delete("/d/directory");
+    mount.tree.create("/d/directory", Some("now a file"));
+    mount.tree.create("/d/new", None);
+    mount.tree.delete("/unseen");
+    mount.tree.create("/top", None);
+    let expected = ["/d/directory", "/d/file", "/d/new", "/top", "/unseen"];
+    assert_eq!(found(&filesystem).await, expected);
+    miss(&mount, &filesystem);
+    assert_eq!(found(&filesystem).await, [""; 0], "every change is reported");
+}
+
+#[tokio::test]
+async fn differences_seen_by_programs_are_still_found() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    mount.tree.set("/d/file", "2");
+    mount.tree.create("/d/new", Some("1"));
+    let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
+    for name in ["file", "new"] {
+        let parent = directory.attributes.ino.0;
+        filesystem.lookup(ROOT_USER, parent, OsStr::new(name)).await.unwrap();
+    }
+    assert_eq!(found(&filesystem).await, ["/d/file", "/d/new"]);
+}
+
+#[tokio::test]
+async fn changes_during_a_comparison_are_compared_again() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    let again = filesystem.clone();
+    mount.tree.before(OpCode::Exists, move |tree| {
+        again.cache.lock().announced.miss(tree.last_zxid());
+        tree.set("/d/other", "2");
+    });
+    assert_eq!(filesystem.replayer.compare().await, Ok(false));
+    assert_eq!(found(&filesystem).await, ["/d/other"]);
+}
+
+#[tokio::test]
+async fn a_comparison_lists_only_changed_directories() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/new", None);
+    mount.tree.take_log();
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let log = mount.tree.take_log();
+    let listed: Vec<_> = log.iter().filter(|line| line.contains("Children")).collect();
+    assert!(listed.len() == 1 && listed[0].contains("/d"), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("GetData")), "{log:?}");
+}
+
+fn change_elsewhere(mount: &Mount, filesystem: &Filesystem, znode: &str, event_type: EventType) {
+    let zxid = mount.tree.last_zxid();
+    let (path, state) = (znode.into(), KeeperState::SYNC_CONNECTED);
+    let event = WatchedEvent { event_type, state, path, zxid: Some(zxid) };
+    filesystem.step(ViewInput::Reported { event: &event, answered: zxid });
+}
+
+fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
+    let task =
+        filesystem.cache.lock().next_task(32, TaskCapacity { replays: true, surveys: false });
+    match task? {
+        Task::Replay(batch) => Some(batch),
+        _ => next_batch(filesystem),
+    }
+}
+
+/// Replays a batch without the kernel, and returns what the kernel would get.
+async fn replay(filesystem: &Filesystem, batch: &ReplayBatch) -> Vec<(String, ReplayAction)> {
+    let kernel = Recorder::default();
+    assert!(filesystem.replayer.replay(&kernel, batch).await);
+    filesystem.cache.lock().batch_done(&batch.directory);
+    kernel.0.into_inner()
+}
+
+#[tokio::test]
+async fn a_missed_creation_is_reported_with_a_later_change() {
+    for compares_first in [false, true] {
+        let (mount, filesystem) = announcing().await;
+        miss(&mount, &filesystem);
+        mount.tree.create("/d/new", None);
+        mount.tree.delete("/d/other");
+        mount.tree.create("/d/other", Some("1"));
+        for znode in ["/d/new", "/d/other"] {
+            mount.tree.set(znode, "new");
+            change_elsewhere(&mount, &filesystem, znode, EventType::NodeDataChanged);
+        }
+        let first = next_batch(&filesystem).unwrap();
+        if compares_first {
+            assert_eq!(filesystem.replayer.compare().await, Ok(true));
+        }
+        let expected = [
+            ("new", ReplayAction::CreateFile { is_empty: false }),
+            ("other", ReplayAction::Unlink),
+            ("other", ReplayAction::CreateFile { is_empty: false }),
+        ];
+        let expected = expected.map(|(name, action)| (name.to_string(), action));
+        assert_eq!(replay(&filesystem, &first).await, expected);
+        if !compares_first {
+            assert_eq!(filesystem.replayer.compare().await, Ok(true));
+        }
+        while let Some(batch) = next_batch(&filesystem) {
+            assert_eq!(replay(&filesystem, &batch).await, [], "everything is already reported");
+        }
+    }
+}
+
+#[tokio::test]
+async fn differences_are_reported_even_if_a_program_saw_them() {
+    let (mount, filesystem) = announcing().await;
+    let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
+    filesystem.cache.lock().announced.release("/d");
+    filesystem.cache.lock().announced.hold(&"/d".into());
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/new", Some("1"));
+    mount.tree.create("/d/also", Some("1"));
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let parent = directory.attributes.ino.0;
+    filesystem.lookup(ROOT_USER, parent, OsStr::new("new")).await.unwrap();
+    filesystem.replayer.survey("/d").await;
+    let mut reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    reported.sort_by(|first, second| first.0.cmp(&second.0));
+    let expected = ["also", "new"]
+        .map(|name| (name.to_string(), ReplayAction::CreateFile { is_empty: false }));
+    assert_eq!(reported, expected);
+}
+
+#[tokio::test]
+async fn a_missed_deletion_is_reported_after_a_recreation() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/file");
+    mount.tree.create("/d/file", None);
+    change_elsewhere(&mount, &filesystem, "/d/file", EventType::NodeCreated);
+    mount.tree.delete("/d/file");
+    change_elsewhere(&mount, &filesystem, "/d/file", EventType::NodeDeleted);
+    let batch = next_batch(&filesystem).unwrap();
+    assert_eq!(replay(&filesystem, &batch).await, [("file".to_string(), ReplayAction::Unlink)]);
+}
+
+#[tokio::test]
+async fn a_directory_in_use_is_not_removed_to_report_it() {
+    let (mount, filesystem) = announcing().await;
+    let parent = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
+    let parent = parent.attributes.ino.0;
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/file/child", None);
+    mount.tree.delete("/d/directory");
+    mount.tree.create("/d/directory", None);
+    for name in ["file", "directory"] {
+        filesystem.lookup(ROOT_USER, parent, OsStr::new(name)).await.unwrap();
+    }
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let mut found = Vec::new();
+    let mut reported = Vec::new();
+    // The directories have no particular order.
+    while let Some(batch) = next_batch(&filesystem) {
+        found.extend(batch.changes.iter().map(|(znode, _)| znode.to_string()));
+        reported.extend(replay(&filesystem, &batch).await);
+    }
+    found.sort();
+    assert_eq!(found, ["/d/directory", "/d/file", "/d/file/child"]);
+    assert_eq!(reported, [("child".to_string(), ReplayAction::CreateDirectory)]);
+}
+
+#[tokio::test]
+async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_outage() {
+    let (mount, filesystem) = announcing().await;
+    mount.tree.create("/d/new", Some("1"));
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeCreated);
+    mount.tree.delete("/d/new");
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeDeleted);
+    let merged = next_batch(&filesystem).unwrap();
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/new", Some("new"));
+    assert_eq!(replay(&filesystem, &merged).await, [], "nothing is left of the reported changes");
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let found = next_batch(&filesystem).unwrap();
+    let expected = [("new".to_string(), ReplayAction::CreateFile { is_empty: false })];
+    assert_eq!(replay(&filesystem, &found).await, expected);
+}

@@ -1,0 +1,153 @@
+//! Extended attributes: those stored by programs, and a znode's stat and ACL in zkCli's syntax. The
+//! latter are not listed, because programs that copy all listed attributes could not set them.
+
+use std::ffi::OsStr;
+
+use fuser::Errno;
+use znodefs::{Acl, Stat};
+
+use super::attributes::{set_acl, store};
+use super::{Filesystem, lookup};
+use crate::caller::Caller;
+use crate::failure::{Failure, Result, require};
+use crate::metadata::{Metadata, XATTRS_LENGTH_MAX};
+
+/// The reason if servers reject a well-formed ACL.
+const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, invalid ID (digest \
+                                  expects USER:HASH, see `znode acl --help`), or auth without \
+                                  credentials";
+
+/// The prefix of the names.
+const PREFIX: &str = "user.znode.";
+
+/// The only one that can be set.
+const ACL: &str = "acl";
+
+/// Returns an attribute of the stat as text.
+fn of_stat(name: &str, stat: &Stat) -> Option<String> {
+    Some(match name {
+        "ctime" => stat.ctime.to_string(),
+        "version" => stat.version.to_string(),
+        "cversion" => stat.cversion.to_string(),
+        "aversion" => stat.aversion.to_string(),
+        "czxid" => stat.czxid.to_string(),
+        "mzxid" => stat.mzxid.to_string(),
+        "pzxid" => stat.pzxid.to_string(),
+        "ephemeral_owner" => stat.ephemeral_owner.to_string(),
+        _ => return None,
+    })
+}
+
+/// Returns whether every znode has this attribute.
+fn is_own(name: &str) -> bool {
+    name == ACL || of_stat(name, &Stat::default()).is_some()
+}
+
+fn stored(fs: &Filesystem, number: u64) -> Metadata {
+    fs.cache
+        .lock()
+        .inodes
+        .get(number)
+        .map(|inode| Metadata::of(&inode.znode.acl))
+        .unwrap_or_default()
+}
+
+/// Only the stat and the ACL need a request: the kernel and `ls` ask for many attributes that do
+/// not exist.
+pub(crate) async fn get(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    name: &OsStr,
+) -> Result<Vec<u8>> {
+    let Some(own) = own_name(name) else {
+        let value = name.to_str().and_then(|name| stored(fs, number).xattrs.remove(name));
+        return Ok(value.ok_or(missing(name))?);
+    };
+    require(is_own(own), Errno::ENODATA)?;
+    lookup::getattr(fs, number).await?;
+    let znode = fs.cache.inode(number)?.znode;
+    let acl = Metadata::without(&znode.acl);
+    // Only the mount's owner sees hashes, since weak passwords can be guessed from them.
+    let acl = if fs.access.is_owner(caller) { acl } else { Acl::without_hashes(&acl) };
+    Ok(of_stat(own, &znode.stat).unwrap_or_else(|| Acl::format_list(&acl)).into_bytes())
+}
+
+/// Returns the names, each followed by a zero byte.
+pub(crate) fn list(fs: &Filesystem, number: u64) -> Vec<u8> {
+    stored(fs, number)
+        .xattrs
+        .into_keys()
+        .flat_map(|name| format!("{name}\0").into_bytes())
+        .collect()
+}
+
+/// Sets an attribute with the flags of setxattr(2), or removes it if the value is `None`.
+pub(crate) async fn set(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    name: &OsStr,
+    value: Option<&[u8]>,
+    flags: i32,
+) -> Result<()> {
+    let (must_create, must_exist) =
+        (flags & libc::XATTR_CREATE != 0, flags & libc::XATTR_REPLACE != 0);
+    let name = match (own_name(name), name.to_str(), value) {
+        (Some(ACL), _, Some(_)) if must_create => Err(Errno::EEXIST),
+        (Some(ACL), _, Some(value)) => return set_acl_text(fs, caller, number, value).await,
+        (None, Some(text), _) if is_storable(name) || value.is_none() => Ok(text),
+        (own, _, None) if !own.is_some_and(is_own) => Err(Errno::ENODATA),
+        _ => Err(Errno::ENOTSUP),
+    }?;
+    fs.access.check_writable()?;
+    let inode = fs.cache.inode(number)?;
+    fs.access.check_owner_or_writer(caller, &inode).await?;
+    let changed = |acl: &[Acl]| {
+        let mut metadata = Metadata::of(acl);
+        let before = match value {
+            Some(value) => metadata.xattrs.insert(name.into(), value.into()),
+            None => metadata.xattrs.remove(name),
+        };
+        (metadata, before.is_some())
+    };
+    let (metadata, existed) = changed(&inode.znode.acl);
+    require(!(existed && must_create), Errno::EEXIST)?;
+    require(existed || value.is_some() && !must_exist, Errno::ENODATA)?;
+    require(metadata.xattrs_length() <= XATTRS_LENGTH_MAX, Errno::ENOSPC)?;
+    store(fs, number, |znode| changed(&znode.acl).0.stored_in(&znode.acl)).await
+}
+
+async fn set_acl_text(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) -> Result<()> {
+    fs.access.check_writable()?;
+    require(fs.access.is_owner(caller), Errno::EPERM)?;
+    let inode = fs.cache.live_inode(number)?;
+    let refused = |reason: &dyn std::fmt::Display| {
+        Failure::explained(Errno::EINVAL, &inode.path, format!("user.znode.acl: {reason}"))
+    };
+    let text = std::str::from_utf8(value).map_err(|_| refused(&"not UTF-8"))?;
+    let acl = Acl::parse_list(text.trim()).map_err(|error| refused(&error))?;
+    // The mode follows the new ACL; the other metadata is kept.
+    let mut metadata = Metadata::of(&inode.znode.acl);
+    metadata.mode = metadata.mode.filter(|_| metadata.is_link());
+    match set_acl(fs, &inode, metadata.stored_in(&acl), None).await {
+        Err(failure) if failure.errno() == Errno::EINVAL => Err(refused(&UNKNOWN_TO_SERVERS)),
+        result => result.map(drop),
+    }
+}
+
+/// Returns whether programs may store an attribute of this name. POSIX ACLs are excluded because
+/// they would have to be enforced.
+fn is_storable(name: &OsStr) -> bool {
+    !name.as_encoded_bytes().starts_with(b"system.")
+}
+
+/// Returns the error for an attribute that a file does not have. After `ENOTSUP`, `ls -l` stops
+/// asking for the POSIX ACL and the SELinux label of every file.
+fn missing(name: &OsStr) -> Errno {
+    if is_storable(name) && name != "security.selinux" { Errno::ENODATA } else { Errno::ENOTSUP }
+}
+
+fn own_name(name: &OsStr) -> Option<&str> {
+    name.to_str()?.strip_prefix(PREFIX)
+}

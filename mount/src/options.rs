@@ -1,0 +1,55 @@
+//! The options that decide how a tree is shown, and to whom.
+
+/// The default of [`MountOptions::cached_bytes_max`].
+pub const CACHED_BYTES_MAX_DEFAULT: usize = 64 << 20;
+
+/// How a tree is shown and who may access it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountOptions {
+    /// The default owner of files; `None` is the mounting user.
+    pub uid: Option<u32>,
+    /// The default group of files; `None` is that of the mounting user.
+    pub gid: Option<u32>,
+    /// Permission bits to hide, as in `umask=022`.
+    pub umask: Option<u16>,
+    /// Without `umask`, permission bits to hide in files without a stored mode.
+    pub default_umask: u16,
+    /// Reject all changes with EROFS. Never passed to the kernel.
+    pub read_only: bool,
+    /// Reject chown, and chmod where it does not bind other clients, with EPERM.
+    pub strict_chmod: bool,
+    /// `sync`: commit every write immediately.
+    pub sync: bool,
+    /// Allow all users.
+    pub allow_other: bool,
+    /// Allow root as well as the owner.
+    pub allow_root: bool,
+    /// The authenticated identities as (scheme, id) of an ACL entry: for the digest scheme
+    /// `("digest", znodefs::acl::digest_id("user:password"))`. If there are any, chmod edits the
+    /// ACL.
+    pub identities: Vec<(String, String)>,
+    /// Enable caching in the kernel and in this process.
+    pub cache: bool,
+    /// The maximum size of cached values.
+    pub cached_bytes_max: usize,
+}
+
+impl Default for MountOptions {
+    /// Returns options for a read-write mount that only the mounting user may access.
+    fn default() -> MountOptions {
+        MountOptions {
+            uid: None,
+            gid: None,
+            umask: None,
+            default_umask: 0,
+            read_only: false,
+            strict_chmod: false,
+            sync: false,
+            allow_other: false,
+            allow_root: false,
+            identities: Vec::new(),
+            cache: true,
+            cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
+        }
+    }
+}

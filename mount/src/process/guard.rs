@@ -1,0 +1,278 @@
+//! The guard: a small process that acts when the mount process dies without unmounting.
+//!
+//! It keeps the directory below the mount covered, because programs would otherwise continue to
+//! write there and take locks that other machines do not see. Every access fails with ENOTCONN
+//! until the next `znode-mount` replaces the dead mount. The guard only unmounts automount points,
+//! since the next access mounts them again.
+//!
+//! The guard does not hold `/dev/fuse`, so the kernel closes the connection as soon as the mount
+//! process dies. It never touches mounts other than its own, even at the same path. The mount
+//! process sends commands to its standard input. The guard detects the death with a pidfd, since
+//! other processes may have inherited the pipe.
+
+use std::ffi::OsString;
+use std::io::{self, BufReader};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, ChildStdout, ExitCode, Stdio};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::unistd::{Pid, getppid};
+use znodefs::program::log::LogTarget;
+
+use super::kernel_mount::{self, MountIdentity, MountRequest};
+use crate::caller::mounts::mounts_at;
+use crate::cli::Access;
+use crate::system::{Role, pidfd_open, receive, send};
+
+pub(crate) const ROLE: Role = Role(c"znode-guard");
+
+/// The timeout for answers that do not depend on the mount.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+
+/// An error of the guard, or a mount that does not work.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GuardError {
+    #[error("cannot start the guard process: {0}")]
+    Start(io::Error),
+    #[error("the guard process exited unexpectedly: {0}")]
+    Lost(io::Error),
+    /// The guard could not access the mount.
+    #[error("the mount does not work: {0}")]
+    NotWorking(String),
+}
+
+/// The mount process's handle of its guard.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    process: Child,
+    orders: ChildStdin,
+    answers: BufReader<ChildStdout>,
+    is_left: bool,
+}
+
+impl Guard {
+    /// Starts a guard for `mountpoint`, which must be canonical.
+    pub(crate) fn start(mountpoint: &Path, log: &LogTarget) -> Result<Guard, GuardError> {
+        let mut command = ROLE.command(mountpoint);
+        match log {
+            LogTarget::StandardError => &mut command,
+            LogTarget::Syslog => command.arg("--syslog").stderr(Stdio::null()),
+            LogTarget::File(path) => command.arg(path).stderr(Stdio::null()),
+        };
+        let mut process = command.spawn().map_err(GuardError::Start)?;
+        let missing = || GuardError::Start(io::Error::other("no pipes"));
+        let orders = process.stdin.take().ok_or_else(missing)?;
+        let answers = BufReader::new(process.stdout.take().ok_or_else(missing)?);
+        let mut guard = Guard { process, orders, answers, is_left: false };
+        guard.answer(ANSWER_LIMIT)?;
+        Ok(guard)
+    }
+
+    /// Tells the guard which mount to protect.
+    pub(crate) fn arm(&mut self, identity: MountIdentity) -> Result<(), GuardError> {
+        self.order(&GuardRequest::Arm(identity))?;
+        self.answer(ANSWER_LIMIT)
+    }
+
+    /// Lets the guard access the mount like any other process. The mount process must not do that
+    /// itself: it could not be killed while it waits for its own answer.
+    ///
+    /// # Errors
+    ///
+    /// [`GuardError::NotWorking`] if the access fails or takes longer than `limit`.
+    pub(crate) fn check_access(&mut self, limit: Duration) -> Result<(), GuardError> {
+        self.order(&GuardRequest::Access)?;
+        self.answer(limit)
+    }
+
+    /// Returns whether the guard process has exited.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(Some(_)))
+    }
+
+    /// Leaves the mount to the guard when this process exits without unmounting.
+    pub(crate) fn leave_mount(&mut self) {
+        self.is_left = true;
+    }
+
+    /// Stops the guard, unless the mount was left to it.
+    pub(crate) fn disarm(mut self) {
+        if self.is_left {
+            return;
+        }
+        // The guard may already have exited.
+        let _ = self.order(&GuardRequest::Disarm);
+        drop(self.orders);
+        let _ = self.process.wait();
+    }
+
+    fn order(&mut self, order: &GuardRequest) -> Result<(), GuardError> {
+        send(&mut self.orders, order).map_err(GuardError::Lost)
+    }
+
+    fn answer(&mut self, limit: Duration) -> Result<(), GuardError> {
+        let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
+        let mut pipes = [PollFd::new(self.answers.get_ref().as_fd(), PollFlags::POLLIN)];
+        match poll(&mut pipes, timeout) {
+            Ok(0) => {
+                let text = format!("no answer within {:.1} s", limit.as_secs_f64());
+                return Err(GuardError::NotWorking(text));
+            }
+            // After a signal, the read below continues to wait.
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(error) => return Err(GuardError::Lost(error.into())),
+        }
+        receive::<Result<(), String>>(&mut self.answers)
+            .map_err(GuardError::Lost)?
+            .map_err(GuardError::NotWorking)
+    }
+}
+
+/// A command from the mount process. The guard answers its start and the first two with a result.
+#[derive(serde::Serialize, serde::Deserialize)]
+enum GuardRequest {
+    Arm(MountIdentity),
+    Access,
+    Disarm,
+}
+
+/// Runs the guard. `arguments` are the process name, the PID of the mount process, the mountpoint
+/// and, unless it logs to standard error, `--syslog` or a log file.
+pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
+    let Some(guarded) = ROLE.enter(arguments) else { return ExitCode::from(2) };
+    let log = match arguments.get(3) {
+        None => LogTarget::StandardError,
+        Some(name) if name == "--syslog" => LogTarget::Syslog,
+        Some(path) => LogTarget::File(PathBuf::from(path)),
+    };
+    // The guard also works without a log.
+    let _log = super::start_logging(&log, 0);
+    let death = pidfd_open(guarded);
+    if getppid() != guarded {
+        // The mount process died before it could mount anything.
+        return ExitCode::SUCCESS;
+    }
+    let session =
+        Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), armed: OnceLock::new() });
+    let obeying = session.clone();
+    let obeying = std::thread::spawn(move || obeying.obey());
+    match death {
+        Ok(death) => {
+            while poll(&mut [PollFd::new(death.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE)
+                .is_err()
+            {}
+        }
+        // Before Linux 5.3, only the end of the pipe shows the death.
+        Err(_) => drop(obeying.join()),
+    }
+    session.clean_up(guarded);
+    ExitCode::SUCCESS
+}
+
+struct GuardSession {
+    mountpoint: PathBuf,
+    /// The mount to protect.
+    armed: OnceLock<MountIdentity>,
+}
+
+impl GuardSession {
+    /// Executes commands until the pipe is closed, or ends the process.
+    fn obey(&self) -> io::Result<()> {
+        let mut result: Result<(), String> = Ok(());
+        loop {
+            send(&mut io::stdout(), &result)?;
+            result = match receive(&mut io::stdin())? {
+                GuardRequest::Arm(identity) => {
+                    self.armed.set(identity).map_err(|_| "armed twice".into())
+                }
+                GuardRequest::Access => {
+                    self.mountpoint.metadata().map(drop).map_err(|error| error.to_string())
+                }
+                GuardRequest::Disarm => std::process::exit(0),
+            };
+        }
+    }
+
+    /// Handles the mount that a dead process has left.
+    fn clean_up(&self, dead: Pid) {
+        let Some(identity) = self.armed.get().copied() else { return };
+        let place = self.mountpoint.display();
+        let _lock = kernel_mount::lock(&self.mountpoint);
+        if MountIdentity::at(&self.mountpoint).ok() != Some(identity) {
+            return;
+        }
+        if mounts_at(&self.mountpoint).any(|entry| entry.kind == "autofs") {
+            match kernel_mount::unmount(&self.mountpoint, identity, true) {
+                Ok(()) => {
+                    tracing::warn!(
+                        process = %dead, mountpoint = %place,
+                        "mount process died; the next access mounts it again"
+                    )
+                }
+                Err(error) => {
+                    tracing::error!(
+                        process = %dead, mountpoint = %place, %error,
+                        "mount process died; cannot unmount"
+                    );
+                }
+            }
+            return;
+        }
+        // Users without root's privileges would expose the directory below for a moment.
+        if nix::unistd::geteuid().is_root()
+            && let Err(error) = self.renew_dead_mount()
+        {
+            tracing::warn!(mountpoint = %place, %error, "cannot notify inotify watchers");
+        }
+        tracing::error!(
+            process = %dead, mountpoint = %place,
+            "mount process died; access fails with ENOTCONN until znode-mount is started again \
+             (remove the mount with fusermount3 -u)"
+        );
+    }
+
+    /// Replaces the dead mount with another dead one, so that inotify watchers get IN_UNMOUNT and
+    /// the directory below stays covered.
+    fn renew_dead_mount(&self) -> Result<(), kernel_mount::KernelMountError> {
+        let Some(entry) = mounts_at(&self.mountpoint).next() else { return Ok(()) };
+        let request = MountRequest {
+            mountpoint: self.mountpoint.clone(),
+            fsname: entry.source_name,
+            subtype: entry.kind.trim_start_matches("fuse.").to_owned(),
+            // All users must get ENOTCONN.
+            access: Access::Everyone,
+            no_exec: true,
+        };
+        // Closing the device ends the connection.
+        kernel_mount::mount(&request).map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guard_is_recognized_by_its_process_name() {
+        let guard =
+            |line: &str| ROLE.is_selected(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        assert!(guard("znode-guard 12 /mnt"));
+        assert!(!guard("znode-guard"));
+        assert!(!guard("znode-mount 12 /mnt"));
+    }
+
+    #[test]
+    fn other_mounts_are_never_touched() {
+        let directory = tempfile::tempdir().unwrap();
+        let session = GuardSession {
+            mountpoint: directory.path().to_owned(),
+            armed: MountIdentity { id: 0, device: (0, 0) }.into(),
+        };
+        session.clean_up(Pid::this());
+        assert!(directory.path().is_dir());
+    }
+}

@@ -1,0 +1,383 @@
+//! The kernel's side of a mount: mounts, unmounts, identifies mounts and replaces dead ones.
+//! `fuser` only serves the device. Its own mount function shows no subtype for root, fails where
+//! users may not open /dev/fuse but fusermount3 may, opens the mountpoint (which hangs on automount
+//! points), and cannot retry an unmount after EBUSY.
+
+use std::ffi::{CString, OsStr};
+use std::fs::{File, TryLockError};
+use std::io::{self, IoSliceMut};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::AT_FDCWD;
+use nix::mount::{MntFlags, MsFlags};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use nix::unistd::{getegid, geteuid};
+
+use crate::cli::Access;
+use crate::system::statx;
+
+pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
+
+/// Allows other users and lets the kernel check the permission bits of every directory on a path.
+/// The file system cannot do that, because it does not see lookups of cached names.
+const SHARED: &str = ",allow_other,default_permissions";
+
+/// The parameters of a mount.
+#[derive(Debug, Clone)]
+pub(crate) struct MountRequest {
+    /// The canonical mountpoint.
+    pub mountpoint: PathBuf,
+    pub fsname: String,
+    /// The type shown in /proc/mounts after `fuse.`.
+    pub subtype: String,
+    pub access: Access,
+    pub no_exec: bool,
+}
+
+/// Identifies a mount on this machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct MountIdentity {
+    /// The mount ID, which is unique since Linux 6.8 and was reused before.
+    pub id: u64,
+    /// The device number (major, minor), which is unique while the file system is in use.
+    pub device: (u32, u32),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KernelMountError {
+    #[error("cannot open {FUSE_DEVICE}: {0} (load the kernel module with modprobe fuse)")]
+    Device(io::Error),
+    #[error("cannot mount on {}: permission denied and fusermount3 not found (install the package \
+             fuse3)", .0.display())]
+    NotPermitted(PathBuf),
+    #[error("cannot mount on {}: {error}", mountpoint.display())]
+    Refused { mountpoint: PathBuf, error: io::Error },
+    /// The message of fusermount3.
+    #[error("{0}")]
+    Helper(String),
+    #[error("the mount on {} disappeared: {error}", mountpoint.display())]
+    Vanished { mountpoint: PathBuf, error: io::Error },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnmountError {
+    #[error("busy: a process has open files or its working directory there")]
+    Busy,
+    /// Nothing is mounted there, or another mount.
+    #[error("not mounted")]
+    NotMounted,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl MountIdentity {
+    /// Returns the identity of the top mount at `path`. Does not access the file system, so it
+    /// works with dead and hanging mounts.
+    pub(crate) fn at(path: &Path) -> io::Result<MountIdentity> {
+        let flags = libc::AT_STATX_DONT_SYNC | libc::AT_NO_AUTOMOUNT | libc::AT_SYMLINK_NOFOLLOW;
+        // Kernels before 6.8 ignore this mask and return the reusable ID.
+        let found = statx(AT_FDCWD, path, flags, libc::STATX_MNT_ID_UNIQUE)?;
+        Ok(MountIdentity {
+            id: found.stx_mnt_id,
+            device: (found.stx_dev_major, found.stx_dev_minor),
+        })
+    }
+}
+
+/// Asks the file system at `path` for a reply, bypassing the kernel's cache. Fails with `ENOTCONN`
+/// for a FUSE mount whose process has died.
+pub(crate) fn probe(path: &Path) -> io::Result<()> {
+    let flags = libc::AT_STATX_FORCE_SYNC | libc::AT_NO_AUTOMOUNT;
+    Ok(statx(AT_FDCWD, path, flags, libc::STATX_BASIC_STATS).map(drop)?)
+}
+
+/// Mounts with mount(2) if permitted, otherwise through fusermount3, and returns the device.
+/// Accesses to the mount block until it is served. Replaces a dead mount; hold [`lock`] for that.
+///
+/// # Errors
+///
+/// The reason. Nothing is left mounted then.
+pub(crate) fn mount(request: &MountRequest) -> Result<OwnedFd, KernelMountError> {
+    let mountpoint = &request.mountpoint;
+    let dead = dead_mount(mountpoint);
+    let refused = |error| KernelMountError::Refused {
+        mountpoint: mountpoint.clone(),
+        error: io::Error::other(error),
+    };
+    match (mount_directly(request), dead) {
+        (Some(Ok(device)), Some(dead)) => {
+            replace(mountpoint, dead).map_err(refused)?;
+            Ok(device)
+        }
+        (Some(result), _) => result,
+        (None, dead) => {
+            // fusermount3 rejects mountpoints that do not respond.
+            dead.map_or(Ok(()), |dead| unmount(mountpoint, dead, true)).map_err(refused)?;
+            mount_through_helper(request)
+        }
+    }
+}
+
+/// Excludes other processes that mount at `path`, such as the guard of a dead mount, until it is
+/// dropped. Locks the parent directory.
+pub(crate) fn lock(path: &Path) -> Option<File> {
+    /// Enough for a few system calls. Other programs may hold the lock longer.
+    const TRIES: u32 = 100;
+    let directory = File::open(path.parent()?).ok()?;
+    for _ in 0..TRIES {
+        match directory.try_lock() {
+            Ok(()) => return Some(directory),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(Duration::from_millis(10)),
+            Err(TryLockError::Error(_)) => return None,
+        }
+    }
+    None
+}
+
+/// Returns the mount on top at `path` if it is a FUSE file system whose process has died.
+pub(crate) fn dead_mount(path: &Path) -> Option<MountIdentity> {
+    let is_dead = probe(path)
+        .is_err_and(|error| error.raw_os_error().map(Errno::from_raw) == Some(Errno::ENOTCONN));
+    is_dead.then(|| MountIdentity::at(path).ok()).flatten()
+}
+
+/// Moves the top mount below the dead one and removes that, so that the directory below is never
+/// visible to programs that retry on ENOTCONN. Before Linux 6.5, it is visible between two system
+/// calls.
+fn replace(mountpoint: &Path, dead: MountIdentity) -> Result<(), UnmountError> {
+    let other = |error: Errno| UnmountError::Other(error.to_string());
+    let path = CString::new(mountpoint.as_os_str().as_bytes())
+        .map_err(|error| UnmountError::Other(error.to_string()))?;
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
+    // SAFETY: `path` is a C string that outlives the call, which returns a new descriptor or -1.
+    let copy = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
+    let copy = Errno::result(copy).map_err(other)?;
+    // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
+    let copy = unsafe { OwnedFd::from_raw_fd(copy as RawFd) };
+    let attach = |flags: libc::c_uint| {
+        let flags = flags | libc::MOVE_MOUNT_F_EMPTY_PATH;
+        let (from, empty) = (copy.as_raw_fd(), c"".as_ptr());
+        // SAFETY: both paths are C strings that outlive the call.
+        let result = unsafe {
+            libc::syscall(libc::SYS_move_mount, from, empty, libc::AT_FDCWD, path.as_ptr(), flags)
+        };
+        Errno::result(result).map(drop).map_err(other)
+    };
+    let detach = MntFlags::UMOUNT_NOFOLLOW | MntFlags::MNT_DETACH;
+    nix::mount::umount2(mountpoint, detach).map_err(other)?;
+    let is_beneath = attach(libc::MOVE_MOUNT_BENEATH).is_ok();
+    unmount(mountpoint, dead, true)?;
+    if is_beneath { Ok(()) } else { attach(0) }
+}
+
+/// Returns `None` if this requires the privileges of fusermount3.
+fn mount_directly(request: &MountRequest) -> Option<Result<OwnedFd, KernelMountError>> {
+    let device = match File::options().read(true).write(true).open(FUSE_DEVICE) {
+        Ok(device) => OwnedFd::from(device),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
+        Err(error) => return Some(Err(KernelMountError::Device(error))),
+    };
+    let sharing = if request.access == Access::Owner { "" } else { SHARED };
+    let data = format!(
+        "fd={},rootmode={:o},user_id={},group_id={}{sharing}",
+        device.as_raw_fd(),
+        libc::S_IFDIR,
+        geteuid(),
+        getegid()
+    );
+    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    flags.set(MsFlags::MS_NOEXEC, request.no_exec);
+    let kind = format!("fuse.{}", request.subtype);
+    let result = nix::mount::mount(
+        Some(request.fsname.as_str()),
+        &request.mountpoint,
+        Some(kind.as_str()),
+        flags,
+        Some(data.as_str()),
+    );
+    match result {
+        Ok(()) => Some(Ok(device)),
+        Err(Errno::EPERM) => None,
+        Err(error) => {
+            let mountpoint = request.mountpoint.clone();
+            Some(Err(KernelMountError::Refused { mountpoint, error: error.into() }))
+        }
+    }
+}
+
+/// fusermount3 returns the device through a socket whose descriptor is in `_FUSE_COMMFD`, here its
+/// standard input.
+fn mount_through_helper(request: &MountRequest) -> Result<OwnedFd, KernelMountError> {
+    let program = find_fusermount()
+        .ok_or_else(|| KernelMountError::NotPermitted(request.mountpoint.clone()))?;
+    let failed =
+        |error: io::Error| KernelMountError::Helper(format!("{}: {error}", program.display()));
+    let (ours, theirs) = UnixStream::pair().map_err(failed)?;
+    let mut options = format!(
+        "fsname={},subtype={},nosuid,nodev",
+        escape_option(&request.fsname),
+        escape_option(&request.subtype)
+    );
+    if request.no_exec {
+        options.push_str(",noexec");
+    }
+    if request.access != Access::Owner {
+        options.push_str(SHARED);
+    }
+    let mut command = helper_command(&program);
+    command.arg("-o").arg(options).arg("--").arg(&request.mountpoint);
+    command.env("_FUSE_COMMFD", "0").stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
+    let child = command.spawn().map_err(failed)?;
+    // The command also holds the helper's end, which would keep the socket open.
+    drop(command);
+    let device = receive_descriptor(&ours);
+    let output = child.wait_with_output().map_err(failed)?;
+    match device {
+        Ok(Some(device)) => Ok(device),
+        Ok(None) => Err(KernelMountError::Helper(helper_message(&program, &output))),
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Returns `None` if the other end was closed without sending a descriptor.
+fn receive_descriptor(socket: &UnixStream) -> io::Result<Option<OwnedFd>> {
+    let mut byte = [0u8];
+    let mut buffers = [IoSliceMut::new(&mut byte)];
+    let mut space = nix::cmsg_space!(RawFd);
+    let message = loop {
+        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+        match recvmsg::<()>(socket.as_raw_fd(), &mut buffers, Some(&mut space), flags) {
+            Err(Errno::EINTR) => {}
+            result => break result?,
+        }
+    };
+    for control in message.cmsgs()? {
+        if let ControlMessageOwned::ScmRights(descriptors) = control
+            && let Some(&descriptor) = descriptors.first()
+        {
+            // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
+            return Ok(Some(unsafe { OwnedFd::from_raw_fd(descriptor) }));
+        }
+    }
+    Ok(None)
+}
+
+/// Unmounts `mountpoint` if it is still the mount `identity`. With `lazily`, detaches it
+/// immediately; the kernel unmounts it after the last file is closed.
+///
+/// # Errors
+///
+/// [`UnmountError::Busy`] only without `lazily`.
+pub(crate) fn unmount(
+    mountpoint: &Path,
+    identity: MountIdentity,
+    lazily: bool,
+) -> Result<(), UnmountError> {
+    match MountIdentity::at(mountpoint) {
+        Ok(found) if found == identity => {}
+        Ok(_) => return Err(UnmountError::NotMounted),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(UnmountError::NotMounted);
+        }
+        Err(error) => return Err(UnmountError::Other(error.to_string())),
+    }
+    let mut flags = MntFlags::UMOUNT_NOFOLLOW;
+    flags.set(MntFlags::MNT_DETACH, lazily);
+    match nix::mount::umount2(mountpoint, flags) {
+        Ok(()) => Ok(()),
+        Err(Errno::EBUSY) => Err(UnmountError::Busy),
+        Err(Errno::EINVAL | Errno::ENOENT) => Err(UnmountError::NotMounted),
+        Err(Errno::EPERM) => unmount_through_helper(mountpoint, lazily),
+        Err(error) => Err(UnmountError::Other(error.to_string())),
+    }
+}
+
+fn unmount_through_helper(mountpoint: &Path, lazily: bool) -> Result<(), UnmountError> {
+    let program = find_fusermount().ok_or_else(|| {
+        UnmountError::Other(String::from("fusermount3 not found: install the package fuse3"))
+    })?;
+    let mut command = helper_command(&program);
+    command.arg("-u").args(lazily.then_some("-z")).arg("--").arg(mountpoint);
+    let output = command.stdin(Stdio::null()).stdout(Stdio::null()).output();
+    let output = output.map_err(|e| UnmountError::Other(format!("{}: {e}", program.display())))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let message = helper_message(&program, &output);
+    if message.to_lowercase().contains("busy") {
+        Err(UnmountError::Busy)
+    } else {
+        Err(UnmountError::Other(message))
+    }
+}
+
+/// Runs a set-user-ID program with a minimal environment and untranslated messages.
+fn helper_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", FALLBACK_PATH).env("LC_ALL", "C").stderr(Stdio::piped());
+    command
+}
+
+fn helper_message(program: &Path, output: &std::process::Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr);
+    let text = text.trim().replace('\n', "; ");
+    if text.is_empty() { format!("{} failed: {}", program.display(), output.status) } else { text }
+}
+
+const FALLBACK_PATH: &str = "/usr/bin:/bin:/usr/sbin:/sbin:/usr/local/bin:/usr/local/sbin";
+
+/// Finds fusermount3, or fusermount of libfuse 2, in PATH or the usual directories.
+pub(crate) fn find_fusermount() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories: Vec<PathBuf> = std::env::split_paths(&path)
+        .chain(std::env::split_paths(OsStr::new(FALLBACK_PATH)))
+        .filter(|directory| directory.is_absolute())
+        .collect();
+    ["fusermount3", "fusermount"].iter().find_map(|name| {
+        directories.iter().map(|directory| directory.join(name)).find(|program| {
+            program
+                .metadata()
+                .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
+        })
+    })
+}
+
+/// Escapes commas, which separate fusermount's options.
+fn escape_option(value: &str) -> String {
+    value.replace('\\', "\\\\").replace(',', "\\,")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_has_one_identity_and_another_mount_has_another() {
+        let root = MountIdentity::at(Path::new("/")).unwrap();
+        assert_eq!(MountIdentity::at(Path::new("/")).unwrap(), root);
+        assert_ne!(MountIdentity::at(Path::new("/proc")).unwrap(), root);
+    }
+
+    #[test]
+    fn what_is_not_our_mount_is_never_unmounted() {
+        let directory = tempfile::tempdir().unwrap();
+        let stranger = MountIdentity { id: 0, device: (0, 0) };
+        for path in [directory.path(), &directory.path().join("missing")] {
+            let result = unmount(path, stranger, true);
+            assert!(matches!(result, Err(UnmountError::NotMounted)), "{result:?}");
+        }
+    }
+
+    #[test]
+    fn commas_in_a_server_list_do_not_end_the_option() {
+        assert_eq!(escape_option("a:1,b:2"), "a:1\\,b:2");
+        assert_eq!(escape_option("a\\b"), "a\\\\b");
+    }
+}

@@ -1,0 +1,181 @@
+//! Checks the command line against the system before anything is changed: resolves paths and reads
+//! credentials. After this, a mount only fails if the system changes or no server answers.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{AccessFlags, access};
+use znodefs::program::log::{LogTarget, open_log_file};
+use znodefs::tls::{ClientFiles, ClientTls, TlsError};
+use znodefs::{Credential, CredentialsError};
+
+use crate::cli::{Access, Invocation, MountSource};
+use crate::options::MountOptions;
+use crate::process::kernel_mount::MountRequest;
+use crate::process::mountpoint::{self, MountpointError};
+
+/// A mount whose local prerequisites are met.
+#[derive(Debug)]
+pub(crate) struct MountPlan {
+    /// The command line with absolute paths and a canonical mountpoint.
+    pub invocation: Invocation,
+    pub credentials: Vec<Credential>,
+    /// TLS to the servers; `None` without it.
+    pub tls: Option<ClientTls>,
+    pub log: LogTarget,
+}
+
+/// Why a mount is not attempted. The messages include the fix.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlanError {
+    #[error(transparent)]
+    Mountpoint(#[from] MountpointError),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// An option for TLS is missing.
+    #[error("{0}")]
+    TlsOption(&'static str),
+    #[error("{what} {}: {error}", path.display())]
+    Unwritable { what: &'static str, path: PathBuf, error: io::Error },
+    /// The mount process would hide its own file, and block when it accesses it.
+    #[error(
+        "{what} {} is inside the mountpoint: choose another location",
+        path.display()
+    )]
+    InsideMountpoint { what: &'static str, path: PathBuf },
+    #[error("data directory {}: {reason}", path.display())]
+    DataDirectory { path: PathBuf, reason: String },
+}
+
+impl MountPlan {
+    /// Checks everything. The only change is an empty log file.
+    pub(crate) fn new(mut invocation: Invocation) -> Result<MountPlan, PlanError> {
+        mountpoint::check_system(invocation.options.access)?;
+        let written = &invocation.mountpoint;
+        invocation.mountpoint = mountpoint::check_mountpoint(written, &invocation.options)?;
+        let inside = |what: &'static str, path: &Path| match lies_in(path, &invocation.mountpoint) {
+            true => Err(PlanError::InsideMountpoint { what, path: path.to_owned() }),
+            false => Ok(()),
+        };
+        if let MountSource::Embedded { directory, .. } = &mut invocation.source {
+            *directory = absolute(directory);
+            inside("data directory", directory)?;
+            check_data_directory(directory)?;
+        }
+        if let Some(path) = &mut invocation.pid_file {
+            *path = absolute(path);
+            inside("pid file", path)?;
+            let parent = path.parent().unwrap_or(Path::new("/"));
+            access(parent, AccessFlags::W_OK).map_err(|error| PlanError::Unwritable {
+                what: "pid file",
+                path: path.clone(),
+                error: error.into(),
+            })?;
+        }
+        // It can only be read by setting it, so no other thread may run.
+        let own_umask = umask(Mode::empty());
+        umask(own_umask);
+        invocation.options.mount.default_umask = own_umask.bits() as u16;
+        let log = match &invocation.options.log_file {
+            Some(path) => {
+                let path = absolute(path);
+                inside("log file", &path)?;
+                let unwritable = |error| {
+                    let path = path.clone();
+                    PlanError::Unwritable { what: "log file", path, error }
+                };
+                drop(open_log_file(&path).map_err(unwritable)?);
+                LogTarget::File(path)
+            }
+            None if invocation.foreground => LogTarget::StandardError,
+            None => LogTarget::Syslog,
+        };
+        let credentials = match &invocation.options.credentials {
+            Some(path) => Credential::read_file(path)?,
+            None => Vec::new(),
+        };
+        let tls = &invocation.options.tls;
+        // Certificates are loaded again later, from another working directory.
+        let [ca, cert, key] =
+            [&tls.ca, &tls.cert, &tls.key].map(|path| path.as_deref().map(absolute));
+        let files = ClientFiles::new(&ca, &cert, &key).map_err(PlanError::TlsOption)?;
+        if files.is_some() && matches!(invocation.source, MountSource::Embedded { .. }) {
+            return Err(PlanError::TlsOption("tls_ca cannot be used with --embedded: remove it"));
+        }
+        let tls = files.map(ClientTls::load).transpose()?;
+        Ok(MountPlan { invocation, credentials, tls, log })
+    }
+
+    pub(crate) fn mount_options(&self) -> MountOptions {
+        let options = &self.invocation.options;
+        MountOptions {
+            allow_other: options.access == Access::Everyone,
+            allow_root: options.access == Access::OwnerAndRoot,
+            identities: self.credentials.iter().map(Credential::identity).collect(),
+            ..options.mount.clone()
+        }
+    }
+
+    /// Returns the parameters of the kernel mount. `servers` is the source shown in /proc/mounts
+    /// unless `fsname=` is given.
+    pub(crate) fn mount_request(&self, servers: &str) -> MountRequest {
+        let options = &self.invocation.options;
+        MountRequest {
+            mountpoint: self.invocation.mountpoint.clone(),
+            fsname: options.fsname.clone().unwrap_or_else(|| servers.to_owned()),
+            subtype: options.subtype().into(),
+            access: options.access,
+            no_exec: options.no_exec,
+        }
+    }
+}
+
+/// The process changes its working directory later.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+}
+
+/// Returns whether `path`, which need not exist, is in the canonical `directory`.
+fn lies_in(path: &Path, directory: &Path) -> bool {
+    let existing = path.ancestors().find_map(|ancestor| {
+        let rest = path.strip_prefix(ancestor).ok()?;
+        Some(fs::canonicalize(ancestor).ok()?.join(rest))
+    });
+    existing.is_some_and(|path| path.starts_with(directory))
+}
+
+fn check_data_directory(path: &Path) -> Result<(), PlanError> {
+    let refused = |reason: String| PlanError::DataDirectory { path: path.to_owned(), reason };
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(refused(error.to_string())),
+        Ok(metadata) if !metadata.is_dir() => {
+            return Err(refused(String::from("not a directory")));
+        }
+        Ok(_) => {}
+    }
+    let wanted = AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK;
+    access(path, wanted).map_err(|error| {
+        refused(format!("{}: use a directory that you can read and write", error.desc()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_inside_the_mountpoint_are_recognized_through_links() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(directory.path()).unwrap();
+        fs::create_dir(root.join("mnt")).unwrap();
+        std::os::unix::fs::symlink(root.join("mnt"), root.join("link")).unwrap();
+        assert!(lies_in(&root.join("mnt/data/new"), &root.join("mnt")));
+        assert!(lies_in(&root.join("link/data"), &root.join("mnt")));
+        assert!(!lies_in(&root.join("mnt2/data"), &root.join("mnt")));
+    }
+}

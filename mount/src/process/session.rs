@@ -1,0 +1,78 @@
+//! Opens the mount's session with the options of the command line.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use znodefs::Credential;
+use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
+use znodefs::wire::AddWatchMode;
+
+use crate::fuse::session::{ClientService, EventStream, RootEvents};
+use crate::process::plan::MountPlan;
+
+/// The time between attempts when no server answers.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Opens the session, sends its replies and events to `events`, and checks that the chroot exists.
+///
+/// # Errors
+///
+/// No server answered within the connect timeout, a credential was rejected, or the chroot does not
+/// exist.
+pub(crate) async fn open(
+    servers: &ConnectString,
+    plan: &MountPlan,
+    events: Arc<EventStream>,
+) -> Result<ClientService> {
+    let options = &plan.invocation.options;
+    let defaults = ClientOptions::default();
+    let client_options = ClientOptions {
+        frame_length_max: options.request_length_max.unwrap_or(defaults.frame_length_max),
+        session_timeout: options.session_timeout(),
+        connect_timeout: Some(options.connect_timeout()),
+        auth: plan.credentials.iter().map(Credential::to_auth).collect(),
+        tls: plan.tls.clone(),
+        renew_session: true,
+        // A read-only mount can use a server without a quorum.
+        read_only: options.mount.read_only,
+        ..defaults
+    };
+    let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
+    let (outside_sink, events_sink) = (outside.clone(), events.clone());
+    let sink = move |delivery: Delivery<'_>| {
+        outside_sink.take(delivery);
+        events_sink.deliver(delivery);
+    };
+    let client = Client::connect_with_sink(servers, client_options, sink).await?;
+    client.exists("/", false).await.context("cannot read the root znode")?;
+    if let Err(error) = client.check_chroot(servers).await {
+        // The error to report is the same if this fails.
+        let _ = client.close().await;
+        return Err(error.into());
+    }
+    Ok(ClientService::new(client, outside, events))
+}
+
+/// Watches the whole tree, and returns whether the servers support that. The client renews the
+/// watch after every reconnection and in every new session.
+pub(crate) async fn watch_everything(client: &Client) -> bool {
+    loop {
+        let error = match client.add_watch("/", AddWatchMode::PersistentRecursive).await {
+            Ok(()) => return true,
+            Err(error) => error,
+        };
+        if !matches!(error, Error::Service { .. } | Error::Closed) {
+            // A connection error does not tell whether the servers support it.
+            tracing::info!(%error, "cannot watch the tree; retrying");
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        tracing::warn!(
+            %error,
+            "the servers do not support persistent watches (ZooKeeper 3.6 and newer do): caching \
+             and inotify events for remote changes are disabled"
+        );
+        return false;
+    }
+}

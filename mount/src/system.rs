@@ -1,0 +1,106 @@
+//! The system's clocks, the system calls that `nix` does not wrap, and our own child processes.
+
+use std::ffi::{CStr, OsString};
+use std::io::{self, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant, SystemTime};
+
+use nix::NixPath;
+use nix::errno::Errno;
+use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::unistd::Pid;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::kernel::{Timer, Waiting};
+
+pub(crate) struct SystemTimer(Instant);
+
+#[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
+impl SystemTimer {
+    pub(crate) fn start() -> SystemTimer {
+        SystemTimer(Instant::now())
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "the file system's only source of time")]
+impl Timer for SystemTimer {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn sleep(&self, duration: Duration) -> Waiting<()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+}
+
+pub(crate) fn statx(at: impl AsFd, path: &Path, flags: i32, mask: u32) -> nix::Result<libc::statx> {
+    let mut found = MaybeUninit::<libc::statx>::zeroed();
+    // SAFETY: `path` is a C string and `found` has room for one statx; both outlive the call.
+    Errno::result(path.with_nix_path(|path| unsafe {
+        libc::statx(at.as_fd().as_raw_fd(), path.as_ptr(), flags, mask, found.as_mut_ptr())
+    })?)?;
+    // SAFETY: every bit pattern is a valid statx.
+    Ok(unsafe { found.assume_init() })
+}
+
+/// Requires Linux 5.3.
+pub(crate) fn pidfd_open(process: Pid) -> nix::Result<OwnedFd> {
+    // SAFETY: the call takes two numbers and accesses no memory.
+    let result = unsafe { libc::syscall(libc::SYS_pidfd_open, process.as_raw(), 0) };
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
+    Errno::result(result).map(|descriptor| unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) })
+}
+
+/// A process that this program starts beside a mount. Its name selects the role in `main`.
+#[derive(Clone, Copy)]
+pub(crate) struct Role(pub &'static CStr);
+
+impl Role {
+    /// Returns the command, whose arguments are the name, our PID and the mountpoint.
+    pub(crate) fn command(self, mountpoint: &Path) -> Command {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(&*self.0.to_string_lossy()).arg(Pid::this().to_string()).arg(mountpoint);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).current_dir("/");
+        command
+    }
+
+    pub(crate) fn is_selected(self, arguments: &[OsString]) -> bool {
+        arguments.len() >= 3 && arguments[0].as_encoded_bytes() == self.0.to_bytes()
+    }
+
+    /// Detaches this process, which must not have opened anything yet. Returns the mount process.
+    pub(crate) fn enter(self, arguments: &[OsString]) -> Option<Pid> {
+        // Signals from the terminal or the service manager are meant for the mount process.
+        for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
+            // SAFETY: ignoring a signal installs no handler.
+            let _ = unsafe { signal(ignored, SigHandler::SigIgn) };
+        }
+        // The name would be "exe". Neither call fails in a child.
+        let _ = (nix::sys::prctl::set_name(self.0), nix::unistd::setsid());
+        // SAFETY: nothing in this process has opened a descriptor above 2 yet.
+        unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
+        arguments.get(1)?.to_str()?.parse().ok().map(Pid::from_raw)
+    }
+}
+
+/// Sends a message between the mount process and a [`Role`].
+pub(crate) fn send(pipe: &mut impl Write, message: impl Serialize) -> io::Result<()> {
+    let bytes = bincode::serde::encode_to_vec(message, bincode::config::standard());
+    pipe.write_all(&bytes.map_err(io::Error::other)?)?;
+    pipe.flush()
+}
+
+pub(crate) fn receive<T: DeserializeOwned>(pipe: &mut impl Read) -> io::Result<T> {
+    // Enough for the longest path of a znode, with one more `@` in each name.
+    let config = bincode::config::standard().with_limit::<{ 4 << 20 }>();
+    bincode::serde::decode_from_std_read(pipe, config).map_err(io::Error::other)
+}

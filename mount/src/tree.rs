@@ -1,0 +1,160 @@
+//! Reads and changes znodes through the mount's session, independently of inodes and handles. File
+//! or directory is decided in [`znode`] only, and lost replies are resolved in [`change`] only.
+
+mod change;
+#[cfg(test)]
+pub(crate) mod in_memory;
+pub(crate) mod outage;
+mod read;
+pub(crate) mod rename;
+mod znode;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use znodefs::client::{Error, Operations, Reply, SessionState};
+use znodefs::recipe::EventHub;
+use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
+use znodefs::{SessionId, Stat, Zxid};
+
+use crate::kernel::{Timer, Waiting};
+pub(crate) use znode::{Content, InodeView, Znode};
+
+/// A pending request. It is executed even if the future is dropped.
+pub type PendingReply = Waiting<Result<Reply, Error>>;
+
+/// A session with an ensemble, renewed after it has expired.
+pub trait Service: Send + Sync + 'static {
+    /// Sends a request. Requests are executed and answered in the order of the calls.
+    fn submit(&self, request: &Request<'_>) -> PendingReply;
+
+    /// Like [`Service::submit`], with paths from the real root.
+    fn submit_absolute(&self, request: &Request<'_>) -> PendingReply;
+
+    /// Returns the chroot, or an empty string.
+    fn chroot(&self) -> &str;
+
+    /// Returns the source of watch events, with paths from the real root. Waiting tasks are woken
+    /// when the session ends.
+    fn events(&self) -> &EventHub;
+
+    /// Returns the current session, which changes after an expiry.
+    fn session_id(&self) -> SessionId;
+
+    fn state(&self) -> SessionState;
+
+    /// Returns the negotiated session timeout.
+    fn session_timeout(&self) -> Duration;
+
+    /// Returns the connected server.
+    fn server(&self) -> Option<SocketAddr>;
+
+    /// Returns the last zxid in any reply.
+    fn last_zxid(&self) -> Zxid;
+
+    /// Returns the maximum request length in bytes.
+    fn request_length_max(&self) -> usize {
+        FRAME_LENGTH_MAX_DEFAULT
+    }
+}
+
+/// The typed [`Operations`] of the mount's session. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Tree {
+    service: Arc<dyn Service>,
+    clock: Arc<dyn Timer>,
+    is_absolute: bool,
+    shared: Arc<Shared>,
+}
+
+#[derive(Default)]
+struct Shared {
+    requests_sent: AtomicU64,
+    outage: outage::Outage,
+    /// The last number of znodes that the servers have reported.
+    count: AtomicU64,
+    is_count_unsupported: AtomicBool,
+}
+
+impl Tree {
+    pub(crate) fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Tree {
+        Tree { service, clock, is_absolute: false, shared: Arc::default() }
+    }
+
+    /// Returns the same operations with paths from the real root.
+    pub(crate) fn at_real_root(&self) -> Tree {
+        Tree { is_absolute: true, ..self.clone() }
+    }
+
+    pub(crate) fn service(&self) -> &dyn Service {
+        &*self.service
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.service.state() == SessionState::Connected
+    }
+
+    pub(crate) fn requests_sent(&self) -> u64 {
+        self.shared.requests_sent.load(Ordering::Relaxed)
+    }
+
+    /// Returns the owner of a znode if that is our session.
+    pub(crate) fn own_session(&self, stat: &Stat) -> Option<SessionId> {
+        Some(self.session_id()).filter(|own| stat.ephemeral_owner == *own && *own != SessionId(0))
+    }
+
+    /// Returns the maximum length of a value that fits into a request for a path.
+    pub(crate) fn value_length_max(&self, path: &str) -> usize {
+        /// Header, lengths, version, stat.
+        const OVERHEAD: usize = 128;
+        /// Space for all but very long paths, so that the limit is usually the same.
+        const PATH_LENGTH: usize = 1024 - OVERHEAD;
+        self.service.request_length_max().saturating_sub(OVERHEAD + path.len().max(PATH_LENGTH))
+    }
+
+    /// Returns the number of znodes as last reported, or 0.
+    pub(crate) async fn count(&self) -> u64 {
+        let Shared { count, is_count_unsupported, .. } = &*self.shared;
+        let last = || count.load(Ordering::Relaxed);
+        let asked = async {
+            if !is_count_unsupported.load(Ordering::Relaxed) {
+                match self.all_children_number("/").await {
+                    Ok(below) => count.store(below.max(0) as u64 + 1, Ordering::Relaxed),
+                    // Servers before 3.6 close the connection after this request.
+                    Err(error) if error.code().is_some() || error.is_outcome_unknown() => {
+                        is_count_unsupported.store(last() == 0, Ordering::Relaxed);
+                    }
+                    Err(_) => {}
+                }
+            }
+            Ok(last())
+        };
+        self.or_known(asked, |_| Some(last())).await.unwrap_or(0)
+    }
+}
+
+impl Operations for Tree {
+    type Pending = PendingReply;
+
+    fn submit(&self, request: &Request<'_>) -> PendingReply {
+        self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
+        match self.is_absolute {
+            true => self.service.submit_absolute(request),
+            false => self.service.submit(request),
+        }
+    }
+
+    fn session_id(&self) -> SessionId {
+        self.service.session_id()
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        self.clock.sleep(duration)
+    }
+}

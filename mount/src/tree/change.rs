@@ -1,0 +1,254 @@
+//! Changes znodes. This is the only place that resolves a lost reply: it finds out from the tree
+//! whether the change was made, and otherwise sends it again.
+
+use std::collections::HashMap;
+use std::future::ready;
+
+use bytes::Bytes;
+use fuser::Errno;
+use znodefs::ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty, Unimplemented};
+use znodefs::client::{Error, Operations};
+use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
+
+use super::rename::{MovedZnode, RenameOperation, new_stats};
+use super::{Content, Tree};
+use crate::failure::{Failure, Result, Unless, require};
+use crate::naming::COUNTER_LENGTH;
+
+/// Sends a change until its outcome is known. After each lost reply, `check` gets the number of
+/// losses, and returns the result if the change was made. Also returns whether a reply was lost.
+async fn resolve<T, S, C>(send: impl Fn() -> S, check: impl Fn(u32) -> C) -> (Result<T>, bool)
+where
+    S: Future<Output = Result<T, Error>>,
+    C: Future<Output = Result<Option<T>>>,
+{
+    let mut losses = 0;
+    loop {
+        match send().await {
+            Err(Error::ConnectionLoss { .. }) => losses += 1,
+            result => return (result.map_err(Failure::from), losses > 0),
+        }
+        loop {
+            match check(losses).await.transpose() {
+                Some(Err(Failure::Server(Error::ConnectionLoss { .. }))) => {}
+                Some(result) => return (result, true),
+                None => break,
+            }
+        }
+    }
+}
+
+fn unknown_outcome(path: &str) -> Failure {
+    Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")
+}
+
+impl Tree {
+    /// Creates a znode, and returns its path and stat; `None` if it exists. With `exclusive`, the
+    /// caller must know who has created it.
+    pub(crate) async fn create_new(
+        &self,
+        new: &CreateRequest<'_>,
+        exclusive: bool,
+    ) -> Result<Option<(String, Stat)>> {
+        let mode = CreateMode::from_flags(new.flags).unwrap_or(CreateMode::Persistent);
+        let (session, before) = (self.session_id(), self.service.last_zxid());
+        let find_own = || self.find_own(new.path, mode.is_sequential(), session, before);
+        let check = |_| async move {
+            match mode {
+                // An unknown ephemeral znode would outlive its file or process.
+                _ if mode.is_ephemeral() => find_own().await,
+                _ if mode.is_sequential() => Err(unknown_outcome(new.path)),
+                _ => Ok(None),
+            }
+        };
+        let (created, was_lost) = resolve(|| self.create_znode(new.clone()), check).await;
+        match created.as_ref().map_err(Failure::code) {
+            Err(Some(NodeExists)) if was_lost && mode.is_ephemeral() => find_own().await,
+            // The tree shows neither the creator of a znode nor whether it has a TTL or is a
+            // container.
+            Err(Some(NodeExists)) if was_lost && (exclusive || mode != CreateMode::Persistent) => {
+                let found = self.stat(new.path, false).await;
+                let is_older = found.is_ok_and(|found| found.czxid <= before);
+                if is_older { Ok(None) } else { Err(unknown_outcome(new.path)) }
+            }
+            Err(Some(Unimplemented)) if new.ttl_ms > 0 => {
+                let reason = "TTL znodes require extendedTypesEnabled=true on the servers";
+                Err(Failure::explained(Errno::EOPNOTSUPP, new.path, reason))
+            }
+            _ => created.unless(NodeExists),
+        }
+    }
+
+    /// Finds the ephemeral znode that `session` requested after the transaction `before`. The
+    /// kernel allows one creation at a time in a directory, so any later one is the requested one.
+    async fn find_own(
+        &self,
+        requested: &str,
+        is_sequential: bool,
+        session: SessionId,
+        before: Zxid,
+    ) -> Result<Option<(String, Stat)>> {
+        let (directory, prefix) = requested.rsplit_once('/').unwrap_or_default();
+        let directory = if directory.is_empty() { "/" } else { directory };
+        // The next server may lag.
+        self.sync(directory).await?;
+        let mut names = vec![prefix.to_string()];
+        if is_sequential {
+            (names, _) = self.get_children(directory, false).await?;
+            names.retain(|name| {
+                let counter = name.strip_prefix(prefix).unwrap_or_default();
+                counter.len() == COUNTER_LENGTH && counter.bytes().all(|b| b.is_ascii_digit())
+            });
+            names.sort_unstable();
+        }
+        for path in names.iter().rev().map(|name| path::join(directory, name)) {
+            match self.exists(&path, false).await? {
+                // Those with lower counters are even older.
+                Some(stat) if stat.czxid <= before => break,
+                Some(stat) if stat.ephemeral_owner == session => return Ok(Some((path, stat))),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes a znode. A successor that another client creates while the reply is lost, such as
+    /// the next holder of a lock, is not deleted.
+    pub(crate) async fn remove(&self, path: &str, version: Option<i32>) -> Result<()> {
+        let before = self.service.last_zxid();
+        let check = |_| async move {
+            self.sync(path).await?;
+            let found = self.exists(path, false).await?;
+            Ok(found.is_none_or(|found| found.czxid > before).then_some(()))
+        };
+        resolve(|| self.delete(path, version), check).await.0
+    }
+
+    /// Sets data whatever the znode contains.
+    pub(crate) async fn replace_data(&self, path: &str, data: Option<Bytes>) -> Result<Content> {
+        let stat = self.send_data(path, &data, None).await.0?;
+        Ok(Content { data, stat })
+    }
+
+    /// Sets data on condition of its version. Returns `None` after a concurrent change. If the
+    /// change only appends, `appended_at` is the offset of the new bytes.
+    pub(crate) async fn update_data(
+        &self,
+        path: &str,
+        data: Option<Bytes>,
+        version: i32,
+        appended_at: Option<usize>,
+    ) -> Result<Option<Content>> {
+        let (result, was_lost) = self.send_data(path, &data, Some(version)).await;
+        match result.unless(BadVersion)? {
+            None if was_lost => {
+                let found = Content::from(self.get_data(path, false).await?);
+                let is_ours = found.stat.version == next_version(version) && found.data == data;
+                let has_append = match (appended_at, &data, &found.data) {
+                    (Some(start), Some(sent), Some(found)) => has_append(found, sent, start),
+                    _ => false,
+                };
+                Ok((is_ours || has_append).then_some(found))
+            }
+            stat => Ok(stat.map(|stat| Content { data, stat })),
+        }
+    }
+
+    async fn send_data(
+        &self,
+        path: &str,
+        data: &Option<Bytes>,
+        version: Option<i32>,
+    ) -> (Result<Stat>, bool) {
+        /// More than a restart of each of three servers causes.
+        const LOSSES_MAX: u32 = 4;
+        // A server closes the connection without an answer if a request exceeds `jute.maxbuffer`.
+        let is_large = data.as_ref().is_some_and(|data| data.len() > FRAME_LENGTH_MAX_DEFAULT);
+        let check = |losses| match is_large && losses >= LOSSES_MAX {
+            true => ready(Err(Failure::explained(Errno::EFBIG, path, "value too large"))),
+            false => ready(Ok(None)),
+        };
+        resolve(|| self.set_data(path, data.clone(), version), check).await
+    }
+
+    /// Sets an ACL, on condition of its version if one is given. Returns `None` after a concurrent
+    /// change.
+    pub(crate) async fn update_acl(
+        &self,
+        path: &str,
+        acl: &[Acl],
+        aversion: Option<i32>,
+    ) -> Result<Option<Stat>> {
+        let send = || self.set_acl(path, acl.to_vec(), aversion);
+        let (result, was_lost) = resolve(send, |_| ready(Ok(None))).await;
+        match result.unless(BadVersion)? {
+            None if was_lost => {
+                let (found, stat) = self.get_acl(path).await?;
+                Ok((found == acl).then_some(stat))
+            }
+            stat => Ok(stat),
+        }
+    }
+
+    /// Sends the operations that move a source to a path or, without one, exchange two files.
+    /// Returns the new stats as far as they are known; `None` after concurrent changes.
+    pub(crate) async fn rename(
+        &self,
+        operations: &[RenameOperation],
+        moved: Option<(&MovedZnode, &str)>,
+    ) -> Result<Option<HashMap<String, Stat>>> {
+        let (before, Some(first)) = (self.service.last_zxid(), operations.first()) else {
+            return Ok(None);
+        };
+        let send = || async {
+            let (zxid, records) =
+                self.multi(operations.iter().map(|one| one.request()).collect()).await?;
+            Ok(new_stats(operations, &records, zxid))
+        };
+        let check = |_| async move {
+            // Repeating an exchange would undo it.
+            let (source, to) = moved.ok_or_else(|| unknown_outcome(first.path()))?;
+            self.sync(&source.path).await?;
+            let (left, target) = (self.exists(&source.path, false), self.exists(to, false));
+            if left.await?.is_some_and(|left| left.czxid == source.stat.czxid) {
+                return Ok(None);
+            }
+            // Another client may have moved it, and only one of several renames must succeed.
+            let since = |stat: Stat| if first.is_set() { stat.mzxid } else { stat.czxid };
+            require(target.await?.is_some_and(|stat| since(stat) > before), Errno::ENOENT)?;
+            Ok(Some(HashMap::new()))
+        };
+        match resolve(send, check).await.0 {
+            Err(Failure::Server(Error::MultiFailed {
+                code: BadVersion | NoNode | NodeExists | NotEmpty,
+                ..
+            })) => {
+                // If the new parent is missing, another attempt is useless.
+                if let RenameOperation::Create { path, .. } = first {
+                    self.stat(path::parent(path).unwrap_or("/"), false).await?;
+                }
+                Ok(None)
+            }
+            Err(Failure::Server(Error::RequestTooLarge { .. })) => Err(Errno::EXDEV.into()),
+            result => result.map(Some),
+        }
+    }
+}
+
+/// Returns whether `found` is the result of appending `sent[start..]`, and of later appends. Bytes
+/// that occur again may be another client's, and appending them twice is better than losing them.
+fn has_append(found: &[u8], sent: &[u8], start: usize) -> bool {
+    let appended = &sent[start..];
+    found.starts_with(sent)
+        && found.windows(appended.len()).filter(|part| *part == appended).nth(1).is_none()
+}
+
+/// Returns the next version, which skips -1 since that means any version (ZOOKEEPER-4743).
+fn next_version(version: i32) -> i32 {
+    match version.wrapping_add(1) {
+        -1 => 0,
+        next => next,
+    }
+}

@@ -1,0 +1,304 @@
+//! An in-memory service for tests with the replica's tree and request processor. Tests can make
+//! other changes before a request, or lose requests and replies.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use znodefs::client::Error;
+use znodefs::client::{Reply, SessionState};
+use znodefs::recipe::EventHub;
+use znodefs::wire::request::CreateRequest;
+use znodefs::wire::{Decoder, Encode, Request, Response};
+use znodefs::{Acl, CreateMode, OpCode, SessionId, Stat, Zxid};
+use znodefs_core::request_processor::{
+    PendingRequest, RequestProcessor, RequestProcessorOptions, SessionOwner,
+};
+use znodefs_core::tree::read_request::{Reader, answer};
+use znodefs_core::tree::{DataTree, put_reply};
+use znodefs_core::txn::{Identity, Txn};
+
+use super::{PendingReply, Service};
+
+/// The session of the mount under test.
+pub(crate) const OURS: SessionId = SessionId(0x11);
+/// The session of another client.
+pub(crate) const THEIRS: SessionId = SessionId(0x22);
+
+const OWNER: SessionOwner = SessionOwner(1);
+
+struct State {
+    tree: DataTree,
+    processor: RequestProcessor,
+    time_ms: i64,
+    session: SessionId,
+    identities: Vec<Identity>,
+    /// The events before the next request of each type.
+    interludes: VecDeque<(OpCode, Interlude)>,
+    /// All requests as opcode and path.
+    log: Vec<String>,
+}
+
+enum Interlude {
+    /// Another client makes changes.
+    Act(Box<dyn FnOnce(&TestTree) + Send>),
+    /// The request is executed, but its reply is lost.
+    LoseReply,
+    /// The request is lost.
+    LoseRequest,
+}
+
+/// The service. Clones share the tree.
+#[derive(Clone)]
+pub(crate) struct TestTree(Arc<Mutex<State>>, EventHub);
+
+impl TestTree {
+    /// Creates an empty tree with two sessions.
+    pub(crate) fn new() -> TestTree {
+        let options =
+            RequestProcessorOptions { extended_types_enabled: true, ..Default::default() };
+        let state = State {
+            tree: DataTree::new(1),
+            processor: RequestProcessor::new(options, 1),
+            time_ms: 1_000_000,
+            session: OURS,
+            identities: Vec::new(),
+            interludes: VecDeque::new(),
+            log: Vec::new(),
+        };
+        let tree = TestTree(Arc::new(Mutex::new(state)), EventHub::new());
+        tree.open_session(OURS);
+        tree.open_session(THEIRS);
+        tree
+    }
+
+    /// Opens a session, which the mount uses after `OURS` has expired.
+    pub(crate) fn open_session(&self, session: SessionId) {
+        let mut state = self.0.lock();
+        let time_ms = state.time_ms;
+        let txn = state.processor.prepare_create_session(session, 10_000, OWNER, time_ms).unwrap();
+        state.apply(&txn);
+    }
+
+    /// Expires the mount's session and replaces it.
+    pub(crate) fn renew_session(&self, session: SessionId) {
+        {
+            let mut state = self.0.lock();
+            let State { tree, processor, time_ms, session: old, .. } = &mut *state;
+            let txn = processor.prepare_close_session(tree, *old, 0, *time_ms).unwrap();
+            state.apply(&txn);
+            state.session = session;
+        }
+        self.open_session(session);
+    }
+
+    /// Authenticates the mount.
+    pub(crate) fn authenticate(&self, scheme: &str, id: &str) {
+        let identity = Identity { scheme: scheme.into(), id: id.into() };
+        self.0.lock().identities.push(identity);
+    }
+
+    /// Runs a function before the mount's next request of this type.
+    pub(crate) fn before(&self, op_code: OpCode, act: impl FnOnce(&TestTree) + Send + 'static) {
+        self.0.lock().interludes.push_back((op_code, Interlude::Act(Box::new(act))));
+    }
+
+    /// Loses the reply to the mount's next request of this type.
+    pub(crate) fn lose_reply(&self, op_code: OpCode) {
+        self.0.lock().interludes.push_back((op_code, Interlude::LoseReply));
+    }
+
+    /// Loses the mount's next request of this type.
+    pub(crate) fn lose_request(&self, op_code: OpCode) {
+        self.0.lock().interludes.push_back((op_code, Interlude::LoseRequest));
+    }
+
+    /// Returns the requests since the last call.
+    pub(crate) fn take_log(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().log)
+    }
+
+    /// Executes a request of the other client.
+    fn theirs(&self, request: &Request<'_>) -> Response {
+        self.0.lock().serve(THEIRS, &[], request).expect("the other client's request").response
+    }
+
+    /// Another client creates a znode.
+    pub(crate) fn create(&self, path: &str, data: Option<&str>) {
+        self.create_with(path, data, CreateMode::Persistent, Acl::open());
+    }
+
+    /// Another client creates a znode of this type.
+    pub(crate) fn create_with(
+        &self,
+        path: &str,
+        data: Option<&str>,
+        mode: CreateMode,
+        acl: Vec<Acl>,
+    ) {
+        let data = data.map(|data| data.to_string().into());
+        self.theirs(&Request::Create(CreateRequest::new(path, data, acl, mode, 0)));
+    }
+
+    /// Another client sets data.
+    pub(crate) fn set(&self, path: &str, data: &str) {
+        let data = Some(data.to_string().into());
+        self.theirs(&Request::SetData { path, data, version: -1 });
+    }
+
+    /// Another client deletes a znode.
+    pub(crate) fn delete(&self, path: &str) {
+        self.theirs(&Request::Delete { path, version: -1 });
+    }
+
+    /// Returns a znode's data as text, if any.
+    pub(crate) fn data(&self, path: &str) -> Option<String> {
+        let state = self.0.lock();
+        let node = state.tree.node(path).unwrap_or_else(|| panic!("no znode {path}"));
+        node.data().map(|data| String::from_utf8(data.to_vec()).unwrap())
+    }
+
+    /// Returns a znode's stat, if it exists.
+    pub(crate) fn stat(&self, path: &str) -> Option<Stat> {
+        Some(self.0.lock().tree.node(path)?.stat())
+    }
+
+    /// Returns a znode's ACL as text.
+    pub(crate) fn acl(&self, path: &str) -> String {
+        Acl::format_list(self.0.lock().tree.node(path).unwrap().acl())
+    }
+}
+
+impl State {
+    fn serve(
+        &mut self,
+        session_id: SessionId,
+        identities: &[Identity],
+        request: &Request<'_>,
+    ) -> Result<Reply, Error> {
+        let op_code = request.op_code();
+        let mut body = BytesMut::new();
+        request.encode(&mut body);
+        let body = body.freeze();
+        let mut out = BytesMut::new();
+        let error = if is_write(op_code) {
+            self.time_ms += 1;
+            let pending = PendingRequest {
+                session_id,
+                xid: 1,
+                op_code,
+                body: &body,
+                identities,
+                owner: OWNER,
+            };
+            let txn = self.processor.prepare(&self.tree, &pending, self.time_ms).unwrap();
+            let applied = self.apply(&txn);
+            put_reply(&txn, &applied, &mut out).err()
+        } else {
+            answer(
+                &self.tree,
+                Reader { session_id, identities, room: usize::MAX },
+                request,
+                &mut out,
+            )
+            .error
+        };
+        match error {
+            Some(code) => {
+                let path = request.path().unwrap_or_default().to_string();
+                Err(Error::Service { code, operation: op_code, path })
+            }
+            None => {
+                let response = Response::decode(op_code, &mut Decoder::new(&out.freeze())).unwrap();
+                Ok(Reply { zxid: self.tree.last_applied(), response })
+            }
+        }
+    }
+
+    fn apply(&mut self, txn: &Txn) -> znodefs_core::tree::Applied {
+        let applied = self.tree.apply(txn, &mut |_| {});
+        self.processor.applied(txn.zxid);
+        applied
+    }
+}
+
+/// Returns the error of a request whose connection was lost before the reply.
+fn lost_reply(request: &Request<'_>) -> Error {
+    Error::ConnectionLoss {
+        operation: request.op_code(),
+        path: request.path().unwrap_or_default().to_string(),
+        reason: "the test loses the reply".into(),
+    }
+}
+
+fn is_write(op_code: OpCode) -> bool {
+    use OpCode::*;
+    matches!(
+        op_code,
+        Create | Create2 | CreateContainer | CreateTtl | Delete | SetData | SetAcl | Multi
+    )
+}
+
+impl Service for TestTree {
+    fn submit_absolute(&self, request: &Request<'_>) -> PendingReply {
+        self.submit(request)
+    }
+
+    fn chroot(&self) -> &str {
+        ""
+    }
+
+    fn events(&self) -> &EventHub {
+        &self.1
+    }
+
+    fn submit(&self, request: &Request<'_>) -> PendingReply {
+        let op_code = request.op_code();
+        let interlude = {
+            let mut state = self.0.lock();
+            let path = request.path().unwrap_or_default();
+            state.log.push(format!("{} {path}", op_code.name()));
+            let due = state.interludes.front().is_some_and(|(next, _)| *next == op_code);
+            if due { state.interludes.pop_front().map(|(_, interlude)| interlude) } else { None }
+        };
+        let lost = match interlude {
+            Some(Interlude::LoseRequest) => {
+                return Box::pin(std::future::ready(Err(lost_reply(request))));
+            }
+            Some(Interlude::LoseReply) => true,
+            Some(Interlude::Act(act)) => {
+                act(self);
+                false
+            }
+            None => false,
+        };
+        let mut state = self.0.lock();
+        let (session, identities) = (state.session, state.identities.clone());
+        let reply = state.serve(session, &identities, request);
+        let reply = if lost { Err(lost_reply(request)) } else { reply };
+        Box::pin(std::future::ready(reply))
+    }
+
+    fn session_id(&self) -> SessionId {
+        self.0.lock().session
+    }
+
+    fn state(&self) -> SessionState {
+        SessionState::Connected
+    }
+
+    fn session_timeout(&self) -> Duration {
+        Duration::from_secs(10)
+    }
+
+    fn server(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    fn last_zxid(&self) -> Zxid {
+        self.0.lock().tree.last_applied()
+    }
+}

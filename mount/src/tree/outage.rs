@@ -1,0 +1,94 @@
+//! Accesses during an outage: attributes that the kernel knows and the size of the file system are
+//! returned from memory, so that `stat`, `df` and `mountpoint` do not hang. Contents and changes
+//! wait for a server.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use fuser::Errno;
+use parking_lot::Mutex;
+
+use super::Tree;
+use crate::failure::Result;
+
+/// How long to wait for a server before using memory. Most reconnections are faster.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// The current outage.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    /// When it was first noticed.
+    since: Mutex<Option<Duration>>,
+}
+
+/// Which last known states may be returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Memory {
+    /// Those without later reported changes.
+    Current,
+    /// All.
+    Last,
+}
+
+impl Outage {
+    /// Returns how long an access must wait now.
+    fn patience(&self, is_connected: bool, now: Duration) -> Duration {
+        let mut since = self.since.lock();
+        if is_connected {
+            *since = None;
+            return PATIENCE;
+        }
+        let since = *since.get_or_insert(now);
+        PATIENCE.saturating_sub(now.saturating_sub(since))
+    }
+}
+
+impl Tree {
+    /// Returns the servers' answer or, after a timeout, the last known one.
+    pub(crate) async fn or_known<T>(
+        &self,
+        asked: impl Future<Output = Result<T>>,
+        known: impl Fn(Memory) -> Option<T>,
+    ) -> Result<T> {
+        let mut asked = pin!(asked);
+        let answer = loop {
+            let patience = self.shared.outage.patience(self.is_connected(), self.clock.now());
+            tokio::select! {
+                biased;
+                answer = &mut asked => break answer,
+                () = self.clock.sleep(patience) => {}
+            }
+            // A server that is slow may have reported changes, which programs have seen.
+            let is_connected = self.is_connected();
+            let memory = if is_connected { Memory::Current } else { Memory::Last };
+            match known(memory) {
+                Some(known) => return Ok(known),
+                None if is_connected => {}
+                None => break asked.await,
+            }
+        };
+        match answer {
+            Err(failure) if failure.errno() == Errno::ETIMEDOUT => {
+                known(Memory::Last).ok_or(failure)
+            }
+            answer => answer,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_looks_of_an_outage_wait() {
+        let (outage, start) = (Outage::default(), Duration::from_secs(100));
+        let later = |ms| start + Duration::from_millis(ms);
+        assert_eq!(outage.patience(true, start), PATIENCE);
+        assert_eq!(outage.patience(false, start), PATIENCE);
+        assert_eq!(outage.patience(false, later(300)), Duration::from_millis(200));
+        assert_eq!(outage.patience(false, later(60_000)), Duration::ZERO);
+        assert_eq!(outage.patience(true, later(60_001)), PATIENCE);
+        assert_eq!(outage.patience(false, later(60_002)), PATIENCE);
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads znodes with as few requests as possible: what is known for the same state is not requested
+//! again, and independent requests are sent together.
+
+use fuser::Errno;
+use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::client::{Error, Operations};
+use znodefs::{Acl, Stat, path};
+
+use super::rename::{LENGTH_MAX, MovedZnode, ZNODES_MAX};
+use super::{Tree, Znode};
+use crate::failure::{Result, Unless, require};
+
+impl Tree {
+    /// Reads a znode, or returns `None` if it does not exist. ZooKeeper does not report changes of
+    /// ACLs, but counts them, so that of a `known` state may still be valid.
+    pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
+        let with_acl = || async { self.get_acl(path).await.map(|(acl, stat)| (stat, Some(acl))) };
+        let is_denied = |error: &Error| error.code() == Some(NoAuth);
+        let found = match known {
+            None => match with_acl().await {
+                // Without permission to read the ACL, nothing is permitted.
+                Err(error) if is_denied(&error) => {
+                    self.stat(path, false).await.map(|stat| (stat, Some(Vec::new())))
+                }
+                found => found,
+            },
+            Some(_) => match self.stat(path, false).await {
+                // ZooKeeper 3.9 and newer return the stat only to readers. Clients that may change
+                // the ACL get it with the ACL, which they need to undo a chmod to 0.
+                Err(error) if is_denied(&error) => with_acl().await,
+                stat => stat.map(|stat| (stat, None)),
+            },
+        };
+        let Some((stat, acl)) = found.unless(NoNode)? else { return Ok(None) };
+        self.complete(path, stat, None, known, acl).await
+    }
+
+    /// Determines what a stat does not contain: the ACL, and whether empty data is null.
+    pub(crate) async fn complete(
+        &self,
+        path: &str,
+        stat: Stat,
+        null_data: Option<bool>,
+        known: Option<&Znode>,
+        acl: Option<Vec<Acl>>,
+    ) -> Result<Option<Znode>> {
+        let (mut znode, has_acl) = inherit(stat, known);
+        znode.null_data = null_data.or(znode.null_data);
+        match acl {
+            _ if has_acl => {}
+            Some(acl) => znode.acl = acl.into(),
+            None if self.read_acl(path, &mut znode).await? => {}
+            None => return Ok(None),
+        }
+        if znode.is_ambiguous() {
+            let read = self.get_data(path, false).await.unless(NoAuth).unless(NoNode)?;
+            let Some(read) = read else { return Ok(None) };
+            // Without permission to read, it is shown as a file.
+            let (is_null, now) = read.map_or((false, stat), |(data, now)| (data.is_none(), now));
+            (znode.null_data, znode.stat) = (Some(is_null), now);
+            // It may have been replaced between the two answers, which must not be mixed.
+            let is_replaced = (now.czxid, now.aversion) != (stat.czxid, stat.aversion);
+            if is_replaced && !self.read_acl(path, &mut znode).await? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(znode))
+    }
+
+    /// Returns whether the znode exists. Without permission to read the ACL, nothing is permitted.
+    async fn read_acl(&self, path: &str, znode: &mut Znode) -> Result<bool> {
+        let read = self.get_acl(path).await.unless(NoAuth).unless(NoNode)?;
+        let exists = read.is_some();
+        znode.acl = read.flatten().map(|(acl, _)| acl.into()).unwrap_or_default();
+        Ok(exists)
+    }
+
+    /// Returns whether a znode has the file `@data`, which it has unless its data is null.
+    pub(crate) async fn has_data(&self, path: &str, znode: &mut Znode) -> Result<bool> {
+        if znode.stat.data_length == 0 && znode.null_data.is_none() {
+            let read = self.get_data(path, false).await.unless(NoAuth)?;
+            znode.null_data = Some(read.is_some_and(|(data, _)| data.is_none()));
+        }
+        Ok(znode.null_data != Some(true))
+    }
+
+    /// Requests a stat: `None` if the znode does not exist, an empty one if its ACL hides it.
+    pub(crate) fn probe(&self, path: &str) -> impl Future<Output = Result<Option<Stat>>> + use<> {
+        let stat = self.stat(path, false);
+        async { Ok(stat.await.unless(NoAuth).unless(NoNode)?.map(Option::unwrap_or_default)) }
+    }
+
+    /// Reads as much of each znode as determines its file type, starting from what is known of it;
+    /// `None` if it does not exist. Links are only distinguished from files with `finds_links`.
+    pub(crate) async fn classify(
+        &self,
+        znodes: &[(String, Option<Znode>)],
+        finds_links: bool,
+    ) -> Result<Vec<Option<Znode>>> {
+        let stats: Vec<_> = znodes.iter().map(|(path, _)| self.probe(path)).collect();
+        let (mut found, mut values, mut acls) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, ((path, known), stat)) in znodes.iter().zip(stats).enumerate() {
+            found.push(stat.await?.map(|stat| {
+                let (znode, has_acl) = inherit(stat, known.as_ref());
+                // A symbolic link has a target that the kernel accepts.
+                let fits = (1..libc::PATH_MAX).contains(&stat.data_length);
+                if znode.is_ambiguous() {
+                    values.push((index, self.get_data(path, false)));
+                } else if finds_links && !has_acl && stat.num_children == 0 && fits {
+                    acls.push((index, self.get_acl(path)));
+                }
+                znode
+            }));
+        }
+        for (index, value) in values {
+            let read = value.await.unless(NoAuth).unless(NoNode)?;
+            found[index] = found[index].take().zip(read).map(|(znode, read)| Znode {
+                null_data: read.map(|(data, _)| data.is_none()),
+                ..znode
+            });
+        }
+        for (index, acl) in acls {
+            let read = acl.await.unless(NoAuth).unless(NoNode)?;
+            found[index] = found[index].take().zip(read).map(|(znode, read)| Znode {
+                acl: read.map(|(acl, _)| acl.into()).unwrap_or_default(),
+                ..znode
+            });
+        }
+        Ok(found)
+    }
+
+    /// Reads a znode and, if `is_recursive`, everything below it, parents first. Returns `None` if
+    /// one below it was deleted meanwhile, and fails with `EXDEV` if it is too large for a rename.
+    pub(crate) async fn read_subtree(
+        &self,
+        root: &str,
+        is_recursive: bool,
+    ) -> Result<Option<Vec<MovedZnode>>> {
+        let (mut sources, mut level, mut length) = (Vec::new(), vec![root.to_string()], 0);
+        while !level.is_empty() {
+            require(sources.len() + level.len() <= ZNODES_MAX, Errno::EXDEV)?;
+            let ask = |path: String| {
+                let (data, acl) = (self.get_data(&path, false), self.get_acl(&path));
+                let children = is_recursive.then(|| self.get_children(&path, false));
+                async move {
+                    let ((data, stat), (acl, _)) = (data.await?, acl.await?);
+                    let names = match children {
+                        Some(children) => children.await?.0,
+                        None => Vec::new(),
+                    };
+                    Ok::<_, Error>((MovedZnode { path, data, stat, acl }, names))
+                }
+            };
+            for answer in level.drain(..).map(ask).collect::<Vec<_>>() {
+                let (source, names) = match answer.await.unless(NoNode)? {
+                    Some(answer) => answer,
+                    None if sources.is_empty() => return Err(Errno::ENOENT.into()),
+                    None => return Ok(None),
+                };
+                level.extend(names.iter().map(|name| path::join(&source.path, name)));
+                length += source.stat.data_length.max(0) as usize + source.path.len();
+                require(length <= LENGTH_MAX, Errno::EXDEV)?;
+                sources.push(source);
+            }
+        }
+        Ok(Some(sources))
+    }
+}
+
+/// Returns a znode with the parts of a known state that are still valid, and whether its ACL is.
+fn inherit(stat: Stat, known: Option<&Znode>) -> (Znode, bool) {
+    let known = known.filter(|known| known.stat.czxid == stat.czxid);
+    let acl = known.filter(|known| known.stat.aversion == stat.aversion).map(|known| &known.acl);
+    let same_data = known.filter(|known| known.stat.mzxid == stat.mzxid);
+    let null_data = if stat.data_length > 0 {
+        Some(false)
+    } else {
+        same_data.and_then(|known| known.null_data)
+    };
+    (Znode { stat, acl: acl.cloned().unwrap_or_default(), null_data }, acl.is_some())
+}

@@ -1,0 +1,354 @@
+//! The operations of a rename as one multi. No I/O.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use znodefs::wire::request::CreateRequest;
+use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request, Response};
+use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
+
+use crate::metadata::{Metadata, Times, nanoseconds};
+use crate::tree::Znode;
+
+/// The maximum number of znodes to move.
+pub(crate) const ZNODES_MAX: usize = 1000;
+
+/// The maximum length of the operations in bytes, whatever the servers accept. The rest of the
+/// frame is for headers and the chroot.
+pub(crate) const LENGTH_MAX: usize = FRAME_LENGTH_MAX_DEFAULT - 4096;
+
+/// A znode to be moved.
+#[derive(Clone, Debug)]
+pub(crate) struct MovedZnode {
+    pub path: String,
+    pub data: Option<Bytes>,
+    pub stat: Stat,
+    pub acl: Vec<Acl>,
+}
+
+impl MovedZnode {
+    pub(crate) fn is_directory(&self) -> bool {
+        let null_data = Some(self.data.is_none());
+        Znode { stat: self.stat, null_data, ..Znode::default() }.view(None).is_directory()
+    }
+
+    /// Returns the metadata to store with the new znode, which will have this version and cversion,
+    /// since a rename keeps times. `now` is the natural time of the new znode in nanoseconds since
+    /// 1970.
+    pub(crate) fn metadata(&self, version: i32, cversion: i32, now: i128) -> Metadata {
+        /// Times not older than this are not stored, so that files published with a rename need no
+        /// metadata.
+        const AGE_MAX: i128 = 2_000_000_000;
+        let metadata = Metadata::of(&self.acl);
+        let (modified, accessed) = metadata.times(&self.stat, self.is_directory());
+        let (modified, accessed) = (nanoseconds(modified), nanoseconds(accessed));
+        // Those set by a program are always stored: rsync and make compare them exactly.
+        let is_set = metadata.times.is_some_and(|times| times.version == self.stat.version);
+        let is_new = |time: i128| !is_set && (time - now).abs() < AGE_MAX;
+        let times = Times { modified, accessed, version, cversion };
+        let times = (!is_new(modified) || !is_new(accessed)).then_some(times);
+        Metadata { times, ..metadata }
+    }
+}
+
+/// The session and time of a rename.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Renamer {
+    /// The mount's session.
+    pub session: SessionId,
+    /// In nanoseconds since 1970.
+    pub now: i128,
+}
+
+/// Why a rename cannot be a single multi. A copy is possible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NotAtomic {
+    /// Too many znodes or bytes.
+    TooLarge,
+    /// An ephemeral znode of another session, which cannot be created here.
+    OthersEphemeral,
+}
+
+/// An operation of a rename.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RenameOperation {
+    Create {
+        path: String,
+        data: Option<Bytes>,
+        acl: Vec<Acl>,
+        ephemeral: bool,
+    },
+    /// Sets data with this version.
+    Set {
+        path: String,
+        data: Option<Bytes>,
+        version: i32,
+    },
+    /// Deletes a znode with this version.
+    Delete {
+        path: String,
+        version: i32,
+    },
+}
+
+impl RenameOperation {
+    pub(crate) fn request(&self) -> Request<'_> {
+        match self {
+            RenameOperation::Create { path, data, acl, ephemeral } => {
+                let mode = if *ephemeral { CreateMode::Ephemeral } else { CreateMode::Persistent };
+                Request::Create(CreateRequest::new(path, data.clone(), acl.clone(), mode, 0))
+            }
+            RenameOperation::Set { path, data, version } => {
+                Request::SetData { path, data: data.clone(), version: *version }
+            }
+            RenameOperation::Delete { path, version } => {
+                Request::Delete { path, version: *version }
+            }
+        }
+    }
+
+    /// Returns whether the znode remains the same and gets other data.
+    pub(crate) fn is_set(&self) -> bool {
+        matches!(self, RenameOperation::Set { .. })
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        match self {
+            RenameOperation::Create { path, .. }
+            | RenameOperation::Set { path, .. }
+            | RenameOperation::Delete { path, .. } => path,
+        }
+    }
+
+    /// Returns an upper estimate of its length in a request.
+    fn length(&self) -> usize {
+        /// Headers and lengths.
+        const OVERHEAD: usize = 64;
+        let (data, acl): (&Option<Bytes>, &[Acl]) = match self {
+            RenameOperation::Create { data, acl, .. } => (data, acl),
+            RenameOperation::Set { data, .. } => (data, &[]),
+            RenameOperation::Delete { .. } => (&None, &[]),
+        };
+        let acl: usize = acl.iter().map(|acl| 12 + acl.scheme.len() + acl.id.len()).sum();
+        OVERHEAD + self.path().len() + data.as_ref().map_or(0, Bytes::len) + acl
+    }
+}
+
+/// Moves a subtree. `sources` contains parents before their children. `replaced` is the stat of an
+/// empty directory at the new path, or of a file that cannot be replaced by setting its data.
+pub(crate) fn move_subtree(
+    sources: &[MovedZnode],
+    to: &str,
+    replaced: Option<&Stat>,
+    renamer: Renamer,
+) -> Result<Vec<RenameOperation>, NotAtomic> {
+    let Some(root) = sources.first() else { return Ok(Vec::new()) };
+    if sources.len() > ZNODES_MAX {
+        return Err(NotAtomic::TooLarge);
+    }
+    let mut operations = Vec::with_capacity(2 * sources.len() + 1);
+    if let Some(replaced) = replaced {
+        operations
+            .push(RenameOperation::Delete { path: to.to_string(), version: replaced.version });
+    }
+    let mut children: HashMap<&str, i32> = HashMap::new();
+    for source in &sources[1..] {
+        *children.entry(path::parent(&source.path).unwrap_or_default()).or_default() += 1;
+    }
+    for source in sources {
+        let children = children.get(source.path.as_str()).copied().unwrap_or(0);
+        operations.push(RenameOperation::Create {
+            path: format!("{to}{}", &source.path[root.path.len()..]),
+            data: source.data.clone(),
+            acl: source.metadata(0, children, renamer.now).stored_in(&source.acl),
+            ephemeral: is_ephemeral(&source.stat, renamer.session)?,
+        });
+    }
+    for source in sources.iter().rev() {
+        let (path, version) = (source.path.clone(), source.stat.version);
+        operations.push(RenameOperation::Delete { path, version });
+    }
+    fits(operations)
+}
+
+/// Replaces a file. The target remains the same znode with its ACL and gets the source's data,
+/// unless exactly one of them is ephemeral.
+pub(crate) fn replace_file(
+    source: &MovedZnode,
+    to: &str,
+    target: &Stat,
+    renamer: Renamer,
+) -> Result<Vec<RenameOperation>, NotAtomic> {
+    if source.stat.ephemeral_owner != target.ephemeral_owner {
+        return move_subtree(std::slice::from_ref(source), to, Some(target), renamer);
+    }
+    is_ephemeral(&source.stat, renamer.session)?;
+    fits(vec![
+        RenameOperation::Set { path: to.to_string(), data: source.data.clone(), version: -1 },
+        RenameOperation::Delete { path: source.path.clone(), version: source.stat.version },
+    ])
+}
+
+/// Exchanges the data of two files.
+pub(crate) fn exchange_files(
+    one: &MovedZnode,
+    other: &MovedZnode,
+) -> Result<Vec<RenameOperation>, NotAtomic> {
+    let set = |target: &MovedZnode, source: &MovedZnode| RenameOperation::Set {
+        path: target.path.clone(),
+        data: source.data.clone(),
+        version: target.stat.version,
+    };
+    fits(vec![set(one, other), set(other, one)])
+}
+
+fn is_ephemeral(stat: &Stat, session: SessionId) -> Result<bool, NotAtomic> {
+    match stat.ephemeral_owner {
+        SessionId(0) => Ok(false),
+        owner if owner == session => Ok(true),
+        _ => Err(NotAtomic::OthersEphemeral),
+    }
+}
+
+fn fits(operations: Vec<RenameOperation>) -> Result<Vec<RenameOperation>, NotAtomic> {
+    let length: usize = operations.iter().map(RenameOperation::length).sum();
+    if length > LENGTH_MAX { Err(NotAtomic::TooLarge) } else { Ok(operations) }
+}
+
+/// Returns the ACL of each created znode by path.
+pub(crate) fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (&str, &[Acl])> {
+    operations.iter().filter_map(|operation| match operation {
+        RenameOperation::Create { path, acl, .. } => Some((path.as_str(), acl.as_slice())),
+        _ => None,
+    })
+}
+
+/// Returns the new stat of each znode created or set by this transaction. ZooKeeper returns only
+/// the paths of znodes created in a multi, so their stats contain only what is certain.
+pub(crate) fn new_stats(
+    operations: &[RenameOperation],
+    records: &[Response],
+    zxid: Zxid,
+) -> HashMap<String, Stat> {
+    let pairs = operations.iter().zip(records);
+    let stats = pairs.filter_map(|(operation, record)| {
+        let stat = match (operation, record) {
+            (_, Response::Created { stat, .. } | Response::Stat(stat)) => *stat,
+            (RenameOperation::Create { data, .. }, _) => Stat {
+                czxid: zxid,
+                mzxid: zxid,
+                pzxid: zxid,
+                data_length: data.as_ref().map_or(0, |data| data.len() as i32),
+                ..Stat::default()
+            },
+            _ => return None,
+        };
+        Some((operation.path().to_string(), stat))
+    });
+    stats.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OURS: SessionId = SessionId(7);
+    const US: Renamer = Renamer { session: OURS, now: 0 };
+
+    fn source(path: &str, version: i32) -> MovedZnode {
+        let stat = Stat { version, ..Stat::default() };
+        let data = Some(Bytes::from(path.to_string()));
+        MovedZnode { path: path.into(), data, stat, acl: Acl::open() }
+    }
+
+    fn words(operations: &[RenameOperation]) -> Vec<String> {
+        let word = |operation: &RenameOperation| match operation {
+            RenameOperation::Create { path, ephemeral: true, .. } => format!("create -e {path}"),
+            RenameOperation::Create { path, .. } => format!("create {path}"),
+            RenameOperation::Set { path, version, .. } => format!("set {path} {version}"),
+            RenameOperation::Delete { path, version } => format!("delete {path} {version}"),
+        };
+        operations.iter().map(word).collect()
+    }
+
+    #[test]
+    fn a_subtree_is_created_from_the_top_and_deleted_from_the_bottom() {
+        let sources = [source("/a", 1), source("/a/b", 2), source("/a/b/c", 3)];
+        let operations = move_subtree(&sources, "/x/y", None, US).unwrap();
+        assert_eq!(
+            words(&operations),
+            [
+                "create /x/y",
+                "create /x/y/b",
+                "create /x/y/b/c",
+                "delete /a/b/c 3",
+                "delete /a/b 2",
+                "delete /a 1"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_rename_changes_no_times() {
+        let mut sources = [source("/a", 1), source("/a/b", 2)];
+        for source in &mut sources {
+            source.stat = Stat { mtime: 7000, version: 4, cversion: 9, ..source.stat };
+        }
+        sources[0].stat.num_children = 1;
+        let operations = move_subtree(&sources, "/x", None, US).unwrap();
+        let acls: Vec<_> = new_acls(&operations).collect();
+        let new = |cversion| Stat { mtime: 9000, cversion, ..Stat::default() };
+        let times = |index: usize, stat, is_directory| {
+            let (modified, _) = Metadata::of(acls[index].1).times(&stat, is_directory);
+            nanoseconds(modified)
+        };
+        assert_eq!(times(0, new(1), true), 7_000_009_000);
+        assert_eq!(times(1, new(0), false), 7_000_000_000);
+    }
+
+    #[test]
+    fn a_replaced_directory_is_deleted_first() {
+        let replaced = Stat { version: 9, ..Stat::default() };
+        let operations = move_subtree(&[source("/a", 1)], "/b", Some(&replaced), US).unwrap();
+        assert_eq!(words(&operations), ["delete /b 9", "create /b", "delete /a 1"]);
+    }
+
+    #[test]
+    fn a_replaced_file_stays_the_same_znode() {
+        let operations = replace_file(&source("/a", 1), "/b", &Stat::default(), US).unwrap();
+        assert_eq!(words(&operations), ["set /b -1", "delete /a 1"]);
+    }
+
+    #[test]
+    fn own_ephemerals_stay_ephemeral_and_others_are_not_moved() {
+        let mut moved = source("/a", 1);
+        moved.stat.ephemeral_owner = OURS;
+        let operations = move_subtree(std::slice::from_ref(&moved), "/b", None, US).unwrap();
+        assert_eq!(words(&operations), ["create -e /b", "delete /a 1"]);
+        let over = replace_file(&moved, "/b", &Stat::default(), US).unwrap();
+        assert_eq!(words(&over), ["delete /b 0", "create -e /b", "delete /a 1"]);
+        moved.stat.ephemeral_owner = SessionId(8);
+        assert_eq!(move_subtree(&[moved], "/b", None, US), Err(NotAtomic::OthersEphemeral));
+    }
+
+    #[test]
+    fn moves_too_large_for_one_multi_are_rejected() {
+        let mut large = source("/a", 1);
+        large.data = Some(Bytes::from(vec![0; LENGTH_MAX]));
+        assert_eq!(move_subtree(&[large], "/b", None, US), Err(NotAtomic::TooLarge));
+        let many = vec![source("/a", 1); ZNODES_MAX + 1];
+        assert_eq!(move_subtree(&many, "/b", None, US), Err(NotAtomic::TooLarge));
+    }
+
+    #[test]
+    fn new_stats_include_created_and_set_znodes() {
+        let operations = replace_file(&source("/a", 1), "/b", &Stat::default(), US).unwrap();
+        let stat = Stat { version: 3, ..Stat::default() };
+        let stats = new_stats(&operations, &[Response::Stat(stat), Response::Empty], Zxid(5));
+        assert_eq!(stats, HashMap::from([("/b".to_string(), stat)]));
+        let operations = move_subtree(&[source("/a", 1)], "/b", None, US).unwrap();
+        let records = [Response::Path("/b".into()), Response::Empty];
+        let stats = new_stats(&operations, &records, Zxid(5));
+        assert_eq!((stats["/b"].czxid, stats["/b"].version), (Zxid(5), 0));
+    }
+}

@@ -1,0 +1,94 @@
+//! A znode as the mount knows it, and the only decision between file, link and directory. No I/O.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fuser::FileType;
+use znodefs::{Acl, Stat, Zxid};
+
+use crate::metadata::Metadata;
+
+/// A znode's data with its stat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    /// `None` is null.
+    pub data: Option<Bytes>,
+    pub stat: Stat,
+}
+
+impl From<(Option<Bytes>, Stat)> for Content {
+    fn from((data, stat): (Option<Bytes>, Stat)) -> Content {
+        Content { data, stat }
+    }
+}
+
+/// The last known state of a znode.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Znode {
+    pub stat: Stat,
+    pub acl: Arc<[Acl]>,
+    /// Whether the data is null, as opposed to empty; `None` if unknown.
+    pub null_data: Option<bool>,
+}
+
+impl Znode {
+    /// Returns whether the stat does not determine the file type, because the data may be empty or
+    /// null.
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        self.stat.num_children == 0 && self.stat.data_length == 0 && self.null_data.is_none()
+    }
+
+    /// Returns how a znode is shown under its own name. `held_directory` is the czxid of the
+    /// directory that the kernel holds under that name: it remains one, so that `rm -rf` works.
+    pub(crate) fn view(&self, held_directory: Option<Zxid>) -> InodeView {
+        let stays = held_directory == Some(self.stat.czxid);
+        if stays || self.stat.num_children > 0 || self.null_data == Some(true) {
+            InodeView::Directory
+        } else if Metadata::of(&self.acl).is_link() {
+            InodeView::Link
+        } else {
+            InodeView::File
+        }
+    }
+}
+
+/// The part of a znode that an inode shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum InodeView {
+    /// The data, as a regular file.
+    File,
+    /// The children, as a directory.
+    Directory,
+    /// The children, as a directory under `NAME@dir`.
+    AsDirectory,
+    /// The data, as the file `@data` of the directory.
+    Data,
+    /// The data, as the target of a symbolic link.
+    Link,
+}
+
+impl InodeView {
+    /// Returns whether it is a directory.
+    pub(crate) fn is_directory(self) -> bool {
+        matches!(self, InodeView::Directory | InodeView::AsDirectory)
+    }
+
+    pub(crate) fn file_type(self) -> FileType {
+        match self {
+            InodeView::Directory | InodeView::AsDirectory => FileType::Directory,
+            InodeView::File | InodeView::Data => FileType::RegularFile,
+            InodeView::Link => FileType::Symlink,
+        }
+    }
+
+    /// Returns whether it is a file or link under the znode's own name, which becomes a directory
+    /// when the znode gets a child.
+    pub(crate) fn is_leaf(self) -> bool {
+        matches!(self, InodeView::File | InodeView::Link)
+    }
+
+    /// Returns whether it has the znode's own name.
+    pub(crate) fn is_name(&self) -> bool {
+        matches!(self, InodeView::File | InodeView::Directory | InodeView::Link)
+    }
+}

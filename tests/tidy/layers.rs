@@ -1,0 +1,103 @@
+//! The structure that `ARCHITECTURE.md` describes: layers, and jobs that have one place.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+
+use super::{assert_none, read, sources};
+
+/// The maximum number of methods of one type.
+const METHODS_MAX: usize = 70;
+
+/// Returns the source files below `folder` with their code, without comments and unit tests.
+fn code_below(folder: &str) -> Vec<(PathBuf, String)> {
+    let is_test = |path: &Path| path.with_extension("").iter().any(|part| part == "tests");
+    let files =
+        sources(".rs").into_iter().filter(|path| path.starts_with(folder) && !is_test(path));
+    let code = |path: &Path| {
+        let text = read(path);
+        let lines = text.lines().take_while(|line| *line != "mod tests {");
+        lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+    };
+    files.map(|path| (path.clone(), code(&path))).collect()
+}
+
+/// Returns the row of each module in the table of `folder`, counted from the top.
+fn rows(folder: &str) -> HashMap<String, usize> {
+    let page = read("ARCHITECTURE.md");
+    let start = format!("A module of `{folder}` imports only");
+    let table = page.lines().skip_while(|line| !line.starts_with(&start)).skip(4);
+    let cells = table.map_while(|line| line.split('|').nth(1)).enumerate();
+    let modules = cells.flat_map(|(row, cell)| {
+        cell.split('`').skip(1).step_by(2).map(move |module| (module.to_owned(), row))
+    });
+    modules.collect()
+}
+
+fn leading_name(text: &str) -> &str {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+}
+
+#[test]
+fn imports_run_one_way() {
+    let mut findings = Vec::new();
+    for folder in ["mount/src", "server/src"] {
+        let rows = rows(folder);
+        for (path, code) in code_below(folder) {
+            let relative = path.strip_prefix(folder).unwrap().to_str().unwrap();
+            let module = leading_name(relative);
+            if ["lib", "main", "bin"].contains(&module) {
+                continue;
+            }
+            let Some(own) = rows.get(module) else {
+                findings.push(format!("{}: in no layer", path.display()));
+                continue;
+            };
+            for used in code.split("crate::").skip(1).map(leading_name) {
+                if used != module && rows.get(used).is_some_and(|row| row <= own) {
+                    findings.push(format!("{}: imports {used}", path.display()));
+                }
+            }
+        }
+    }
+    assert_none("a module imports only modules in lower rows of ARCHITECTURE.md", findings);
+}
+
+#[test]
+fn each_job_of_the_mount_has_one_place() {
+    let jobs: [(&str, &[&str]); 3] = [
+        ("\"/proc", &["caller"]),
+        ("ConnectionLoss", &["tree/change", "tree/in_memory", "failure"]),
+        ("policy::decide", &["files"]),
+    ];
+    let mut findings = Vec::new();
+    for (path, code) in code_below("mount/src") {
+        let module = path.strip_prefix("mount/src").unwrap().with_extension("");
+        for (word, places) in jobs {
+            if code.contains(word) && !places.iter().any(|place| module.starts_with(place)) {
+                findings.push(format!("{}: {word} belongs in {}", path.display(), places[0]));
+            }
+        }
+    }
+    assert_none("one place reads /proc, resolves lost replies, and decides on commits", findings);
+}
+
+#[test]
+fn no_type_of_the_mount_has_too_many_methods() {
+    let mut methods = HashMap::<String, usize>::new();
+    for (_, code) in code_below("mount/src") {
+        let mut current = None;
+        for line in code.lines() {
+            if line.starts_with("impl") && !line.contains(" for ") {
+                current = line.split(' ').nth(1).map(leading_name);
+            } else if line == "}" {
+                current = None;
+            } else if let Some(name) = current.filter(|_| line.contains(" fn ")) {
+                *methods.entry(name.to_owned()).or_default() += 1;
+            }
+        }
+    }
+    assert!(methods.contains_key("KernelView"), "methods are counted");
+    let large = methods.iter().filter(|(_, count)| **count > METHODS_MAX);
+    let findings = large.map(|(name, count)| format!("{name}: {count} methods"));
+    assert_none("a type that grows delegates to parts", findings.collect());
+}
