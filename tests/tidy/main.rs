@@ -2,6 +2,7 @@
 //! references in the documentation. Reads only the sources.
 
 mod layers;
+mod layout;
 mod restarts;
 
 use std::path::{Path, PathBuf};
