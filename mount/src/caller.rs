@@ -36,6 +36,11 @@ impl Caller {
         Caller { uid: request.uid(), gid: request.gid(), thread: request.pid() }
     }
 
+    /// Returns a caller of whom only the thread or process is known.
+    pub(crate) fn of_thread(thread: u32) -> Caller {
+        Caller { uid: 0, gid: 0, thread }
+    }
+
     /// Runs a function that reads `/proc` on a thread that may wait.
     pub(crate) async fn inspect<T: Default + Send + 'static>(
         self,
@@ -71,6 +76,27 @@ impl Caller {
         number_of(&status, "Tgid:", 10).unwrap_or(0) as u32
     }
 
+    /// Returns the calling process and its ancestors, nearest first; only the thread if they are
+    /// unknown.
+    pub(crate) fn lineage(&self) -> Vec<u32> {
+        /// Reused PIDs could form a circle.
+        const DEPTH_MAX: usize = 256;
+        let (mut lineage, mut next) = (Vec::new(), self.thread);
+        while let Some(status) = read_proc(next, "status").filter(|_| lineage.len() < DEPTH_MAX) {
+            let number = |name| number_of(&status, name, 10).unwrap_or(0) as u32;
+            lineage.push(number("Tgid:"));
+            next = number("PPid:");
+        }
+        if lineage.is_empty() || next != 0 {
+            lineage.push(next);
+        }
+        lineage
+    }
+
+    pub(crate) async fn find_lineage(self) -> Vec<u32> {
+        self.inspect(move |_| self.lineage()).await
+    }
+
     /// Returns the name of the calling program.
     pub(crate) fn command(&self) -> String {
         read_proc(self.thread, "comm").unwrap_or_default().trim_end().to_string()
@@ -99,13 +125,45 @@ impl Caller {
     /// Returns whether the calling process has an open descriptor of this inode, as far as that can
     /// be determined. A descriptor that is being closed does not count.
     pub fn has_open(&self, inode: u64) -> bool {
+        self.find_open(inode).unwrap_or(true)
+    }
+
+    /// Like [`Caller::has_open`]; `None` if it is unknown.
+    pub(crate) fn find_open(&self, inode: u64) -> Option<bool> {
         let list = || std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread)).ok();
-        let Some(descriptors) = (self.thread != 0).then(list).flatten() else { return true };
-        descriptors.flatten().any(|descriptor| {
+        for descriptor in (self.thread != 0).then(list)??.flatten() {
             // Another thread may close it meanwhile.
             let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
             // Linux before 5.14 does not show the inode.
-            !text.is_empty() && inode_of(&text).is_none_or(|found| found == inode)
+            if !text.is_empty() && inode_of(&text)? == inode {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+
+    /// Returns whether no thread of this process has the inode open any more.
+    pub(crate) fn has_closed(&self, inode: u64) -> bool {
+        let has_closed = |thread| Caller::of_thread(thread).find_open(inode) == Some(false);
+        let threads = threads_of(self.thread);
+        !exists(self.thread) || !threads.is_empty() && threads.into_iter().all(has_closed)
+    }
+
+    /// Returns whether the caller waits for a lock of its process, as opposed to one of an open
+    /// file. Requests do not tell them apart, and `/proc` only tells those who may trace the caller.
+    pub(crate) fn asks_for_process_lock(&self) -> bool {
+        // The caller may not have fallen asleep yet.
+        let call = (0..100).find_map(|_| {
+            let call = read_proc(self.thread, "syscall").unwrap_or_default();
+            (!call.starts_with("running")).then_some(call).or_else(|| {
+                std::thread::sleep(std::time::Duration::from_micros(100));
+                None
+            })
+        });
+        [libc::F_SETLK, libc::F_SETLKW].iter().any(|command| {
+            let mut words = call.as_deref().unwrap_or_default().split(' ');
+            words.next() == Some(&libc::SYS_fcntl.to_string())
+                && words.nth(1) == Some(&format!("{command:#x}"))
         })
     }
 
@@ -127,6 +185,12 @@ impl Caller {
 fn read_proc(thread: u32, name: &str) -> Option<String> {
     let bytes = (thread != 0).then(|| std::fs::read(format!("/proc/{thread}/{name}")))?.ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the threads of a thread's process, oldest first.
+fn threads_of(thread: u32) -> Vec<u32> {
+    let entries = std::fs::read_dir(format!("/proc/{thread}/task")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 /// Returns the rest of the line that starts with `name` in a file of `/proc`.
@@ -153,7 +217,7 @@ fn inode_of(descriptor: &str) -> Option<u64> {
 }
 
 /// Returns whether a thread exists, even if `/proc` hides it (hidepid).
-fn exists(thread: u32) -> bool {
+pub(crate) fn exists(thread: u32) -> bool {
     thread != 0 && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
 }
 

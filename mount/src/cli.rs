@@ -79,6 +79,8 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   connect_timeout=SECS     how long to wait for the first server to answer (10)
   nonempty                 mount over a directory that is not empty
   sync                     commit every write immediately instead of at close
+  nofence                  let processes that have lost a lock change the tree
+  nometadata               add no modes, owners, times or extended attributes to ACLs
   strict_chmod             reject every chown, and chmod where it does not bind other clients
   nocache                  disable caching: every access asks the servers
   jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use znodefs::SessionId;
 
 use crate::failure::{Result, require};
+use crate::locks::fences::PendingSince;
 use open_file::OpenFile;
 
 /// The open files of the mount.
@@ -33,6 +34,7 @@ pub struct FileHandle {
     /// The session that owned the znode when it was opened, if it was ephemeral.
     owner: Option<SessionId>,
     lock: Mutex<LockMark>,
+    pending_since: Mutex<Option<PendingSince>>,
     is_limit_logged: AtomicBool,
     /// Whether it was opened as `NAME@eph` or the like, under which the kernel reports its changes.
     has_other_name: AtomicBool,
@@ -51,6 +53,7 @@ impl FileHandle {
             emptied,
             owner,
             lock,
+            pending_since: Mutex::default(),
             is_limit_logged,
             has_other_name,
         }

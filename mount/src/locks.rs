@@ -1,7 +1,10 @@
-//! File locks, and the [`lifetimes`] of znodes that end with a file or a process. Each lock request
-//! waits in a [`LockQueue`] as a separate task; [`table`] records who holds what.
+//! File locks, the [`claims`] of znodes that serve as locks, and the [`fences`] of lost locks. Each
+//! request for a file lock waits in a [`LockQueue`] as a separate task; [`table`] records who holds
+//! what.
 
-pub(crate) mod lifetimes;
+pub(crate) mod claims;
+pub(crate) mod fences;
+pub(crate) mod holdings;
 pub(crate) mod table;
 
 use std::sync::Arc;
@@ -21,6 +24,9 @@ use crate::failure::{Failure, Result, require};
 use crate::naming::{OWN_ZNODE, percent_encode};
 use crate::tree::Tree;
 use table::{LockKey, LockPlan, LockTable, Range, Unlocked};
+
+/// The time between checks whether a process has closed a locked file.
+const CLOSE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A lock request of a process.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +98,7 @@ impl Locks {
     }
 
     async fn queue_of(&self, znode_path: &str, process: u32) -> LockQueue<Tree> {
-        let command = Caller { uid: 0, gid: 0, thread: process }.inspect(|caller| caller.command());
+        let command = Caller::of_thread(process).inspect(|caller| caller.command());
         self.queue(znode_path, &format!("{process}:{}", command.await))
     }
 
@@ -159,6 +165,37 @@ impl Locks {
     /// Deletes a contender, so that the next one gets the lock.
     pub(crate) async fn release(&self, held: LockTicket) {
         leave(&self.tree, held).await;
+    }
+
+    /// Releases the lock of a process when that has closed the file. The kernel reports only the
+    /// last close of a file that was opened for reading.
+    pub(crate) fn release_after_close(
+        &self,
+        key: LockKey,
+        process: u32,
+        on_release: impl FnOnce(&[u64]) + Send + 'static,
+    ) {
+        let locks = self.clone();
+        tokio::spawn(async move {
+            let held = locks.table().held(key).cloned();
+            loop {
+                locks.tree.sleep(CLOSE_INTERVAL).await;
+                let has_closed =
+                    Caller::of_thread(process).inspect(move |one| one.has_closed(key.inode));
+                let has_closed = has_closed.await;
+                if held.is_none() || locks.table().held(key) != held.as_ref() {
+                    return;
+                } else if has_closed {
+                    break;
+                }
+            }
+            let handles = locks.table().handles_of(key);
+            on_release(&handles);
+            let held = locks.table().unlock_all(key);
+            if let Some(held) = held {
+                locks.release(held).await;
+            }
+        });
     }
 
     /// Returns a lock that currently conflicts with a request.

@@ -26,6 +26,13 @@ pub(crate) const COUNTER_LENGTH: usize = 10;
 /// The mount's own znode below the real root, which is not listed.
 pub(crate) const OWN_ZNODE: &str = "znodefs";
 
+/// The start of the paths of markers, from the real root, which are not listed. Tools that copy or
+/// compare trees skip `/zookeeper`.
+pub(crate) const MARKER_PREFIX: &str = "/zookeeper/znodefs-";
+
+/// The child that keeps a lock directory from being empty, which is not listed.
+pub(crate) const HOLDER: &str = ".znodefs-holder";
+
 /// The file with a directory's data.
 pub(crate) const DATA: &str = "@data";
 
@@ -43,7 +50,7 @@ pub(crate) enum FileName {
     Data,
     /// The status directory (`@status` at the root).
     Status,
-    /// A request to create a special znode. Such a file never exists.
+    /// A request to create a special znode, and then another name of it.
     Creation(String, Suffix),
 }
 
@@ -116,6 +123,11 @@ pub(crate) fn file_name(znode_name: &str, at_root: bool) -> Option<String> {
         }
     };
     (name.len() <= NAME_LENGTH_MAX).then_some(name)
+}
+
+/// Returns whether a name has a suffix for creation.
+pub(crate) fn has_suffix(name: &str) -> bool {
+    cut(name, false).is_some_and(|cut| cut.run == 1 && cut.reserved == Reserved::Creation)
 }
 
 /// Parses a file name. `at_root` tells whether its directory is the mount's root.

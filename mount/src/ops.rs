@@ -8,6 +8,7 @@ pub(crate) mod cacheable;
 pub(crate) mod create;
 pub(crate) mod directories;
 pub(crate) mod files;
+pub(crate) mod lifetimes;
 pub(crate) mod locking;
 pub(crate) mod lookup;
 pub(crate) mod remove;
@@ -18,8 +19,6 @@ pub(crate) mod xattr;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use crate::cache::Cache;
 use crate::cache::recent::Recent;
 use crate::cache::view::ViewOptions;
@@ -29,7 +28,8 @@ use crate::files::{LockMark, OpenFiles};
 use crate::inotify::replayer::Replayer;
 use crate::kernel::{Kernel, Timer};
 use crate::locks::Locks;
-use crate::locks::lifetimes::LifetimeTable;
+use crate::locks::fences::FenceKey;
+use crate::locks::holdings::Holdings;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
@@ -48,7 +48,7 @@ pub struct Filesystem {
     pub(crate) listings: Listings,
     pub(crate) replayer: Arc<Replayer>,
     locks: Locks,
-    lifetimes: Arc<Mutex<LifetimeTable>>,
+    pub(crate) holdings: Arc<Holdings>,
     recent: Recent,
 }
 
@@ -70,19 +70,27 @@ impl Filesystem {
         };
         let (tree, cache) = (Tree::new(service, clock.clone()), Arc::new(Cache::new(view, clock)));
         let files = Arc::new(OpenFiles::default());
-        let locked = files.clone();
+        let holdings = Arc::new(Holdings::new(tree.clone(), options.fence));
+        let (locked, held) = (files.clone(), holdings.clone());
         let on_lost = move |handles: &[u64]| {
+            handles.iter().for_each(|handle| held.fences.table().lose(FenceKey::File(*handle)));
             let lost = handles.iter().filter_map(|handle| locked.get(*handle));
             lost.for_each(|file| *file.lock_mark() = LockMark::Lost);
         };
         Filesystem {
             access: Access::new(options, identities.clone()),
-            committer: Committer::new(tree.clone(), cache.clone(), files.clone(), identities),
+            committer: Committer::new(
+                tree.clone(),
+                cache.clone(),
+                files.clone(),
+                holdings.clone(),
+                identities,
+            ),
             barriers: Barriers::default(),
             listings: Listings::new(tree.clone(), cache.clone()),
             replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
             locks: Locks::new(&tree, on_lost),
-            lifetimes: Arc::default(),
+            holdings,
             recent: Recent::default(),
             tree,
             cache,

@@ -18,6 +18,10 @@ pub struct MountOptions {
     pub read_only: bool,
     /// Reject chown, and chmod where it does not bind other clients, with EPERM.
     pub strict_chmod: bool,
+    /// Reject the changes of processes that have lost a lock.
+    pub fence: bool,
+    /// Store modes, owners, times and extended attributes in ACLs.
+    pub metadata: bool,
     /// `sync`: commit every write immediately.
     pub sync: bool,
     /// Allow all users.
@@ -44,6 +48,8 @@ impl Default for MountOptions {
             default_umask: 0,
             read_only: false,
             strict_chmod: false,
+            fence: true,
+            metadata: true,
             sync: false,
             allow_other: false,
             allow_root: false,

@@ -1,9 +1,12 @@
 //! Reads and changes znodes through the mount's session, independently of inodes and handles. File
-//! or directory is decided in [`znode`] only, and lost replies are resolved in [`change`] only.
+//! or directory is decided in [`znode`] only, and lost replies are resolved in [`change`] only,
+//! with the markers of [`once`].
 
 mod change;
 #[cfg(test)]
 pub(crate) mod in_memory;
+pub(crate) mod lock_directory;
+pub(crate) mod once;
 pub(crate) mod outage;
 mod read;
 pub(crate) mod rename;
@@ -33,6 +36,12 @@ pub trait Service: Send + Sync + 'static {
     /// Like [`Service::submit`], with paths from the real root.
     fn submit_absolute(&self, request: &Request<'_>) -> PendingReply;
 
+    /// Like [`Service::submit_absolute`] for a request whose changes below the chroot are those of
+    /// `relative`, and must be recognized as this mount's own.
+    fn submit_as(&self, absolute: &Request<'_>, _relative: &Request<'_>) -> PendingReply {
+        self.submit_absolute(absolute)
+    }
+
     /// Returns the chroot, or an empty string.
     fn chroot(&self) -> &str;
 
@@ -60,6 +69,11 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
+tokio::task_local! {
+    /// The only session in which the current system call may change the tree.
+    static BINDING: Option<SessionId>;
+}
+
 /// The typed [`Operations`] of the mount's session. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Tree {
@@ -73,6 +87,7 @@ pub(crate) struct Tree {
 struct Shared {
     requests_sent: AtomicU64,
     outage: outage::Outage,
+    markers: once::Markers,
     /// The last number of znodes that the servers have reported.
     count: AtomicU64,
     is_count_unsupported: AtomicBool,
@@ -86,6 +101,48 @@ impl Tree {
     /// Returns the same operations with paths from the real root.
     pub(crate) fn at_real_root(&self) -> Tree {
         Tree { is_absolute: true, ..self.clone() }
+    }
+
+    /// Returns the operations and the path for a change that counts as a remote one, so that local
+    /// programs are notified of it.
+    pub(crate) fn as_remote(&self, path: &str) -> (Tree, String) {
+        (self.at_real_root(), self.absolute(path))
+    }
+
+    fn absolute(&self, path: &str) -> String {
+        match (if self.is_absolute { "" } else { self.service.chroot() }, path) {
+            (chroot, "/") if !chroot.is_empty() => chroot.into(),
+            (chroot, path) => format!("{chroot}{path}"),
+        }
+    }
+
+    /// Sends a request with paths from the real root that makes these changes.
+    fn submit_for(&self, absolute: &Request<'_>, changes: &[Request<'_>]) -> PendingReply {
+        self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
+        match self.is_absolute {
+            true => self.service.submit_absolute(absolute),
+            false => self.service.submit_as(absolute, &Request::Multi(changes.to_vec())),
+        }
+    }
+
+    /// Returns the session, or 0 between its expiry and the next one.
+    pub(crate) fn live_session(&self) -> SessionId {
+        let has_expired = self.service.state() == SessionState::Expired;
+        if has_expired { SessionId(0) } else { self.session_id() }
+    }
+
+    /// Runs `work`, whose changes fail once this session has ended.
+    pub(crate) fn bound_to<F: Future>(
+        &self,
+        session: Option<SessionId>,
+        work: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        BINDING.scope(binding().or(session), work)
+    }
+
+    fn check_binding(&self) -> Result<(), Error> {
+        let has_ended = binding().is_some_and(|session| session != self.live_session());
+        if has_ended { Err(Error::SessionExpired) } else { Ok(()) }
     }
 
     pub(crate) fn service(&self) -> &dyn Service {
@@ -137,6 +194,10 @@ impl Tree {
         };
         self.or_known(asked, |_| Some(last())).await.unwrap_or(0)
     }
+}
+
+fn binding() -> Option<SessionId> {
+    BINDING.try_with(|session| *session).ok().flatten()
 }
 
 impl Operations for Tree {

@@ -66,12 +66,14 @@ fn imports_run_one_way() {
 fn each_job_of_the_mount_has_one_place() {
     let jobs: [(&str, &[&str]); 3] = [
         ("\"/proc", &["caller"]),
-        ("ConnectionLoss", &["tree/change", "tree/in_memory", "failure"]),
+        ("ConnectionLoss", &["tree/change", "tree/once", "tree/in_memory", "failure"]),
         ("policy::decide", &["files"]),
     ];
     let mut findings = Vec::new();
     for (path, code) in code_below("mount/src") {
         let module = path.strip_prefix("mount/src").unwrap().with_extension("");
+        // That path is executed, not read.
+        let code = code.replace("/proc/self/exe", "");
         for (word, places) in jobs {
             if code.contains(word) && !places.iter().any(|place| module.starts_with(place)) {
                 findings.push(format!("{}: {word} belongs in {}", path.display(), places[0]));

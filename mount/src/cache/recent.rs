@@ -15,6 +15,8 @@ const ENTRIES_MAX: usize = 1024;
 /// What a thread has done with an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Act {
+    /// It has looked it up as `NAME@eph` or the like.
+    FoundBySuffix,
     LookedUp,
     Opened,
     /// Its open was answered with `ESTALE`.

@@ -32,7 +32,7 @@ use super::remote_changes::{PendingChange, RemoteChanges};
 use super::value_cache::ValueCache;
 use crate::kernel::Forget;
 use crate::metadata::permission::ProvedIdentities;
-use crate::naming::OWN_ZNODE;
+use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
 use crate::tree::{InodeView, Znode};
 
 /// The number of deleted znodes to remember.
@@ -404,7 +404,11 @@ impl KernelView {
 
     /// Returns whether a name is neither listed nor reported because only mounts use it.
     pub(crate) fn is_hidden(&self, directory: &str, name: &str) -> bool {
-        name == OWN_ZNODE && directory == "/" && self.options.is_whole_tree
+        let is_marker = MARKER_PREFIX
+            .rsplit_once('/')
+            .is_some_and(|(parent, start)| directory == parent && name.starts_with(start));
+        let is_own = name == OWN_ZNODE && directory == "/";
+        name == HOLDER || (is_marker || is_own) && self.options.is_whole_tree
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Caller, exists, number_of, read_proc};
+use super::{Caller, exists, number_of, read_proc, threads_of};
 
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -12,17 +12,23 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// long only while no server answers.
 const EXIT_LOOKS_MAX: u32 = 50;
 
+/// How many checks may find a signal pending that another thread should have handled.
+const BYSTANDER_LOOKS_MAX: u32 = 100;
+
 /// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
 /// in another PID namespace.
 pub(crate) async fn interrupted(thread: u32) {
-    let mut was_pending_for_all = false;
+    let mut looks = 0;
     wait_for(thread, |signals, _| match signals.pending() {
         PendingSignal::No => {
-            was_pending_for_all = false;
+            looks = 0;
             false
         }
         // Another thread of the process may be about to handle it.
-        PendingSignal::ForAll => std::mem::replace(&mut was_pending_for_all, true),
+        PendingSignal::ForAll => {
+            looks += 1;
+            looks > if signals.is_receiver { 1 } else { BYSTANDER_LOOKS_MAX }
+        }
         PendingSignal::ForThread => true,
     })
     .await;
@@ -50,7 +56,7 @@ async fn wait_for(thread: u32, mut is_due: impl FnMut(&SignalSets, &str) -> bool
     loop {
         // Most requests end before the first check.
         tokio::time::sleep(INTERVAL).await;
-        let ends = match (Caller { uid: 0, gid: 0, thread }).inspect(read_state).await {
+        let ends = match Caller::of_thread(thread).inspect(read_state).await {
             Some((signals, stat)) => is_due(&signals, &stat),
             // `/proc` may hide the thread (hidepid), or no descriptor is left.
             None => !exists(thread),
@@ -68,7 +74,20 @@ fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, String)> {
     // this mount to close a file.
     let stat =
         if status.contains("\nVmSize:") { String::new() } else { read_proc(thread, "stat")? };
-    Some((SignalSets::read(&status)?, stat))
+    let mut signals = SignalSets::read(&status)?;
+    if signals.pending() == PendingSignal::ForAll {
+        signals.is_receiver = receiver(thread, signals.process_pending) == Some(thread);
+    }
+    Some((signals, stat))
+}
+
+/// Returns the thread to which Linux gives a signal for the process: the oldest one that does not
+/// block it. Interrupting any other would leak the kernel's errno 512 to the program.
+fn receiver(thread: u32, pending: u64) -> Option<u32> {
+    threads_of(thread).into_iter().find(|other| {
+        let blocked = read_proc(*other, "status").and_then(|text| number_of(&text, "SigBlk:", 16));
+        blocked.is_some_and(|blocked| pending & !blocked != 0)
+    })
 }
 
 /// Returns whether a signal terminated a thread that is now closing its files, according to its
@@ -107,6 +126,8 @@ struct SignalSets {
     ignored: u64,
     caught: u64,
     threads: u64,
+    /// Whether the signals that are pending for the process are meant for this thread.
+    is_receiver: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,6 +149,7 @@ impl SignalSets {
             ignored: set("SigIgn:")?,
             caught: set("SigCgt:")?,
             threads: number_of(status, "Threads:", 10)?,
+            is_receiver: false,
         })
     }
 

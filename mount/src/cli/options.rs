@@ -104,6 +104,7 @@ fn suggestion(nearest: &[&str]) -> String {
 const KNOWN: &str = "\
     ro rw allow_other allow_root default_permissions auto_unmount nonempty strict_chmod sync \
     async noexec nocache debug uid=1000 gid=1000 umask=022 fsname=tree subtype=znodefs \
+    nofence nometadata \
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client- \
     key.pem log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M";
@@ -190,6 +191,8 @@ impl Options {
             "allow_other" => self.access = Access::Everyone,
             "allow_root" => self.access = Access::OwnerAndRoot,
             "nonempty" => self.allow_nonempty = true,
+            "nofence" => mount.fence = false,
+            "nometadata" => mount.metadata = false,
             "strict_chmod" => mount.strict_chmod = true,
             "noexec" => self.no_exec = true,
             "nocache" => mount.cache = false,

@@ -16,6 +16,8 @@ use super::{FileHandle, OpenFiles};
 use crate::cache::{Cache, Inode, Moment, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless};
+use crate::locks::fences::PendingSince;
+use crate::locks::holdings::Holdings;
 use crate::metadata::permission::ProvedIdentities;
 use crate::tree::{Content, Tree};
 
@@ -47,6 +49,7 @@ pub(crate) struct Committer {
     tree: Tree,
     cache: Arc<Cache>,
     files: Arc<OpenFiles>,
+    holdings: Arc<Holdings>,
     identities: ProvedIdentities,
     /// Shared by renames from their request until the inodes have their new paths.
     renaming: RwLock<()>,
@@ -59,10 +62,11 @@ impl Committer {
         tree: Tree,
         cache: Arc<Cache>,
         files: Arc<OpenFiles>,
+        holdings: Arc<Holdings>,
         identities: ProvedIdentities,
     ) -> Committer {
         let (renaming, changes, commits) = Default::default();
-        Committer { tree, cache, files, identities, renaming, changes, commits }
+        Committer { tree, cache, files, holdings, identities, renaming, changes, commits }
     }
 
     pub(crate) fn commits(&self) -> u64 {
@@ -73,6 +77,8 @@ impl Committer {
     pub(crate) fn note_change(&self, file: &FileHandle, empties: bool) {
         let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         file.changed.store(number, Ordering::Relaxed);
+        let changed = self.holdings.fences.table().moment();
+        file.pending_since.lock().get_or_insert(PendingSince { changed, sent: None });
         if empties {
             file.emptied.store(number, Ordering::Relaxed);
         }
@@ -128,7 +134,11 @@ impl Committer {
     async fn commit_alone(&self, file: &FileHandle, blame: Blame) -> Result<()> {
         let _turn = file.committing.lock().await;
         let Some(pending) = file.state().begin_commit() else { return Ok(()) };
-        let mut expiries = 0;
+        let (fences, opener, mut expiries) = (&self.holdings.fences, file.state().opener(), 0);
+        let now = fences.table().moment();
+        let since = file.pending_since.lock().take();
+        let mut since = since.unwrap_or(PendingSince { changed: now, sent: None });
+        since.sent.get_or_insert(now);
         let failure = loop {
             let asked = self.cache.moment();
             let gone =
@@ -146,7 +156,8 @@ impl Committer {
             if file.check_session(self.tree.session_id()).is_err() {
                 break Error::SessionExpired.into();
             }
-            match self.send_as_creator(file, &inode.path, &pending).await {
+            let send = self.send_as_creator(file, &inode.path, &pending);
+            match fences.guard_commit(opener, since, send).await {
                 Ok(content) => {
                     self.note_committed(file, &inode, asked, content, &pending);
                     return Ok(());
@@ -171,6 +182,9 @@ impl Committer {
         };
         let keeps =
             matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
+        if keeps {
+            *file.pending_since.lock() = Some(since);
+        }
         file.state().fail_commit(keeps.then(|| pending.into_changes()));
         Err(failure)
     }

@@ -1,6 +1,6 @@
 //! A request of the kernel about an inode, and its answer.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +48,26 @@ pub(crate) enum Call {
     TestLock(LockRequest),
     Lock(LockRequest),
     Unlock(LockKey, u64, Range),
+}
+
+impl Call {
+    /// Returns whether the call changes the tree, or opens a file to do so.
+    pub(crate) fn is_change(&self) -> bool {
+        match self {
+            Call::Open(flags) => flags & (libc::O_ACCMODE | libc::O_TRUNC) != libc::O_RDONLY,
+            Call::SetAttributes(..) | Call::SetXattr(..) | Call::Write { .. } => true,
+            Call::Unlink(_) | Call::Rmdir(_) | Call::Rename(..) => true,
+            _ => self.created_name().is_some(),
+        }
+    }
+
+    pub(crate) fn created_name(&self) -> Option<&OsStr> {
+        match self {
+            Call::Mknod(name, _) | Call::Mkdir(name, _) => Some(name),
+            Call::Symlink(name, _) | Call::Create(name, ..) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 /// Durations say how long the kernel may cache the answer.

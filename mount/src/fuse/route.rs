@@ -16,7 +16,9 @@ use crate::failure::Result;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::ops::cacheable::{self, LookupOutcome};
-use crate::ops::{Filesystem, attributes, create, files, locking, lookup, remove, rename, xattr};
+use crate::ops::{
+    Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
+};
 
 pub(crate) struct Router {
     filesystem: Arc<Filesystem>,
@@ -77,7 +79,14 @@ impl Router {
             None if is_status => self.status.answer(fs, inode, call),
             None => {
                 self.status.count_request();
-                let answer = answer_from_tree(fs, caller, inode, call).await;
+                let answer = match call.is_change() {
+                    true => {
+                        let created = call.created_name().map(|name| (inode, name));
+                        let change = Box::pin(answer_from_tree(fs, caller, inode, call));
+                        lifetimes::guard(fs, caller, created, change).await
+                    }
+                    false => answer_from_tree(fs, caller, inode, call).await,
+                };
                 fs.cache.before_answer();
                 answer
             }

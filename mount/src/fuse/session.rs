@@ -12,7 +12,7 @@ use znodefs::{SessionId, Zxid};
 
 use crate::cache::echo::EchoFilter;
 use crate::cache::view::ViewInput;
-use crate::ops::Filesystem;
+use crate::ops::{Filesystem, lifetimes};
 use crate::tree::{PendingReply, Service};
 
 /// Implements [`Service`] for a client.
@@ -74,6 +74,13 @@ impl Service for ClientService {
         Box::pin(self.client.submit_absolute(request))
     }
 
+    fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
+        self.changes.submit(relative, || {
+            let pending = self.client.submit_absolute(absolute);
+            (pending.request_id(), pending)
+        })
+    }
+
     fn chroot(&self) -> &str {
         &self.outside.chroot
     }
@@ -119,7 +126,12 @@ impl EventStream {
         let Some(filesystem) = self.filesystem() else { return };
         let answered = filesystem.tree.service().last_zxid();
         let input = match delivery {
-            Delivery::Event(event) => ViewInput::Reported { event, answered },
+            // Every change of every mount sets a marker.
+            Delivery::Event(event) if filesystem.tree.is_marker_change(event) => return,
+            Delivery::Event(event) => {
+                lifetimes::note_event(&filesystem, event);
+                ViewInput::Reported { event, answered }
+            }
             Delivery::Reply { request_id, zxid, result, .. } => {
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
@@ -131,7 +143,11 @@ impl EventStream {
             }
             // Events outside the mount's root are not shown.
             Delivery::OutsideEvent(_) => return,
-            Delivery::State(state) => ViewInput::Session { state, answered },
+            Delivery::State(state) => {
+                // The holders of lost locks are those of this moment.
+                drop(filesystem.holdings.claims());
+                ViewInput::Session { state, answered }
+            }
         };
         filesystem.cache.lock().step(input);
     }

@@ -46,9 +46,7 @@ impl ProvedIdentities {
     fn may_match(&self, acl: &Acl) -> bool {
         match acl.scheme.as_str() {
             "world" => true,
-            "digest" | "sasl" | "x509" => {
-                self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
-            }
+            "digest" | "sasl" | "x509" => self.is_ours(acl),
             _ => true,
         }
     }
@@ -65,19 +63,40 @@ impl ProvedIdentities {
         Rights { owner, other: all_of(&mut acl.iter().filter(|acl| acl.scheme == "world")) }
     }
 
-    /// Returns the ACL for a new znode with these permission bits. Without identities it is open to
-    /// everyone, as with other clients.
-    pub(crate) fn acl_of_new(&self, mode: u32) -> Vec<Acl> {
-        self.with_mode(&[], mode).unwrap_or_else(Acl::open)
+    /// Returns the ACL for a new znode with these permission bits in a directory, whose other
+    /// identities it inherits. Without identities it is open to everyone, as with other clients,
+    /// unless the directory is closed to them. Neither ACL contains metadata.
+    pub(crate) fn acl_of_new(&self, directory: &[Acl], mode: u32) -> Vec<Acl> {
+        let is_inherited = |acl: &&Acl| acl.scheme != "world" && !is_masked(acl);
+        let inherited: Vec<Acl> = directory.iter().filter(is_inherited).cloned().collect();
+        let is_closed = !inherited.is_empty() && self.rights(directory).other.0 == 0;
+        let others: Vec<Acl> = inherited.iter().filter(|acl| !self.is_ours(acl)).cloned().collect();
+        match self.with_mode(&others, mode) {
+            Some(acl) => self.confined(&acl, directory),
+            None if is_closed => inherited,
+            None => Acl::open(),
+        }
+    }
+
+    /// Returns an ACL without the permissions for everyone that a directory withholds.
+    pub(crate) fn confined(&self, acl: &[Acl], directory: &[Acl]) -> Vec<Acl> {
+        let granted = self.rights(directory).other;
+        let confine = |acl: &Acl| match acl.scheme.as_str() {
+            "world" => Some(Acl::world(Permissions(acl.permissions.0 & granted.0)))
+                .filter(|acl| acl.permissions.0 != 0),
+            _ => Some(acl.clone()),
+        };
+        acl.iter().filter_map(confine).collect()
+    }
+
+    fn is_ours(&self, acl: &Acl) -> bool {
+        self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
     }
 
     /// Adds permissions for the mount's identity to an ACL, or returns `None` if that has no entry.
     pub(crate) fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
-        let is_ours = |acl: &&mut Acl| {
-            self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
-        };
         let mut acl = acl.to_vec();
-        let own = acl.iter_mut().find(is_ours)?;
+        let own = acl.iter_mut().find(|acl| self.is_ours(acl))?;
         own.permissions = own.permissions.union(more);
         Some(acl)
     }
@@ -93,10 +112,7 @@ impl ProvedIdentities {
         if !with_bits(Permissions::default(), mode).intersects(Permissions::WRITE) {
             other = Permissions(other.0 & !Permissions::ADMIN.0);
         }
-        let is_ours = |acl: &Acl| {
-            acl.scheme == "world"
-                || self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
-        };
+        let is_ours = |acl: &Acl| acl.scheme == "world" || self.is_ours(acl);
         let mut changed = vec![Acl { permissions: owner, scheme: scheme.clone(), id: id.clone() }];
         if other != Permissions::default() {
             changed.push(Acl::world(other));
@@ -104,6 +120,12 @@ impl ProvedIdentities {
         changed.extend(acl.iter().filter(|acl| !is_ours(acl)).cloned());
         (changed != acl).then_some(changed)
     }
+}
+
+/// Returns whether a server has hidden the hash of an entry, as from clients that may not change the
+/// ACL. Nobody could authenticate for a copy of it.
+pub(crate) fn is_masked(acl: &Acl) -> bool {
+    acl.scheme == "digest" && acl.id.ends_with(":x") && acl.permissions.0 != 0
 }
 
 /// Sets the permissions of the `r` and `w` bits of a class.
@@ -186,9 +208,9 @@ mod tests {
 
     #[test]
     fn a_new_znode_has_the_requested_mode_if_there_is_an_identity() {
-        assert_eq!(ProvedIdentities::default().acl_of_new(0o600), Acl::open());
-        assert_eq!(Acl::format_list(&bob().acl_of_new(0o600)), "digest:bob:x=:cdrwa");
-        let shared = bob().acl_of_new(0o644);
+        assert_eq!(ProvedIdentities::default().acl_of_new(&Acl::open(), 0o600), Acl::open());
+        assert_eq!(Acl::format_list(&bob().acl_of_new(&Acl::open(), 0o600)), "digest:bob:x=:cdrwa");
+        let shared = bob().acl_of_new(&Acl::open(), 0o644);
         assert_eq!(Acl::format_list(&shared), "digest:bob:x=:cdrwa,world:anyone:r");
     }
 }

@@ -41,8 +41,7 @@ pub(crate) enum SuffixError {
     Process,
     /// `@eph,ttl=30s`.
     #[error(
-        "conflicting suffixes: a znode is ephemeral (eph, fd, pid), has a TTL or is a container; a \
-         container cannot be sequential"
+        "conflicting suffixes: ttl excludes eph, fd, pid and container; container excludes seq and fd"
     )]
     Contradiction,
     /// `@eph@seq`.
@@ -104,10 +103,18 @@ impl Suffix {
 
     /// Returns whether the suffixes can be combined.
     pub(crate) fn is_consistent(&self) -> bool {
-        let kinds = [self.is_ephemeral(), self.time_to_live.is_some(), self.container];
-        let one_kind = kinds.iter().filter(|kind| **kind).count() <= 1;
+        let has_two_ends = self.time_to_live.is_some() && (self.is_ephemeral() || self.container);
         // ZooKeeper has no sequential containers.
-        one_kind && !(self.container && self.sequential)
+        !(has_two_ends || self.container && (self.sequential || self.file_descriptor))
+    }
+
+    /// Returns whether the znode ends by itself while it is in use, so that it can be a lock.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.is_ephemeral() || self.time_to_live.is_some()
+    }
+
+    pub(crate) fn is_lock_directory(&self) -> bool {
+        self.is_ephemeral() && self.container
     }
 
     /// Returns whether the znode is ephemeral.
@@ -205,7 +212,7 @@ mod tests {
             ("ttl=1s,ttl=1s", Twice),
             ("eph,ttl=1s", Contradiction),
             ("container,seq", Contradiction),
-            ("container,eph", Contradiction),
+            ("container,fd", Contradiction),
             ("container,ttl=1s", Contradiction),
             ("fd,container", Contradiction),
         ] {

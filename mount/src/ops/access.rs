@@ -157,11 +157,15 @@ impl Access {
     }
 
     /// Returns the ACL of a znode with another mode, including the file type. With credentials, the
-    /// ACL itself follows the mode, and the rest is stored in it.
-    pub(super) fn with_mode(&self, acl: &[Acl], mode: u32) -> Vec<Acl> {
+    /// ACL itself follows the mode as far as the ACL of its directory allows, and the rest is stored
+    /// in it.
+    pub(super) fn with_mode(&self, acl: &[Acl], directory: &[Acl], mode: u32) -> Vec<Acl> {
         let mut metadata = Metadata::of(acl);
         let plain = Metadata::without(acl);
-        let plain = self.identities.with_mode(&plain, mode).unwrap_or(plain);
+        // What everyone may do already is not taken away.
+        let allowed = [directory, &plain].concat();
+        let changed = self.identities.with_mode(&plain, mode);
+        let plain = changed.map_or(plain, |changed| self.identities.confined(&changed, &allowed));
         let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
         let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
         let shown = (mode & 0o7777) as u16 & !self.umask;
@@ -171,12 +175,20 @@ impl Access {
     }
 
     /// Returns the ACL for a new znode in a directory. The mode includes the file type.
-    pub(super) fn acl_of_new(&self, caller: Caller, directory: &[Acl], mode: u32) -> Vec<Acl> {
+    pub(super) fn acl_of_new(
+        &self,
+        caller: Caller,
+        directory: &[Acl],
+        mode: u32,
+    ) -> Result<Vec<Acl>> {
         let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
+        // Only metadata makes a znode a symbolic link.
+        require(self.options.metadata || mode & libc::S_IFMT != libc::S_IFLNK, Errno::EPERM)?;
         let parent = self.ownership(directory, true);
         let hands_down_group = parent.permissions & libc::S_ISGID as u16 != 0;
         let mode = mode | if hands_down_group && is_directory { libc::S_ISGID } else { 0 };
-        let acl = self.with_mode(&self.identities.acl_of_new(mode), mode);
+        let acl = self.identities.acl_of_new(&Metadata::without(directory), mode);
+        let acl = self.with_mode(&acl, directory, mode);
         let gid = if hands_down_group { parent.gid } else { caller.gid };
         // `uid=` and `gid=` set the owner of the mounting user's files.
         let is_default = |id, mounter, default| id == mounter || id == default;
@@ -185,7 +197,32 @@ impl Access {
             gid: (!is_default(gid, self.mounter.1, self.gid)).then_some(gid),
             ..Metadata::of(&acl)
         };
-        metadata.stored_in(&acl)
+        Ok(self.storable(metadata.stored_in(&acl), &[]))
+    }
+
+    /// Returns the ACL for a znode that is moved into a directory, if that is private.
+    pub(super) fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
+        let is_public = |acl| self.identities.rights(acl).other.intersects(Permissions::READ);
+        if is_public(directory) || self.identities.rights(acl).other == Permissions::default() {
+            return None;
+        }
+        let mode = self.identities.rights(acl).mode(false).into();
+        let mut private = self.identities.acl_of_new(&Metadata::without(directory), mode);
+        let is_kept = |one: &&Acl| {
+            one.scheme != "world"
+                && !private.iter().any(|new| (&new.scheme, &new.id) == (&one.scheme, &one.id))
+        };
+        private.extend(acl.iter().filter(is_kept).cloned().collect::<Vec<_>>());
+        (!is_public(&private)).then_some(private)
+    }
+
+    pub(super) fn stores_metadata(&self) -> bool {
+        self.options.metadata
+    }
+
+    /// Returns the ACL to store in place of `old`. With `nometadata` it keeps the old metadata.
+    pub(super) fn storable(&self, acl: Vec<Acl>, old: &[Acl]) -> Vec<Acl> {
+        if self.options.metadata { acl } else { Metadata::of(old).stored_in(&acl) }
     }
 
     /// Returns whether the caller is the mount's owner or root.
@@ -274,11 +311,13 @@ impl Access {
     pub(super) fn with_ownership(
         &self,
         acl: &[Acl],
+        directory: &[Acl],
         type_bits: u32,
         change: AttributeChange,
     ) -> Vec<Acl> {
-        let acl =
-            change.mode.map_or(acl.to_vec(), |mode| self.with_mode(acl, mode & 0o7777 | type_bits));
+        let acl = change
+            .mode
+            .map_or(acl.to_vec(), |mode| self.with_mode(acl, directory, mode & 0o7777 | type_bits));
         let mut metadata = Metadata::of(&acl);
         if change.mode.is_none() && type_bits == libc::S_IFREG {
             // chown(2) clears the set-ID bits.

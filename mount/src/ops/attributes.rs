@@ -5,6 +5,7 @@ use znodefs::Acl;
 use znodefs::client::Operations;
 
 use super::access::want;
+use super::create::current_acl;
 use super::files::{self, commit};
 use super::{Filesystem, lookup};
 use crate::cache::Inode;
@@ -14,7 +15,7 @@ use crate::files::changes::Changes;
 use crate::files::open_file::Commit;
 use crate::files::policy::Trigger;
 use crate::metadata::{Metadata, Times, nanoseconds};
-use crate::tree::Znode;
+use crate::tree::{InodeView, Znode};
 
 /// The attributes to change; `None` keeps them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -119,7 +120,15 @@ async fn set_ownership(
         FileType::Symlink => libc::S_IFLNK,
         _ => libc::S_IFREG,
     };
-    let stored = store(fs, number, |znode| fs.access.with_ownership(&znode.acl, type_bits, change));
+    // `@data` belongs to its directory.
+    let owner = if inode.view == InodeView::Data { fs.cache.inode(inode.parent)? } else { inode };
+    let directory = match fs.cache.inode(owner.parent) {
+        Ok(parent) if !owner.is_root() && owner.is_live() => current_acl(fs, &parent).await?,
+        _ => Acl::open().into(),
+    };
+    let change =
+        |znode: &Znode| fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
+    let stored = store(fs, number, change);
     if fs.access.may_drop_modes() { if_storable(stored.await) } else { stored.await }
 }
 
@@ -173,7 +182,7 @@ pub(super) async fn store(
     while inode.is_live() {
         // The ACL may not even be readable.
         require(!known.acl.is_empty(), Errno::EACCES)?;
-        let acl = change(&known);
+        let acl = fs.access.storable(change(&known), &known.acl);
         if *acl == *known.acl {
             break;
         }

@@ -15,6 +15,7 @@ use crate::cache::view::validity::ACL_VALIDITY;
 use crate::cache::{KernelView, Moment};
 use crate::caller::Caller;
 use crate::failure::Result;
+use crate::naming::has_suffix;
 
 /// Practically unlimited: 34 years.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
@@ -45,6 +46,9 @@ pub(crate) async fn entry(
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
             let (asked, number) = (entry.as_of.unwrap_or(asked), entry.attributes.ino.0);
             fs.recent.note(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
+            if name.1.to_str().is_some_and(has_suffix) {
+                fs.recent.note(caller.thread, Act::FoundBySuffix, number, asked, fs.tree.now());
+            }
             Ok(LookupOutcome::Found(entry, entry_validity(fs, asked, name, number)))
         }
         Err(failure) if failure.errno() == Errno::ENOENT => {
@@ -61,7 +65,9 @@ pub(crate) fn entry_validity(
     number: u64,
 ) -> Validity {
     let view = fs.cache.lock();
-    match name.to_str().is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
+    // What a name with a suffix finds depends on who holds the znode.
+    let name = name.to_str().filter(|name| !has_suffix(name));
+    match name.is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
         true => {
             Validity { name: FOREVER, attributes: attributes_validity(fs, &view, asked, number) }
         }

@@ -1,26 +1,29 @@
 //! Creating files: `MKDIR`, `MKNOD`, `SYMLINK` and `CREATE`, with suffixes and open flags.
 
 use std::ffi::OsStr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{ErrorCode, path};
+use znodefs::{Acl, ErrorCode, path};
 
 use super::Filesystem;
 use super::files::{self, Opened};
+use super::lifetimes::suffix_within;
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use crate::cache::Inode;
 use crate::cache::recent::Act;
 use crate::caller::Caller;
-use crate::caller::process::Process;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::OpenFile;
-use crate::locks::lifetimes::LifetimeId;
+use crate::locks::claims::ClaimId;
+use crate::locks::holdings::Claimant;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName, NameError};
-use crate::tree::{InodeView, Znode};
+use crate::tree::lock_directory::is_lock_directory;
+use crate::tree::{Content, InodeView, Znode};
 
 /// A requested znode.
 struct NewFile<'a> {
@@ -50,6 +53,7 @@ impl NewFile<'_> {
             FileName::Data => return Err(Errno::EINVAL.into()),
             FileName::Status => return Err(Errno::EEXIST.into()),
         };
+        require(znode_name != naming::HOLDER, Errno::EPERM)?;
         Ok(NewFile { directory, requested, znode_name, suffix, mode, data, exclusive: true })
     }
 
@@ -148,15 +152,15 @@ pub(crate) async fn create(
     let (opener, open_mode) = (caller.find_process().await, fs.access.open_mode(flags));
     let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
         None => open_existing(fs, caller, &new, flags).await?,
-        Some((entry, inode, lifetime)) => {
+        Some((entry, inode, claim)) => {
             let file = match new.suffix.sequential {
                 true => OpenFile::sequential(open_mode, opener, &inode.name),
                 false if exclusive => OpenFile::created_exclusively(open_mode, opener),
                 false => OpenFile::created(open_mode, opener),
             };
             let opened = files::add(fs, &inode, file);
-            if let Some(lifetime) = lifetime.filter(|_| new.suffix.file_descriptor) {
-                fs.lifetimes.lock().bind(lifetime, opened.handle);
+            if let Some(claim) = claim.filter(|_| new.suffix.file_descriptor) {
+                fs.holdings.claims().bind(claim, opened.handle);
             }
             (entry, inode, opened)
         }
@@ -167,41 +171,44 @@ pub(crate) async fn create(
     Ok((entry, opened))
 }
 
-/// Creates a znode, and returns it under its actual name, with its lifetime if that is shorter than
-/// the session. Returns `None` if it exists.
+/// Creates a znode, and returns it under its actual name, with its claim if its life is
+/// limited. Returns `None` if it exists.
 async fn create_znode(
     fs: &Filesystem,
     caller: Caller,
     new: &NewFile<'_>,
-) -> Result<Option<(LookupReply, Inode, Option<LifetimeId>)>> {
+) -> Result<Option<(LookupReply, Inode, Option<ClaimId>)>> {
     let NewFile { directory, znode_name, suffix, data, .. } = new;
     let requested = path::join(&directory.path, znode_name);
-    let process = match suffix.process {
-        Some(number) => Some(Process::of_caller(caller, number, &requested).await?),
-        None => None,
-    };
+    let is_directory = new.mode & libc::S_IFMT == libc::S_IFDIR;
+    if suffix.is_lock_directory() && !is_directory {
+        return Err(invalid(directory, new.requested, "only mkdir creates a lock directory"));
+    }
+    let kind = suffix_within(fs, directory, *suffix)?;
+    let claimant = Claimant::of(caller, *suffix, &requested).await?;
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
-    let acl = fs.access.acl_of_new(caller, &directory.znode.acl, new.mode);
-    let (kind, ttl_ms) = (suffix.create_mode(), suffix.time_to_live_ms());
-    let request = CreateRequest::new(&requested, data.clone(), acl, kind, ttl_ms);
+    let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
+    let (mode, ttl_ms) = (kind.create_mode(), kind.time_to_live_ms());
+    let request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
     let asked = fs.cache.moment();
-    let Some((path, stat)) = fs.tree.create_new(&request, new.exclusive).await? else {
+    let created = match suffix.is_lock_directory() {
+        true => {
+            let stat = fs.tree.create_lock_directory(&requested, &request.acl).await?;
+            stat.map(|stat| (requested.clone(), stat))
+        }
+        false => {
+            // A lock directory ends with the session that holds it.
+            let session = (kind != *suffix).then(|| fs.tree.live_session());
+            fs.tree.bound_to(session, fs.tree.create_new(&request, new.exclusive)).await?
+        }
+    };
+    let Some((path, stat)) = created else {
         fs.cache.lock().note_existing(&requested);
         return Ok(None);
     };
     fs.recent.note(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
-    let has_lifetime = suffix.file_descriptor || process.is_some();
-    let lifetime = has_lifetime.then(|| fs.lifetimes.lock().begin(&path, &stat));
-    if let Some((lifetime, process)) = lifetime.zip(process) {
-        let (lifetimes, tree) = (fs.lifetimes.clone(), fs.tree.clone());
-        tokio::spawn(async move {
-            process.ended().await;
-            let Some(doomed) = lifetimes.lock().end(lifetime) else { return };
-            doomed.delete(&tree).await;
-        });
-    }
     let shown = new.file_name(path::name(&path))?;
     let znode = Znode { stat, acl: request.acl.into(), null_data: Some(data.is_none()) };
     let (name, shown_as, mut view) =
@@ -214,7 +221,27 @@ async fn create_znode(
         view.note_empty(&path);
     }
     let inode = view.add_lookup(name, shown_as, &path, znode);
-    Ok(Some((LookupReply { as_of, ..entry(fs, &mut view, &inode) }, inode, lifetime)))
+    let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
+    drop(view);
+    let owner = Some(stat.ephemeral_owner).filter(|owner| owner.0 != 0);
+    let created = (owner.unwrap_or(fs.tree.session_id()), stat.czxid);
+    let begin = |claimant| {
+        fs.holdings.begin(claimant, (&requested, &path), created, (is_directory, inode.number))
+    };
+    let claim = claimant.map(begin);
+    Ok(Some((entry, inode, claim)))
+}
+
+/// Returns the ACL that a directory hands down. Servers do not report changes of ACLs, and what a
+/// mount with credentials creates must not be more public than its directory is now.
+pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Arc<[Acl]>> {
+    if !fs.access.has_credentials() {
+        return Ok(directory.znode.acl.clone());
+    }
+    match fs.tree.fetch(&directory.path, Some(&directory.znode)).await.unless(ErrorCode::NoAuth)? {
+        Some(znode) => Ok(znode.ok_or(Errno::ENOENT)?.acl),
+        None => Ok(Arc::default()),
+    }
 }
 
 /// Opens an existing file instead of creating it.
@@ -249,14 +276,21 @@ async fn create_data_file(
     directory: &Inode,
     exclusive: bool,
 ) -> Result<LookupReply> {
+    if is_lock_directory(&directory.znode.stat) {
+        return Err(Failure::explained(
+            Errno::EPERM,
+            &directory.path,
+            "a lock directory has no @data",
+        ));
+    }
     loop {
         let mut znode = fs.tree.fetch(&directory.path, None).await?.ok_or(Errno::ENOENT)?;
         if fs.tree.has_data(&directory.path, &mut znode).await? {
             require(!exclusive, Errno::EEXIST)?;
         } else {
             let set =
-                fs.tree.set_data(&directory.path, Some(Bytes::new()), Some(znode.stat.version));
-            let Some(stat) = set.await.unless(ErrorCode::BadVersion)? else { continue };
+                fs.tree.update_data(&directory.path, Some(Bytes::new()), znode.stat.version, None);
+            let Some(Content { stat, .. }) = set.await? else { continue };
             znode = Znode { stat, null_data: Some(false), ..znode };
         }
         let (name, mut view) = ((directory.number, naming::DATA), fs.cache.lock());

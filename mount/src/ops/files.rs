@@ -7,8 +7,10 @@ use znodefs::client::{Error, Operations};
 
 use super::Filesystem;
 use super::access::want;
+use super::lifetimes::is_of_other_holder;
 use super::lookup::request_content;
 use crate::cache::Inode;
+use crate::cache::recent::Act;
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::FileHandle;
@@ -53,6 +55,8 @@ pub(crate) async fn open(
     fs.barriers.settle(number).await;
     commit(fs, Trigger::Open, caller.thread, number, None).await?;
     let mut inode = fs.cache.live_inode(number)?;
+    // A request for an ephemeral file must not write that of another holder.
+    require(!(mode.write && is_of_other_holder(&inode)), Errno::EEXIST)?;
     let is_plain_read = !mode.write && !mode.synchronous;
     let known = is_plain_read.then(|| fs.cache.lock().known_value(&inode, false)).flatten();
     let content = match known.filter(|known| known.stat.aversion <= inode.znode.stat.aversion) {
@@ -78,7 +82,11 @@ pub(crate) async fn open(
         }
     };
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
-    Ok(add(fs, &inode, OpenFile::new(mode, opener, content)))
+    let opened = add(fs, &inode, OpenFile::new(mode, opener, content));
+    if mode.write && fs.recent.has(caller.thread, Act::FoundBySuffix, number, fs.tree.now()) {
+        fs.files.get(opened.handle).inspect(|file| file.note_other_name());
+    }
+    Ok(opened)
 }
 
 /// Returns the current znode, with its value if that will be read or appended to.

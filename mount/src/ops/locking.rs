@@ -13,10 +13,13 @@ use crate::failure::Result;
 use crate::files::barriers::Barrier;
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
-use crate::files::{FileHandle, LockMark};
-use crate::locks::lifetimes::Doomed;
+use crate::files::{FileHandle, LockMark, OpenFiles};
+use crate::locks::claims::Claim;
+use crate::locks::fences::{Fence, FenceKey};
+use crate::locks::holdings::Holdings;
 use crate::locks::table::{LockKey, Range};
 use crate::locks::{LockRequest, Obstacle};
+use crate::tree::Tree;
 
 pub(crate) async fn lock(fs: &Filesystem, caller: Caller, request: LockRequest) -> Result<()> {
     let LockRequest { key, process, .. } = request;
@@ -26,9 +29,28 @@ pub(crate) async fn lock(fs: &Filesystem, caller: Caller, request: LockRequest) 
         // Converting an exclusive lock lets readers in.
         commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await?;
     }
-    fs.locks.lock(&path, request).await?;
-    let session = fs.tree.session_id();
-    file.iter().for_each(|file| file.lock_mark().set(session, LockMark::Held { session, process }));
+    let is_unflushed = file.as_ref().is_some_and(|file| !file.state().mode().write);
+    let is_new = request.mode == LockMode::Shared && process != 0 && !fs.locks.table().holds(key);
+    let locked = fs.locks.lock(&path, request).await;
+    if is_unflushed
+        && is_new
+        && locked.is_ok()
+        && caller.inspect(|one| one.asks_for_process_lock()).await
+    {
+        let (tree, files, holdings) = (fs.tree.clone(), fs.files.clone(), fs.holdings.clone());
+        let unlocked = move |handles: &[u64]| mark_unlocked(&tree, &files, &holdings, handles);
+        fs.locks.release_after_close(key, process, unlocked);
+    }
+    locked?;
+    let (session, held) =
+        (fs.tree.session_id(), fs.locks.table().held(key).map(|held| held.session));
+    if let Some(file) = &file {
+        file.lock_mark().set(session, LockMark::Held { session, process });
+        // flock(1) exits, and leaves the lock to the shell that has opened the file.
+        let (holders, inode) = ([file.state().opener(), process], Some(key.inode));
+        let fence = Fence { path, session: held.unwrap_or_default(), holders, inode };
+        fs.holdings.fences.table().begin(FenceKey::File(request.handle), fence);
+    }
     // The value read at open may be older than the last holder's changes.
     for other in fs.files.of(key.inode) {
         let is_same = file.as_ref().is_some_and(|file| Arc::ptr_eq(file, &other));
@@ -63,8 +85,13 @@ pub(crate) async fn unlock(
 }
 
 fn note_unlocked(fs: &Filesystem, handles: &[u64]) {
-    for file in handles.iter().filter_map(|handle| fs.files.get(*handle)) {
-        file.lock_mark().set(fs.tree.session_id(), LockMark::None);
+    mark_unlocked(&fs.tree, &fs.files, &fs.holdings, handles);
+}
+
+fn mark_unlocked(tree: &Tree, files: &OpenFiles, holdings: &Holdings, handles: &[u64]) {
+    for handle in handles {
+        holdings.fences.table().release(FenceKey::File(*handle));
+        files.get(*handle).inspect(|file| file.lock_mark().set(tree.session_id(), LockMark::None));
     }
 }
 
@@ -129,7 +156,7 @@ pub(crate) async fn end_locks(
 pub struct Closing {
     file: Arc<FileHandle>,
     /// Its znode, if that ends with it.
-    doomed: Option<Doomed>,
+    doomed: Option<Claim>,
     barrier: Option<Barrier>,
     held: Vec<LockTicket>,
 }
@@ -138,7 +165,9 @@ pub struct Closing {
 /// the commit. Returns `None` if there is nothing to do.
 pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     let file = fs.files.remove(handle)?;
-    let (held, doomed) = (fs.locks.table().closed(handle), fs.lifetimes.lock().closed(handle));
+    let (held, claim) = (fs.locks.table().closed(handle), fs.holdings.claims().closed(handle));
+    let doomed = claim.and_then(|claim| fs.holdings.expire(claim));
+    fs.holdings.fences.table().end(FenceKey::File(handle));
     // The commit of a killed process may still be pending.
     let changes = doomed.is_some() || file.state().is_changed() || file.is_committing();
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
@@ -149,8 +178,8 @@ pub(crate) async fn finish_release(
     fs: &Filesystem,
     Closing { file, doomed, barrier, held }: Closing,
 ) {
-    if let Some(doomed) = doomed {
-        doomed.delete(&fs.tree).await;
+    if doomed.is_some() {
+        fs.holdings.delete(doomed).await;
         fs.cache.lock().inodes.update(file.inode, None);
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
         let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);

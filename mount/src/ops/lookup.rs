@@ -10,12 +10,14 @@ use znodefs::{SessionId, path};
 
 use super::Filesystem;
 use super::access::{Ownership, want};
+use super::lifetimes::{fits, reap};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
 use crate::metadata::{Metadata, natural_time};
 use crate::naming::{self, FileName};
+use crate::tree::lock_directory::is_abandoned;
 use crate::tree::outage::Memory;
 use crate::tree::{Content, InodeView, Znode};
 
@@ -61,7 +63,8 @@ async fn request_entry(
     let directory = fs.cache.directory(parent)?;
     fs.access.check_directory(caller, &directory, want::SEARCH).await?;
     let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
-    let name = (parent, &*name.to_string_lossy());
+    let (own_name, requested) = (&mut String::new(), name.to_string_lossy());
+    let mut name = (parent, &*requested);
     let (path, shown_as, znode) = match parsed {
         FileName::Znode(znode_name) => {
             let path = path::join(&directory.path, &znode_name);
@@ -82,9 +85,27 @@ async fn request_entry(
             let exists = fs.tree.has_data(&directory.path, &mut znode).await?;
             (directory.path.to_string(), Some(InodeView::Data), exists.then_some(znode))
         }
+        FileName::Creation(znode_name, suffix) if !suffix.sequential => {
+            let path = path::join(&directory.path, &znode_name);
+            require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
+            *own_name = naming::file_name(&znode_name, directory.is_root()).ok_or(Errno::ENOENT)?;
+            let known = settled_znode(fs, (parent, own_name)).await;
+            let znode = fs.tree.fetch(&path, known.as_ref()).await?;
+            let znode = znode.filter(|znode| fits(suffix, &znode.stat)).ok_or(Errno::ENOENT)?;
+            // The znode of another holder has an inode of its own, which cannot be changed.
+            let is_own = !suffix.is_limited() || fs.holdings.holds(&path, &znode.stat, suffix);
+            name.1 = if is_own { own_name } else { name.1 };
+            let is_directory = !is_own && znode.view(None).is_directory();
+            (path, is_directory.then_some(InodeView::AsDirectory), Some(znode))
+        }
         FileName::Status | FileName::Creation(..) => return Err(Errno::ENOENT.into()),
     };
-    let (znode, mut view) = (znode.ok_or(Errno::ENOENT)?, fs.cache.lock());
+    let znode = znode.ok_or(Errno::ENOENT)?;
+    if is_abandoned(&znode.stat) {
+        reap(fs, &path).await;
+        return Err(Errno::ENOENT.into());
+    }
+    let mut view = fs.cache.lock();
     let shown_as = shown_as.unwrap_or_else(|| view.inodes.view_of(parent, name.1, &znode));
     let inode = view.add_lookup(name, shown_as, &path, znode);
     Ok(entry(fs, &mut view, &inode))

@@ -6,14 +6,17 @@ use std::ffi::OsStr;
 use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::Operations;
-use znodefs::{ErrorCode, path};
+use znodefs::{ErrorCode, Stat};
 
 use super::Filesystem;
-use super::lookup::{directory_to_change, settled_znode};
+use super::lifetimes::Removal;
+use super::lookup::directory_to_change;
 use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::naming::{self, FileName};
+use crate::tree::Tree;
+use crate::tree::lock_directory::is_lock_directory;
 
 /// Deletes a file's znode, or sets the data of a directory to null for `@data`.
 pub(crate) async fn unlink(
@@ -22,24 +25,18 @@ pub(crate) async fn unlink(
     (parent, name): (u64, &OsStr),
 ) -> Result<()> {
     let directory = directory_to_change(fs, caller, parent).await?;
-    let path = match naming::parse(name, directory.is_root()).map_err(Errno::from)? {
-        FileName::Znode(znode_name) => Some(path::join(&directory.path, &znode_name)),
-        FileName::Data => None,
-        FileName::AsDirectory(_) | FileName::Status => return Err(Errno::EISDIR.into()),
-        FileName::Creation(..) => return Err(Errno::ENOENT.into()),
-    };
-    let name = (parent, &*name.to_string_lossy());
-    settled_znode(fs, name).await;
+    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    require(!matches!(parsed, FileName::AsDirectory(_) | FileName::Status), Errno::EISDIR)?;
+    let removal = Removal::check(fs, caller, &directory, name, parsed).await?;
+    let (name, path) = ((parent, &*removal.name), &removal.path);
     let saved = save_content(fs, name);
-    match path {
+    if name.1 == naming::DATA {
+        let content = fs.tree.replace_data(path, None).await.map_err(refusal)?;
+        fs.cache.lock().inodes.note_content(parent, &content);
+    } else {
         // The znode may have got children since it was looked up.
-        Some(path) => {
-            delete(fs, &path, None).await.unless(ErrorCode::NotEmpty)?.ok_or(Errno::EISDIR)?
-        }
-        None => {
-            let content = fs.tree.replace_data(&directory.path, None).await.map_err(refusal)?;
-            fs.cache.lock().inodes.note_content(parent, &content);
-        }
+        let deleted = removal.run(fs, |tree, path| async move { tree.remove(&path, None).await });
+        deleted.await.map_err(refusal).unless(ErrorCode::NotEmpty)?.ok_or(Errno::EISDIR)?;
     }
     saved.await;
     remove_name(fs, name);
@@ -53,17 +50,14 @@ pub(crate) async fn rmdir(
     (parent, name): (u64, &OsStr),
 ) -> Result<()> {
     let directory = directory_to_change(fs, caller, parent).await?;
-    let path = match naming::parse(name, directory.is_root()).map_err(Errno::from)? {
-        FileName::Znode(name) | FileName::AsDirectory(name) => path::join(&directory.path, &name),
-        FileName::Data => return Err(Errno::ENOTDIR.into()),
-        FileName::Status => return Err(Errno::EPERM.into()),
-        FileName::Creation(..) => return Err(Errno::ENOENT.into()),
-    };
-    let name = (parent, &*name.to_string_lossy());
+    let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
+    require(parsed != FileName::Data, Errno::ENOTDIR)?;
+    require(parsed != FileName::Status, Errno::EPERM)?;
+    let removal = Removal::check(fs, caller, &directory, name, parsed).await?;
+    let (name, path) = ((parent, &*removal.name), &removal.path);
     // Try the last known state first. The server checks for children.
-    let known = settled_znode(fs, name).await.filter(|znode| znode.stat.data_length == 0);
-    let mut deleted = match known {
-        Some(known) => delete(fs, &path, Some(known.stat.version)).await.map(Some),
+    let mut deleted = match removal.known.filter(|stat| stat.data_length == 0) {
+        Some(known) => delete_directory(fs, &removal, known).await.map(Some),
         None => Ok(None),
     };
     // For a directory with entries, ENOTEMPTY takes precedence over the server's other errors.
@@ -73,20 +67,25 @@ pub(crate) async fn rmdir(
         deleted = Ok(None);
     }
     while deleted?.is_none() {
-        let stat = fs.tree.stat(&path, false).await?;
+        let stat = fs.tree.stat(path, false).await?;
+        removal.check_again(fs, caller, &stat).await?;
         // A directory's data is one of its entries.
-        require(stat.num_children == 0 && stat.data_length == 0, Errno::ENOTEMPTY)?;
-        deleted = delete(fs, &path, Some(stat.version)).await.unless(ErrorCode::BadVersion);
+        let hidden = i32::from(is_lock_directory(&stat));
+        require(stat.num_children <= hidden && stat.data_length == 0, Errno::ENOTEMPTY)?;
+        deleted = delete_directory(fs, &removal, stat).await.unless(ErrorCode::BadVersion);
     }
     remove_name(fs, name);
     Ok(())
 }
 
-async fn delete(fs: &Filesystem, path: &str, version: Option<i32>) -> Result<()> {
-    let asked = fs.cache.moment();
-    fs.tree.remove(path, version).await.map_err(refusal)?;
-    fs.cache.lock().note_absent(asked, path);
-    Ok(())
+async fn delete_directory(fs: &Filesystem, removal: &Removal, stat: Stat) -> Result<()> {
+    let delete = |tree: Tree, path: String| async move {
+        match is_lock_directory(&stat) && stat.num_children > 0 {
+            true => tree.remove_lock_directory(&path, &[naming::HOLDER.into()]).await,
+            false => tree.remove(&path, Some(stat.version)).await,
+        }
+    };
+    removal.run(fs, delete).await.map_err(refusal)
 }
 
 /// ZooKeeper's own znodes cannot be removed.

@@ -1,28 +1,35 @@
 //! `RENAME`: a single multi, or `EXDEV` so that mv(1) copies.
 
+mod data;
+
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::sync::Arc;
 
 use fuser::Errno;
 use znodefs::client::Operations;
-use znodefs::{Stat, path};
+use znodefs::{Acl, ErrorCode, Stat, path};
 
 use super::Filesystem;
 use super::attributes::store;
-use super::create::parse_new;
+use super::create::{current_acl, parse_new};
+use super::lifetimes::Removal;
 use super::lookup::{directory_to_change, settled_znode};
 use super::remove::save_content;
 use crate::cache::Inode;
 use crate::caller::Caller;
-use crate::failure::{Result, require};
+use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
+use crate::metadata::permission::is_masked;
 use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::{self, FileName};
+use crate::tree::lock_directory::is_lock_directory;
 use crate::tree::rename::{
-    MovedZnode, RenameOperation, Renamer, exchange_files, move_subtree, new_acls, replace_file,
+    MovedZnode, NotAtomic, RenameOperation, Renamer, exchange_files, move_subtree, new_acls,
+    replace_file,
 };
-use crate::tree::{InodeView, Znode};
+use crate::tree::{Content, InodeView, Znode};
 
 /// The maximum number of attempts after concurrent changes.
 const ATTEMPTS_MAX: usize = 100;
@@ -40,12 +47,19 @@ struct Place {
     parent: u64,
     shown: String,
     path: String,
+    /// The ACL of the directory, if the rename enters it from another.
+    entered: Option<Arc<[Acl]>>,
 }
 
 impl Place {
     fn new(directory: &Inode, name: &OsStr, znode_name: &str) -> Place {
         let path = path::join(&directory.path, znode_name);
-        Place { parent: directory.number, shown: name.to_string_lossy().into_owned(), path }
+        Place {
+            parent: directory.number,
+            shown: name.to_string_lossy().into_owned(),
+            path,
+            entered: None,
+        }
     }
 
     fn name(&self) -> (u64, &str) {
@@ -58,6 +72,27 @@ impl Place {
         let Some(znode) = fs.tree.fetch(&self.path, known.as_ref()).await? else { return Ok(None) };
         let view = fs.cache.lock().inodes.view_of(self.parent, &self.shown, &znode);
         Ok(Some((znode, view)))
+    }
+
+    /// Keeps what moves into a private directory private.
+    fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
+        for source in sources {
+            // Its copy would not end with its holder.
+            require(!is_lock_directory(&source.stat), Errno::EXDEV)?;
+            let private =
+                self.entered.as_ref().and_then(|to| fs.access.moved_into(to, &source.acl));
+            source.acl = private.unwrap_or(std::mem::take(&mut source.acl));
+        }
+        Ok(())
+    }
+
+    /// Returns a file that was just read or written, as before `mv` publishes it.
+    fn recall(&self, fs: &Filesystem) -> Option<Vec<MovedZnode>> {
+        let inode = fs.cache.find(self.parent, &self.shown).filter(|inode| inode.view.is_leaf())?;
+        let Content { data, stat } = fs.cache.lock().known_value(&inode, true)?;
+        let (path, acl) = (self.path.clone(), inode.znode.acl.to_vec());
+        (stat.aversion == inode.znode.stat.aversion)
+            .then(|| vec![MovedZnode { path, data, stat, acl }])
     }
 
     /// Reads what will move, with the times that programs see.
@@ -77,26 +112,35 @@ pub(crate) async fn rename(
     (new_parent, new_name): (u64, &OsStr),
     kind: RenameKind,
 ) -> Result<()> {
-    let from = directory_to_change(fs, caller, parent).await?;
-    let to = directory_to_change(fs, caller, new_parent).await?;
-    let from = match naming::parse(name, from.is_root()).map_err(Errno::from)? {
-        FileName::Znode(znode_name) => Ok(Place::new(&from, name, &znode_name)),
-        FileName::Creation(..) => Err(Errno::ENOENT),
+    let old = directory_to_change(fs, caller, parent).await?;
+    let new = directory_to_change(fs, caller, new_parent).await?;
+    let source = naming::parse(name, old.is_root()).map_err(Errno::from)?;
+    let target = parse_new(&new, new_name)?;
+    let place = |directory: &Inode, name, parsed: &FileName| match parsed {
+        FileName::Znode(znode_name) => Ok(Place::new(directory, name, znode_name)),
+        FileName::Data if kind != RenameKind::Exchange => {
+            Ok(Place { path: directory.path.to_string(), ..Place::new(directory, name, "") })
+        }
         FileName::Status => Err(Errno::EPERM),
-        // Other views of a znode cannot be moved, but mv can copy their content.
-        FileName::AsDirectory(_) | FileName::Data => Err(Errno::EXDEV),
-    }?;
-    let to = match parse_new(&to, new_name)? {
-        FileName::Znode(znode_name) => Ok(Place::new(&to, new_name, &znode_name)),
-        // A suffix requests a creation, which mv does when it copies.
-        FileName::Data | FileName::Creation(..) => Err(Errno::EXDEV),
-        FileName::AsDirectory(_) => Err(Errno::EINVAL),
-        FileName::Status => Err(Errno::EPERM),
-    }?;
-    if from.path == to.path {
+        // mv can copy other views of a znode, and creates what a suffix requests when it does.
+        _ => Err(Errno::EXDEV),
+    };
+    let from = place(&old, name, &source)?;
+    require(!matches!(target, FileName::AsDirectory(_)), Errno::EINVAL)?;
+    let mut to = place(&new, new_name, &target)?;
+    if from.name() == to.name() {
         return Ok(());
     }
-    require(!path::is_within(&to.path, &from.path), Errno::EINVAL)?;
+    // Copies in a lock directory are ephemeral, and only its holder can make them.
+    let is_inside = parent == new_parent && target != FileName::Data;
+    require(is_inside || !is_lock_directory(&new.znode.stat), Errno::EXDEV)?;
+    let moves_data = source == FileName::Data || target == FileName::Data;
+    require(moves_data || !path::is_within(&to.path, &from.path), Errno::EINVAL)?;
+    Removal::check(fs, caller, &old, name, source).await?;
+    Removal::check(fs, caller, &new, new_name, target).await.unless(ErrorCode::NoNode)?;
+    if parent != new_parent {
+        to.entered = Some(current_acl(fs, &new).await?);
+    }
     let moves = |inode: Inode| {
         let is_within = |place: &Place| path::is_within(&inode.path, &place.path);
         is_within(&from) || kind == RenameKind::Exchange && is_within(&to)
@@ -106,10 +150,11 @@ pub(crate) async fn rename(
     fs.committer
         .commit(Occasion { trigger: Trigger::Rename, thread: 0, named: None }, files)
         .await?;
-    for _ in 0..ATTEMPTS_MAX {
+    for attempt in 0..ATTEMPTS_MAX {
         let done = match kind {
             RenameKind::Exchange => try_exchange(fs, &from, &to).await?,
-            kind => try_rename(fs, &from, &to, kind).await?,
+            kind if moves_data => data::try_move(fs, &from, &to, kind).await?,
+            kind => try_rename(fs, &from, &to, kind, attempt == 0).await?,
         };
         if done {
             return Ok(());
@@ -119,7 +164,13 @@ pub(crate) async fn rename(
 }
 
 /// Returns false after concurrent changes.
-async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind) -> Result<bool> {
+async fn try_rename(
+    fs: &Filesystem,
+    from: &Place,
+    to: &Place,
+    kind: RenameKind,
+    is_first: bool,
+) -> Result<bool> {
     settled_znode(fs, from.name()).await;
     let view = match fs.cache.find(from.parent, &from.shown) {
         Some(held) => held.view,
@@ -130,7 +181,12 @@ async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind)
         require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
         check_kinds(view, *target_view, &target.stat)?;
     }
-    let Some(sources) = from.read(fs, view).await? else { return Ok(false) };
+    let sources = match (is_first && target.is_some()).then(|| from.recall(fs)).flatten() {
+        None => from.read(fs, view).await?,
+        recalled => recalled,
+    };
+    let Some(mut sources) = sources else { return Ok(false) };
+    to.confine(fs, &mut sources)?;
     let source = &sources[0];
     if view.is_leaf() && source.is_directory() {
         // The next attempt asks for the type.
@@ -138,7 +194,7 @@ async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind)
         return Ok(false);
     }
     let saved = save_content(fs, to.name());
-    let renamer = Renamer { session: fs.tree.session_id(), now: nanoseconds(fs.cache.wall()) };
+    let renamer = renamer(fs);
     let operations = match &target {
         // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
         Some((target, same))
@@ -153,7 +209,7 @@ async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind)
             renamer,
         ),
     };
-    let operations = operations.map_err(|_| Errno::EXDEV)?;
+    let operations = checked(operations, &sources)?;
     // If the target's data is set, its znode remains the same.
     let mut kept =
         target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
@@ -164,14 +220,12 @@ async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind)
     let renaming = fs.committer.begin_rename().await;
     let inodes = sources.iter().flat_map(|source| inodes_at(fs, &source.path));
     let barriers: Vec<_> = inodes.map(|inode| fs.barriers.raise(inode)).collect();
-    let Some(stats) = fs.tree.rename(&operations, Some((source, &to.path))).await? else {
+    let rename = fs.tree.rename(&operations, Some((source, &to.path)));
+    let Some(stats) = fs.holdings.rename((&from.path, &to.path), kept.is_some(), rename).await?
+    else {
         return Ok(false);
     };
     saved.await;
-    match kept {
-        Some(_) => fs.lifetimes.lock().deleted(&from.path),
-        None => fs.lifetimes.lock().moved(&from.path, &to.path, &stats),
-    }
     drop_outdated_source(fs, from, to, source);
     let replaced = {
         let (mut view, acl) =
@@ -192,6 +246,26 @@ async fn try_rename(fs: &Filesystem, from: &Place, to: &Place, kind: RenameKind)
     Ok(true)
 }
 
+fn renamer(fs: &Filesystem) -> Renamer {
+    let now = fs.access.stores_metadata().then(|| nanoseconds(fs.cache.wall()));
+    Renamer { session: fs.tree.session_id(), now }
+}
+
+/// Refuses to create znodes with ACLs that are not known in full. After `EXDEV`, mv would drop them.
+fn checked(
+    operations: Result<Vec<RenameOperation>, NotAtomic>,
+    sources: &[MovedZnode],
+) -> Result<Vec<RenameOperation>> {
+    let creates = !operations.as_ref().is_ok_and(|all| new_acls(all).next().is_none());
+    match sources.iter().find(|source| creates && source.acl.iter().any(is_masked)) {
+        Some(source) => {
+            let reason = "a rename copies the ACL, whose hashes only its administrators can read";
+            Err(Failure::explained(Errno::EACCES, &source.path, reason))
+        }
+        None => Ok(operations.map_err(|_| Errno::EXDEV)?),
+    }
+}
+
 /// Checks the file types of source and target as rename(2) specifies.
 fn check_kinds(source: InodeView, target: InodeView, stat: &Stat) -> Result<()> {
     match (source.is_directory(), target.is_directory()) {
@@ -207,7 +281,8 @@ async fn restrict_target(fs: &Filesystem, path: &str, target: &mut Znode, source
     let [before, wanted] = [&*target.acl, &source.acl]
         .map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
     if before & !wanted & 0o044 != 0 && !target.acl.is_empty() {
-        let acl = fs.access.with_mode(&target.acl, libc::S_IFREG | before & (wanted | 0o700));
+        let acl = fs.access.with_mode(&target.acl, &[], libc::S_IFREG | before & (wanted | 0o700));
+        let acl = fs.access.storable(acl, &target.acl);
         // If the mode cannot be stored, `store_moved` logs that.
         if let Ok(Some(_)) = fs.tree.update_acl(path, &acl, Some(target.stat.aversion)).await {
             target.acl = acl.into();

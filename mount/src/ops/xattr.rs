@@ -10,6 +10,7 @@ use super::attributes::{set_acl, store};
 use super::{Filesystem, lookup};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, require};
+use crate::metadata::permission::is_masked;
 use crate::metadata::{Metadata, XATTRS_LENGTH_MAX};
 
 /// The reason if servers reject a well-formed ACL.
@@ -101,6 +102,7 @@ pub(crate) async fn set(
         _ => Err(Errno::ENOTSUP),
     }?;
     fs.access.check_writable()?;
+    require(fs.access.stores_metadata(), Errno::ENOTSUP)?;
     let inode = fs.cache.inode(number)?;
     fs.access.check_owner_or_writer(caller, &inode).await?;
     let changed = |acl: &[Acl]| {
@@ -127,6 +129,9 @@ async fn set_acl_text(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]
     };
     let text = std::str::from_utf8(value).map_err(|_| refused(&"not UTF-8"))?;
     let acl = Acl::parse_list(text.trim()).map_err(|error| refused(&error))?;
+    if acl.iter().any(is_masked) {
+        return Err(refused(&"a digest has x in place of its hash, which would lock its user out"));
+    }
     // The mode follows the new ACL; the other metadata is kept.
     let mut metadata = Metadata::of(&inode.znode.acl);
     metadata.mode = metadata.mode.filter(|_| metadata.is_link());

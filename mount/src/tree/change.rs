@@ -1,5 +1,5 @@
-//! Changes znodes. This is the only place that resolves a lost reply: it finds out from the tree
-//! whether the change was made, and otherwise sends it again.
+//! Changes znodes. This is the only place that resolves a lost reply: with a marker
+//! ([`super::once`]), or, where the servers allow none, by what the tree shows.
 
 use std::collections::HashMap;
 use std::future::ready;
@@ -8,10 +8,11 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty, Unimplemented};
 use znodefs::client::{Error, Operations};
-use znodefs::wire::FRAME_LENGTH_MAX_DEFAULT;
 use znodefs::wire::request::CreateRequest;
+use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
 
+use super::once::Applied;
 use super::rename::{MovedZnode, RenameOperation, new_stats};
 use super::{Content, Tree};
 use crate::failure::{Failure, Result, Unless, require};
@@ -19,13 +20,20 @@ use crate::naming::COUNTER_LENGTH;
 
 /// Sends a change until its outcome is known. After each lost reply, `check` gets the number of
 /// losses, and returns the result if the change was made. Also returns whether a reply was lost.
-async fn resolve<T, S, C>(send: impl Fn() -> S, check: impl Fn(u32) -> C) -> (Result<T>, bool)
+pub(super) async fn resolve<T, S, C>(
+    tree: &Tree,
+    send: impl Fn() -> S,
+    check: impl Fn(u32) -> C,
+) -> (Result<T>, bool)
 where
     S: Future<Output = Result<T, Error>>,
     C: Future<Output = Result<Option<T>>>,
 {
     let mut losses = 0;
     loop {
+        if let Err(error) = tree.check_binding() {
+            return (Err(error.into()), losses > 0);
+        }
         match send().await {
             Err(Error::ConnectionLoss { .. }) => losses += 1,
             result => return (result.map_err(Failure::from), losses > 0),
@@ -44,6 +52,20 @@ fn unknown_outcome(path: &str) -> Failure {
     Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")
 }
 
+/// A server closes the connection without an answer if a request exceeds `jute.maxbuffer`.
+pub(super) fn check_size(operations: &[Request<'_>], losses: u32) -> Result<()> {
+    /// More than a restart of each of three servers causes.
+    const LOSSES_MAX: u32 = 4;
+    match operations {
+        [Request::SetData { path, data: Some(data), .. }]
+            if data.len() > FRAME_LENGTH_MAX_DEFAULT && losses >= LOSSES_MAX =>
+        {
+            Err(Failure::explained(Errno::EFBIG, path, "value too large"))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl Tree {
     /// Creates a znode, and returns its path and stat; `None` if it exists. With `exclusive`, the
     /// caller must know who has created it.
@@ -53,6 +75,50 @@ impl Tree {
         exclusive: bool,
     ) -> Result<Option<(String, Stat)>> {
         let mode = CreateMode::from_flags(new.flags).unwrap_or(CreateMode::Persistent);
+        let created = match self.once(&[Request::Create(new.clone())]).await {
+            Ok(Some(applied)) => self.find_created(new, mode, applied).await.map(Some),
+            Ok(None) => Box::pin(self.create_unmarked(new, mode, exclusive)).await,
+            Err(failure) => Err(failure).unless(NodeExists),
+        };
+        created.map_err(|failure| match failure.code() {
+            Some(Unimplemented) if new.ttl_ms > 0 => {
+                let reason = "TTL znodes require extendedTypesEnabled=true on the servers";
+                Failure::explained(Errno::EOPNOTSUPP, new.path, reason)
+            }
+            _ => failure,
+        })
+    }
+
+    /// Returns the path and stat of a new znode, which the record of a multi may lack.
+    async fn find_created(
+        &self,
+        new: &CreateRequest<'_>,
+        mode: CreateMode,
+        applied: Applied,
+    ) -> Result<(String, Stat)> {
+        let data_length = new.data.as_ref().map_or(0, |data| data.len() as i32);
+        let stat = Stat { data_length, ..applied.created(mode.is_ephemeral()) };
+        match applied.records.first() {
+            _ if !mode.is_sequential() => Ok((new.path.into(), stat)),
+            Some(Response::Created { path, .. } | Response::Path(path)) => {
+                let chroot = self.absolute("");
+                Ok((path.strip_prefix(&chroot).unwrap_or(path).into(), stat))
+            }
+            _ => {
+                let is_it = |found: &Stat| found.czxid == stat.czxid;
+                let found = self.find_since(new.path, true, Zxid(stat.czxid.0 - 1), is_it).await?;
+                let reason = "created, but removed by another client before its name was known";
+                found.ok_or_else(|| Failure::explained(Errno::ESTALE, new.path, reason))
+            }
+        }
+    }
+
+    async fn create_unmarked(
+        &self,
+        new: &CreateRequest<'_>,
+        mode: CreateMode,
+        exclusive: bool,
+    ) -> Result<Option<(String, Stat)>> {
         let (session, before) = (self.session_id(), self.service.last_zxid());
         let find_own = || self.find_own(new.path, mode.is_sequential(), session, before);
         let check = |_| async move {
@@ -63,7 +129,7 @@ impl Tree {
                 _ => Ok(None),
             }
         };
-        let (created, was_lost) = resolve(|| self.create_znode(new.clone()), check).await;
+        let (created, was_lost) = resolve(self, || self.create_znode(new.clone()), check).await;
         match created.as_ref().map_err(Failure::code) {
             Err(Some(NodeExists)) if was_lost && mode.is_ephemeral() => find_own().await,
             // The tree shows neither the creator of a znode nor whether it has a TTL or is a
@@ -73,22 +139,29 @@ impl Tree {
                 let is_older = found.is_ok_and(|found| found.czxid <= before);
                 if is_older { Ok(None) } else { Err(unknown_outcome(new.path)) }
             }
-            Err(Some(Unimplemented)) if new.ttl_ms > 0 => {
-                let reason = "TTL znodes require extendedTypesEnabled=true on the servers";
-                Err(Failure::explained(Errno::EOPNOTSUPP, new.path, reason))
-            }
             _ => created.unless(NodeExists),
         }
     }
 
     /// Finds the ephemeral znode that `session` requested after the transaction `before`. The
     /// kernel allows one creation at a time in a directory, so any later one is the requested one.
-    async fn find_own(
+    pub(super) async fn find_own(
         &self,
         requested: &str,
         is_sequential: bool,
         session: SessionId,
         before: Zxid,
+    ) -> Result<Option<(String, Stat)>> {
+        let is_own = |found: &Stat| found.ephemeral_owner == session;
+        self.find_since(requested, is_sequential, before, is_own).await
+    }
+
+    async fn find_since(
+        &self,
+        requested: &str,
+        is_sequential: bool,
+        before: Zxid,
+        is_it: impl Fn(&Stat) -> bool,
     ) -> Result<Option<(String, Stat)>> {
         let (directory, prefix) = requested.rsplit_once('/').unwrap_or_default();
         let directory = if directory.is_empty() { "/" } else { directory };
@@ -107,7 +180,7 @@ impl Tree {
             match self.exists(&path, false).await? {
                 // Those with lower counters are even older.
                 Some(stat) if stat.czxid <= before => break,
-                Some(stat) if stat.ephemeral_owner == session => return Ok(Some((path, stat))),
+                Some(stat) if is_it(&stat) => return Ok(Some((path, stat))),
                 _ => {}
             }
         }
@@ -117,13 +190,27 @@ impl Tree {
     /// Deletes a znode. A successor that another client creates while the reply is lost, such as
     /// the next holder of a lock, is not deleted.
     pub(crate) async fn remove(&self, path: &str, version: Option<i32>) -> Result<()> {
+        self.remove_with(path, vec![Request::Delete { path, version: version.unwrap_or(-1) }]).await
+    }
+
+    /// Sends operations that end with the deletion of `path`.
+    pub(super) async fn remove_with(&self, path: &str, operations: Vec<Request<'_>>) -> Result<()> {
+        if self.once(&operations).await?.is_some() {
+            return Ok(());
+        }
         let before = self.service.last_zxid();
         let check = |_| async move {
             self.sync(path).await?;
             let found = self.exists(path, false).await?;
             Ok(found.is_none_or(|found| found.czxid > before).then_some(()))
         };
-        resolve(|| self.delete(path, version), check).await.0
+        let send = || async {
+            match &operations[..] {
+                [one] => self.submit(one).await.map(drop),
+                all => self.multi(all.to_vec()).await.map(drop),
+            }
+        };
+        resolve(self, send, check).await.0
     }
 
     /// Sets data whatever the znode contains.
@@ -162,15 +249,33 @@ impl Tree {
         data: &Option<Bytes>,
         version: Option<i32>,
     ) -> (Result<Stat>, bool) {
-        /// More than a restart of each of three servers causes.
-        const LOSSES_MAX: u32 = 4;
-        // A server closes the connection without an answer if a request exceeds `jute.maxbuffer`.
-        let is_large = data.as_ref().is_some_and(|data| data.len() > FRAME_LENGTH_MAX_DEFAULT);
-        let check = |losses| match is_large && losses >= LOSSES_MAX {
-            true => ready(Err(Failure::explained(Errno::EFBIG, path, "value too large"))),
-            false => ready(Ok(None)),
-        };
-        resolve(|| self.set_data(path, data.clone(), version), check).await
+        let set = [Request::SetData { path, data: data.clone(), version: version.unwrap_or(-1) }];
+        if let Some(applied) = self.once(&set).await.transpose() {
+            let stat = async { self.find_set(path, data, version, applied?).await };
+            return (stat.await, false);
+        }
+        let check = |losses| ready(check_size(&set, losses).map(|()| None));
+        resolve(self, || self.set_data(path, data.clone(), version), check).await
+    }
+
+    /// Returns the stat that setting data has left, although its reply may be lost and the znode
+    /// changed or deleted since.
+    async fn find_set(
+        &self,
+        path: &str,
+        data: &Option<Bytes>,
+        condition: Option<i32>,
+        applied: Applied,
+    ) -> Result<Stat> {
+        if let Some(Response::Stat(stat)) = applied.records.first() {
+            return Ok(*stat);
+        }
+        let Stat { mzxid, mtime, .. } = applied.created(false);
+        let found = self.probe(path).await?.unwrap_or_default();
+        let earlier = found.version.wrapping_sub((found.mzxid != mzxid).into());
+        let version = condition.map_or(earlier, next_version);
+        let data_length = data.as_ref().map_or(0, |data| data.len() as i32);
+        Ok(Stat { mzxid, mtime, version, data_length, ..found })
     }
 
     /// Sets an ACL, on condition of its version if one is given. Returns `None` after a concurrent
@@ -182,7 +287,7 @@ impl Tree {
         aversion: Option<i32>,
     ) -> Result<Option<Stat>> {
         let send = || self.set_acl(path, acl.to_vec(), aversion);
-        let (result, was_lost) = resolve(send, |_| ready(Ok(None))).await;
+        let (result, was_lost) = resolve(self, send, |_| ready(Ok(None))).await;
         match result.unless(BadVersion)? {
             None if was_lost => {
                 let (found, stat) = self.get_acl(path).await?;
@@ -202,9 +307,9 @@ impl Tree {
         let (before, Some(first)) = (self.service.last_zxid(), operations.first()) else {
             return Ok(None);
         };
+        let requests: Vec<_> = operations.iter().map(RenameOperation::request).collect();
         let send = || async {
-            let (zxid, records) =
-                self.multi(operations.iter().map(|one| one.request()).collect()).await?;
+            let (zxid, records) = self.multi(requests.clone()).await?;
             Ok(new_stats(operations, &records, zxid))
         };
         let check = |_| async move {
@@ -220,7 +325,13 @@ impl Tree {
             require(target.await?.is_some_and(|stat| since(stat) > before), Errno::ENOENT)?;
             Ok(Some(HashMap::new()))
         };
-        match resolve(send, check).await.0 {
+        let result = match self.once(&requests).await.transpose() {
+            Some(applied) => applied.map(|applied| {
+                new_stats(operations, &applied.records, applied.created(false).czxid)
+            }),
+            None => resolve(self, send, check).await.0,
+        };
+        match result {
             Err(Failure::Server(Error::MultiFailed {
                 code: BadVersion | NoNode | NodeExists | NotEmpty,
                 ..
@@ -246,7 +357,7 @@ fn has_append(found: &[u8], sent: &[u8], start: usize) -> bool {
 }
 
 /// Returns the next version, which skips -1 since that means any version (ZOOKEEPER-4743).
-fn next_version(version: i32) -> i32 {
+pub(super) fn next_version(version: i32) -> i32 {
     match version.wrapping_add(1) {
         -1 => 0,
         next => next,

@@ -22,6 +22,7 @@ use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::{Identity, Txn};
 
 use super::{PendingReply, Service};
+use crate::naming::MARKER_PREFIX;
 
 /// The session of the mount under test.
 pub(crate) const OURS: SessionId = SessionId(0x11);
@@ -93,6 +94,12 @@ impl TestTree {
             state.session = session;
         }
         self.open_session(session);
+    }
+
+    /// Keeps the mount from creating markers.
+    pub(crate) fn forbid_markers(&self) {
+        let acl = vec![Acl::world(znodefs::Permissions::READ)];
+        self.theirs(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
     }
 
     /// Authenticates the mount.
@@ -256,10 +263,20 @@ impl Service for TestTree {
     }
 
     fn submit(&self, request: &Request<'_>) -> PendingReply {
-        let op_code = request.op_code();
-        let interlude = {
+        // Tests speak of changes without their markers.
+        let is_marker = |request: &Request<'_>| {
+            request.path().is_some_and(|path| path.starts_with(MARKER_PREFIX))
+        };
+        let change = match request {
+            Request::Multi(all) if all.len() == 2 && is_marker(&all[0]) => &all[1],
+            request => request,
+        };
+        let op_code = change.op_code();
+        let interlude = if is_marker(change) {
+            None
+        } else {
             let mut state = self.0.lock();
-            let path = request.path().unwrap_or_default();
+            let path = change.path().unwrap_or_default();
             state.log.push(format!("{} {path}", op_code.name()));
             let due = state.interludes.front().is_some_and(|(next, _)| *next == op_code);
             if due { state.interludes.pop_front().map(|(_, interlude)| interlude) } else { None }

@@ -56,8 +56,8 @@ impl MovedZnode {
 pub(crate) struct Renamer {
     /// The mount's session.
     pub session: SessionId,
-    /// In nanoseconds since 1970.
-    pub now: i128,
+    /// In nanoseconds since 1970; `None` if no times are stored.
+    pub now: Option<i128>,
 }
 
 /// Why a rename cannot be a single multi. A copy is possible.
@@ -160,7 +160,10 @@ pub(crate) fn move_subtree(
         operations.push(RenameOperation::Create {
             path: format!("{to}{}", &source.path[root.path.len()..]),
             data: source.data.clone(),
-            acl: source.metadata(0, children, renamer.now).stored_in(&source.acl),
+            acl: match renamer.now {
+                Some(now) => source.metadata(0, children, now).stored_in(&source.acl),
+                None => source.acl.clone(),
+            },
             ephemeral: is_ephemeral(&source.stat, renamer.session)?,
         });
     }
@@ -253,7 +256,7 @@ mod tests {
     use super::*;
 
     const OURS: SessionId = SessionId(7);
-    const US: Renamer = Renamer { session: OURS, now: 0 };
+    const US: Renamer = Renamer { session: OURS, now: Some(0) };
 
     fn source(path: &str, version: i32) -> MovedZnode {
         let stat = Stat { version, ..Stat::default() };

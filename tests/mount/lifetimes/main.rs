@@ -1,7 +1,10 @@
-//! Znodes that end with an open file (`@fd`) or a process (`@pid=N`).
+//! Znodes that serve as locks: they end with a session, an open file (`@fd`) or a process (`@pid=N`).
 
+mod chaos;
 mod creation;
 mod endings;
+mod late;
+mod names;
 mod sessions;
 
 use std::time::Duration;

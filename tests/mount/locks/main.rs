@@ -5,5 +5,6 @@ mod exclusion;
 mod herd;
 mod kazoo;
 mod loss;
+mod processes;
 mod protected;
 mod waiting;

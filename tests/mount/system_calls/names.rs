@@ -22,7 +22,7 @@ fn a_suffix_never_becomes_part_of_a_name(world: &World) {
 }
 
 fn an_invalid_suffix_is_an_invalid_argument(world: &World) {
-    for name in ["a@ttl=x", "a@eph,eph", "a@pid=x", "a@eph,container", "a@pid=0"] {
+    for name in ["a@ttl=x", "a@eph,eph", "a@pid=x", "a@fd,container", "a@pid=0"] {
         world.sh(&format!("mkdir '{name}'")).fails("Invalid argument");
     }
     assert_eq!(world.client().children("/"), ["zookeeper"]);

@@ -347,7 +347,8 @@ impl World {
                 () = stop.notified() => break,
             }
         }
-        known.retain(|_, node| *node != Node::Absent);
+        // The kernel also reports the name with which a program here has created a znode.
+        known.retain(|name, node| *node != Node::Absent && !name.ends_with("@eph"));
         known
     }
 

@@ -1,11 +1,12 @@
-//! Runs each example in `docs/semantics.md` on an empty tree.
+//! Runs each example in `docs/semantics.md` and `docs/locks.md` on an empty tree.
 
 use znodefs_tests::{Backend, World};
 
 use crate::documented::{assert_prints, examples};
 
 fn every_example_prints_the_documented_output(backend: Backend) {
-    let examples = examples("docs/semantics.md");
+    let examples = ["docs/semantics.md", "docs/locks.md"].into_iter().flat_map(examples);
+    let examples: Vec<_> = examples.collect();
     assert!(examples.len() >= 6, "the page has lost its examples");
     for example in examples {
         let world = World::new(backend);

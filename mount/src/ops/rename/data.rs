@@ -1,0 +1,64 @@
+//! Renames from and to `@data`, with which `sed -i` and editors replace it. The directory's znode
+//! stays, and only its data moves.
+
+use fuser::Errno;
+
+use super::{Place, RenameKind, checked, renamer};
+use crate::failure::{Result, require};
+use crate::naming::DATA;
+use crate::ops::Filesystem;
+use crate::tree::InodeView;
+use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
+
+/// Returns false after concurrent changes.
+pub(super) async fn try_move(
+    fs: &Filesystem,
+    from: &Place,
+    to: &Place,
+    kind: RenameKind,
+) -> Result<bool> {
+    let view = match from.shown == DATA {
+        true => InodeView::File,
+        false => from.fetch(fs).await?.ok_or(Errno::ENOENT)?.1,
+    };
+    require(view == InodeView::File, Errno::EXDEV)?;
+    let Some(mut sources) = from.read(fs, view).await? else { return Ok(false) };
+    to.confine(fs, &mut sources)?;
+    let source = &sources[0];
+    require(source.data.is_some(), Errno::ENOENT)?;
+    let (path, data) = (to.path.clone(), source.data.clone());
+    let mut operations = match to.fetch(fs).await? {
+        Some((mut target, view)) => {
+            let exists = to.shown != DATA || fs.tree.has_data(&path, &mut target).await?;
+            require(!exists || kind != RenameKind::NoReplace, Errno::EEXIST)?;
+            require(to.shown == DATA || !view.is_directory(), Errno::EISDIR)?;
+            require(to.shown == DATA || view == InodeView::File, Errno::EXDEV)?;
+            vec![RenameOperation::Set { path, data, version: target.stat.version }]
+        }
+        None => {
+            require(to.shown != DATA, Errno::ENOENT)?;
+            let file = [MovedZnode {
+                stat: znodefs::Stat { num_children: 0, ..source.stat },
+                ..source.clone()
+            }];
+            let mut operations = checked(move_subtree(&file, &path, None, renamer(fs)), &file)?;
+            operations.truncate(1);
+            operations
+        }
+    };
+    let (path, version) = (from.path.clone(), source.stat.version);
+    operations.push(match from.shown == DATA {
+        true => RenameOperation::Set { path, data: None, version },
+        false => RenameOperation::Delete { path, version },
+    });
+    if fs.tree.rename(&operations, None).await?.is_none() {
+        return Ok(false);
+    }
+    // The kernel gives the new name to the source's inode, which shows another znode.
+    let mut view = fs.cache.lock();
+    if let Some(number) = view.inodes.find(from.parent, &from.shown).map(|inode| inode.number) {
+        view.inodes.vanish(number, false);
+    }
+    view.expire(vec![(to.parent, to.shown.clone())]);
+    Ok(true)
+}

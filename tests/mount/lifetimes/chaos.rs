@@ -1,0 +1,158 @@
+//! Shell scripts on three mounts of three replicas guard a counter and a journal with each kind of
+//! lock, while leaders are killed, replies are lost and mounts are stopped. `scripts/chaos-locks`
+//! runs it for longer.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use znodefs_tests::deadline::pause;
+use znodefs_tests::{
+    Background, Directory, Ensemble, Mount, Proxy, Random, Replicas, WireClient, ZooKeeperEnsemble,
+    wait_until,
+};
+
+const LIMIT: Duration = Duration::from_secs(90);
+
+/// The directory of each kind of lock, and how a script takes the lock in it.
+const KINDS: [(&str, &str); 5] = [
+    ("pid", "L=lock@pid=$$; until mkdir $L; do sleep 0.05; done; trap 'rmdir $L' EXIT"),
+    (
+        "directory",
+        "L=lock@pid=$$,container; until mkdir $L; do sleep 0.05; done; trap 'rm -rf $L' EXIT
+        echo $$ > lock/pid",
+    ),
+    ("flock", "exec 9<counter; flock 9 || exit"),
+    ("fd", "set -C; until exec 9>lock@fd; do sleep 0.05; done; set +C"),
+    // It has no fence, so it is only safe while the session lasts.
+    ("eph", "L=lock@eph; until mkdir $L; do sleep 0.05; done; trap 'rmdir $L' EXIT"),
+];
+
+/// Unlike the shell, tee reports the errors of `close`.
+const WORK: &str = r#"
+    n=$(cat counter) || exit
+    if echo $((n + 1)) | tee counter > /dev/null; then echo "counted $((n + 1))"; else echo unsure; fi
+    if echo "$1" | tee -a journal > /dev/null; then echo "noted $1"; fi"#;
+
+fn start_worker(
+    mount: &Mount,
+    number: usize,
+    (kind, take): (&str, &str),
+    local: &Directory,
+) -> Background {
+    std::fs::write(local.join(kind), format!("{take}\n{WORK}")).unwrap();
+    let local = local.display();
+    let script = format!(
+        "cd {kind}; i=0; until [ -e {local}/end ]; do
+            bash {local}/{kind} {number}-$((i += 1)) 2> /dev/null; sleep 0.1
+        done; echo ended"
+    );
+    Background::start(mount, &script)
+}
+
+fn run(replicas: &mut dyn Replicas, expires: bool) {
+    let seconds = std::env::var("ZNODEFS_CHAOS_SECONDS").map_or(10, |text| text.parse().unwrap());
+    let (servers, local, mut random) =
+        (replicas.connect_string(), Directory::new(), Random::announced());
+    let proxies = [(); 3].map(|()| Proxy::of(&servers));
+    let timeout = if expires { "session_timeout=6" } else { "session_timeout=40" };
+    let mut mounts = proxies.each_ref().map(|proxy| Mount::of(proxy.address(), &["-o", timeout]));
+    let kinds = &KINDS[..KINDS.len() - usize::from(expires)];
+    for (kind, _) in kinds {
+        mounts[0].sh(&format!("mkdir {kind}; cd {kind}; echo 0 > counter; touch journal")).ok();
+    }
+    mounts.iter().for_each(|mount| drop(mount.sh("sync .").ok()));
+    proxies.iter().for_each(|proxy| proxy.delay(Duration::from_millis(10)));
+    let start = |kind: &(&str, &str)| -> Vec<Background> {
+        let numbered = mounts.iter().enumerate();
+        numbered.map(|(number, mount)| start_worker(mount, number, *kind, &local)).collect()
+    };
+    let mut workers: Vec<_> = kinds.iter().map(start).collect();
+    let end = Instant::now() + Duration::from_secs(seconds);
+    for round in 0.. {
+        let counted = |workers: &mut Vec<Background>| output_of(workers).contains("counted");
+        wait_until("every lock is used", LIMIT, || workers.iter_mut().all(counted));
+        for _ in 0..5 {
+            pause(Duration::from_millis(random.between(100, 400)));
+            let proxy = &proxies[random.between(0, 300) as usize % 3];
+            proxy.cut();
+            pause(Duration::from_millis(50));
+            proxy.mend();
+        }
+        let leader = replicas.leader();
+        replicas.kill(leader);
+        replicas.start_again(leader);
+        if expires {
+            stop_past_session(&mut mounts[round % 3], &servers);
+        }
+        if Instant::now() >= end {
+            break;
+        }
+    }
+    std::fs::write(local.join("end"), "").unwrap();
+    let have_ended = || workers.iter().flatten().all(|worker| worker.has_said("ended"));
+    wait_until("all scripts get their lock and end", LIMIT, have_ended);
+    for ((kind, _), workers) in kinds.iter().zip(&mut workers) {
+        check(&mounts[0], kind, &output_of(workers), expires);
+    }
+}
+
+fn output_of(workers: &mut [Background]) -> String {
+    workers.iter_mut().map(|worker| worker.process().log_text()).collect()
+}
+
+fn stop_past_session(mount: &mut Mount, servers: &str) {
+    wait_until("the mount works", LIMIT, || mount.sh("touch alive@eph").code == 0);
+    mount.process().signal(Signal::SIGSTOP);
+    wait_until("its session has expired", LIMIT, || {
+        WireClient::connect(servers).children("/").iter().all(|name| name != "alive")
+    });
+    // Others take its locks.
+    pause(Duration::from_secs(1));
+    mount.process().signal(Signal::SIGCONT);
+}
+
+/// A write that is under way when the session ends may have been made although it failed.
+fn check(mount: &Mount, kind: &str, output: &str, expires: bool) {
+    let said = |word| output.lines().filter_map(move |line| line.strip_prefix(word));
+    let read = |name: &str| mount.sh(&format!("sync {kind}; cat {kind}/{name}")).ok();
+    let (counter, journal) = (read("counter").trim().parse::<usize>().unwrap(), read("journal"));
+    let (counted, unsure) = (said("counted ").count(), said("unsure").count());
+    let lines: BTreeSet<&str> = journal.lines().collect();
+    println!(
+        "{kind}: counter {counter}, {counted} successes, {unsure} refused, {} lines",
+        lines.len()
+    );
+    assert_eq!(said("counted ").collect::<BTreeSet<_>>().len(), counted, "{kind}: a lost update");
+    assert!((counted..=counted + unsure).contains(&counter), "{kind}");
+    assert_eq!(lines.len(), journal.lines().count(), "{kind}: a doubled line");
+    assert!(said("noted ").all(|line| lines.contains(line)), "{kind}: a lost line");
+    if !expires {
+        assert_eq!((counter, unsure, lines.len()), (counted, 0, counted), "{kind}");
+    }
+    wait_until(&format!("no {kind} lock is left"), LIMIT, || {
+        mount.sh(&format!("! test -e {kind}/lock && flock -n {kind}/counter true")).code == 0
+    });
+}
+
+#[test]
+fn changes_happen_once_while_sessions_last() {
+    run(&mut Ensemble::start(3, 0), false);
+}
+
+#[test]
+fn locks_exclude_while_sessions_expire() {
+    run(&mut Ensemble::start(3, 0), true);
+}
+
+#[test]
+#[ignore = "scripts/chaos-locks runs it"]
+fn zookeeper_changes_happen_once_while_sessions_last() {
+    run(&mut ZooKeeperEnsemble::start(), false);
+}
+
+#[test]
+#[ignore = "scripts/chaos-locks runs it"]
+fn zookeeper_locks_exclude_while_sessions_expire() {
+    run(&mut ZooKeeperEnsemble::start(), true);
+}
