@@ -12,6 +12,7 @@ mod locks;
 pub mod mutations;
 mod programs;
 pub mod report;
+mod scripts;
 mod session;
 mod shared_random;
 mod writes;
@@ -23,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode, SessionId};
+use znodefs::{Acl, CreateMode, Permissions, SessionId};
 use znodefs_mount::harness::{Filesystem, replayer};
 use znodefs_mount::{EventStream, MountOptions};
 
@@ -126,9 +127,15 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
     let ensemble = Ensemble::start(clock.clone(), random.clone(), &sessions, mutation);
     let locked = (locks::LOCKED, Some("x".into()));
-    for (path, data) in DIRECTORIES.map(|path| (path, None)).into_iter().chain([locked]) {
+    for (path, data) in
+        DIRECTORIES.map(|path| (path, None)).into_iter().chain([locked, (scripts::SCRIPTS, None)])
+    {
         let new = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
         ensemble.write(&Request::Create(new));
+    }
+    if mutation == Some(Mutation::ForbidMarkers) {
+        let acl = vec![Acl::world(Permissions::READ)];
+        ensemble.write(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
     }
     let world = Arc::new(World {
         clock: clock.clone(),
@@ -163,6 +170,9 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         if seed % 2 == 1 {
             programs.push(Box::pin(world.clone().contend(mount.clone(), 50 + thread, CALLS / 8)));
         }
+    }
+    for mount in &mounts {
+        programs.push(Box::pin(world.clone().script(mount.clone(), CALLS / 4, mutation)));
     }
     if random.percent(70) {
         programs.push(Box::pin(cut_connections(world.clone(), mounts.clone())));
@@ -210,7 +220,8 @@ async fn start(
     let events = Arc::new(EventStream::default());
     let shared = (clock.clone(), random.clone());
     let session = Session::start(id, events.clone(), &world.ensemble, shared, mutation);
-    let options = MountOptions { uid: Some(0), gid: Some(0), ..MountOptions::default() };
+    let fence = mutation != Some(Mutation::NoFence);
+    let options = MountOptions { uid: Some(0), gid: Some(0), fence, ..MountOptions::default() };
     let service = Arc::new(Client(session.clone()));
     let filesystem = Arc::new(Filesystem::with_clock(service, &options, clock.clone()));
     let machine = Machine::new(clock, random, mutation);

@@ -11,6 +11,9 @@ use super::programs::{Mount, caller};
 /// The file that programs only change under its lock.
 pub const LOCKED: &str = "/locked";
 
+/// A file that only holders of lost locks try to write.
+const GUARDED: &str = "/scripts/guarded";
+
 /// A program that has acquired the lock.
 #[derive(Clone)]
 pub struct Holder {
@@ -66,7 +69,8 @@ impl World {
         }
         self.holders.lock().push(holder.clone());
         let read = machine.read_all(file).await;
-        self.clock.sleep_us(self.random.around(3000)).await;
+        let work = self.random.pick(&[3000, 3000, 3000, 100_000]);
+        self.clock.sleep_us(self.random.around(work)).await;
         if let Ok(read) = read {
             // The holder may also read its own uncommitted byte.
             let length = self.ensemble.history.last(LOCKED).content().map_or(0, str::len);
@@ -82,5 +86,8 @@ impl World {
             }
         }
         self.holders.lock().retain(|other| other.thread != thread);
+        if !holder.is_valid() && machine.write(caller(thread), GUARDED, "late").await.is_ok() {
+            self.violate("a lost lock's holder cannot write", format!("thread {thread}"));
+        }
     }
 }

@@ -28,10 +28,18 @@ pub enum Mutation {
     ShareExclusiveLocks,
     /// The mount is not notified of the last close of a file.
     LoseReleases,
+    /// The servers allow no markers.
+    ForbidMarkers,
+    /// A removal arrives with another suffix than the creation.
+    ChangeSuffixes,
+    /// A refused removal arrives again from an unrelated process.
+    CleanUpAsStranger,
+    /// The mount has the option `nofence`.
+    NoFence,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 12] = [
+    pub const ALL: [Mutation; 16] = [
         Mutation::ReplyBeforeEvents,
         Mutation::LoseAnEvent,
         Mutation::IgnoreDisconnections,
@@ -44,5 +52,9 @@ impl Mutation {
         Mutation::ReopenForEachRead,
         Mutation::ShareExclusiveLocks,
         Mutation::LoseReleases,
+        Mutation::ForbidMarkers,
+        Mutation::ChangeSuffixes,
+        Mutation::CleanUpAsStranger,
+        Mutation::NoFence,
     ];
 }

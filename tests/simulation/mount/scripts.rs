@@ -1,0 +1,69 @@
+//! A script on each mount that takes a lock with mkdir and appends to a journal, and the promises
+//! that it relies on.
+
+use std::sync::Arc;
+
+use fuser::Errno;
+
+use super::World;
+use super::mutations::Mutation;
+use super::programs::{Mount, caller};
+
+/// The directory of the scripts.
+pub const SCRIPTS: &str = "/scripts";
+
+const LOCK: &str = "/scripts/lock";
+
+impl World {
+    pub async fn script(
+        self: Arc<World>,
+        mount: Arc<Mount>,
+        rounds: usize,
+        mutation: Option<Mutation>,
+    ) {
+        for round in 0..rounds {
+            self.clock.sleep_us(self.random.around(20_000)).await;
+            self.create_once(&mount, round).await;
+            self.use_lock(&mount, mutation).await;
+        }
+    }
+
+    /// Nobody else uses the name, so only the end of the session can make its creation fail.
+    async fn create_once(&self, mount: &Mount, round: usize) {
+        let (path, expiries) =
+            (format!("{SCRIPTS}/{}-{round}", mount.number), mount.session.expiries());
+        let made = mount.machine.mkdir(caller(80 + mount.number), &path).await;
+        self.note(mount.number, || format!("mkdir {path}: {made:?}"));
+        if made.is_err() && mount.session.expiries() == expiries {
+            self.violate("a change happens once, and the call tells", format!("{path}: {made:?}"));
+        }
+    }
+
+    async fn use_lock(&self, mount: &Mount, mutation: Option<Mutation>) {
+        let (script, name) = (caller(80 + mount.number), format!("{LOCK}@eph"));
+        let expiries = mount.session.expiries();
+        if mount.machine.mkdir(script, &name).await.is_err() {
+            return;
+        }
+        self.note(mount.number, || "the script has the lock".into());
+        let work = self.random.pick(&[1000, 100_000, 1_000_000]);
+        self.clock.sleep_us(self.random.around(work)).await;
+        let is_held = || mount.session.expiries() == expiries;
+        if is_held() && !self.ensemble.history.last(LOCK).is_directory() {
+            self.violate("a late cleanup removes nothing", format!("mount {}", mount.number));
+        }
+        let name = match mutation {
+            Some(Mutation::ChangeSuffixes) => format!("{LOCK}@container"),
+            _ if self.random.one_in(2) => name,
+            _ => LOCK.into(),
+        };
+        let mut removed = mount.machine.remove(script, &name).await;
+        if removed == Err(Errno::ESTALE) && mutation == Some(Mutation::CleanUpAsStranger) {
+            removed = mount.machine.remove(caller(90), &name).await;
+        }
+        self.note(mount.number, || format!("remove {name}: {removed:?}"));
+        if removed.is_err() && is_held() {
+            self.violate("what a name created, it removes", format!("{name}: {removed:?}"));
+        }
+    }
+}
