@@ -104,6 +104,14 @@ impl Tree {
         Ok(())
     }
 
+    /// Moves a name, over a file if there is one.
+    fn rename(&mut self, from: (INodeNo, &OsStr), to: (INodeNo, &OsStr)) -> Option<()> {
+        let number = self.nodes.get_mut(&from.0.0)?.children.remove(from.1)?;
+        let replaced = self.nodes.get_mut(&to.0.0)?.children.insert(to.1.into(), number);
+        replaced.and_then(|replaced| self.nodes.remove(&replaced));
+        Some(())
+    }
+
     fn resize(&mut self, inode: INodeNo, length: u64) -> Result<&mut Node, Errno> {
         let node = self.nodes.get_mut(&inode.0).ok_or(Errno::ESTALE)?;
         node.data.resize(length as usize, 0);
@@ -192,6 +200,20 @@ impl Filesystem for MemoryFs {
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         respond(reply, self.0.lock().remove(parent, name));
+    }
+
+    fn rename(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        new_parent: INodeNo,
+        new_name: &OsStr,
+        _: fuser::RenameFlags,
+        reply: ReplyEmpty,
+    ) {
+        let renamed = self.0.lock().rename((parent, name), (new_parent, new_name));
+        respond(reply, renamed.ok_or(Errno::ENOENT));
     }
 
     fn open(&self, _: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {

@@ -73,6 +73,19 @@ pub const WORKLOADS: &[Workload] = &[
         }),
     },
     Workload {
+        name: "files published by rename",
+        count: |_| 300,
+        prepare: nothing,
+        act: |root, count, _| {
+            let (temporary, target) = (root.join("temporary"), root.join("published"));
+            (0..count).try_for_each(|_| {
+                fs::write(&temporary, DATA)?;
+                Ok(fs::rename(&temporary, &target)?)
+            })
+        },
+        by_client: None,
+    },
+    Workload {
         name: "mkdir and rmdir",
         count: |_| 500,
         prepare: nothing,
@@ -121,6 +134,21 @@ pub const WORKLOADS: &[Workload] = &[
             Ok(())
         },
         act: |root, _, _| run("ls", &["-l"], &root.join("many")),
+        by_client: None,
+    },
+    Workload {
+        name: "@eph locks among them",
+        count: |_| 100,
+        prepare: nothing,
+        act: |root, count, _| {
+            // Only a mount of a tree takes the suffix off the name.
+            let (created, plain) = (root.join("many/x@eph"), root.join("many/x"));
+            let removed = if root.join("@status").exists() { &plain } else { &created };
+            (0..count).try_for_each(|_| {
+                fs::create_dir(&created)?;
+                Ok(fs::remove_dir(removed)?)
+            })
+        },
         by_client: None,
     },
     Workload {
