@@ -21,6 +21,7 @@ pub(crate) fn storage_options(config: &ServerConfig) -> StorageOptions {
     StorageOptions {
         preallocate: config.log_preallocation,
         force_sync: config.force_sync,
+        is_member: config.is_member(),
         ..StorageOptions::new(u64::from(config.server_id.0), None)
     }
 }

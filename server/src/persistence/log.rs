@@ -8,6 +8,7 @@
 pub(crate) mod error;
 pub(crate) mod format;
 pub(crate) mod index;
+pub(crate) mod last_record;
 pub(crate) mod location;
 pub(crate) mod reader;
 mod recovery;
@@ -95,7 +96,19 @@ impl TxnLog {
     /// Opens the log in `disk`, and removes an interrupted write at its end. Checks the records of
     /// the last segment only; those of earlier ones are checked when read.
     pub fn open(disk: Arc<dyn Disk>, options: TxnLogOptions) -> Result<TxnLog, LogError> {
-        let found = recovery::recover(&*disk, &options)?;
+        TxnLog::open_with(disk, options, Err)
+    }
+
+    /// Like [`open`](Self::open), but also removes damage in the last batch if `accept_loss`
+    /// succeeds.
+    pub(super) fn open_with<E: From<LogError>>(
+        disk: Arc<dyn Disk>,
+        options: TxnLogOptions,
+        accept_loss: impl FnOnce(LogError) -> Result<(), E>,
+    ) -> Result<TxnLog, E> {
+        let mut found = recovery::find(&*disk, &options)?;
+        found.take_damage().map_or(Ok(()), accept_loss)?;
+        let found = found.open(&*disk)?;
         let last = found.index.view().last;
         let log = TxnLog {
             disk,

@@ -22,7 +22,7 @@ use super::log::reader::LogReader;
 use super::log::{TxnLog, TxnLogOptions};
 use super::snapshot::files::SnapshotFiles;
 use super::snapshot::{SnapshotError, SnapshotReader, parse_snapshot_name};
-use crate::persistence::StorageError;
+use crate::persistence::{LogError, StorageError};
 
 /// Options for opening the files of a replica.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,8 @@ pub struct StorageOptions {
     pub zero_ahead: u64,
     /// Whether to sync transactions before acknowledging them (`forceSync`).
     pub force_sync: bool,
+    /// Whether other replicas can send transactions that are damaged here.
+    pub is_member: bool,
 }
 
 impl StorageOptions {
@@ -48,6 +50,7 @@ impl StorageOptions {
             preallocate: log.preallocate,
             zero_ahead: log.zero_ahead,
             force_sync: log.force_sync,
+            is_member: false,
         }
     }
 }
@@ -151,7 +154,7 @@ impl Storage {
             parts.epochs.distrust()?;
         } else if parts.epochs.distrusted() > Epoch(0) {
             warn!(
-                "the disk lost committed transactions before an earlier start; this replica does not vote until it has caught up"
+                "the disk has lost transactions; this replica does not vote until it has caught up"
             );
         }
         Ok(parts.epochs.distrusted() > Epoch(0))
@@ -236,10 +239,19 @@ impl Storage {
             zero_ahead: self.options.zero_ahead,
             force_sync: self.options.force_sync,
         };
-        let mut log = TxnLog::open(self.log_disk.clone(), options)?;
+        let mut epochs = EpochFiles::open(self.data.clone(), ensemble_id)?;
+        let mut log = TxnLog::open_with(self.log_disk.clone(), options, |damage| {
+            let (true, LogError::Damaged { file, reason, .. }) = (self.options.is_member, &damage)
+            else {
+                return Err(damage.into());
+            };
+            let path = file.display();
+            error!(%path, %reason, "this replica does not vote until it has caught up");
+            // Durably, before the only trace of the transaction is removed.
+            epochs.distrust().map_err(StorageError::from)
+        })?;
         snapshots.begin_generation(generation)?;
         check_consistency(&snapshots, &mut log, generation, self.options.force_sync)?;
-        let epochs = EpochFiles::open(self.data.clone(), ensemble_id)?;
         let reader = log.reader();
         snapshots.attach_log(reader.clone());
         match location::record(&*self.data, &*self.log_disk, ensemble_id) {

@@ -147,11 +147,20 @@ fn undamaged_files_need_no_repair_even_after_an_interrupted_write() {
     let name = "log.10000000b";
     let mut bytes = disk.contents(name).unwrap();
     let last = offset_of(&disk, name, 20) as usize;
-    bytes[last + 30] ^= 1;
+    bytes[last + 30..].fill(0);
     disk.put(name, &bytes);
     let (_, found) = survey_and_plan(&disk);
     assert!(found.is_healthy() && !found.loses(), "{found:?}");
     assert_eq!(found.end, zxid(19));
+}
+
+#[test]
+fn a_repair_of_a_damaged_last_record_loses_its_transaction() {
+    let disk = replica(20, &[10], &[10]);
+    damage(&disk, "log.10000000b", 20);
+    let (survey, found) = survey_and_plan(&disk);
+    assert_eq!((found.loses(), found.end, found.newest_known), (true, zxid(19), zxid(20)));
+    repair_and_check(&disk, &survey, &found);
 }
 
 #[test]

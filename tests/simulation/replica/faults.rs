@@ -39,6 +39,9 @@ impl World {
         }
         let node = self.fault_random.below(self.nodes.len());
         self.disturb(self.agenda.now());
+        if self.plan.has_silent_faults && self.fault_random.percent(20) {
+            return self.rot_last_record(node);
+        }
         match self.fault_random.below(100) {
             0..=9 => self.crash(node, true),
             10..=14 => self.crash(node, false),

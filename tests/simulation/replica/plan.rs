@@ -67,6 +67,8 @@ pub struct Plan {
     pub reconfiguration_percent: u64,
     /// Whether additional faults strike while a reconfiguration is uncommitted.
     pub interrupts_reconfigurations: bool,
+    /// Whether there are also faults that cause no error and close no connection.
+    pub has_silent_faults: bool,
     /// The nodes that serve reads without a quorum, as a bit set.
     pub read_only_nodes: u64,
     /// The clients that accept read-only service, as a bit set.
@@ -126,6 +128,7 @@ impl Plan {
             has_groups: Random::new(seed ^ 0x6772_6f75_7073).one_in(4),
             reconfiguration_percent,
             interrupts_reconfigurations: seed % 4 == 2,
+            has_silent_faults: seed % 3 == 2,
             read_only_nodes,
             read_only_clients,
             tick_ms: random.pick(&[100, 200, 300, 500]),

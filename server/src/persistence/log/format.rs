@@ -102,7 +102,7 @@ impl Salt {
     }
 
     /// Computes the checksum of a padded record at `offset`.
-    fn checksum(self, record: &[u8], offset: u64) -> u32 {
+    pub(super) fn checksum(self, record: &[u8], offset: u64) -> u32 {
         let mut head = [0; 8 + RECORD_HEADER_LENGTH - 4];
         head[..8].copy_from_slice(&offset.to_le_bytes());
         head[8..12].copy_from_slice(&record[..4]);

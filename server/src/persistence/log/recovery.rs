@@ -3,7 +3,7 @@
 //!
 //! A crash can only affect the batch being written, which is at the end of the last segment. An
 //! invalid record is therefore an interrupted write, which was never acknowledged, unless a valid
-//! record of a *later* batch follows it.
+//! record of a *later* batch follows it, or `last_record` finds that it was written completely.
 
 use tracing::{info, warn};
 use znodefs::Zxid;
@@ -15,7 +15,7 @@ use crate::persistence::log::format::{
     ALIGNMENT, RecordHeader, RecordReader, Salt, last_nonzero, read_full,
 };
 use crate::persistence::log::index::{LogIndex, LogView, Segment, parse_segment_name};
-use crate::persistence::log::{ActiveSegment, TxnLogOptions};
+use crate::persistence::log::{ActiveSegment, TxnLogOptions, last_record};
 
 const CHUNK_LENGTH: usize = 1 << 20;
 
@@ -31,44 +31,63 @@ struct Candidate {
     segment: Segment,
 }
 
-/// Finds the segments and the end of the log. Removes obsolete segments and an interrupted write.
-pub(super) fn recover(disk: &dyn Disk, options: &TxnLogOptions) -> Result<RecoveredLog, LogError> {
+/// The segments, and the end of the last one.
+pub(super) struct FoundLog {
+    segments: Vec<Segment>,
+    tail: Option<Tail>,
+}
+
+/// Finds the segments and the end of the log. Removes obsolete segments.
+pub(super) fn find(disk: &dyn Disk, options: &TxnLogOptions) -> Result<FoundLog, LogError> {
     let salt = Salt::new(options.ensemble_id);
     let candidates = find_segments(disk, options, salt)?;
     let segments: Vec<Segment> =
         candidates.into_iter().map(|candidate| candidate.segment).collect();
-    let Some(newest) = segments.last().cloned() else {
-        return Ok(RecoveredLog { index: LogIndex::default(), active: None });
-    };
-    let tail = find_end(disk, &newest, salt)?;
-    let index = LogIndex::default();
-    index.with(|view| *view = LogView { segments, last: tail.last, end: tail.end });
-    let mut file = disk.open(&newest.name)?;
-    let mut allocated = tail.length;
-    if tail.garbage > 0 {
-        // Later records must never follow the rest of a torn batch (ClickHouse #75197).
-        file.set_length(tail.end)?;
-        file.sync_data()?;
-        allocated = tail.end;
-        warn!(
-            last = %tail.last,
-            offset = tail.end,
-            bytes = tail.garbage,
-            path = %disk.path_of(&newest.name).display(),
-            "removed an interrupted write"
-        );
+    let tail = segments.last().map(|newest| find_end(disk, newest, salt)).transpose()?;
+    Ok(FoundLog { segments, tail })
+}
+
+impl FoundLog {
+    /// Returns the damage in the last batch, if any.
+    pub(super) fn take_damage(&mut self) -> Option<LogError> {
+        self.tail.as_mut()?.damage.take()
     }
-    make_durable(&mut *file, &tail)?;
-    disk.sync_dir()?;
-    let active = ActiveSegment {
-        file,
-        name: newest.name,
-        end: tail.end,
-        allocated,
-        zeroed: tail.end,
-        has_records: tail.end > HEADER_LENGTH as u64,
-    };
-    Ok(RecoveredLog { index, active: Some(active) })
+
+    /// Removes everything after the last valid record, and makes the rest durable.
+    pub(super) fn open(self, disk: &dyn Disk) -> Result<RecoveredLog, LogError> {
+        let FoundLog { segments, tail } = self;
+        let (Some(newest), Some(tail)) = (segments.last().cloned(), tail) else {
+            return Ok(RecoveredLog { index: LogIndex::default(), active: None });
+        };
+        let index = LogIndex::default();
+        index.with(|view| *view = LogView { segments, last: tail.last, end: tail.end });
+        let mut file = disk.open(&newest.name)?;
+        let mut allocated = tail.length;
+        if tail.garbage > 0 {
+            // Later records must never follow the rest of a torn batch (ClickHouse #75197).
+            file.set_length(tail.end)?;
+            file.sync_data()?;
+            allocated = tail.end;
+            warn!(
+                last = %tail.last,
+                offset = tail.end,
+                bytes = tail.garbage,
+                path = %disk.path_of(&newest.name).display(),
+                "removed an interrupted write"
+            );
+        }
+        make_durable(&mut *file, &tail)?;
+        disk.sync_dir()?;
+        let active = ActiveSegment {
+            file,
+            name: newest.name,
+            end: tail.end,
+            allocated,
+            zeroed: tail.end,
+            has_records: tail.end > HEADER_LENGTH as u64,
+        };
+        Ok(RecoveredLog { index, active: Some(active) })
+    }
 }
 
 /// Returns the segments of this generation, oldest first.
@@ -197,6 +216,8 @@ struct Tail {
     /// Length of the rest after `end`, without trailing zeros.
     garbage: u64,
     last_batch: u64,
+    /// Set if the rest is not an interrupted write.
+    damage: Option<LogError>,
 }
 
 /// Writes and syncs the last batch again. After a crash between its write and sync, or after a
@@ -243,7 +264,9 @@ fn find_end(disk: &dyn Disk, segment: &Segment, salt: Salt) -> Result<Tail, LogE
         );
         return Err(damaged(disk, &segment.name, end, reason));
     }
-    Ok(Tail { end, last, length, garbage, last_batch })
+    let lost = if garbage > 0 { last_record::find_damaged(&*file, salt, end, last)? } else { None };
+    let damage = lost.map(|zxid| damaged(disk, &segment.name, end, last_record::describe(zxid)));
+    Ok(Tail { end, last, length, garbage, last_batch, damage })
 }
 
 /// Searches `from..to` for a valid record, not older than `last`, whose batch starts after `bad`.

@@ -1,6 +1,8 @@
 //! Tests of damaged logs: recovery removes interrupted writes, rejects damage, and distinguishes
 //! the two.
 
+use std::ops::Range;
+
 use znodefs::Zxid;
 
 use super::*;
@@ -104,7 +106,7 @@ fn a_torn_batch_is_removed_even_if_later_records_are_valid() {
     let bytes = disk.contents(NAME).unwrap();
     // In the last batch, the crash left 3 torn and 4 valid.
     let mut torn = bytes[..ends[4]].to_vec();
-    torn[ends[2] + 9] ^= 1;
+    torn[ends[2]..ends[3]].fill(0);
     disk.put(NAME, &torn);
     let log = TxnLog::open(shared(&disk), log_options()).unwrap();
     assert_eq!(counters(&log).unwrap(), [1, 2]);
@@ -197,8 +199,9 @@ fn a_record_inside_the_payload_of_a_torn_one_is_ignored() {
     stored.extend_from_slice(&whole[HEADER_LENGTH..ends[6]]);
     log.append(zxid(7), &stored).unwrap();
     log.write_and_sync().unwrap();
-    let torn_at = ends[6] as u64 + 30;
-    disk.flip(NAME, torn_at, 1);
+    let mut torn = disk.contents(NAME).unwrap();
+    torn[ends[6]..ends[6] + 24].fill(0);
+    disk.put(NAME, &torn);
     let log = open_log(&disk).unwrap();
     assert_eq!(counters(&log).unwrap(), [1, 2, 3, 4, 5, 6]);
 }
@@ -221,4 +224,59 @@ fn another_version_or_ensemble_has_its_own_error() {
     let error = open_log(&disk).err().unwrap();
     assert!(matches!(error, LogError::WrongFile(WrongFile::Version { found: 2, .. })), "{error}");
     assert!(error.to_string().contains("has format version 2"), "{error}");
+}
+
+/// Creates a log whose second and last record has `payload`. Returns the disk, its contents and
+/// the place of that record without its padding.
+fn ending_with(payload: &[u8]) -> (MemoryDisk, Vec<u8>, Range<usize>) {
+    let disk = MemoryDisk::new(1);
+    let mut log = open_log(&disk).unwrap();
+    append_each(&mut log, [1]);
+    log.append(zxid(2), payload).unwrap();
+    log.write_and_sync().unwrap();
+    let start = HEADER_LENGTH + (24 + super::payload(1).len()).next_multiple_of(8);
+    let bytes = disk.contents(NAME).unwrap();
+    (disk, bytes, start..start + 24 + payload.len())
+}
+
+#[test]
+fn every_flipped_bit_of_the_last_record_is_damage() {
+    // With a sector of zeros and zeros at the end, as an interrupted write would have.
+    let (disk, _, record) = ending_with(&[&[7; 3][..], &[0; 1000], &[7, 0, 0, 0, 0, 0]].concat());
+    let places = record.clone().filter(|at| *at < record.start + 32 || at % 64 == 0);
+    for at in places.chain(record.end - 8..record.end.next_multiple_of(8)) {
+        for bit in 0..8 {
+            disk.flip(NAME, at as u64, 1 << bit);
+            let error = open_log(&disk).err().unwrap_or_else(|| panic!("byte {at}, bit {bit}"));
+            assert_damaged(&error, NAME, record.start as u64);
+            disk.flip(NAME, at as u64, 1 << bit);
+        }
+    }
+}
+
+#[test]
+fn overwritten_bytes_of_the_last_record_are_damage() {
+    for last_byte in [0, 9] {
+        let (disk, whole, record) = ending_with(&[&[7; 1200][..], &[last_byte]].concat());
+        for (length, byte) in [(1, 0xff), (9, 0x55), (100, 0)] {
+            let mut bytes = whole.clone();
+            bytes[record.start + 40..][..length].fill(byte);
+            disk.put(NAME, &bytes);
+            assert_damaged(&open_log(&disk).err().unwrap(), NAME, record.start as u64);
+        }
+    }
+}
+
+#[test]
+fn a_last_record_with_unwritten_sectors_or_an_unwritten_end_is_an_interrupted_write() {
+    // One sector has a single bit, and so has the end.
+    let payload = [&[7; 300][..], &[0; 400], &[1], &[0; 400], &[7; 500], &[3, 1]].concat();
+    let (disk, whole, record) = ending_with(&payload);
+    let sectors = (0..record.end).step_by(512).map(|at| at.max(record.start)..at + 512);
+    for unwritten in sectors.chain(record.clone().map(|at| at..record.end)) {
+        let mut bytes = whole.clone();
+        bytes[unwritten.clone()].fill(0);
+        disk.put(NAME, &bytes);
+        assert_eq!(counters(&open_log(&disk).unwrap()).unwrap(), [1], "{unwritten:?}");
+    }
 }

@@ -12,6 +12,7 @@ use crate::persistence::file_header::{
 use crate::persistence::log::format::{
     ALIGNMENT, RecordHeader, RecordKind, RecordReader, Salt, last_nonzero, may_follow,
 };
+use crate::persistence::log::last_record;
 use crate::persistence::{Disk, DiskError};
 
 /// A contiguous run of valid transactions.
@@ -63,6 +64,8 @@ pub(crate) struct ScannedSegment {
     pub end: u64,
     /// The contents after `end`.
     pub ending: SegmentEnd,
+    /// The transaction whose damaged record is in the last batch.
+    pub damaged_last: Option<Zxid>,
 }
 
 impl ScannedSegment {
@@ -158,15 +161,29 @@ pub(crate) fn scan(
     };
     let end = HEADER_LENGTH as u64;
     let name = name.to_owned();
-    let mut segment =
-        ScannedSegment { name, length, header, runs: Vec::new(), end, ending: SegmentEnd::Open };
+    let mut segment = ScannedSegment {
+        name,
+        length,
+        header,
+        runs: Vec::new(),
+        end,
+        ending: SegmentEnd::Open,
+        damaged_last: None,
+    };
     let Some(salt) = salt else { return Ok(segment) };
     // A running replica may append meanwhile: up to this byte, only the batch being written can be
     // incomplete, which looks like a torn write.
     let Some(last_byte) = last_nonzero(&*file, end, length)? else { return Ok(segment) };
     let mut reader = RecordReader::new(file, salt, length);
     read_from_start(&mut segment, &mut reader, last_byte, previous, &mut visit)?;
-    read_after_damage(&mut segment, reader, last_byte, &mut visit)?;
+    read_after_damage(&mut segment, &mut reader, last_byte, &mut visit)?;
+    if let (SegmentEnd::Torn { .. }, Some(last)) = (&segment.ending, segment.last())
+        && let Some(zxid) =
+            last_record::find_damaged(&*reader.into_file(), salt, segment.end, last)?
+    {
+        segment.ending = SegmentEnd::Damaged { reason: last_record::describe(zxid) };
+        segment.damaged_last = Some(zxid);
+    }
     Ok(segment)
 }
 
@@ -215,7 +232,7 @@ fn read_from_start(
 /// Searches for valid records after the readable ones, and distinguishes a torn write from damage.
 fn read_after_damage(
     segment: &mut ScannedSegment,
-    mut reader: RecordReader,
+    reader: &mut RecordReader,
     last_byte: u64,
     visit: &mut impl FnMut(&ScannedTxn<'_>),
 ) -> Result<(), DiskError> {

@@ -254,5 +254,6 @@ pub(crate) fn newest_known(segments: &[&ScannedSegment], snapshots: &[&SnapshotI
     });
     let previous = segments.iter().filter_map(|segment| Some(segment.whole_header()?.zxid));
     let contained = snapshots.iter().map(|info| info.newest);
-    runs.chain(previous).chain(contained).max().unwrap_or_default()
+    let damaged = segments.last().and_then(|segment| segment.damaged_last);
+    runs.chain(previous).chain(contained).chain(damaged).max().unwrap_or_default()
 }

@@ -43,6 +43,24 @@ fn lose_value(data: &Path) {
 
 #[test]
 fn a_member_that_lost_an_acknowledged_write_does_not_vote() {
+    does_not_vote_after(lose_value);
+}
+
+#[test]
+fn a_member_with_a_flipped_bit_in_its_last_record_does_not_vote() {
+    does_not_vote_after(|data| {
+        // As after a crash before the commit was recorded.
+        std::fs::remove_file(data.join("znodefs-1/committed")).expect("it was written");
+        let (log, at) = place_of_value(data);
+        let file = std::fs::File::options().write(true).open(log).expect("the log");
+        file.write_all_at(&[VALUE[0] ^ 4], at).expect("the bit is flipped");
+        let mut inspect = Command::new(binary("znoded"));
+        let found = Shell::new(data).run(inspect.arg("inspect").arg(data)).output();
+        assert!(found.contains("written completely, but its checksum is wrong"), "{found}");
+    });
+}
+
+fn does_not_vote_after(damage: impl Fn(&Path)) {
     let mut ensemble = Ensemble::start(3, 0);
     let (keeper, absent) = (ensemble.leader(), ensemble.follower());
     let damaged = 6 - keeper - absent;
@@ -52,7 +70,7 @@ fn a_member_that_lost_an_acknowledged_write_does_not_vote() {
     wait_until_noted(&ensemble.data_directory(damaged), client.last_zxid);
     ensemble.kill(damaged);
     ensemble.kill(keeper);
-    lose_value(&ensemble.data_directory(damaged));
+    damage(&ensemble.data_directory(damaged));
     // These two would be a quorum without the write.
     ensemble.start_member(damaged);
     ensemble.start_member(absent);
@@ -87,6 +105,7 @@ fn an_ensemble_of_one_can_accept_a_lost_write() {
     ensemble.kill(1);
     lose_value(&data);
     ensemble.start_member(1);
+    wait_until("it has started", SOON, || ensemble.word(1, "ruok").is_some());
     wait_until("the loss is logged", SOON, || ensemble.log_text(1).contains("does not vote"));
     ensemble.stop(1);
     let shell = Shell::new(&data);

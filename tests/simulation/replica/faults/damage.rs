@@ -6,7 +6,7 @@ use znodefs_server::harness::{DiskOperation, Fault};
 use crate::replica::world::{Happening, World};
 
 /// No bits are corrupted within this distance of the end of the last log file, or in a longer last
-/// write: it would look like a write interrupted by a power failure.
+/// write: the write may still be interrupted by a power failure. See [`World::rot_last_record`].
 const TAIL_LENGTH: usize = 2_048;
 
 impl World {
@@ -94,6 +94,30 @@ impl World {
         let offset = self.fault_random.below(end) as u64;
         let mask = 1 << self.fault_random.below(8);
         disk.flip(&name, offset, mask);
+        self.nodes[node].damaged = true;
+        self.counts.rotten_bits += 1;
+        self.log
+            .fault(self.agenda.now(), || format!("node {node}: a bit of {name} at {offset} flips"));
+    }
+
+    /// Ends a process, and corrupts a bit of the last durable record of its log.
+    pub fn rot_last_record(&mut self, node: usize) {
+        if !self.may_lose(node) || !self.may_vote(node) || self.nodes[node].damaged {
+            return;
+        }
+        self.crash(node, true);
+        let disk = &self.nodes[node].log_disk;
+        let logs = disk.names().into_iter().filter(|name| name.starts_with("log."));
+        let Some(name) = logs.max_by_key(|name| (name.len(), name.clone())) else { return };
+        let bytes = disk.contents(&name).unwrap_or_default();
+        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let offset = used.saturating_sub(1 + self.fault_random.below(24));
+        let mask = 1 << self.fault_random.below(8);
+        // A byte that becomes zero may look unwritten.
+        if bytes.get(offset).is_none_or(|byte| *byte == mask) {
+            return;
+        }
+        disk.flip(&name, offset as u64, mask);
         self.nodes[node].damaged = true;
         self.counts.rotten_bits += 1;
         self.log
