@@ -240,7 +240,7 @@ impl ClientConnection {
         let mut outbox = self.connection.outbox();
         outbox.is_idle = false;
         if outbox.overflowed {
-            return Err(CloseReason::SlowClient("too many unread events"));
+            return Err(CloseReason::SlowClient("too many unread events or replies"));
         }
         let throttled = !outbox.pending.is_empty()
             && self.shared.metrics.outstanding() > self.shared.config.outstanding_max as u64;
@@ -375,8 +375,7 @@ impl ClientConnection {
                     outbox.note_answered(xid, op_code, tree.last_applied(), 0, now_ms);
                     answered += 1;
                 } else {
-                    let reply_length = local_request::reply_length(&tree, session_id, &request);
-                    outbox.push_pending(UnansweredRequest::Local { request, reply_length });
+                    queue_read(&tree, request, &mut outbox);
                 }
                 outbox.stats.received += 1;
             }
@@ -503,6 +502,13 @@ impl ClientConnection {
             }
         }
     }
+}
+
+/// Queues a read that must wait for earlier requests.
+fn queue_read(tree: &DataTree, request: RawRequest, outbox: &mut Outbox) {
+    let reply_length =
+        local_request::reply_length(tree, outbox.session_id, outbox.largest_write(), &request);
+    outbox.push_pending(UnansweredRequest::Local { request, reply_length });
 }
 
 /// Passes requests to the core.

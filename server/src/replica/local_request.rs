@@ -96,9 +96,15 @@ pub(crate) fn listing(request: &RawRequest) -> Option<AskedListing<'_>> {
     }
 }
 
-/// Estimates the length of the reply in bytes. Treats a request that takes long like one with a
-/// large reply, because the core must answer neither.
-pub(crate) fn reply_length(tree: &DataTree, session_id: SessionId, request: &RawRequest) -> usize {
+/// Estimates the length of the reply in bytes, after pending writes of up to `largest_write` bytes.
+/// Treats a request that takes long like one with a large reply, because the core must answer
+/// neither.
+pub(crate) fn reply_length(
+    tree: &DataTree,
+    session_id: SessionId,
+    largest_write: usize,
+    request: &RawRequest,
+) -> usize {
     use OpCode::*;
     let Some(op_code) = OpCode::from_code(request.op_code) else { return 0 };
     match op_code {
@@ -106,7 +112,8 @@ pub(crate) fn reply_length(tree: &DataTree, session_id: SessionId, request: &Raw
         GetData | GetChildren | GetChildren2 | GetAcl => {
             let reader = Reader { session_id, identities: &[], room: 0 };
             let decoded = Request::decode(op_code, &mut Decoder::new(&request.body));
-            decoded.map_or(0, |decoded| read_request::length_max(tree, reader, &decoded))
+            let now = decoded.map_or(0, |decoded| read_request::length_max(tree, reader, &decoded));
+            now.max(largest_write)
         }
         _ => SMALL_REPLY_LENGTH,
     }
@@ -184,6 +191,7 @@ pub(crate) fn answer_queued(
 ) -> u64 {
     let mut count = 0;
     while pace == Pace::All || (outbox.has_room() && !outbox.front_is_large()) {
+        outbox.reserve_excess();
         let Some((request, reply_length)) = outbox.pop_local() else { break };
         let room = if pace == Pace::All { usize::MAX } else { outbox.room() };
         if answer(tree, Some(watches), connection, &request, room, outbox).is_err() {

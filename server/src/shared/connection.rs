@@ -128,6 +128,8 @@ pub struct Outbox {
     pub pending_bytes: usize,
     /// The estimated size of their replies.
     pub pending_reply_bytes: usize,
+    /// The length of the largest write that was added since `pending` was last empty.
+    largest_write: usize,
     /// The state of the connection.
     pub phase: Phase,
     /// The session, or 0 before the connection has one.
@@ -196,6 +198,7 @@ impl Connection {
                 pending: VecDeque::new(),
                 pending_bytes: 0,
                 pending_reply_bytes: 0,
+                largest_write: 0,
                 phase: Phase::Connecting,
                 session_id: SessionId(0),
                 timeout_ms: 0,
@@ -326,10 +329,30 @@ impl Outbox {
         self.event_bytes += frame.len();
         let has_memory = self.event_bytes <= OUTBOX_SOFT_LIMIT || self.reserve_buffer(0).is_ok();
         if !has_memory || self.event_bytes > OUTBOX_HARD_LIMIT {
-            self.overflowed = true;
-            self.buffer = BytesMut::new();
-            self.close();
+            self.overflow();
         }
+    }
+
+    /// Returns how long a value may be that pending writes of this connection store.
+    pub fn largest_write(&self) -> usize {
+        self.largest_write
+    }
+
+    /// Reserves memory for replies that could not wait and are larger than estimated. Closes the
+    /// connection if there is not enough.
+    pub fn reserve_excess(&mut self) {
+        let is_excess = self.buffer.len() > OUTBOX_SOFT_LIMIT + PENDING_REPLY_BYTES_LIMIT;
+        if is_excess
+            && (self.reserve_buffer(0).is_err() || self.buffer.len() > self.buffers.total_bytes())
+        {
+            self.overflow();
+        }
+    }
+
+    fn overflow(&mut self) {
+        self.overflowed = true;
+        self.buffer = BytesMut::new();
+        self.close();
     }
 
     /// Returns the memory used by unanswered requests and unsent replies.
@@ -429,8 +452,14 @@ impl Outbox {
     }
 
     pub fn push_pending(&mut self, pending: UnansweredRequest) {
+        if self.pending.is_empty() {
+            self.largest_write = 0;
+        }
         match &pending {
-            UnansweredRequest::Core { body_length, .. } => self.pending_bytes += body_length,
+            UnansweredRequest::Core { body_length, .. } => {
+                self.pending_bytes += body_length;
+                self.largest_write = self.largest_write.max(*body_length);
+            }
             UnansweredRequest::Local { request, reply_length } => {
                 self.pending_bytes += request.body.len();
                 self.pending_reply_bytes += reply_length;

@@ -150,6 +150,11 @@ impl AddressBuffers {
         bytes.div_ceil(UNIT).min(self.units as usize) as u32
     }
 
+    /// Returns the memory of all connections of the address in bytes.
+    pub fn total_bytes(&self) -> usize {
+        (self.units as usize).saturating_mul(UNIT)
+    }
+
     /// Allocates units unless they are in use or another connection is waiting.
     pub fn try_take(&self, units: u32) -> Option<BufferShare> {
         let of_address = Arc::clone(&self.free).try_acquire_many_owned(units).ok()?;

@@ -50,7 +50,7 @@ impl ClientConnection {
         let Some(request) = self.next_listing() else { return false };
         let shared = Arc::clone(&self.shared);
         let tree = shared.database.tree.read();
-        let length = local_request::reply_length(&tree, SessionId(0), &request);
+        let length = local_request::reply_length(&tree, SessionId(0), 0, &request);
         let asked = local_request::listing(&request).filter(|asked| {
             is_long_listing(&request, length) && self.may_list(&tree, &request, asked)
         });

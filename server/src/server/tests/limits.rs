@@ -1,13 +1,14 @@
 //! Limits on the requests and resources of clients.
 
 use bytes::{BufMut, BytesMut};
-use znodefs::ErrorCode;
 use znodefs::wire::request::put_request;
 use znodefs::wire::{AddWatchMode, Request, put_frame};
+use znodefs::{ErrorCode, OpCode};
 
 use super::client::{get, set};
 use super::*;
-use crate::shared::connection::OUTBOX_HARD_LIMIT;
+use crate::replica::local_request::{Pace, answer_queued};
+use crate::shared::connection::{OUTBOX_HARD_LIMIT, Phase, RawRequest, UnansweredRequest};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_frames_above_the_limit_close_the_connection() {
@@ -130,4 +131,54 @@ async fn new_connections_need_a_token() {
         }
         assert!(server.refuses_a_client().await, "after {seconds} s");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_of_a_large_pending_value_wait_until_the_client_reads() {
+    let server = TestServer::start().await;
+    let mut client = server.client().await;
+    client.create("/a", "").await.response.unwrap();
+    client.create("/b", "").await.response.unwrap();
+    let data = Some(vec![b'x'; 1_000_000].into());
+    let large = Request::SetData { path: "/a", data, version: -1 };
+    let requests = [vec![large], vec![get("/a"); 100], vec![set("/b", "")]].concat();
+    client.send(&requests).await;
+    let connection = server.server.shared().connections.all().remove(0);
+    for request in &requests {
+        client.receive(request).await.unwrap().response.unwrap();
+        let unsent = connection.outbox().buffer.len();
+        assert!(unsent < 4 << 20, "{unsent} bytes");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replies_that_outgrow_their_estimate_stay_within_the_budget() {
+    let mut config = config();
+    config.limits.buffer_bytes = 16 << 20;
+    let server = TestServer::start_with(config).await;
+    let mut writer = server.client().await;
+    let data = Some(vec![b'x'; 1_000_000].into());
+    writer.create("/a", "").await.response.unwrap();
+    writer.call(&Request::SetData { path: "/a", data, version: -1 }).await.response.unwrap();
+    let shared = server.server.shared();
+    let peer = "127.0.0.2:1".parse().unwrap();
+    let connection = shared.connections.admit(peer, 0, 0).unwrap();
+    let (tree, mut watches) = (shared.database.tree.read(), shared.database.watches.lock());
+    let mut outbox = connection.outbox();
+    outbox.phase = Phase::Established;
+    let mut frame = BytesMut::new();
+    put_request(&mut frame, 1, &get("/a"));
+    let (op_code, body) = (OpCode::GetData as i32, frame.freeze().slice(12..));
+    let request = RawRequest { xid: 1, op_code, body, identities: Arc::new([]), received_us: 0 };
+    // These were queued while the value was empty, and a write of the same client follows them.
+    let mut answer = |count| {
+        for request in vec![request.clone(); count] {
+            outbox.push_pending(UnansweredRequest::Local { request, reply_length: 100 });
+        }
+        let answered = answer_queued(&tree, &mut watches, &connection, &mut outbox, Pace::All, 0);
+        (answered, outbox.overflowed)
+    };
+    assert_eq!(answer(6), (6, false));
+    assert!(shared.limits.buffers.used_bytes() > 4 << 20, "the replies count");
+    assert_eq!(answer(300), (3, true), "an address has half of the budget");
 }
