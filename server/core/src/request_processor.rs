@@ -20,6 +20,7 @@ use znodefs_wire::{Acl, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_wire::{Decoder, Request};
 
 use crate::scheme::SchemeSet;
+use crate::tree::access::CheckedLists;
 use crate::tree::{DataTree, OwnerKind};
 use crate::txn::{Identity, Txn, TxnBody, TxnChange, TxnOrigin};
 use outstanding::OutstandingChanges;
@@ -87,6 +88,8 @@ pub struct RequestProcessor {
     last_acl: Arc<[Acl]>,
     /// How much of [`EXPANSION_LENGTH_MAX`] the current request has left.
     expansion_left: usize,
+    /// The ACL checks of the current request.
+    checked: CheckedLists,
     /// When the last warning about a quota was logged.
     quota_warned_ms: i64,
 }
@@ -115,6 +118,7 @@ impl RequestProcessor {
             reconfiguring: None,
             last_acl: Acl::open().into(),
             expansion_left: 0,
+            checked: CheckedLists::default(),
             quota_warned_ms: i64::MIN,
         }
     }
@@ -185,6 +189,7 @@ impl RequestProcessor {
             owner: request.owner,
         };
         let body = self.body(&context, request);
+        self.checked = CheckedLists::default();
         Ok(Txn {
             zxid,
             session_id: request.session_id,

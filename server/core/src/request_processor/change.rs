@@ -98,7 +98,7 @@ impl RequestProcessor {
         let parent_path = parent_of_any(create.path)?;
         let acl = self.fixup_acl(context, &create.acl)?;
         let mut parent = self.node(context, parent_path)?;
-        access::check(&parent.acl, Permissions::CREATE, context.identities)?;
+        self.checked.check(&parent.acl, Permissions::CREATE, context.identities)?;
 
         let mut path = create.path.to_string();
         if mode.is_sequential() {
@@ -181,7 +181,7 @@ impl RequestProcessor {
             return Err(ErrorCode::BadArguments);
         }
         let parent = self.node(context, parent_path)?;
-        access::check(&parent.acl, Permissions::DELETE, context.identities)?;
+        self.checked.check(&parent.acl, Permissions::DELETE, context.identities)?;
         let node = self.node(context, path)?;
         next_version(node.version, version)?;
         if node.num_children > 0 {
@@ -201,7 +201,7 @@ impl RequestProcessor {
         self.check_owner(context)?;
         validate(path)?;
         let mut node = self.node(context, path)?;
-        access::check(&node.acl, Permissions::WRITE, context.identities)?;
+        self.checked.check(&node.acl, Permissions::WRITE, context.identities)?;
         let data_length = data.as_ref().map_or(0, Bytes::len) as i32;
         self.check_quota(context, path, 0, i64::from(data_length) - i64::from(node.data_length))?;
         node.version = next_version(node.version, version)?;
@@ -223,7 +223,7 @@ impl RequestProcessor {
         validate(path)?;
         let acl = self.fixup_acl(context, acl)?;
         let mut node = self.node(context, path)?;
-        access::check(&node.acl, Permissions::ADMIN, context.identities)?;
+        self.checked.check(&node.acl, Permissions::ADMIN, context.identities)?;
         node.aversion = next_version(node.aversion, version)?;
         node.acl = acl.clone();
         let aversion = node.aversion;
@@ -235,7 +235,7 @@ impl RequestProcessor {
         self.check_owner(context)?;
         validate(path)?;
         let node = self.node(context, path)?;
-        access::check(&node.acl, Permissions::READ, context.identities)?;
+        self.checked.check(&node.acl, Permissions::READ, context.identities)?;
         next_version(node.version, version)?;
         Ok(TxnChange::Check)
     }

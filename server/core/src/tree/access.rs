@@ -1,9 +1,10 @@
 //! ACL checks: matching entries with the identities of a connection, and normalizing the lists that
 //! clients send (`ZooKeeperServer.checkACL`, `fixupACL`). No I/O.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use znodefs_wire::{Acl, ErrorCode, Permissions};
 
 use crate::scheme::{Scheme, SchemeSet};
@@ -12,12 +13,22 @@ use crate::txn::Identity;
 /// Returns whether a list grants any of the `wanted` permissions to one of the identities. An empty
 /// list grants everything to everyone.
 pub fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> bool {
-    if acl.is_empty() {
+    if acl.first().is_none_or(|first| is_anyone(first) && first.permissions.intersects(wanted)) {
         return true;
     }
+    // A digest matches only an equal one. Comparing a word of the hash first keeps a long list
+    // cheap for a client with many identities, and the time reveals no prefix of a hash.
+    let (digests, others): (SmallVec<[&Identity; 4]>, SmallVec<[&Identity; 4]>) =
+        identities.iter().partition(|identity| identity.scheme == "digest");
+    let endings: SmallVec<[u64; 4]> = digests.iter().map(|one| ending(&one.id)).collect();
     let grants = |entry: &Acl| {
+        let candidates = match entry.scheme.as_str() {
+            "digest" if endings.contains(&ending(&entry.id)) => &digests[..],
+            "digest" => &[],
+            _ => &others[..],
+        };
         entry.permissions.intersects(wanted)
-            && (is_anyone(entry) || identities.iter().any(|identity| matches(entry, identity)))
+            && (is_anyone(entry) || candidates.iter().any(|identity| matches(entry, identity)))
     };
     acl.iter().any(grants) || identities.iter().any(Identity::is_superuser)
 }
@@ -25,6 +36,38 @@ pub fn is_allowed(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> 
 /// Like [`is_allowed`], but fails with [`ErrorCode::NoAuth`].
 pub fn check(acl: &[Acl], wanted: Permissions, identities: &[Identity]) -> Result<(), ErrorCode> {
     if is_allowed(acl, wanted, identities) { Ok(()) } else { Err(ErrorCode::NoAuth) }
+}
+
+/// The results of the checks of one request, so that a multi searches each long list once.
+#[derive(Debug, Default)]
+pub(crate) struct CheckedLists {
+    /// By the address of the list, which is kept so that no other list gets that address.
+    results: HashMap<(usize, Permissions), CheckedList>,
+}
+
+/// A list, and whether it grants the permission.
+type CheckedList = (Arc<[Acl]>, bool);
+
+impl CheckedLists {
+    /// Like [`check`]. All calls must have the same `identities`.
+    pub(crate) fn check(
+        &mut self,
+        acl: &Arc<[Acl]>,
+        wanted: Permissions,
+        identities: &[Identity],
+    ) -> Result<(), ErrorCode> {
+        if acl.len() <= UNCACHED_LENGTH_MAX {
+            return check(acl, wanted, identities);
+        }
+        let result = self.results.entry((acl.as_ptr().addr(), wanted));
+        let search = || (Arc::clone(acl), is_allowed(acl, wanted, identities));
+        if result.or_insert_with(search).1 { Ok(()) } else { Err(ErrorCode::NoAuth) }
+    }
+}
+
+/// Returns the last eight bytes of an ID, or 0 if it is shorter.
+fn ending(id: &str) -> u64 {
+    id.as_bytes().last_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 fn is_anyone(entry: &Acl) -> bool {
@@ -42,6 +85,8 @@ fn matches(entry: &Acl, identity: &Identity) -> bool {
 const EXPANDED_LENGTH_MAX: usize = 1 << 20;
 /// The largest number of entries in a list, all of which every access checks.
 const ENTRIES_MAX: usize = 1000;
+/// Shorter lists are searched faster than their results.
+const UNCACHED_LENGTH_MAX: usize = 4;
 /// Longer lists are searched for duplicates with a hash set.
 const SHORT_LIST_LENGTH_MAX: usize = 32;
 
@@ -239,5 +284,20 @@ mod tests {
     fn user_names_do_not_contain_password_hashes() {
         assert_eq!(user_name(&identity("digest", "bob:hash=")), "bob");
         assert_eq!(user_name(&identity("ip", "::1")), "::1");
+    }
+
+    #[test]
+    fn a_request_searches_each_long_list_once_for_each_permission() {
+        let entries = (0..1000).map(|number| format!("digest:user{number}:samehash=:r"));
+        let long: Arc<[Acl]> = acl(&entries.collect::<Vec<_>>().join(",")).into();
+        let other: Arc<[Acl]> = long[..999].into();
+        let identities = [identity("digest", "guest:samehash="), identity("digest", &long[999].id)];
+        let mut checked = CheckedLists::default();
+        for _ in 0..1000 {
+            assert_eq!(checked.check(&long, Permissions::READ, &identities), Ok(()));
+            assert!(checked.check(&long, Permissions::WRITE, &identities).is_err());
+            assert!(checked.check(&other, Permissions::READ, &identities).is_err());
+        }
+        assert_eq!(checked.results.len(), 3);
     }
 }

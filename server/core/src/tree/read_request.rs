@@ -83,17 +83,21 @@ pub fn answer<'r>(
             (result, sets.then_some((path, WatchKind::Data)))
         }
         Request::GetData { path, watch } => {
-            let result = get_data(tree, reader, path, out);
+            let result = readable(tree, reader, path).and_then(|node| get_data(node, reader, out));
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Data)))
         }
         Request::GetChildren { path, watch } => {
-            let result = get_children(tree, reader, path, out).map(|_| ());
+            let result = readable(tree, reader, path)
+                .and_then(|node| get_children(node, reader, out))
+                .map(|_| ());
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Children)))
         }
         Request::GetChildren2 { path, watch } => {
-            let result = get_children(tree, reader, path, out).map(|node| node.stat().encode(out));
+            let result = readable(tree, reader, path)
+                .and_then(|node| get_children(node, reader, out))
+                .map(|node| node.stat().encode(out));
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Children)))
         }
@@ -178,7 +182,7 @@ fn readable<'t>(
     tree: &'t DataTree,
     reader: Reader<'_>,
     path: &str,
-) -> Result<NodeRef<'t>, ErrorCode> {
+) -> Result<NodeRef<'t>, ReadError> {
     let node = tree.node(path).ok_or(ErrorCode::NoNode)?;
     access::check(node.acl(), Permissions::READ, reader.identities)?;
     Ok(node)
@@ -197,13 +201,7 @@ fn exists(
     Ok(())
 }
 
-fn get_data(
-    tree: &DataTree,
-    reader: Reader<'_>,
-    path: &str,
-    out: &mut BytesMut,
-) -> Result<(), ReadError> {
-    let node = readable(tree, reader, path)?;
+fn get_data(node: NodeRef<'_>, reader: Reader<'_>, out: &mut BytesMut) -> Result<(), ReadError> {
     reader.check_reply_length(node.data().map_or(0, <[u8]>::len))?;
     put_buffer(out, node.data());
     node.stat().encode(out);
@@ -211,12 +209,10 @@ fn get_data(
 }
 
 fn get_children<'t>(
-    tree: &'t DataTree,
+    node: NodeRef<'t>,
     reader: Reader<'_>,
-    path: &str,
     out: &mut BytesMut,
 ) -> Result<NodeRef<'t>, ReadError> {
-    let node = readable(tree, reader, path)?;
     reader.check_reply_length(node.listing_length())?;
     out.reserve(node.listing_length());
     out.put_i32(node.num_children());
@@ -270,6 +266,12 @@ fn multi_read(
         put_boolean(out, done);
         out.put_i32(error);
     };
+    let mut checked = access::CheckedLists::default();
+    let mut readable = |path: &str| {
+        let node = tree.node(path).ok_or(ErrorCode::NoNode)?;
+        checked.check(node.acl(), Permissions::READ, reader.identities)?;
+        Ok(node)
+    };
     let first = out.len();
     for operation in operations {
         let start = out.len();
@@ -286,9 +288,11 @@ fn multi_read(
         let one = Reader { room, ..reader };
         put_header(out, operation.op_code() as i32, false, 0);
         let result = match (operation.op_code(), operation) {
-            (OpCode::GetData, Request::GetData { path, .. }) => get_data(tree, one, path, out),
+            (OpCode::GetData, Request::GetData { path, .. }) => {
+                readable(path).and_then(|node| get_data(node, one, out))
+            }
             (OpCode::GetChildren, Request::GetChildren { path, .. }) => {
-                get_children(tree, one, path, out).map(|_| ())
+                readable(path).and_then(|node| get_children(node, one, out)).map(|_| ())
             }
             // The decoder accepts only these two.
             _ => Err(ErrorCode::Unimplemented.into()),
