@@ -72,6 +72,9 @@ pub struct ServerConfig {
     pub init_limit: u32,
     /// Ticks that a follower may be silent (`syncLimit`).
     pub sync_limit: u32,
+    /// How long a leader and a learner may not hear from each other (`quorum.peerTimeout`). With
+    /// `None`, only `sync_limit` applies.
+    pub peer_timeout: Option<Duration>,
     /// Minimum session timeout (`minSessionTimeout`); 2 ticks by default.
     pub session_timeout_min: Duration,
     /// Maximum session timeout (`maxSessionTimeout`); 20 ticks by default.
@@ -246,6 +249,7 @@ impl ServerConfig {
             tick,
             init_limit: 10,
             sync_limit: 5,
+            peer_timeout: Some(Duration::from_secs(1)),
             session_timeout_min: tick * 2,
             session_timeout_max: tick * 20,
             handshake_timeout: Duration::from_secs(5),

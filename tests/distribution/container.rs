@@ -63,7 +63,7 @@ fn containers_form_an_ensemble_with_the_wildcard_address_for_themselves() {
             ("ZOO_MY_ID", &own.to_string()),
             ("ZOO_SERVERS", &lines.join(" ")),
             ("ZOO_4LW_COMMANDS_WHITELIST", "ruok, conf"),
-            ("ZOO_CFG_EXTRA", "maxClientCnxns=77\ntickTime=2500"),
+            ("ZOO_CFG_EXTRA", "maxClientCnxns=77\ntickTime=2500\nquorum.peerTimeout=5000"),
         ])
     });
     containers[0].wait_for_success("$ZNODE ls /");

@@ -11,6 +11,7 @@ mod networked;
 mod random;
 mod replica;
 mod scenarios;
+mod silent_faults;
 
 use network::Latency;
 use replica::log::{Detail, Log};

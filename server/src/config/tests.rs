@@ -78,3 +78,18 @@ fn a_missing_configuration_file_is_named() {
     let message = ServerConfig::load(Path::new("/nonexistent/zoo.cfg")).unwrap_err();
     assert!(message.to_string().contains("/nonexistent/zoo.cfg: "), "{message}");
 }
+
+#[test]
+fn a_file_with_sync_limit_has_no_peer_timeout_unless_it_names_one() {
+    let directory = tempfile::tempdir().unwrap();
+    for (lines, expected_ms) in [
+        ("", Some(1000)),
+        ("syncLimit=5\n", None),
+        ("syncLimit=5\nquorum.peerTimeout=700\n", Some(700)),
+        ("quorum.peerTimeout=700\nsyncLimit=5\n", Some(700)),
+    ] {
+        let text = format!("dataDir={}\nclientPort=2181\n{lines}", directory.path().display());
+        let config = load(directory.path(), &text).unwrap().config;
+        assert_eq!(config.peer_timeout, expected_ms.map(Duration::from_millis), "{lines}");
+    }
+}

@@ -352,6 +352,7 @@ fn settings(config: &ServerConfig, wall_ms: i64) -> ZabSettings {
         tick_ms: config.tick.as_millis().max(1) as u64,
         init_limit: config.init_limit,
         sync_limit: config.sync_limit,
+        peer_timeout_ms: config.peer_timeout.map(|timeout| timeout.as_millis() as u64),
         ..ZabSettings::default()
     }
 }

@@ -83,7 +83,7 @@ fn members_on_one_port(
             .collect();
         let text = format!(
             "dataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.{id}\n\
-             4lw.commands.whitelist=srvr,mntr\n{known}",
+             syncLimit=5\n4lw.commands.whitelist=srvr,mntr\n{known}",
             data.display()
         );
         let file = directory.join(format!("{id}.cfg"));

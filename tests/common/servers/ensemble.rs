@@ -163,11 +163,14 @@ impl Ensemble {
         let data = self.directory.subdirectory(&id.to_string());
         std::fs::write(data.join("myid"), format!("{id}\n")).expect("a file in a fresh directory");
         let lines: Vec<&str> = known.iter().map(|id| self.line(*id)).collect();
+        let mut settings = format!("{}\n{}", self.settings, self.member(id).settings);
+        if !settings.contains("syncLimit") && !settings.contains("quorum.peerTimeout") {
+            // On a busy machine, a debug build can be silent for the default of a second.
+            settings += "\nsyncLimit=5";
+        }
         let configuration = format!(
-            "dataDir={}\n4lw.commands.whitelist=*\n{}\n{}\n{}\n",
+            "dataDir={}\n4lw.commands.whitelist=*\n{settings}\n{}\n",
             data.display(),
-            self.settings,
-            self.member(id).settings,
             lines.join("\n")
         );
         let file = self.directory.join(format!("{id}.cfg"));

@@ -77,6 +77,9 @@ pub struct Plan {
     pub tick_ms: u64,
     pub init_limit: u32,
     pub sync_limit: u32,
+    /// `quorum.peerTimeout` of the nodes in a bit set.
+    pub peer_timeout_ms: u64,
+    pub peer_timeout_nodes: u64,
     /// The latency of the network without faults.
     pub latency: Latency,
     /// The percentage of lost notifications.
@@ -120,6 +123,7 @@ impl Plan {
             true => (alone.pick(&[u64::MAX, u64::MAX, 0b1_0110_1101]), alone.next() | 1),
             false => (0, 0),
         };
+        let (has_silent_faults, mut silent) = (seed % 3 == 2, Random::new(seed ^ 0x7369_6c65_6e74));
         let plan = Plan {
             seed,
             voters: random.pick(&[3, 3, 3, 3, 5, 5, 2, 1]),
@@ -128,12 +132,18 @@ impl Plan {
             has_groups: Random::new(seed ^ 0x6772_6f75_7073).one_in(4),
             reconfiguration_percent,
             interrupts_reconfigurations: seed % 4 == 2,
-            has_silent_faults: seed % 3 == 2,
+            has_silent_faults,
             read_only_nodes,
             read_only_clients,
             tick_ms: random.pick(&[100, 200, 300, 500]),
             init_limit: random.between(5, 10) as u32,
             sync_limit: random.between(3, 5) as u32,
+            peer_timeout_ms: silent.pick(&[300, 1_000]),
+            peer_timeout_nodes: if has_silent_faults {
+                silent.pick(&[u64::MAX, u64::MAX, 0b1_0110_1101])
+            } else {
+                0
+            },
             latency,
             loss_percent: random.pick(&[0, 0, 1, 10]),
             fault_mean_us: random.pick(&[500_000, 1_000_000, 2_000_000, 5_000_000]),
@@ -253,6 +263,8 @@ impl Plan {
         config.tick = tick;
         config.init_limit = self.init_limit;
         config.sync_limit = self.sync_limit;
+        let has_peer_timeout = self.peer_timeout_nodes >> node & 1 == 1;
+        config.peer_timeout = has_peer_timeout.then(|| Duration::from_millis(self.peer_timeout_ms));
         config.session_timeout_min = tick * 2;
         config.session_timeout_max = tick * 20;
         config.snapshot_txns = self.snapshot_txns;

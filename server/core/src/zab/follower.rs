@@ -51,6 +51,9 @@ pub(super) struct Follower {
     /// The last zxid acknowledged on this connection.
     pub(super) acked: Zxid,
     pub(super) heard_at: u64,
+    /// The longer of its own `quorum.peerTimeout` and the leader's; `u64::MAX` unless both have
+    /// one.
+    pub(super) peer_timeout_ms: u64,
     /// When the current phase times out.
     pub(super) deadline: u64,
     /// When to connect again.
@@ -72,6 +75,7 @@ impl Follower {
             serve_from: Zxid::ZERO,
             acked: Zxid::ZERO,
             heard_at: state.now,
+            peer_timeout_ms: u64::MAX,
             deadline: state.now + state.discovery_ms(),
             retry_at: None,
         }
@@ -106,7 +110,7 @@ impl Follower {
             Packet::Proposal { entries } => self.on_proposal(state, entries),
             Packet::Commit { zxid } => self.on_commit(state, zxid),
             Packet::Inform { entries } => self.on_inform(state, entries),
-            Packet::Ping { sequence, .. } => self.on_ping(state, sequence),
+            Packet::Ping { sequence, touched } => self.on_ping(state, sequence, &touched),
             Packet::Revalidate { session_id, timeout_ms, valid: Some(valid) } => {
                 let revalidated = Effect::SessionRevalidated { session_id, timeout_ms, valid };
                 state.effects.push(revalidated);

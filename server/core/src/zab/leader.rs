@@ -121,6 +121,8 @@ pub(super) struct LearnerHandler {
     pub(super) deadline: u64,
     /// The last ping it answered.
     pub(super) ponged: u64,
+    /// The first ping after UPTODATE.
+    pub(super) first_active_ping: u64,
     /// The proposal that it must acknowledge next, and the time since which it is pending.
     pub(super) unacked: Option<(Zxid, u64)>,
 }
@@ -162,6 +164,7 @@ impl LearnerHandler {
             heard_at: state.now,
             deadline: state.now + state.settings.init_limit_ms(),
             ponged: 0,
+            first_active_ping: u64::MAX,
             unacked: None,
         }
     }

@@ -1,5 +1,10 @@
 //! Pings, timeouts, retries, and the clean shutdown of a leader. A leader steps down as soon as it
 //! loses its quorum, and a learner after its leader was silent for `syncLimit`.
+//!
+//! The shorter `quorum.peerTimeout` applies once both have caught up, since that can block a
+//! replica for longer. The leader announces it in its pings, so that no learner expects more pings
+//! than its leader sends. The leader gives up one ping earlier than its learners: it must not
+//! confirm sessions while a successor expires them.
 
 use super::effect::Effect;
 use super::event::PeerConnectionId;
@@ -19,7 +24,7 @@ impl Leader {
         self.ping_at.min(self.deadline).min(retire_at).min(self.hand_over_at.unwrap_or(u64::MAX))
     }
 
-    /// Pings the learners twice per tick and checks all timeouts.
+    /// Pings the learners at least twice per tick and checks all timeouts.
     pub(super) fn tick(&mut self, state: &mut ZabState) -> Next {
         if self.deadline <= state.now {
             return Next::Look(match self.phase {
@@ -31,7 +36,11 @@ impl Leader {
             });
         }
         if self.ping_at <= state.now {
-            self.ping_at = state.now + (state.settings.tick_ms / 2).max(1);
+            let interval_ms = match self.learners.is_empty() {
+                true => (state.settings.tick_ms / 2).max(1),
+                false => state.settings.ping_interval_ms(),
+            };
+            self.ping_at = state.now + interval_ms;
             self.ping(state);
             for connection in self.overdue(state) {
                 let next = self.drop_learner(state, connection);
@@ -49,9 +58,14 @@ impl Leader {
     /// Returns the learners that did not answer or acknowledge in time.
     fn overdue(&self, state: &ZabState) -> impl IntoIterator<Item = PeerConnectionId> + use<> {
         let limit = state.settings.sync_limit_ms();
+        let peer_limit = state.settings.peer_timeout_ms.map_or(limit, |timeout| {
+            limit.min(timeout.saturating_sub(state.settings.ping_interval_ms()))
+        });
         self.connections(|handler| match handler.phase.is_synced() {
             true => {
-                handler.heard_at + limit < state.now
+                let has_caught_up = handler.ponged >= handler.first_active_ping;
+                let silence_max = if has_caught_up { peer_limit } else { limit };
+                handler.heard_at + silence_max < state.now
                     || handler.unacked.is_some_and(|(_, since)| since + limit < state.now)
             }
             false => handler.deadline <= state.now,
@@ -140,7 +154,7 @@ impl Follower {
     pub(super) fn deadline(&self, state: &ZabState) -> u64 {
         let silence = match self.phase {
             FollowerPhase::Synced | FollowerPhase::Broadcast => {
-                self.heard_at + state.settings.sync_limit_ms() + 1
+                self.heard_at + self.peer_timeout_ms.min(state.settings.sync_limit_ms()) + 1
             }
             _ => u64::MAX,
         };
@@ -160,6 +174,9 @@ impl Follower {
         Next::Look(match self.phase {
             FollowerPhase::Connecting => "cannot connect to the leader",
             FollowerPhase::Discovery => "no reply from the leader",
+            FollowerPhase::Broadcast if self.peer_timeout_ms < state.settings.sync_limit_ms() => {
+                "leader was silent for longer than quorum.peerTimeout"
+            }
             FollowerPhase::Synced | FollowerPhase::Broadcast => {
                 "leader was silent for longer than syncLimit"
             }

@@ -215,7 +215,8 @@ pub enum Packet {
     Ping {
         /// The leader's number for the ping.
         sequence: u64,
-        /// Sessions with their timeouts in milliseconds.
+        /// Sessions with their timeouts in milliseconds. From the leader: session 0 with its
+        /// `quorum.peerTimeout`, if it has one; learners that do not know the setting ignore it.
         touched: Vec<(SessionId, i32)>,
     },
     /// Learner: asks whether a session is open. The leader answers with `valid`.

@@ -15,6 +15,9 @@ use super::leader::{Leader, Next, PendingSync};
 use super::packet::Packet;
 use super::state::ZabState;
 
+/// Marks the entry of a leader's ping that announces its `quorum.peerTimeout`.
+const NO_SESSION: SessionId = SessionId(0);
+
 impl Leader {
     /// Handles a forwarded request.
     pub(super) fn on_request(
@@ -76,7 +79,9 @@ impl Leader {
     pub(super) fn ping(&mut self, state: &mut ZabState) {
         self.ping_sequence += 1;
         let to = self.connections(|_| true);
-        let packet = Packet::Ping { sequence: self.ping_sequence, touched: Vec::new() };
+        let announce = |timeout| (NO_SESSION, i32::try_from(timeout).unwrap_or(i32::MAX));
+        let touched = state.settings.peer_timeout_ms.map(announce).into_iter().collect();
+        let packet = Packet::Ping { sequence: self.ping_sequence, touched };
         state.send_all(to, packet);
     }
 
@@ -148,7 +153,17 @@ impl Follower {
     }
 
     /// Answers a ping with the sessions that were active here.
-    pub(super) fn on_ping(&mut self, state: &mut ZabState, sequence: u64) -> Next {
+    pub(super) fn on_ping(
+        &mut self,
+        state: &mut ZabState,
+        sequence: u64,
+        announced: &[(SessionId, i32)],
+    ) -> Next {
+        if let (Some(own), [(NO_SESSION, theirs)]) = (state.settings.peer_timeout_ms, announced)
+            && self.is_active()
+        {
+            self.peer_timeout_ms = own.max(theirs.unsigned_abs().into());
+        }
         let touched = std::mem::take(&mut state.touched).into_iter().collect();
         self.send(state, Packet::Ping { sequence, touched });
         Next::Stay

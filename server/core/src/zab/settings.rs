@@ -13,6 +13,9 @@ pub struct ZabSettings {
     pub init_limit: u32,
     /// `syncLimit`: the number of ticks in which a learner must answer and acknowledge proposals.
     pub sync_limit: u32,
+    /// `quorum.peerTimeout`: how long a leader and a learner that serve clients may not hear from
+    /// each other. With `None`, only `syncLimit` applies.
+    pub peer_timeout_ms: Option<u64>,
     /// The longest wait for a better vote once a quorum agrees. It ends early when all reachable
     /// voters have voted. (`FastLeaderElection.finalizeWait` is 200.)
     pub finalize_wait_ms: u64,
@@ -40,6 +43,7 @@ impl Default for ZabSettings {
             tick_ms: 2_000,
             init_limit: 10,
             sync_limit: 5,
+            peer_timeout_ms: None,
             finalize_wait_ms: 20,
             resend_min_ms: 50,
             resend_max_ms: 1_000,
@@ -55,6 +59,12 @@ impl Default for ZabSettings {
 impl ZabSettings {
     pub(super) fn init_limit_ms(&self) -> u64 {
         self.tick_ms * u64::from(self.init_limit)
+    }
+
+    /// Returns the time between two pings to learners that serve clients.
+    pub(super) fn ping_interval_ms(&self) -> u64 {
+        let for_peers = self.peer_timeout_ms.map_or(u64::MAX, |timeout| timeout / 5);
+        (self.tick_ms / 2).min(for_peers).max(1)
     }
 
     pub(super) fn sync_limit_ms(&self) -> u64 {

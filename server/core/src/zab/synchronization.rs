@@ -207,6 +207,10 @@ impl Leader {
     fn send_up_to_date(&mut self, state: &mut ZabState, connection: PeerConnectionId) {
         let Some(handler) = self.learners.get_mut(&connection) else { return };
         handler.phase = HandlerPhase::Active;
+        handler.first_active_ping = self.ping_sequence + 1;
+        if state.settings.peer_timeout_ms.is_some() {
+            self.ping_at = state.now;
+        }
         state.send(connection, Packet::UpToDate { committed: state.committed });
     }
 

@@ -26,6 +26,7 @@ pub(crate) struct ConfigDraft {
     pub(super) client_port: Option<u16>,
     pub(super) peer_type: Option<MemberRole>,
     groups: GroupLines,
+    pub(super) peer_timeout: Option<Duration>,
     pub(super) session_timeout_min: Option<Duration>,
     pub(super) session_timeout_max: Option<Duration>,
     /// `request_throttle_max_requests`, or 0.
@@ -58,6 +59,7 @@ impl Default for ConfigDraft {
             client_port: None,
             peer_type: None,
             groups: GroupLines::default(),
+            peer_timeout: None,
             session_timeout_min: None,
             session_timeout_max: None,
             requests_max: 0,
@@ -139,6 +141,7 @@ impl ConfigDraft {
         {
             words.push("isro".into());
         }
+        config.peer_timeout = self.peer_timeout.or(config.peer_timeout);
         config.session_timeout_min = self.session_timeout_min.unwrap_or(config.tick * 2);
         config.session_timeout_max = self.session_timeout_max.unwrap_or(config.tick * 20);
         let (min, max) = (config.session_timeout_min, config.session_timeout_max);

@@ -123,8 +123,14 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
     number(
         "syncLimit",
         POSITIVE,
-        |d, ticks| d.config.sync_limit = ticks as u32,
-        "Ticks that a follower may be silent. Default: 5",
+        |d, ticks| (d.config.sync_limit, d.config.peer_timeout) = (ticks as u32, None),
+        "Ticks that a follower may be silent, and that a disk may take. Default: 5",
+    ),
+    number(
+        "quorum.peerTimeout",
+        (100, i32::MAX as i64),
+        |d, time| d.peer_timeout = Some(Duration::from_millis(time as u64)),
+        "Milliseconds after which leader and followers that do not hear each other part, if that is earlier than syncLimit. Default: 1000 unless syncLimit is set",
     ),
     text(
         "electionAlg",

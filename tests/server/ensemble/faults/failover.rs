@@ -155,7 +155,15 @@ fn a_rolling_restart_does_not_interrupt_writes() {
 
 #[test]
 fn a_leader_suspended_beyond_its_timeouts_resumes_as_a_follower() {
-    let settings = "tickTime=300\ninitLimit=10\nsyncLimit=3\nmaxSessionTimeout=30000\n";
+    suspend_leader("tickTime=300\ninitLimit=10\nsyncLimit=3\nmaxSessionTimeout=30000\n");
+}
+
+#[test]
+fn a_silent_leader_is_replaced_after_the_peer_timeout() {
+    suspend_leader("syncLimit=1000\nquorum.peerTimeout=3000\n");
+}
+
+fn suspend_leader(settings: &str) {
     let mut ensemble = Ensemble::start_with(3, 0, settings);
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);

@@ -1,5 +1,7 @@
 //! Timeouts and the clean shutdown of a leader.
 
+use znodefs_wire::SessionId;
+
 use super::*;
 
 /// tickTime 2 s, syncLimit 5, initLimit 10.
@@ -182,4 +184,60 @@ fn zookeeper_1366_item_33_a_clock_that_goes_back_has_no_effect() {
     replica.packet(9, Packet::Ping { sequence: 1, touched: Vec::new() });
     assert_eq!(replica.zab.deadline(), deadline);
     assert!(replica.zab.is_serving());
+}
+
+fn with_peer_timeout(id: u32) -> Replica {
+    let mut replica = Replica::with_history(id, 3, 0);
+    replica.zab.state.settings.peer_timeout_ms = Some(1_000);
+    replica
+}
+
+fn ping(sequence: u64, timeout_ms: Option<i32>) -> Packet {
+    let touched = timeout_ms.map(|timeout| (SessionId(0), timeout)).into_iter().collect();
+    Packet::Ping { sequence, touched }
+}
+
+/// Returns the time until a replica that hears nothing stops serving clients.
+fn silence_borne(replica: &mut Replica) -> u64 {
+    let start = replica.now;
+    while replica.zab.is_serving() {
+        replica.pass(replica.zab.deadline().unwrap() - replica.now);
+    }
+    replica.now - start
+}
+
+#[test]
+fn a_follower_uses_the_peer_timeout_only_if_its_leader_announces_one() {
+    for (own, announced, expected) in [
+        (Some(1_000), Some(1_000), 1_001),
+        (Some(1_000), Some(3_000), 3_001),
+        (Some(3_000), Some(1_000), 3_001),
+        (Some(1_000), None, 5 * TICK_MS + 1),
+        (None, Some(1_000), 5 * TICK_MS + 1),
+    ] {
+        let mut follower = Replica::with_history(1, 3, 0);
+        follower.zab.state.settings.peer_timeout_ms = own;
+        follower.follow_to_broadcast();
+        follower.packet(9, ping(1, announced));
+        assert_eq!(silence_borne(&mut follower), expected, "{own:?}, {announced:?}");
+    }
+}
+
+#[test]
+fn a_leader_that_hears_nothing_gives_up_no_later_than_its_followers() {
+    for answer_ms in [0, 1, 100, 199] {
+        let mut leader = with_peer_timeout(3);
+        leader.establish();
+        assert_eq!(sent(&leader.pass(0), 1), [ping(1, Some(1_000))]);
+        leader.now += answer_ms;
+        leader.packet(1, ping(1, None));
+        assert_eq!(answer_ms + silence_borne(&mut leader), 1_000);
+    }
+}
+
+#[test]
+fn a_follower_that_still_applies_its_history_has_sync_limit() {
+    let mut leader = with_peer_timeout(3);
+    leader.establish();
+    assert!(silence_borne(&mut leader) > 5 * TICK_MS);
 }

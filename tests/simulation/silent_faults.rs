@@ -1,0 +1,68 @@
+//! Faults that cause no error and close no connection: with the default settings, service returns
+//! in bounded time while the fault lasts.
+
+use crate::network::Latency;
+use crate::replica::log::{Detail, Log};
+use crate::replica::plan::{Limits, Plan};
+use crate::replica::world::World;
+
+const SEEDS: u64 = 12;
+
+/// Longer than any test waits, in microseconds.
+const LASTING_US: u64 = 45_000_000;
+
+/// Starts an ensemble with clients, and returns it with its leader.
+fn start(seed: u64, voters: usize) -> (World, usize) {
+    let mut plan = Plan::new(seed, None, Limits { faults: 0, clients: 2, ..Limits::NONE });
+    (plan.voters, plan.observers, plan.joiners, plan.has_groups) = (voters, 0, 0, false);
+    (plan.tick_ms, plan.init_limit, plan.sync_limit) = (3_000, 10, 5);
+    (plan.peer_timeout_ms, plan.peer_timeout_nodes) = (1_000, u64::MAX);
+    plan.latency = Latency { min_us: 50, max_us: 500, spike_one_in: 0 };
+    (plan.loss_percent, plan.reconfiguration_percent, plan.read_only_nodes) = (0, 0, 0);
+    let mut world = World::new(plan, Log::new(Detail::Nothing));
+    world.run_until(5_000_000 + seed * 37_000);
+    let leader = world.leader().expect("some seconds are enough for an election");
+    (world, leader)
+}
+
+fn serves(world: &World, node: usize) -> bool {
+    world.nodes[node].process.as_ref().is_some_and(|process| process.serving)
+}
+
+/// Returns whether a node other than `former` leads.
+fn is_replaced(world: &World, former: usize) -> bool {
+    let leads = |node: usize| world.nodes[node].process.as_ref().is_some_and(|one| one.leads);
+    (0..world.nodes.len()).any(|node| node != former && leads(node))
+}
+
+/// Runs until the condition holds, which must take at most `limit_ms` of simulated time.
+#[track_caller]
+fn within(limit_ms: u64, world: &mut World, condition: impl Fn(&World) -> bool) {
+    let end = world.agenda.now() + limit_ms * 1_000;
+    while !condition(world) {
+        let next = world.agenda.next_at().expect("a replica always has a pending event");
+        assert!(next <= end, "seed {}: not within {limit_ms} ms", world.plan.seed);
+        world.run_until(next);
+        assert!(world.violation.is_none(), "seed {}: {:?}", world.plan.seed, world.violation);
+    }
+}
+
+#[test]
+fn a_suspended_leader_is_replaced_within_one_and_a_half_seconds() {
+    for seed in 0..SEEDS {
+        let (mut world, leader) = start(seed, 3);
+        world.nodes[leader].paused_until = world.agenda.now() + LASTING_US;
+        within(1_500, &mut world, |world| is_replaced(world, leader));
+    }
+}
+
+#[test]
+fn an_isolated_leader_stops_serving_when_it_is_replaced() {
+    for seed in 0..SEEDS {
+        let (mut world, leader) = start(seed, 5);
+        world.cut_off(leader, 5, LASTING_US);
+        within(1_500, &mut world, |world| is_replaced(world, leader));
+        // The clocks differ by some percent.
+        within(100, &mut world, |world| !serves(world, leader));
+    }
+}
