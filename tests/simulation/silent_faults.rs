@@ -66,3 +66,22 @@ fn an_isolated_leader_stops_serving_when_it_is_replaced() {
         within(100, &mut world, |world| !serves(world, leader));
     }
 }
+
+#[test]
+fn a_leader_whose_disk_hangs_hands_over_and_returns_with_the_disk() {
+    for seed in 0..SEEDS {
+        let (mut world, leader) = start(seed, 3);
+        world.nodes[leader].disk_hangs_until = u64::MAX;
+        let logged = |world: &World| {
+            world.nodes[leader].process.as_ref().map(|process| process.driver.zab().last_logged())
+        };
+        let before = logged(&world);
+        within(30_000, &mut world, |world| logged(world) > before);
+        // syncLimit is 15 s.
+        within(16_000, &mut world, |world| is_replaced(world, leader) && !serves(world, leader));
+        let process = world.nodes[leader].process.as_ref().expect("it keeps running");
+        assert!(process.service.status.borrow().disk_stalled);
+        world.nodes[leader].disk_hangs_until = 0;
+        within(1_500, &mut world, |world| serves(world, leader));
+    }
+}

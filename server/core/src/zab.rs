@@ -16,6 +16,7 @@
 
 mod broadcast;
 mod discovery;
+mod disk_faults;
 mod effect;
 mod event;
 mod follower;
@@ -74,6 +75,8 @@ enum Role {
     Following(Box<Follower>),
     /// The disk is full, so the replica does not take part in the protocol.
     Suspended,
+    /// The disk does not complete its work, with the same effect.
+    Stalled,
     Retired,
 }
 
@@ -86,6 +89,8 @@ pub struct Zab {
     learners: BTreeMap<PeerConnectionId, ServerId>,
     /// Learners that connected before this replica became the leader.
     early: Vec<EarlyLearner>,
+    /// Since when the disk has had work without completing any.
+    disk_silent_since: Option<u64>,
 }
 
 /// How long a follower keeps a connection from a learner, because it may be about to become the
@@ -107,6 +112,7 @@ impl Zab {
             role: Role::Looking,
             learners: BTreeMap::new(),
             early: Vec::new(),
+            disk_silent_since: None,
         }
     }
 
@@ -133,6 +139,8 @@ impl Zab {
         let served = self.state.serving;
         let next = self.on_event(event);
         self.follow_up(next);
+        let since = self.disk_silent_since.unwrap_or(self.state.now);
+        self.disk_silent_since = self.state.disk.is_busy().then_some(since);
         if self.state.serving && !served {
             self.election.refresh_epoch(self.state.current_epoch);
         }
@@ -141,20 +149,21 @@ impl Zab {
 
     /// Returns the time at which [`Event::Tick`] is due.
     pub fn deadline(&self) -> Option<u64> {
-        match &self.role {
+        let of_role = match &self.role {
             Role::Looking => Some(self.election.deadline()),
             Role::Leading(leader) => Some(leader.deadline()),
             Role::Following(follower) => {
                 let early = self.early.first().map_or(u64::MAX, |early| early.until);
                 Some(follower.deadline(&self.state).min(early))
             }
-            Role::Suspended | Role::Retired => None,
-        }
+            Role::Suspended | Role::Stalled | Role::Retired => None,
+        };
+        of_role.map(|at| at.min(self.disk_deadline()))
     }
 
     pub fn role(&self) -> RoleKind {
         match &self.role {
-            Role::Looking | Role::Suspended => RoleKind::Looking,
+            Role::Looking | Role::Suspended | Role::Stalled => RoleKind::Looking,
             Role::Leading(_) => RoleKind::Leading,
             Role::Following(follower) if !self.state.is_voter() => {
                 RoleKind::Observing(follower.leader)
@@ -236,7 +245,7 @@ impl Zab {
         if matches!(self.role, Role::Retired) {
             return Next::Stay;
         }
-        if matches!(self.role, Role::Suspended) {
+        if matches!(self.role, Role::Suspended | Role::Stalled) {
             return self.on_event_while_suspended(event);
         }
         match event {
@@ -277,6 +286,9 @@ impl Zab {
     }
 
     fn on_tick(&mut self) -> Next {
+        if self.disk_deadline() <= self.state.now {
+            return self.stall();
+        }
         match &mut self.role {
             Role::Looking => appointed(self.election.tick(&mut self.state)),
             Role::Leading(leader) => leader.tick(&mut self.state),
@@ -285,7 +297,7 @@ impl Zab {
                 self.disconnect_early_learners(self.state.now);
                 next
             }
-            Role::Suspended | Role::Retired => Next::Stay,
+            Role::Suspended | Role::Stalled | Role::Retired => Next::Stay,
         }
     }
 
@@ -310,19 +322,20 @@ impl Zab {
                 }
                 follower.on_notification(round, from, notification)
             }
-            Role::Suspended | Role::Retired => Next::Stay,
+            Role::Suspended | Role::Stalled | Role::Retired => Next::Stay,
         }
     }
 
     fn on_durable(&mut self, ticket: DiskTicket) -> Next {
         self.state.disk.complete(ticket);
+        self.disk_silent_since = None;
         match &mut self.role {
             Role::Leading(leader) => {
                 let next = leader.on_durable(&mut self.state);
                 if next == Next::Stay { leader.try_retire(&mut self.state) } else { next }
             }
             Role::Following(follower) => follower.on_durable(&mut self.state),
-            Role::Looking | Role::Suspended | Role::Retired => Next::Stay,
+            Role::Looking | Role::Suspended | Role::Stalled | Role::Retired => Next::Stay,
         }
     }
 
@@ -540,58 +553,7 @@ impl Zab {
                     self.state.effects.push(Effect::Disconnect(connection));
                 }
             }
-            Role::Looking | Role::Suspended | Role::Retired => {}
-        }
-    }
-
-    /// Leaves the ensemble because the disk is full. A leader appoints a successor, or continues
-    /// to serve reads if it is the only voter.
-    fn suspend(&mut self) -> Next {
-        if let Role::Leading(leader) = &mut self.role
-            && leader.is_established()
-        {
-            // Without a successor, the others hold an election.
-            let _ = leader.appoint_successor(&mut self.state);
-            // Only a leader knows which sessions are open. It may report pending writes as failed
-            // only if no other replica can commit them later.
-            let is_alone = self.state.quorum.voters()[..] == [self.state.id]
-                && leader.learners.values().all(|learner| learner.observer);
-            if self.state.serving && is_alone {
-                self.state.serving = false;
-                self.state.effects.push(Effect::RefuseWrites);
-            }
-        }
-        self.leave_role();
-        self.role = Role::Suspended;
-        self.early.clear();
-        for connection in std::mem::take(&mut self.learners).into_keys() {
-            self.state.effects.push(Effect::Disconnect(connection));
-        }
-        let (role, reason) = (RoleKind::Looking, "disk full");
-        self.state.effects.push(Effect::ChangeRole { role, reason });
-        Next::Stay
-    }
-
-    fn on_event_while_suspended(&mut self, event: Event) -> Next {
-        match event {
-            Event::DiskHasRoom(found) => {
-                self.state.restore(found);
-                Next::Look("disk space available again")
-            }
-            Event::LinkUp(peer) => {
-                self.election.record_link(peer, true);
-                Next::Stay
-            }
-            Event::LinkDown(peer) => {
-                self.election.record_link(peer, false);
-                Next::Stay
-            }
-            Event::Connected { connection, .. } => {
-                self.state.effects.push(Effect::Disconnect(connection));
-                Next::Stay
-            }
-            Event::Shutdown => Next::Retire,
-            _ => Next::Stay,
+            Role::Looking | Role::Suspended | Role::Stalled | Role::Retired => {}
         }
     }
 

@@ -549,6 +549,7 @@ impl Driver {
             serving: self.zab.is_serving() || reads_only,
             read_only: self.read_only.serves(),
             disk_full: self.full_disk.is_full(),
+            disk_stalled: self.zab.is_stalled(),
             leader,
             epoch: self.zab.current_epoch(),
             voters: self.zab.quorum().voters().len(),

@@ -41,6 +41,8 @@ pub struct ReplicaStatus {
     pub read_only: bool,
     /// Whether it has left the ensemble because its disk is full.
     pub disk_full: bool,
+    /// Whether it has left the ensemble because its disk does not respond.
+    pub disk_stalled: bool,
     pub leader: Option<ServerId>,
     /// currentEpoch.
     pub epoch: Epoch,

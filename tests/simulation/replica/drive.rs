@@ -327,6 +327,9 @@ impl World {
 
     /// Executes queued log operations.
     pub fn log_works(&mut self, node: usize, life: u32) {
+        if self.agenda.now() < self.nodes[node].disk_hangs_until {
+            return self.agenda.schedule_in(50_000, Happening::Log { node, life });
+        }
         let Some(process) = self.process(node, life) else { return };
         process.log_planned = false;
         let Some(log) = &mut process.log else { return };

@@ -40,7 +40,7 @@ impl World {
         let node = self.fault_random.below(self.nodes.len());
         self.disturb(self.agenda.now());
         if self.plan.has_silent_faults && self.fault_random.percent(20) {
-            return self.rot_last_record(node);
+            return self.silent_fault(node);
         }
         match self.fault_random.below(100) {
             0..=9 => self.crash(node, true),
@@ -72,6 +72,21 @@ impl World {
             94..=95 => self.misdirect(node),
             _ => self.free_all_ways(),
         }
+    }
+
+    /// Injects a fault that causes no error, in half of the cases at the leader.
+    fn silent_fault(&mut self, node: usize) {
+        let leader = self.leader();
+        let node = leader.filter(|_| self.fault_random.percent(50)).unwrap_or(node);
+        let until = self.agenda.now() + self.disturbed_time();
+        let what = match self.fault_random.below(2) {
+            0 => {
+                self.nodes[node].disk_hangs_until = until;
+                "its disk hangs"
+            }
+            _ => return self.rot_last_record(node),
+        };
+        self.log.fault(self.agenda.now(), || format!("node {node}: {what} until {until} us"));
     }
 
     /// Counts a fault. Returns `false` if no more are allowed.

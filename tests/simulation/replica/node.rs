@@ -111,6 +111,8 @@ pub struct Node {
     /// The last known currentEpoch, or 0 without data.
     pub adopted: Epoch,
     pub paused_until: u64,
+    /// Until when its log does no work.
+    pub disk_hangs_until: u64,
     /// A crash in the middle of other work.
     pub crash_point: CrashPoint,
     /// The additional delay of each sync in microseconds.
@@ -148,6 +150,7 @@ impl Node {
             configured: Zxid::ZERO,
             adopted: Epoch(0),
             paused_until: 0,
+            disk_hangs_until: 0,
             crash_point: CrashPoint::default(),
             slowness_us: 0,
             unwritten: 0,

@@ -3,7 +3,7 @@
 
 mod broadcast;
 mod discovery;
-mod full_disk;
+mod disk_faults;
 mod known_failures;
 mod leader_election;
 mod liveness;

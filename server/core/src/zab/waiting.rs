@@ -30,6 +30,8 @@ pub enum WaitingReason {
         /// The reachable voters without data, whose votes do not count until they are synchronized.
         without_vote: Voters,
     },
+    /// The disk has not completed a write for longer than `syncLimit`.
+    Disk,
     /// An election is in progress.
     Election,
     /// This replica was elected, but too few voters have connected to it.
@@ -47,12 +49,13 @@ pub enum WaitingReason {
 }
 
 impl Zab {
-    /// Returns why this replica does not serve clients yet, or `None` if it does or has left the
-    /// ensemble.
+    /// Returns why this replica does not serve clients yet, or `None` if it does, has a full
+    /// disk or has shut down.
     pub fn waiting(&self) -> Option<WaitingReason> {
         match &self.role {
             _ if self.state.serving => None,
             Role::Suspended | Role::Retired => None,
+            Role::Stalled => Some(WaitingReason::Disk),
             Role::Following(follower) => Some(WaitingReason::Leader {
                 leader: follower.leader,
                 // The leader sends LEADERINFO then.

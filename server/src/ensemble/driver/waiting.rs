@@ -138,6 +138,10 @@ fn describe(
             }
             text
         }
+        WaitingReason::Disk => {
+            "the disk does not respond; this replica rejoins the ensemble once its writes complete"
+                .into()
+        }
         WaitingReason::Election => "electing a leader".into(),
         WaitingReason::Followers { missing } => {
             format!("elected as leader; waiting for {} to connect", voters(missing))

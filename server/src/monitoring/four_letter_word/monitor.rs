@@ -235,6 +235,12 @@ fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList
     all.text("peer_state", state, "State of the replica in the ensemble");
     let disk_full = u8::from(status.disk_full);
     all.gauge("disk_full", disk_full, "1 after leaving the ensemble because of a full disk");
+    let stalled = u8::from(status.disk_stalled);
+    all.gauge(
+        "disk_stalled",
+        stalled,
+        "1 after leaving the ensemble because the disk does not respond",
+    );
     all.gauge("quorum_size", status.voters, "Voters of the ensemble");
     all.gauge("current_epoch", status.epoch.0, "Current epoch");
     all.counter("looking_count", shared.metrics.elections.get(), "Elections joined");

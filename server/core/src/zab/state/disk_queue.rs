@@ -91,6 +91,11 @@ impl DiskQueue {
         self.last
     }
 
+    /// Returns whether any ticket is pending.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     /// Returns whether a ticket is durable.
     pub(crate) fn is_done(&self, ticket: DiskTicket) -> bool {
         ticket <= self.done

@@ -1,4 +1,5 @@
-//! A full disk: the replica leaves the ensemble and returns with the data that is on disk.
+//! A full or stalled disk: the replica leaves the ensemble and returns with the data that is on
+//! disk.
 
 use super::*;
 
@@ -95,4 +96,57 @@ fn the_only_voter_without_room_refuses_writes_and_then_serves_the_same_clients()
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::StopServing)));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::StartServing { .. })));
     assert_eq!((replica.zab.last_logged(), replica.zab.next_zxid()), (last, Some(zxid(3, 1))));
+}
+
+/// syncLimit is 10 s.
+const STALL_MS: u64 = 10_001;
+
+/// Lets time pass while the follower on connection 1 answers.
+fn pass_with_follower(leader: &mut Replica, milliseconds: u64) -> Vec<Effect> {
+    leader.now += milliseconds;
+    leader.packet(1, Packet::Ping { sequence: 1, touched: Vec::new() });
+    leader.pass(0)
+}
+
+#[test]
+fn a_leader_whose_disk_does_not_respond_hands_over_and_stays_out_until_it_does() {
+    let mut leader = Replica::with_history(3, 3, 0);
+    leader.establish();
+    let first = last_ticket(&leader.step(Event::Propose(vec![entry(2, 1)]))).unwrap();
+    let second = last_ticket(&leader.step(Event::Propose(vec![entry(2, 2)]))).unwrap();
+    leader.packet(1, Packet::Ack(Ack::forged(zxid(2, 2))));
+    pass_with_follower(&mut leader, STALL_MS - 1);
+    assert!(leader.zab.is_serving());
+    let effects = pass_with_follower(&mut leader, 1);
+    assert_eq!(sent(&effects, 1), [Packet::Handover { successor: server(1) }]);
+    assert!(!leader.zab.is_serving() && leader.zab.is_stalled());
+    let vote = Vote { epoch: Epoch(1), zxid: zxid(1, 1), leader: server(1) };
+    assert!(leader.hear(1, looking(50, vote)).is_empty());
+    assert!(leader.step(Event::Durable(first)).is_empty());
+    assert_eq!(looked(&leader.step(Event::Durable(second))), Some("the disk responds again"));
+}
+
+#[test]
+fn a_slow_disk_that_always_has_work_is_not_stalled() {
+    let mut leader = Replica::with_history(3, 3, 0);
+    leader.establish();
+    let mut pending = None;
+    for counter in 1..=5 {
+        let next = last_ticket(&leader.step(Event::Propose(vec![entry(2, counter)])));
+        leader.packet(1, Packet::Ack(Ack::forged(zxid(2, counter))));
+        if let Some(ticket) = std::mem::replace(&mut pending, next) {
+            leader.step(Event::Durable(ticket));
+        }
+        pass_with_follower(&mut leader, STALL_MS - 1);
+    }
+    assert!(leader.zab.is_serving());
+}
+
+#[test]
+fn the_only_voter_waits_for_its_disk() {
+    let mut leader = Replica::with_history(1, 1, 0);
+    leader.step_and_sync(Event::Start);
+    leader.step(Event::Propose(vec![entry(2, 1)]));
+    leader.pass(10 * STALL_MS);
+    assert!(leader.zab.is_serving());
 }

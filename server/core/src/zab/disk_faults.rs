@@ -1,0 +1,93 @@
+//! A replica whose disk is full or does not respond leaves the ensemble: it could not apply what
+//! the others commit, so its clients would read old values, and it must not win an election.
+
+use super::effect::{Effect, RoleKind};
+use super::event::Event;
+use super::leader::Next;
+use super::{Role, Zab};
+
+impl Zab {
+    /// Leaves the ensemble because the disk is full. A leader appoints a successor, or continues
+    /// to serve reads if it is the only voter.
+    pub(super) fn suspend(&mut self) -> Next {
+        if let Role::Leading(leader) = &mut self.role
+            && leader.is_established()
+        {
+            // Without a successor, the others hold an election.
+            let _ = leader.appoint_successor(&mut self.state);
+            // Only a leader knows which sessions are open. It may report pending writes as failed
+            // only if no other replica can commit them later.
+            let is_alone = self.state.quorum.voters()[..] == [self.state.id]
+                && leader.learners.values().all(|learner| learner.observer);
+            if self.state.serving && is_alone {
+                self.state.serving = false;
+                self.state.effects.push(Effect::RefuseWrites);
+            }
+        }
+        self.leave_ensemble(Role::Suspended, "disk full")
+    }
+
+    /// Returns when a disk that completes nothing counts as stalled. A replica that is a quorum by
+    /// itself misses nothing meanwhile, and no other one could replace it.
+    pub(super) fn disk_deadline(&self) -> u64 {
+        let needs_others = |_: &u64| !self.state.quorum.has_quorum(|id| id == self.state.id);
+        let since = self.disk_silent_since.filter(needs_others);
+        since.map_or(u64::MAX, |since| since + self.state.settings.sync_limit_ms() + 1)
+    }
+
+    /// Leaves the ensemble until the disk has completed its work. A leader appoints a successor.
+    pub(super) fn stall(&mut self) -> Next {
+        if let Role::Leading(leader) = &mut self.role {
+            // Without a successor, the others hold an election.
+            let _ = leader.appoint_successor(&mut self.state);
+        }
+        self.leave_ensemble(Role::Stalled, "the disk has not responded within syncLimit")
+    }
+
+    /// Returns whether the replica has left the ensemble because its disk does not respond.
+    pub fn is_stalled(&self) -> bool {
+        matches!(self.role, Role::Stalled)
+    }
+
+    fn leave_ensemble(&mut self, role: Role, reason: &'static str) -> Next {
+        self.leave_role();
+        self.role = role;
+        self.early.clear();
+        for connection in std::mem::take(&mut self.learners).into_keys() {
+            self.state.effects.push(Effect::Disconnect(connection));
+        }
+        self.state.effects.push(Effect::ChangeRole { role: RoleKind::Looking, reason });
+        Next::Stay
+    }
+
+    pub(super) fn on_event_while_suspended(&mut self, event: Event) -> Next {
+        match event {
+            Event::Durable(ticket) if self.is_stalled() => {
+                self.state.disk.complete(ticket);
+                match self.state.disk.is_busy() {
+                    true => Next::Stay,
+                    false => Next::Look("the disk responds again"),
+                }
+            }
+            Event::DiskFull if self.is_stalled() => self.suspend(),
+            Event::DiskHasRoom(found) if !self.is_stalled() => {
+                self.state.restore(found);
+                Next::Look("disk space available again")
+            }
+            Event::LinkUp(peer) => {
+                self.election.record_link(peer, true);
+                Next::Stay
+            }
+            Event::LinkDown(peer) => {
+                self.election.record_link(peer, false);
+                Next::Stay
+            }
+            Event::Connected { connection, .. } => {
+                self.state.effects.push(Effect::Disconnect(connection));
+                Next::Stay
+            }
+            Event::Shutdown => Next::Retire,
+            _ => Next::Stay,
+        }
+    }
+}
