@@ -85,3 +85,18 @@ fn a_leader_whose_disk_hangs_hands_over_and_returns_with_the_disk() {
         within(1_500, &mut world, |world| serves(world, leader));
     }
 }
+
+#[test]
+fn candidates_with_a_blocked_quorum_port_let_the_others_elect_a_leader() {
+    for seed in 0..SEEDS {
+        for (voters, blocked, limit_ms) in [(3, 1, 2_500), (5, 2, 6_000)] {
+            let (mut world, leader) = start(seed, voters);
+            // The former leader may have a longer log, and the highest ID wins among equal ones.
+            let best = [leader].into_iter().chain((0..voters).rev().filter(|one| *one != leader));
+            best.take(blocked).for_each(|node| world.nodes[node].port_blocked_until = u64::MAX);
+            (0..voters).for_each(|node| world.end_process(node, true));
+            (0..voters).for_each(|node| world.start(node));
+            within(limit_ms, &mut world, |world| (0..voters).all(|node| serves(world, node)));
+        }
+    }
+}

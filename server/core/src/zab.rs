@@ -51,7 +51,7 @@ pub use state::disk_queue::DiskTicket;
 pub use waiting::{Voters, WaitingReason};
 
 use follower::Follower;
-use leader::{Leader, Next};
+use leader::{Leader, LeaderPhase, Next};
 use leader_election::Election;
 use state::ZabState;
 
@@ -495,6 +495,12 @@ impl Zab {
 
     /// Starts looking for a leader.
     fn start_election(&mut self, reason: &'static str) -> Next {
+        if let Role::Leading(leader) = &self.role {
+            // Voters that have changed their minds at once say nothing about its port.
+            let has_waited =
+                leader.elected_at + self.state.settings.discovery_ms / 2 <= self.state.now;
+            self.state.was_not_reached |= has_waited && leader.phase == LeaderPhase::Discovery;
+        }
         self.leave_role();
         self.role = Role::Looking;
         self.state.elections += 1;

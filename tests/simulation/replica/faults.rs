@@ -79,10 +79,15 @@ impl World {
         let leader = self.leader();
         let node = leader.filter(|_| self.fault_random.percent(50)).unwrap_or(node);
         let until = self.agenda.now() + self.disturbed_time();
-        let what = match self.fault_random.below(2) {
+        let what = match self.fault_random.below(3) {
             0 => {
                 self.nodes[node].disk_hangs_until = until;
                 "its disk hangs"
+            }
+            1 => {
+                self.nodes[node].port_blocked_until = until;
+                self.crash_leader();
+                "its quorum port is blocked"
             }
             _ => return self.rot_last_record(node),
         };

@@ -113,6 +113,8 @@ pub struct Node {
     pub paused_until: u64,
     /// Until when its log does no work.
     pub disk_hangs_until: u64,
+    /// Until when new connections to its quorum port are dropped.
+    pub port_blocked_until: u64,
     /// A crash in the middle of other work.
     pub crash_point: CrashPoint,
     /// The additional delay of each sync in microseconds.
@@ -151,6 +153,7 @@ impl Node {
             adopted: Epoch(0),
             paused_until: 0,
             disk_hangs_until: 0,
+            port_blocked_until: 0,
             crash_point: CrashPoint::default(),
             slowness_us: 0,
             unwritten: 0,

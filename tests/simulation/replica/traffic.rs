@@ -62,7 +62,13 @@ impl World {
         let unknown = !process.member_io.knows_quorum_port(Plan::id(to));
         let other = self.nodes[to].process.as_ref().map(|process| process.member_io.ensemble_id());
         let strangers = matches!((own, other), (Some(own), Some(Some(other))) if own != other);
-        if other.is_none() || unknown || strangers || !self.network.is_connected(from, to) {
+        let is_blocked = self.agenda.now() < self.nodes[to].port_blocked_until;
+        if other.is_none()
+            || unknown
+            || strangers
+            || is_blocked
+            || !self.network.is_connected(from, to)
+        {
             let delay = delay + if other.is_none() { 0 } else { 100_000 };
             self.agenda.schedule_in(delay, Happening::ConnectFailed { from, life, to });
             return;

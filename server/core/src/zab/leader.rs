@@ -55,6 +55,7 @@ pub(super) struct PendingSync {
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) phase: LeaderPhase,
+    pub(super) elected_at: u64,
     pub(super) epoch: Epoch,
     /// Whether this is a new ensemble, in which no voter has data.
     pub(super) genesis: bool,
@@ -174,6 +175,7 @@ impl Leader {
     pub(super) fn new(state: &ZabState) -> Leader {
         Leader {
             phase: LeaderPhase::Discovery,
+            elected_at: state.now,
             epoch: Epoch(0),
             genesis: false,
             infos: BTreeMap::new(),

@@ -5,6 +5,10 @@
 //! `FastLeaderElection`, with three differences: the wait for a better vote ends as soon as all
 //! reachable voters have voted, votes are sent again earlier and with jitter, and the vote of an
 //! empty replica does not count.
+//!
+//! A replica that was elected but not reached by its voters may have a blocked quorum port. It
+//! begins later elections with a blank vote, which all replicas ignore, and supports any candidate
+//! with a history as recent as its own. If the others elect none, it becomes a candidate again.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,9 @@ use super::effect::Effect;
 use super::packet::{DataState, Notification, PeerState, Vote};
 use super::quorum::{Ensemble, ServerId};
 use super::state::ZabState;
+
+/// A vote for no replica, which no replica accepts.
+const BLANK: Vote = Vote { epoch: Epoch(0), zxid: Zxid::ZERO, leader: ServerId(u32::MAX) };
 
 /// The last vote of a replica.
 #[derive(Clone, Debug)]
@@ -42,6 +49,8 @@ pub(super) struct Election {
     resend_ms: u64,
     /// When the current vote was last sent as an answer to each replica.
     answered: BTreeMap<ServerId, u64>,
+    /// Until when this replica is not a candidate.
+    abstains_until: Option<u64>,
 }
 
 impl Election {
@@ -57,25 +66,37 @@ impl Election {
             resend_at: 0,
             resend_ms: 0,
             answered: BTreeMap::new(),
+            abstains_until: None,
         }
     }
 
     /// Returns the time at which [`Election::tick`] is due.
     pub(super) fn deadline(&self) -> u64 {
-        self.decide_at.unwrap_or(u64::MAX).min(self.resend_at)
+        [self.decide_at, self.abstains_until].into_iter().flatten().fold(self.resend_at, u64::min)
     }
 
     pub(super) fn round(&self) -> u64 {
         self.round
     }
 
-    /// Starts a new round with a vote for this replica.
+    /// Starts an election.
     pub(super) fn begin(&mut self, state: &mut ZabState) -> Option<ServerId> {
+        self.abstains_until =
+            state.was_not_reached.then_some(state.now + state.settings.discovery_ms);
+        self.next_round(state)
+    }
+
+    /// Returns the vote with which this replica enters a round.
+    fn first_vote(&self, state: &ZabState) -> Vote {
+        if self.abstains_until.is_some() { BLANK } else { state.own_vote() }
+    }
+
+    fn next_round(&mut self, state: &mut ZabState) -> Option<ServerId> {
         self.round += 1;
         self.state = PeerState::Looking;
         self.settled.clear();
         self.resend_ms = state.settings.resend_min_ms;
-        self.start_round(state, state.own_vote());
+        self.start_round(state, self.first_vote(state));
         self.check(state)
     }
 
@@ -159,6 +180,9 @@ impl Election {
         if self.decide_at.is_some_and(|at| at <= state.now) {
             return Some(self.vote.leader);
         }
+        if self.abstains_until.take_if(|until| *until <= state.now).is_some() {
+            return self.next_round(state);
+        }
         if self.resend_at <= state.now {
             let receivers = self.receivers(state);
             self.notify(state, receivers);
@@ -211,7 +235,7 @@ impl Election {
             self.round = notification.round;
             // A replica that is not a voter repeats the best vote, because others may count its
             // vote.
-            let own = if state.is_voter() { state.own_vote() } else { notification.vote };
+            let own = if state.is_voter() { self.first_vote(state) } else { notification.vote };
             let better = rank(state, notification.vote) > rank(state, own);
             self.start_round(state, if better { notification.vote } else { own });
         } else if rank(state, notification.vote) > rank(state, self.vote)
@@ -235,6 +259,10 @@ impl Election {
     /// that of this replica and may make it one.
     fn is_acceptable(&self, state: &ZabState, vote: Vote) -> bool {
         let own = state.own_vote();
+        let is_behind = (vote.epoch, vote.zxid) < (own.epoch, own.zxid);
+        if self.abstains_until.is_some() && (is_behind || vote.leader == state.id) {
+            return false;
+        }
         state.quorum.is_voter(vote.leader) || (vote.epoch, vote.zxid) > (own.epoch, own.zxid)
     }
 
@@ -259,7 +287,7 @@ impl Election {
         if is_later {
             // It ignores votes of earlier rounds and would answer them again.
             self.round = notification.round;
-            self.start_round(state, state.own_vote());
+            self.start_round(state, self.first_vote(state));
         }
         self.answer(state, from);
         if is_later { self.check(state) } else { None }
@@ -310,6 +338,7 @@ impl Election {
         let agrees = |heard: &Heard| heard.vote == self.vote;
         let genesis = self.genesis(state);
         let agreed = state.is_voter()
+            && self.vote != BLANK
             && state.quorum.has_quorum(|id| {
                 self.received
                     .get(&id)

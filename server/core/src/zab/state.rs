@@ -47,6 +47,8 @@ pub(super) struct ZabState {
     pub(super) serving: bool,
     /// Elections since this replica last served clients.
     pub(super) elections: u32,
+    /// Whether too few voters connected to it as their leader since it last served clients.
+    pub(super) was_not_reached: bool,
     /// Sessions active here since the last ping, with their timeouts.
     pub(super) touched: BTreeMap<SessionId, i32>,
     /// Confirmed syncs with the zxid that must be delivered first.
@@ -83,6 +85,7 @@ impl ZabState {
             delivered: recovered.delivered,
             serving: false,
             elections: 0,
+            was_not_reached: false,
             touched: BTreeMap::new(),
             syncs: VecDeque::new(),
             incomplete: recovered.incomplete,
@@ -279,6 +282,7 @@ impl ZabState {
     pub(super) fn start_serving(&mut self, leader: ServerId, epoch: Epoch) {
         self.serving = true;
         self.elections = 0;
+        self.was_not_reached = false;
         self.effects.push(Effect::StartServing { leader, epoch });
     }
 

@@ -21,7 +21,7 @@ impl World {
             let state = &mut self.nodes[node];
             state.crash_point = CrashPoint::default();
             state.slowness_us = 0;
-            state.disk_hangs_until = 0;
+            (state.disk_hangs_until, state.port_blocked_until) = (0, 0);
             state.paused_until = state.paused_until.min(self.agenda.now() + 1);
             for disk in [&state.data, &state.log_disk] {
                 disk.clear_faults();

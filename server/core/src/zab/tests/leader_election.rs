@@ -299,3 +299,33 @@ fn a_follower_repeats_the_round_in_which_its_leader_votes_for_a_better_candidate
     replica.hear(3, better);
     assert_eq!(replica.zab.role(), RoleKind::Following(server(3)));
 }
+
+/// Returns replica 3 after no voter has connected to it, and its first notification afterwards.
+fn not_reached() -> (Replica, Notification) {
+    let mut replica = Replica::with_history(3, 3, 0);
+    replica.elect();
+    let effects = replica.pass(1_000);
+    assert_eq!(looked(&effects), Some("no quorum of followers connected"));
+    (replica, notified(&effects).remove(0).1)
+}
+
+#[test]
+fn a_leader_that_was_not_reached_supports_a_candidate_with_the_same_history() {
+    let (mut replica, Notification { round, .. }) = not_reached();
+    let vote =
+        |counter, leader| Vote { epoch: Epoch(1), zxid: zxid(1, counter), leader: server(leader) };
+    replica.hear(2, looking(round, vote(2, 2)));
+    assert_eq!(replica.zab.role(), RoleKind::Looking, "its history is older");
+    replica.hear(1, looking(round, vote(3, 1)));
+    replica.pass(20);
+    assert_eq!(replica.zab.role(), RoleKind::Following(server(1)));
+}
+
+#[test]
+fn a_blank_vote_is_ignored_and_ends_if_no_other_replica_is_elected() {
+    let (mut replica, blank) = not_reached();
+    let mut empty = Replica::new(1, 3, 0, &recovered(0, 0, Zxid::ZERO, Zxid::ZERO));
+    empty.step(Event::Start);
+    assert!(empty.hear(3, blank).is_empty());
+    assert_eq!(notified(&replica.pass(1_000))[0].1.vote.leader, server(3));
+}

@@ -118,6 +118,8 @@ fn failed_elections_increase_the_wait_for_followers() {
     let mut leader = Replica::with_history(3, 3, 0);
     leader.elect();
     leader.pass(1_000);
+    // It abstains first.
+    leader.pass(1_000);
     let vote = Vote { epoch: Epoch(1), zxid: zxid(1, 3), leader: server(3) };
     leader.hear(1, looking(leader.zab.election.round(), vote));
     leader.pass(20);
