@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use socket2::SockRef;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use znodefs::tls::Transport;
@@ -43,6 +44,10 @@ const DIAL_DELAY: Duration = Duration::from_millis(500);
 /// Maximum pause between connection attempts, and so the time that a restarted peer may have to
 /// wait.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// How long the peer's kernel may leave data unacknowledged before the link is closed and dialled
+/// again. TCP doubles its pauses, so after an outage of a minute it would stay silent for another.
+const UNACKNOWLEDGED_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub enum LinkEvent {
@@ -249,6 +254,11 @@ impl Host for SharedLinks {
 impl SharedLinks {
     /// Runs a link after the handshake until it ends.
     async fn run_link(self: &Arc<SharedLinks>, peer_id: ServerId, stream: Transport) {
+        if let Err(error) =
+            SockRef::from(stream.tcp()).set_tcp_user_timeout(Some(UNACKNOWLEDGED_LIMIT))
+        {
+            tracing::debug!(peer = %peer_id, %error, "cannot set TCP_USER_TIMEOUT");
+        }
         let queue = Arc::new(SendQueue::new());
         let (number, turn) = {
             let mut state = self.state.lock();

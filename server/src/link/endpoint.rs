@@ -27,6 +27,9 @@ use crate::security::tls::{QuorumTls, verify};
 
 /// Time limit for a connection and its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a TCP connection. The kernel repeats the request less and less often, so a new
+/// attempt notices earlier that the network is back.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of handshakes in progress; another one replaces the oldest.
 const HANDSHAKES_MAX: usize = 64;
 /// Pause after an error of accept(2).
@@ -226,7 +229,8 @@ async fn connect(
     tls: Option<&QuorumTls>,
     hello: &Hello,
 ) -> Result<Transport, HandshakeError> {
-    let stream = TcpStream::connect(split(address)?).await?;
+    let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(split(address)?));
+    let stream = connecting.await.map_err(|_| HandshakeError::TimedOut)??;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_keepalive(true)?;
     let mut stream = Transport::new(stream);

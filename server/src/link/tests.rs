@@ -404,3 +404,23 @@ async fn new_certificates_apply_to_new_connections_and_invalid_ones_are_ignored(
     one.connected().await;
     two.connected().await;
 }
+
+#[tokio::test]
+async fn a_link_whose_packets_are_dropped_is_dialled_again() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let mut dialler = replica(2, ENSEMBLE, 1 << 20).await;
+    let address = listener.local_addr().unwrap().to_string();
+    dialler.links.set_peers(HashMap::from([(ServerId(1), vec![address])]));
+    let (mut stream, _) = listener.accept().await.unwrap();
+    let (own_id, plane) = (ServerId(1), Plane::Quorum);
+    let own = Hello { own_id, plane, ensemble_id: ENSEMBLE, instance: 1, meant: None };
+    handshake::accept(&mut stream, &own, |_| None).await.unwrap();
+    assert!(matches!(dialler.events.recv().await, Some(LinkEvent::Connected { .. })));
+    let drop_all = socket2::SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+    SockRef::from(&stream).attach_filter(&[drop_all]).unwrap();
+    assert!(dialler.links.send(ServerId(1), b"vote"));
+    // Without a limit, TCP gives up after a quarter of an hour.
+    let dialled = tokio::time::timeout(Duration::from_secs(40), listener.accept()).await;
+    dialled.expect("a new connection").unwrap();
+    assert!(matches!(dialler.events.recv().await, Some(LinkEvent::Lost { .. })));
+}
