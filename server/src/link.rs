@@ -13,6 +13,7 @@ mod instances;
 mod listening;
 mod peer_connection;
 pub(crate) mod quorum_port;
+mod resolver;
 
 use std::collections::HashMap;
 use std::io;
@@ -33,6 +34,7 @@ pub(crate) use handshake::{EnsembleId, ServerId};
 use instances::Instances;
 pub(crate) use listening::Listening;
 use peer_connection::SendQueue;
+pub(crate) use resolver::Resolver;
 
 use crate::security::tls::QuorumTls;
 
@@ -83,6 +85,7 @@ pub(crate) struct LinkOptions {
     pub tls: Option<Arc<QuorumTls>>,
     /// This replica's addresses, `HOST:PORT`, from its server line.
     pub own_addresses: Vec<String>,
+    pub resolver: Resolver,
 }
 
 /// The links of a replica on one port. Dropping it closes them.
@@ -274,6 +277,8 @@ impl SharedLinks {
             if let Some(old) = peer.link.replace(link) {
                 old.queue.close("the peer opened a new link");
             }
+            // A peer that has dialled may become the leader, and may have moved.
+            self.endpoint.refresh_addresses(&peer.addresses);
             (number, peer.turn.clone())
         };
         let _turn = turn.lock().await;

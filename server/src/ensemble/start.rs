@@ -36,7 +36,7 @@ use crate::ensemble::storage_backend::Workers;
 use crate::ensemble::{CoreResult, recovery};
 use crate::error::StartError;
 use crate::link::quorum_port::QuorumPort;
-use crate::link::{LinkOptions, LinkSet, Plane};
+use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
 use crate::persistence::files::{imported_sessions, write_times};
 use crate::persistence::{Disks, EnsembleId, Storage, StorageError};
 use crate::replica::{Now, Replica, ReplicaParts};
@@ -394,6 +394,7 @@ async fn open_ports(
     let PortOptions { ensemble_id, instance, tls, core } = port_options;
     let own_addresses: Vec<String> =
         own.addresses.iter().map(|(host, quorum, _)| format_address(host, *quorum)).collect();
+    let resolver = Resolver::default();
     let options = |plane, unsent_bytes_max| LinkOptions {
         own_id: own.server_id,
         plane,
@@ -403,6 +404,7 @@ async fn open_ports(
         accepts_unknown: shared.config.reconfig_enabled,
         tls: tls.clone(),
         own_addresses: own_addresses.clone(),
+        resolver: resolver.clone(),
     };
     let server_id = own.server_id;
     let error = |(address, source)| StartError::QuorumListen { address, server_id, source };

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use znodefs::program::log::Limiter;
 use znodefs::tls::Transport;
 
-use super::LinkOptions;
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
+use super::{LinkOptions, Resolver};
 use crate::base::newcomers::{InUse, Newcomers};
 use crate::security::tls::{QuorumTls, verify};
 
@@ -107,6 +107,13 @@ impl Endpoint {
         }
     }
 
+    /// Looks up the hosts of addresses `HOST:PORT` in the background.
+    pub(super) fn refresh_addresses(&self, addresses: &[String]) {
+        for (host, _) in addresses.iter().filter_map(|address| split(address).ok()) {
+            self.options.resolver.refresh(host);
+        }
+    }
+
     /// Dials every address of a peer until one succeeds.
     pub(super) async fn dial(
         &self,
@@ -136,10 +143,11 @@ impl Endpoint {
         address: &str,
     ) -> Result<Transport, HandshakeError> {
         let hello = Hello { meant: Some(peer), ..self.hello() };
+        let resolver = &self.options.resolver;
         let tls = self.options.tls.as_deref().filter(|tls| tls.dials);
-        match connect(address, tls, &hello).await {
+        match connect(resolver, address, tls, &hello).await {
             Err(HandshakeError::Tls(_)) if tls.is_some_and(QuorumTls::falls_back_to_plaintext) => {
-                connect(address, None, &hello).await
+                connect(resolver, address, None, &hello).await
             }
             dialled => dialled,
         }
@@ -224,13 +232,27 @@ impl Endpoint {
     }
 }
 
+/// Connects to the first address of `HOST:PORT` that answers.
+async fn connect_tcp(resolver: &Resolver, address: &str) -> Result<TcpStream, HandshakeError> {
+    let (host, port) = split(address)?;
+    let mut failure = HandshakeError::NoAddress;
+    for address in resolver.resolve(host, port).await? {
+        failure = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => error.into(),
+            Err(_) => HandshakeError::TimedOut,
+        };
+    }
+    Err(failure)
+}
+
 async fn connect(
+    resolver: &Resolver,
     address: &str,
     tls: Option<&QuorumTls>,
     hello: &Hello,
 ) -> Result<Transport, HandshakeError> {
-    let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(split(address)?));
-    let stream = connecting.await.map_err(|_| HandshakeError::TimedOut)??;
+    let stream = connect_tcp(resolver, address).await?;
     stream.set_nodelay(true)?;
     SockRef::from(&stream).set_keepalive(true)?;
     let mut stream = Transport::new(stream);

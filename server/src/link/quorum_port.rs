@@ -268,6 +268,7 @@ mod tests {
             accepts_unknown: false,
             tls: None,
             own_addresses: Vec::new(),
+            resolver: Default::default(),
         };
         let sink: PortSink = Arc::new(move |event| {
             // Fails after the end of the test.

@@ -41,6 +41,7 @@ async fn replica_with(
         accepts_unknown: false,
         tls,
         own_addresses: Vec::new(),
+        resolver: Default::default(),
     };
     let sink: LinkSink = Arc::new(move |event| {
         // Fails after the end of the test.
@@ -178,6 +179,7 @@ async fn errors_name_the_protocol_of_foreign_connections() {
             accepts_unknown: false,
             tls: None,
             own_addresses: Vec::new(),
+            resolver: Default::default(),
         },
         ENSEMBLE,
     );
@@ -300,6 +302,7 @@ async fn tls_errors(
             accepts_unknown: false,
             tls,
             own_addresses: Vec::new(),
+            resolver: Default::default(),
         };
         Endpoint::new(options, ENSEMBLE)
     };

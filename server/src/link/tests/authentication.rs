@@ -17,6 +17,7 @@ fn endpoint(id: u32, tls: &Arc<QuorumTls>) -> Endpoint {
         accepts_unknown: true,
         tls: Some(Arc::clone(tls)),
         own_addresses: vec!["zoo1.example:2888".into()],
+        resolver: Default::default(),
     };
     Endpoint::new(options, ENSEMBLE)
 }
