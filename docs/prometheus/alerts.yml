@@ -18,7 +18,7 @@ groups:
         expr: disk_full{job="znodefs"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has left the ensemble because its disk is full"
+          summary: "{{ $labels.instance }} takes no writes because its disk is full"
       - alert: ZnodefsDiskStalled
         expr: disk_stalled{job="znodefs"} == 1
         labels: { severity: critical }

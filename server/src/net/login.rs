@@ -112,7 +112,14 @@ impl Login {
                 (scheme, Err(Rejection::Failed(ErrorCode::AuthFailed)))
             }
             Ok(Request::Auth { scheme, credential }) => {
-                (scheme, settings.authenticate(scheme, &credential, connection.peer.ip()))
+                let proved = settings.authenticate(scheme, &credential, connection.peer.ip());
+                if scheme == "ensemble" && proved.is_ok() {
+                    match credential.is_empty() || settings.ensemble_names.is_empty() {
+                        true => shared.metrics.ensemble_names_skipped.add(1),
+                        false => shared.metrics.ensemble_names_accepted.add(1),
+                    }
+                }
+                (scheme, proved)
             }
             _ => ("", Err(Rejection::Failed(ErrorCode::MarshallingError))),
         };
@@ -130,6 +137,7 @@ impl Login {
                 outbox.close();
             }
             Err(Rejection::OtherEnsemble) => {
+                shared.metrics.ensemble_names_rejected.add(1);
                 shared.warn_limited(&format!(
                     "closed connection from {}: wrong ensemble name (ensembleAuthName)",
                     connection.peer.ip()

@@ -66,17 +66,25 @@ pub struct Limits {
 impl Limits {
     pub fn new(settings: LimitSettings, metrics: Arc<Metrics>) -> Limits {
         let buffers = Buffers::new(settings.buffer_bytes);
-        let tls_handshakes = Semaphore::new(match settings.tls_handshakes {
-            0 => Semaphore::MAX_PERMITS,
-            max => max,
-        });
+        let tls_handshakes = Semaphore::new(tls_handshakes_max(&settings));
         let [connections, backups] = [settings.connections, settings.backups].map(TokenBucket::new);
         Limits { settings, metrics, buffers, tls_handshakes, connections, backups }
+    }
+
+    pub fn tls_handshakes_in_progress(&self) -> usize {
+        tls_handshakes_max(&self.settings) - self.tls_handshakes.available_permits()
     }
 
     /// Counts a client that reached a limit.
     pub fn reached(&self, limit: Limit) {
         self.metrics.add_limited(limit);
+    }
+}
+
+fn tls_handshakes_max(settings: &LimitSettings) -> usize {
+    match settings.tls_handshakes {
+        0 => Semaphore::MAX_PERMITS,
+        max => max,
     }
 }
 

@@ -196,6 +196,14 @@ pub struct Metrics {
     pub auth_failures: Counter,
     /// TLS handshakes with clients that failed (`unsuccessful_handshake`).
     pub failed_tls_handshakes: Counter,
+    /// TLS handshakes above their limit (`tls_handshake_exceeded`).
+    pub tls_handshakes_exceeded: Counter,
+    /// Clients that named this ensemble (`ensemble_auth_success`).
+    pub ensemble_names_accepted: Counter,
+    /// Clients that named another one (`ensemble_auth_fail`).
+    pub ensemble_names_rejected: Counter,
+    /// Names that were empty or not checked (`ensemble_auth_skip`).
+    pub ensemble_names_skipped: Counter,
     /// Transactions proposed by this replica (`proposal_count`).
     pub proposals: Counter,
     /// Transactions of this replica that were committed (`commit_count`).
@@ -360,6 +368,10 @@ impl Metrics {
             &self.connections_dropped,
             &self.auth_failures,
             &self.failed_tls_handshakes,
+            &self.tls_handshakes_exceeded,
+            &self.ensemble_names_accepted,
+            &self.ensemble_names_rejected,
+            &self.ensemble_names_skipped,
             &self.proposals,
             &self.commits,
             &self.elections,

@@ -1,6 +1,6 @@
 //! The values for monitoring under ZooKeeper's names, as the word `mntr` and in the text format of
 //! Prometheus. Every value is counted; what has no counterpart here
-//! (`outstanding_tls_handshake`, …) is left out.
+//! (`prep_processor_queue_size`, …) is left out.
 
 use std::fmt::{Display, Write};
 
@@ -147,7 +147,9 @@ fn collect(shared: &SharedState) -> MetricList {
     let since_ms = status.since_ms.max(shared.started_ms);
     let uptime_ms = shared.clock.monotonic_ms().saturating_sub(since_ms);
     add_load(shared, uptime_ms, &mut all);
+    all.gauge("disk_full", u8::from(status.disk_full), "1 while the disk is too full for writes");
     add_traffic(shared, &mut all);
+    add_handshakes(shared, &mut all);
     let now_ms = shared.clock.monotonic_ms();
     shared.metrics.each_distribution(|name, about, times| {
         all.add(name, MetricValue::Times(times.summary(now_ms), times.histogram()), about);
@@ -223,6 +225,36 @@ fn add_traffic(shared: &SharedState, all: &mut MetricList) {
     }
 }
 
+fn add_handshakes(shared: &SharedState, all: &mut MetricList) {
+    let (metrics, handshakes) = (&shared.metrics, shared.limits.tls_handshakes_in_progress());
+    all.gauge("outstanding_tls_handshake", handshakes, "TLS handshakes in progress");
+    let counters = [
+        (
+            "tls_handshake_exceeded",
+            &metrics.tls_handshakes_exceeded,
+            "TLS handshakes rejected because of their limit",
+        ),
+        (
+            "ensemble_auth_success",
+            &metrics.ensemble_names_accepted,
+            "Clients that named this ensemble",
+        ),
+        (
+            "ensemble_auth_fail",
+            &metrics.ensemble_names_rejected,
+            "Clients that named another ensemble",
+        ),
+        (
+            "ensemble_auth_skip",
+            &metrics.ensemble_names_skipped,
+            "Names of ensembles that were empty or not checked",
+        ),
+    ];
+    for (name, counter, about) in counters {
+        all.counter(name, counter.get(), about);
+    }
+}
+
 /// Adds the values that only members of an ensemble have.
 fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList) {
     let state = match status.role {
@@ -233,8 +265,6 @@ fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList
     };
     all.gauge("server_id", shared.config.server_id, "Server ID of the replica");
     all.text("peer_state", state, "State of the replica in the ensemble");
-    let disk_full = u8::from(status.disk_full);
-    all.gauge("disk_full", disk_full, "1 after leaving the ensemble because of a full disk");
     let stalled = u8::from(status.disk_stalled);
     all.gauge(
         "disk_stalled",

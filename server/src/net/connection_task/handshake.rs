@@ -79,11 +79,10 @@ async fn start_tls(task: &mut ConnectionTask) -> Result<(), CloseReason> {
     let shared = &task.client.shared;
     // Ports with TLS are opened only if it is configured.
     let Some(tls) = &shared.client_tls else { return Err(CloseReason::ByReplica) };
-    let permit = shared
-        .limits
-        .tls_handshakes
-        .try_acquire()
-        .map_err(|_| throttled(shared, "netty.server.outstandingHandshake.limit"))?;
+    let permit = shared.limits.tls_handshakes.try_acquire().map_err(|_| {
+        shared.metrics.tls_handshakes_exceeded.add(1);
+        throttled(shared, "netty.server.outstandingHandshake.limit")
+    })?;
     let session = tls.accept().map_err(|error| CloseReason::Tls(error.to_string()))?;
     if let Err(error) = task.stream.start_tls(session.into()).await {
         if error.kind() == io::ErrorKind::UnexpectedEof {

@@ -117,6 +117,9 @@ async fn with_a_full_disk_writes_fail_and_reads_succeed_until_there_is_space() {
     let read = client.receive(&get("/a")).await.unwrap().data();
     assert!(second.error().is_none() || read == "before");
     assert_eq!(client.receive(&big).await.unwrap().error(), Some(ErrorCode::SystemError));
+    server.settle().await;
+    let metrics = crate::monitoring::four_letter_word::prometheus(server.server.shared());
+    assert!(metrics.contains("\ndisk_full 1\n"), "{metrics}");
 
     server.disk.set_capacity(None);
     wait_until("writes are accepted again", async || {

@@ -1,6 +1,7 @@
 //! The metrics for Prometheus.
 
 use tokio::net::TcpListener;
+use znodefs::wire::Request;
 
 use super::*;
 use crate::monitoring::admin::{self, Offer};
@@ -37,5 +38,24 @@ async fn prometheus_gets_the_values_of_mntr_and_no_commands_on_its_port() {
         let commands = get(address, "/commands").await;
         assert_eq!(commands.starts_with("HTTP/1.1 200"), offer == Offer::Everything, "{commands}");
         task.abort();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_of_ensembles_and_tls_handshakes_are_counted() {
+    let mut config = config();
+    config.authentication.ensemble_names = vec!["ours".into()];
+    config.authentication.schemes = config.authentication.schemes.with("ensemble");
+    let server = TestServer::start_with(config).await;
+    let mut client = server.client().await;
+    let auth = |name: &'static str| Request::Auth { scheme: "ensemble", credential: name.into() };
+    client.send(&["ours", "ours", "", "other"].map(auth)).await;
+    while client.receive_frame().await.is_some() {}
+    let shared = server.server.shared();
+    let _handshake = shared.limits.tls_handshakes.try_acquire().unwrap();
+    let found = four_letter_word::monitor(shared);
+    for line in ["auth_success\t2", "auth_skip\t1", "auth_fail\t1", "outstanding_tls_handshake\t1"]
+    {
+        assert!(found.contains(&format!("_{line}\n")), "no {line} in {found}");
     }
 }
