@@ -18,6 +18,8 @@ use crate::config::sasl::{PrincipalForm, SaslConfig};
 use crate::security::reload::{Reloaded, Watched};
 
 const DIGEST_MODULE: &str = "org.apache.zookeeper.server.auth.DigestLoginModule";
+/// Kafka's guides name this module. ZooKeeper takes the users from its options as well.
+const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 const KERBEROS_MODULE: &str = "com.sun.security.auth.module.Krb5LoginModule";
 /// Options of the module with this prefix name a user, whose password is the value.
 const USER_PREFIX: &str = "user_";
@@ -124,13 +126,19 @@ pub fn server_login(text: &str, section: &str) -> Result<ServerLogin, String> {
         return Err(format!("missing section '{section}' (sasl.serverconfig)"));
     };
     let name = section.name;
+    let literal = |key: &str, value: String| match value.contains("${") {
+        true => Err(format!(
+            "section '{name}': {key}: Java properties are not replaced: write the value"
+        )),
+        false => Ok(value),
+    };
     let mut passwords = HashMap::new();
     for module in section.modules {
         match module.class.as_str() {
-            DIGEST_MODULE => {
+            DIGEST_MODULE | PLAIN_MODULE => {
                 for (key, password) in module.options {
                     if let Some(user) = key.strip_prefix(USER_PREFIX) {
-                        passwords.insert(user.to_string(), password);
+                        passwords.insert(user.to_string(), literal(&key, password)?);
                     }
                 }
             }
@@ -138,7 +146,7 @@ pub fn server_login(text: &str, section: &str) -> Result<ServerLogin, String> {
                 let option = |key: &str| {
                     let found = module.options.iter().find(|(name, _)| name == key);
                     let missing = || format!("section '{name}': missing option {key}");
-                    found.map(|(_, value)| value.clone()).ok_or_else(missing)
+                    literal(key, found.ok_or_else(missing)?.1.clone())
                 };
                 let (keytab, principal) = (option("keyTab")?, option("principal")?);
                 return Ok(ServerLogin::Kerberos { keytab, principal });
@@ -254,7 +262,11 @@ mod tests {
                         Client { org.apache.zookeeper.server.auth.DigestLoginModule required \
                         username=\"bob\"; };\n\
                         Kerberos { com.sun.security.auth.module.Krb5LoginModule required; };\n\
-                        Ldap { com.sun.security.auth.module.LdapLoginModule required; };";
+                        Ldap { com.sun.security.auth.module.LdapLoginModule required; };\n\
+                        Kafka { org.apache.kafka.common.security.plain.PlainLoginModule required \
+                        user_bob=\"secret\" cache=\"${user.home}\"; };\n\
+                        Home { org.apache.zookeeper.server.auth.DigestLoginModule required \
+                        user_bob=\"${secret}\"; };";
 
     #[test]
     fn the_section_decides_who_may_log_in() {
@@ -262,7 +274,10 @@ mod tests {
             panic!("no passwords")
         };
         assert_eq!((found.len(), found["bob"].as_str()), (2, "secret"));
+        let kafka = server_login(FILE, "Kafka");
+        assert!(matches!(kafka, Ok(ServerLogin::Passwords(found)) if found["bob"] == "secret"));
         for (section, expected) in [
+            ("Home", "user_bob: Java properties are not replaced"),
             ("Other", "missing section 'Other'"),
             ("Client", "has no users"),
             ("Kerberos", "missing option keyTab"),

@@ -83,13 +83,7 @@ impl Parser<'_> {
         while !self.is_at(';') {
             let key = self.text("an option or ';'")?;
             self.symbol('=')?;
-            let line = self.next.as_ref().map_or(self.line, |(_, line)| *line);
             let value = self.text("a value")?;
-            if value.contains("${") {
-                return Err(format!(
-                    "line {line}: {key}: Java properties are not replaced: write the value"
-                ));
-            }
             options.push((key, value));
         }
         self.symbol(';')?;
@@ -264,7 +258,6 @@ mod tests {
             ("Server {\n A required user_a=\"secret;\n};", "line 2: missing closing quote"),
             ("Server {\n A required;\n}", "line 3: expected ';', found the end of the file"),
             ("Server {};\nServer {};", "line 2: duplicate section 'Server'"),
-            ("Server {\n A required a=\"${secret}\"; };", "line 2: a: Java properties are not"),
             (
                 "Server { A required a=/secret; };",
                 "line 1: unexpected '/': put the value in quotes",
