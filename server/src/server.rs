@@ -97,7 +97,7 @@ impl Server {
         // Bind before the recovery to report a port in use immediately, but accept clients only
         // afterwards.
         let socket = address::bind(wanted).map_err(listen_error)?;
-        let http_ports = bind_http(&config).await?;
+        let http_ports = bind_http(&config)?;
         let recovering = (config.clone(), environment.clone());
         let recovered = blocking(move || {
             let (config, environment) = &recovering;
@@ -256,16 +256,16 @@ fn cannot_listen(address: SocketAddr, source: io::Error) -> StartError {
 }
 
 /// Opens the ports of the admin server and for Prometheus.
-async fn bind_http(config: &ServerConfig) -> Result<Vec<(TcpListener, Offer)>, StartError> {
+fn bind_http(config: &ServerConfig) -> Result<Vec<(TcpListener, Offer)>, StartError> {
     let mut ports = Vec::new();
     if let Some(address) = config.admin_address {
-        let listener = admin::bind(address).await;
+        let listener = admin::bind(address);
         let listener =
             listener.map_err(|(address, source)| StartError::AdminListen { address, source })?;
         ports.push((listener, Offer::Everything));
     }
     if let Some(address) = config.metrics_address {
-        let listener = admin::bind(address).await;
+        let listener = admin::bind(address);
         let listener =
             listener.map_err(|(address, source)| StartError::MetricsListen { address, source })?;
         ports.push((listener, Offer::Metrics));

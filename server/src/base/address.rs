@@ -95,7 +95,8 @@ pub(crate) async fn resolve_to_listen(
     retries: Option<u32>,
 ) -> Result<Vec<SocketAddr>, (SocketAddr, io::Error)> {
     for attempt in 0u32.. {
-        let addresses = resolve(host, port).await;
+        let addresses =
+            without_absent_loopback(resolve(host, port).await, |one| bind(one).map(drop));
         let failure = addresses.iter().find_map(|one| Some((*one, bind(*one).err()?)));
         match failure {
             None => return Ok(addresses),
@@ -107,6 +108,19 @@ pub(crate) async fn resolve_to_listen(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     Ok(Vec::new())
+}
+
+/// Removes `::1` from several addresses if it cannot be opened for lack of IPv6. `/etc/hosts` often
+/// lists it for `localhost` even then.
+fn without_absent_loopback(
+    mut addresses: Vec<SocketAddr>,
+    try_bind: impl Fn(SocketAddr) -> io::Result<()>,
+) -> Vec<SocketAddr> {
+    if addresses.iter().any(SocketAddr::is_ipv4) {
+        let is_absent = |one| try_bind(one).is_err_and(|error| has_no_ipv6(&error));
+        addresses.retain(|one| one.ip() != Ipv6Addr::LOCALHOST || !is_absent(*one));
+    }
+    addresses
 }
 
 #[cfg(test)]
@@ -148,5 +162,14 @@ mod tests {
         };
         let waiting = resolve_to_listen("127.0.0.1", port, None);
         assert_eq!(tokio::join!(waiting, freeing).0.unwrap(), [failed.0]);
+    }
+
+    #[test]
+    fn a_missing_ipv6_loopback_is_skipped_if_the_host_has_another_address() {
+        let [four, six] = ["127.0.0.1:1", "[::1]:1"].map(|text| text.parse().unwrap());
+        let fails = |code| move |_| Err(io::Error::from_raw_os_error(code));
+        assert_eq!(without_absent_loopback(vec![four, six], fails(libc::EADDRNOTAVAIL)), [four]);
+        assert_eq!(without_absent_loopback(vec![four, six], fails(libc::EADDRINUSE)), [four, six]);
+        assert_eq!(without_absent_loopback(vec![six], fails(libc::EADDRNOTAVAIL)), [six]);
     }
 }

@@ -29,6 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
+use crate::base::address;
 use crate::base::newcomers::{InUse, Newcomers};
 use crate::monitoring::four_letter_word;
 use crate::shared::SharedState;
@@ -39,6 +40,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest number of connections without backups. An additional one replaces the oldest, so
 /// that health checks always succeed.
 const CONNECTIONS_MAX: usize = 64;
+/// The number of connections that may wait to be accepted.
+const BACKLOG: u32 = 128;
 /// The pause after a failure to accept a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -63,8 +66,10 @@ struct Admin {
 }
 
 /// Opens the port. The error contains the address.
-pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
-    TcpListener::bind(address).await.map_err(|error| (address, error))
+pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
+    address::bind(address)
+        .and_then(|socket| socket.listen(BACKLOG))
+        .map_err(|error| (address, error))
 }
 
 /// Starts the server, which runs until the task is aborted.

@@ -59,3 +59,15 @@ async fn names_of_ensembles_and_tls_handshakes_are_counted() {
         assert!(found.contains(&format!("_{line}\n")), "no {line} in {found}");
     }
 }
+
+#[tokio::test]
+async fn a_port_on_all_addresses_includes_ipv6() {
+    let listener = admin::bind("0.0.0.0:0".parse().unwrap()).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    for host in ["127.0.0.1", "::1"] {
+        // The machine may lack IPv6.
+        if TcpListener::bind((host, 0)).await.is_ok() {
+            tokio::net::TcpStream::connect((host, port)).await.unwrap();
+        }
+    }
+}
