@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use znodefs::Zxid;
+use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 
@@ -104,6 +104,19 @@ pub(crate) fn rebuild(
 /// Reads the newest snapshot that is whole. A server that is killed leaves incomplete ones.
 fn newest_snapshot(files: &ServerFiles, progress: &Progress) -> Result<NewestSnapshot, ToolError> {
     let mut damaged = Vec::new();
+    // ZooKeeper 3.4 writes no snapshot until its log is long. Its first epoch is 0 or 1.
+    let is_first = |log: &DataFile| log.zxid.counter() == 1 && log.zxid.epoch() <= Epoch(1);
+    if files.snapshots.is_empty() && files.logs.first().is_some_and(is_first) {
+        let (zxid, without_acl) = (Zxid::ZERO, BTreeSet::new());
+        let snapshot = ZooKeeperSnapshot {
+            tree: DataTree::new(0),
+            zxid,
+            newest: zxid,
+            digest: None,
+            without_acl,
+        };
+        return Ok(NewestSnapshot { snapshot, damaged });
+    }
     for file in &files.snapshots {
         let read = RecordStream::open(&file.path, progress)
             .and_then(|stream| snapshot::read(stream, file.zxid));
@@ -118,7 +131,8 @@ fn newest_snapshot(files: &ServerFiles, progress: &Progress) -> Result<NewestSna
     let shown = files.data_dir.display();
     Err(ToolError::DataDirectory(match damaged.first() {
         None => format!(
-            "{shown} contains no snapshot: start ZooKeeper once, which writes one, and stop it"
+            "{shown} contains no snapshot, and no log that begins with the first transaction: \
+             import the directory of another member, or add --log-dir DIR"
         ),
         Some((_, error)) => format!(
             "none of the {} snapshots in {shown} can be read; the newest: {error}; import the \

@@ -239,3 +239,16 @@ proptest! {
         let _ = decode_txn(&Bytes::from(bytes));
     }
 }
+
+#[test]
+fn a_log_from_the_first_transaction_needs_no_snapshot() {
+    let copy = copy_of("gzip");
+    let expected = rebuilt(copy.path(), false).unwrap();
+    fs::remove_file(copy.path().join("version-2/snapshot.74.gz")).unwrap();
+    let found = rebuilt(copy.path(), false).unwrap();
+    assert_eq!(digest::of_tree(&found), digest::of_tree(&expected));
+    assert_eq!(found.last_applied(), expected.last_applied());
+    fs::remove_file(copy.path().join("version-2/log.1")).unwrap();
+    let error = rebuilt(copy.path(), false).err().unwrap();
+    assert!(error.contains("no log that begins with the first transaction"), "{error}");
+}
