@@ -11,6 +11,7 @@ use bytes::Bytes;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::geteuid;
 
+use crate::text_file;
 use crate::wire::DigestAlgorithm;
 
 /// In bytes.
@@ -126,12 +127,12 @@ impl Credential {
 pub fn read_private(path: &Path) -> Result<String, String> {
     let failed = |error: std::io::Error| error.to_string();
     let file = open_private(path)?;
-    let mut text = String::new();
-    let length = file.take(FILE_LENGTH_MAX + 1).read_to_string(&mut text).map_err(failed)?;
+    let mut bytes = Vec::new();
+    let length = file.take(FILE_LENGTH_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if length as u64 > FILE_LENGTH_MAX {
         return Err(format!("file too large: limit {FILE_LENGTH_MAX} bytes"));
     }
-    Ok(text)
+    Ok(text_file::decode(&bytes))
 }
 
 /// Opens a file to read it.
@@ -222,5 +223,17 @@ mod tests {
         drop(writer);
         let path = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader));
         assert_eq!(Credential::read_file(Path::new(&path)).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn files_from_windows_are_read() {
+        let text = "\u{feff}digest:alice:gr\u{fc}n\r\n";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+        for bytes in [Vec::from(text), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, bytes).unwrap();
+            let read = Credential::read_file(file.path()).unwrap();
+            assert_eq!((&*read[0].scheme, &*read[0].secret), ("digest", "alice:gr\u{fc}n"));
+        }
     }
 }

@@ -16,6 +16,7 @@ pub mod duration;
 pub mod escape;
 pub mod program;
 pub mod recipe;
+pub mod text_file;
 pub mod tls;
 
 pub use credential::{Credential, CredentialsError};

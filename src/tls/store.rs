@@ -13,6 +13,8 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use crate::text_file;
+
 /// An error in a file for TLS.
 #[derive(Debug, thiserror::Error)]
 #[error("{named_by}={}: {reason}", path.display())]
@@ -94,10 +96,10 @@ impl StoreFile {
     fn read(&self) -> Result<Store, String> {
         let bytes =
             std::fs::read(&self.path).map_err(|error| format!("cannot read the file: {error}"))?;
-        let text = String::from_utf8_lossy(&bytes);
+        let text = text_file::decode(&bytes);
         match bytes.first() {
             _ if bytes.starts_with(&jks::MAGIC) => Ok(Store::Jks(bytes)),
-            _ if text.contains("-----BEGIN ") => Ok(Store::Pem(text.into_owned())),
+            _ if text.contains("-----BEGIN ") => Ok(Store::Pem(text)),
             #[cfg(feature = "keystores")]
             Some(&DER_SEQUENCE) => Ok(Store::Pkcs12(bytes)),
             #[cfg(not(feature = "keystores"))]
@@ -115,8 +117,10 @@ impl StoreFile {
         match &self.password {
             None => Ok(String::new()),
             Some(KeyPassword::Text(text)) => Ok(text.clone()),
-            Some(KeyPassword::File(path)) => match std::fs::read_to_string(path) {
-                Ok(text) => Ok(text.lines().next().unwrap_or_default().to_string()),
+            Some(KeyPassword::File(path)) => match std::fs::read(path) {
+                Ok(bytes) => {
+                    Ok(text_file::decode(&bytes).lines().next().unwrap_or_default().to_string())
+                }
                 Err(error) => Err(format!("cannot read passwordPath {}: {error}", path.display())),
             },
         }
