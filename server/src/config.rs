@@ -172,6 +172,12 @@ pub enum FourLetterWords {
 }
 
 impl FourLetterWords {
+    /// The words that the replica answers.
+    pub(crate) const KNOWN: [&'static str; 17] = [
+        "conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "isro", "mntr", "ruok", "srst",
+        "srvr", "stat", "stmk", "wchc", "wchp", "wchs",
+    ];
+
     pub(crate) fn allows(&self, word: &str) -> bool {
         match self {
             FourLetterWords::All => true,

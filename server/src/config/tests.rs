@@ -93,3 +93,22 @@ fn a_file_with_sync_limit_has_no_peer_timeout_unless_it_names_one() {
         assert_eq!(config.peer_timeout, expected_ms.map(Duration::from_millis), "{lines}");
     }
 }
+
+#[test]
+fn words_and_digests_without_an_effect_are_explained() {
+    let directory = tempfile::tempdir().unwrap();
+    for (line, expected) in [
+        ("4lw.commands.whitelist=ruok, mntr,", None),
+        ("4lw.commands.whitelist=\"*\"", Some("quotes are part of the value")),
+        ("4lw.commands.whitelist=ruok # for probes", Some("a comment needs a line of its own")),
+        ("4lw.commands.whitelist=ruok,mtnr", Some("'mtnr' has no effect: there is no such")),
+        ("superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=", None),
+        ("superDigest='super:D/InIHSb7yEEbrWz8b9l71RjZJU='", Some("quotes are part of the value")),
+        ("superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU= # old", Some("a comment needs a line")),
+        ("superDigest=super:my-password", Some("not in Base64")),
+    ] {
+        let text = format!("dataDir={}\nclientPort=2181\n{line}\n", directory.path().display());
+        let warnings = load(directory.path(), &text).unwrap().warnings.join("\n");
+        assert!(expected.map_or(warnings.is_empty(), |text| warnings.contains(text)), "{warnings}");
+    }
+}

@@ -10,16 +10,12 @@ use znodefs::OpCode;
 use znodefs::wire::membership::parse_members;
 use znodefs_core::tree::CONFIG_PATH;
 
+use crate::config::FourLetterWords;
 use crate::shared::SharedState;
 use crate::shared::connection::{Connection, ConnectionStats, Outbox};
 use crate::shared::status::ReplicaRole;
 
 /// The implemented words.
-pub(crate) const WORDS: [&str; 17] = [
-    "conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "isro", "mntr", "ruok", "srst", "srvr",
-    "stat", "stmk", "wchc", "wchp", "wchs",
-];
-
 /// The only word with an argument: the new trace mask.
 const SET_TRACE_MASK: &str = "stmk";
 
@@ -27,7 +23,8 @@ const SET_TRACE_MASK: &str = "stmk";
 /// There is no ambiguity, because a word would be an invalid frame length.
 pub(crate) fn find(input: &[u8], shared: &SharedState) -> WordStart {
     let Some(first) = input.first_chunk::<4>() else { return WordStart::Incomplete };
-    let Some(word) = WORDS.into_iter().find(|word| word.as_bytes() == first) else {
+    let Some(word) = FourLetterWords::KNOWN.into_iter().find(|word| word.as_bytes() == first)
+    else {
         return WordStart::Other;
     };
     // A forbidden word is rejected without its argument.

@@ -1,5 +1,6 @@
 //! Parses the keys about the authentication of clients into the draft.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use znodefs_core::scheme::Scheme;
 
 use super::ConfigDraft;
@@ -45,6 +46,11 @@ pub(super) fn digest_algorithm(draft: &mut ConfigDraft, property: &Property) -> 
 pub(super) fn super_digest(draft: &mut ConfigDraft, property: &Property) -> Result<(), String> {
     if !property.value.contains(':') {
         return Err("expected USER:BASE64(HASH(USER:PASSWORD))".into());
+    }
+    let hash = property.value.split_once(':').map_or("", |(_, hash)| hash);
+    if BASE64_STANDARD.decode(hash).is_err() {
+        let cause = super::values::stray_syntax(hash).unwrap_or("the hash is not in Base64");
+        draft.warn(property, &format!("no password matches it: {cause}"));
     }
     draft.config.authentication.super_digest = Some(property.value.clone());
     Ok(())

@@ -471,6 +471,12 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         "comma-separated four-letter words, or *",
         |d, p| {
             d.config.four_letter_words = four_letter_words(&p.value);
+            let is_known =
+                |word: &&str| ["", "*"].contains(word) || FourLetterWords::KNOWN.contains(word);
+            for word in p.value.split(',').map(str::trim).filter(|word| !is_known(word)) {
+                let cause = super::values::stray_syntax(word).unwrap_or("there is no such command");
+                d.warn(p, &format!("'{word}' has no effect: {cause}"));
+            }
             Ok(())
         },
         "Four-letter words to enable besides srvr; * for all",

@@ -36,7 +36,7 @@ fn the_usual_keys_are_applied() {
          minSessionTimeout=-1\nmaxSessionTimeout=90000\njute.maxbuffer=0xfffff\n\
          4lw.commands.whitelist=stat, ruok\nforceSync=no\nskipACL=yes\n\
          autopurge.snapRetainCount=1\nautopurge.purgeInterval=24\n\
-         zookeeper.DigestAuthenticationProvider.superDigest=super:x=\n",
+         zookeeper.DigestAuthenticationProvider.superDigest=super:eA==\n",
     );
     assert_eq!(config.client_address, "127.0.0.1:2181".parse().unwrap());
     assert_eq!(config.session_timeout_min, Duration::from_secs(2));
@@ -46,7 +46,7 @@ fn the_usual_keys_are_applied() {
     assert!(!config.force_sync && config.skip_acl);
     let interval = Duration::from_secs(86_400);
     assert_eq!(config.purge, Some(PurgePolicy { snapshots_kept: 3, interval }));
-    assert_eq!(config.authentication.super_digest.as_deref(), Some("super:x="));
+    assert_eq!(config.authentication.super_digest.as_deref(), Some("super:eA=="));
 }
 
 #[test]

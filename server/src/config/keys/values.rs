@@ -52,6 +52,17 @@ pub(super) fn milliseconds(value: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("expected a number of milliseconds from 1 to {}", i32::MAX))
 }
 
+/// Describes syntax of other formats that has become part of a value.
+pub(super) fn stray_syntax(value: &str) -> Option<&'static str> {
+    if value.contains(['#', '!']) {
+        Some("a comment needs a line of its own")
+    } else if value.contains(['"', '\'']) {
+        Some("quotes are part of the value: remove them")
+    } else {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
