@@ -14,6 +14,24 @@ pub fn foreign(text: impl Display) -> impl Display {
     })
 }
 
+/// Formats untrusted text of any length: escapes control characters.
+pub fn whole(text: impl Display) -> impl Display {
+    fmt::from_fn(move |out| write!(Escaper::new(out, usize::MAX), "{text}"))
+}
+
+/// Escapes the control characters that JSON allows in strings. The value stays the same.
+pub fn json(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        // Those below the space are escaped already, or are white space between values.
+        match character > ' ' && is_unsafe(character) {
+            true => escaped += &format!("\\u{:04x}", u32::from(character)),
+            false => escaped.push(character),
+        }
+    }
+    escaped
+}
+
 /// A writer that escapes control characters and truncates the text.
 pub struct Escaper<'a> {
     out: &'a mut dyn Write,
@@ -85,5 +103,10 @@ mod tests {
             escaper.write_str(part).unwrap();
         }
         assert_eq!(out, "abc…");
+    }
+
+    #[test]
+    fn json_keeps_its_lines_and_loses_its_control_characters() {
+        assert_eq!(json("[\n\"\u{9b}é\u{2028}\"]"), "[\n\"\\u009bé\\u2028\"]");
     }
 }

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use znodefs::Stat;
 use znodefs::calendar::format_time;
-use znodefs::escape::{Escaper, is_unsafe};
+use znodefs::escape::{self, Escaper};
 
 /// Quotes a path for a shell if necessary.
 pub fn shell_word(path: &str) -> String {
@@ -142,15 +142,7 @@ pub async fn reader_closed() {
 /// Formats a value as one line of JSON that is safe on a terminal.
 pub fn format_json(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("the keys of our maps are strings");
-    // JSON allows some unsafe characters in strings. All of them fit into 16 bits.
-    let mut safe = String::with_capacity(json.len());
-    for character in json.chars() {
-        match is_unsafe(character) {
-            true => _ = write!(safe, "\\u{:04x}", character as u32),
-            false => safe.push(character),
-        }
-    }
-    safe
+    escape::json(&json)
 }
 
 #[cfg(test)]

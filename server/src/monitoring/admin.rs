@@ -28,6 +28,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
+use znodefs::escape;
 
 use crate::base::address;
 use crate::base::newcomers::{InUse, Newcomers};
@@ -196,7 +197,7 @@ fn text(status: StatusCode, text: &str) -> Response<Body> {
 }
 
 fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
-    text_response(status, "application/json", format!("{value:#}\n"))
+    text_response(status, "application/json", escape::json(&format!("{value:#}\n")))
 }
 
 fn failure(status: StatusCode, command: &str, error: &str) -> Response<Body> {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::unistd::{User, geteuid};
 use serde::Serialize;
 use znodefs::calendar::format_time;
+use znodefs::escape;
 use znodefs::program::log::{LineLog, LogTarget};
 
 use crate::base::clock::Clock;
@@ -88,9 +89,8 @@ impl AuditLog {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let time = format_time(self.clock.wall_ms());
         // No field can fail to be encoded.
-        if let Ok(mut line) = serde_json::to_vec(&AuditLine { number, time, entry }) {
-            line.push(b'\n');
-            self.lines.push(line);
+        if let Ok(line) = serde_json::to_string(&AuditLine { number, time, entry }) {
+            self.lines.push((escape::json(&line) + "\n").into_bytes());
         }
     }
 

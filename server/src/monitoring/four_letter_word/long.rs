@@ -6,6 +6,7 @@ use std::fmt::Write;
 use hashbrown::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use znodefs::SessionId;
+use znodefs::escape;
 use znodefs_core::tree::DataWatch;
 
 use super::{java_date, long_part, short_line};
@@ -115,7 +116,7 @@ pub(super) async fn dump(shared: &SharedState, out: &mut StreamedAnswer) -> Resu
         let mut next = Some(0);
         while let Some(first) = next.take() {
             for (place, path) in tree.read().ephemerals_from(session_id, first).take(AT_ONCE) {
-                line!(out.text, "\t{path}");
+                line!(out.text, "\t{}", escape::whole(&path));
                 next = Some(place + 1);
                 // A path may be long.
                 if out.text.len() >= PART_LENGTH {
@@ -256,7 +257,7 @@ fn put_watches(
 ) {
     let watches = shared.database.watches.lock();
     for watch in rest.by_ref().take(AT_ONCE) {
-        let Some(path) = watches.path_of(watch) else { continue };
+        let Some(path) = watches.path_of(watch).map(escape::whole) else { continue };
         let Some(session_id) = sessions.get(&watch.connection) else { continue };
         let group = match by {
             WatchGrouping::Path => u64::from(watch.path),

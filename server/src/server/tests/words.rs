@@ -198,3 +198,13 @@ async fn configuration_and_environment_consist_of_keys_and_values() {
     assert!(envi.contains("\njava.version=none\n"), "{envi}");
     assert!(ask(&server, "dirs").await.starts_with("datadir_size: "));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_path_of_a_watch_cannot_forge_lines() {
+    let server = TestServer::start().await;
+    let mut client = server.client().await;
+    client.call(&Request::Exists { path: "/a\n\t0x1\u{1b}[2J", watch: true }).await;
+    let (session, path) = (client.session_id, r"/a\n\t0x1\u{1b}[2J");
+    assert_eq!(ask(&server, "wchp").await, format!("{path}\n\t{session}\n\n"));
+    assert_eq!(ask(&server, "wchc").await, format!("{session}\n\t{path}\n\n"));
+}

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use znodefs::calendar::format_time;
+use znodefs::escape;
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
 
 use super::InspectArguments;
@@ -127,6 +128,7 @@ fn print_znode(
                 1 => String::new(),
                 count => format!("  [subtree: {count} znodes, {} bytes]", subtree.bytes),
             };
+            let path = escape::whole(path);
             format!("  {path}{kind} {data} version {}{subtree}", stat.version)
         },
     )

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, Stdout, Write};
 
 use serde_json::Value;
+use znodefs::escape;
 
 use crate::tools::error::ToolError;
 
@@ -24,7 +25,7 @@ impl Output {
         text: impl FnOnce() -> String,
     ) -> Result<(), ToolError> {
         match self.is_json {
-            true => writeln!(self.writer, "{}", json())?,
+            true => writeln!(self.writer, "{}", escape::json(&json().to_string()))?,
             false => writeln!(self.writer, "{}", text())?,
         }
         Ok(())

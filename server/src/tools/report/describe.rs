@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use znodefs::calendar::format_time;
+use znodefs::escape;
 use znodefs::{Acl, ErrorCode};
 use znodefs_core::tree::OwnerKind;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
@@ -44,7 +45,7 @@ pub(crate) fn text(txn: &Txn, with_data: bool) -> String {
     if txn.session_id.0 != 0 {
         let _ = write!(line, "  session {} xid {}", txn.session_id, txn.xid);
     }
-    let _ = write!(line, "  {}", body_text(&txn.body, with_data));
+    let _ = write!(line, "  {}", escape::whole(body_text(&txn.body, with_data)));
     line
 }
 
@@ -207,4 +208,21 @@ pub(crate) fn data_json(data: Option<&[u8]>, with_data: bool) -> Value {
         }
     }
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use znodefs::{Permissions, SessionId, Zxid};
+
+    use super::*;
+
+    #[test]
+    fn the_id_of_an_acl_cannot_forge_lines() {
+        let id = "a\n0x2\u{1b}[2J".into();
+        let acl = [Acl { permissions: Permissions::READ, scheme: "sasl".into(), id }].into();
+        let body = TxnBody::Change(TxnChange::SetAcl { path: "/a".into(), acl, aversion: 1 });
+        let (zxid, session_id, origin) = (Zxid(1), SessionId(0), Default::default());
+        let line = text(&Txn { zxid, session_id, xid: 0, origin, time_ms: 0, body }, true);
+        assert!(line.contains("0x2") && !line.contains(char::is_control), "{line:?}");
+    }
 }
