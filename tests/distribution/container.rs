@@ -123,3 +123,15 @@ fn a_container_rejects_settings_that_it_cannot_apply() {
         ran.ends_saying(2, &[message]);
     }
 }
+
+#[test]
+fn a_container_starts_with_a_secret_that_others_may_read() {
+    let container = Container::new();
+    let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
+    container
+        .sh(&format!("echo 'Server {{ {module} required user_a=b; }};' >jaas; chmod 644 jaas"))
+        .ok();
+    let extra = format!("clientPort={} java.security.auth.login.config=jaas", container.port);
+    let _process = container.start(&[("ZOO_CFG_EXTRA", &extra)]);
+    container.wait_for_success("$ZNODE --auth sasl:a:b ls /");
+}
