@@ -109,7 +109,10 @@ fn stranger_is_refused(settings_of: impl Fn(u8) -> String, by_members: &str, by_
     znodefs_tests::deadline::pause(Duration::from_secs(2));
     assert!(!ensemble.is_serving(3));
     for (id, words) in [(1, by_members), (2, by_members), (3, by_stranger)] {
-        let said = ensemble.log_text(id).lines().filter(|line| line.contains(words)).count();
+        // The report of a waiting member repeats the reason every ten seconds.
+        let is_rejection =
+            |line: &&str| line.contains(words) && !line.contains("not serving clients");
+        let said = ensemble.log_text(id).lines().filter(is_rejection).count();
         // Once for each port and peer.
         assert!(said <= 4, "member {id} logged it {said} times");
     }

@@ -54,7 +54,7 @@ fn a_duplicate_server_id_is_rejected_with_the_reason() {
     );
     let enough = load.count() + 200;
     wait_until("writes flow", LIMIT, || load.count() >= enough);
-    assert!(!second.log_text().contains("serving clients"));
+    assert!(!second.log_text().contains("INFO serving clients"));
     assert_nothing_is_lost(&runtime, &ensemble, &load.stop(&runtime));
 }
 
