@@ -181,10 +181,8 @@ async fn try_rename(
         require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
         check_kinds(view, *target_view, &target.stat)?;
     }
-    let sources = match (is_first && target.is_some()).then(|| from.recall(fs)).flatten() {
-        None => from.read(fs, view).await?,
-        recalled => recalled,
-    };
+    let recalled = (is_first && target.is_some()).then(|| from.recall(fs)).flatten();
+    let sources = if recalled.is_some() { recalled } else { from.read(fs, view).await? };
     let Some(mut sources) = sources else { return Ok(false) };
     to.confine(fs, &mut sources)?;
     let source = &sources[0];

@@ -3,13 +3,13 @@
 //! runs it for longer.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{
-    Background, Directory, Ensemble, Mount, Proxy, Random, Replicas, WireClient, ZooKeeperEnsemble,
-    wait_until,
+    Background, Deadline, Directory, Ensemble, Mount, Proxy, Random, Replicas, WireClient,
+    ZooKeeperEnsemble, wait_until,
 };
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -68,7 +68,7 @@ fn run(replicas: &mut dyn Replicas, expires: bool) {
         numbered.map(|(number, mount)| start_worker(mount, number, *kind, &local)).collect()
     };
     let mut workers: Vec<_> = kinds.iter().map(start).collect();
-    let end = Instant::now() + Duration::from_secs(seconds);
+    let end = Deadline::after(Duration::from_secs(seconds));
     for round in 0.. {
         let counted = |workers: &mut Vec<Background>| output_of(workers).contains("counted");
         wait_until("every lock is used", LIMIT, || workers.iter_mut().all(counted));
@@ -85,7 +85,7 @@ fn run(replicas: &mut dyn Replicas, expires: bool) {
         if expires {
             stop_past_session(&mut mounts[round % 3], &servers);
         }
-        if Instant::now() >= end {
+        if end.has_passed() {
             break;
         }
     }
