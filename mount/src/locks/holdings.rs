@@ -40,7 +40,19 @@ impl Claimant {
             None if suffix.is_limited() && !suffix.sequential => None,
             None => return Ok(None),
         };
-        Ok(Some(Claimant { suffix, lineage: caller.find_lineage().await, process }))
+        Ok(Some(Claimant { suffix, lineage: Vec::new(), process }))
+    }
+
+    /// Finds the ancestors of the caller while the servers work on its creation.
+    pub(crate) async fn during<T>(
+        claimant: Option<&mut Claimant>,
+        caller: Caller,
+        creation: impl Future<Output = T>,
+    ) -> T {
+        let Some(claimant) = claimant else { return creation.await };
+        let created;
+        (created, claimant.lineage) = tokio::join!(creation, caller.find_lineage());
+        created
     }
 }
 

@@ -185,7 +185,7 @@ async fn create_znode(
         return Err(invalid(directory, new.requested, "only mkdir creates a lock directory"));
     }
     let kind = suffix_within(fs, directory, *suffix)?;
-    let claimant = Claimant::of(caller, *suffix, &requested).await?;
+    let mut claimant = Claimant::of(caller, *suffix, &requested).await?;
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
@@ -193,17 +193,16 @@ async fn create_znode(
     let (mode, ttl_ms) = (kind.create_mode(), kind.time_to_live_ms());
     let request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
     let asked = fs.cache.moment();
-    let created = match suffix.is_lock_directory() {
-        true => {
+    let creation = async {
+        if suffix.is_lock_directory() {
             let stat = fs.tree.create_lock_directory(&requested, &request.acl).await?;
-            stat.map(|stat| (requested.clone(), stat))
+            return Ok(stat.map(|stat| (requested.clone(), stat)));
         }
-        false => {
-            // A lock directory ends with the session that holds it.
-            let session = (kind != *suffix).then(|| fs.tree.live_session());
-            fs.tree.bound_to(session, fs.tree.create_new(&request, new.exclusive)).await?
-        }
+        // A lock directory ends with the session that holds it.
+        let session = (kind != *suffix).then(|| fs.tree.live_session());
+        fs.tree.bound_to(session, fs.tree.create_new(&request, new.exclusive)).await
     };
+    let created = Claimant::during(claimant.as_mut(), caller, creation).await?;
     let Some((path, stat)) = created else {
         fs.cache.lock().note_existing(&requested);
         return Ok(None);

@@ -2,6 +2,7 @@
 //! session, on condition of the marker's version. So a repetition after a lost reply fails if the
 //! first attempt was applied, and nothing is applied in a later session.
 
+use bytes::Bytes;
 use fuser::Errno;
 use parking_lot::Mutex;
 use znodefs::ErrorCode::{BadVersion, NoNode, NodeExists, NotReadOnly, ThrottledOp};
@@ -14,6 +15,9 @@ use super::Tree;
 use super::change::{check_size, next_version};
 use crate::failure::{Failure, Result};
 use crate::naming::MARKER_PREFIX;
+
+/// With null data, a marker would look like the directory of a lock.
+const EMPTY: Option<Bytes> = Some(Bytes::new());
 
 struct Marker {
     session: SessionId,
@@ -123,7 +127,7 @@ impl Tree {
     ) -> Result<Vec<Response>, Error> {
         let paths = operations.iter().map(|one| self.absolute(one.path().unwrap_or_default()));
         let paths: Vec<String> = paths.collect();
-        let mut all = vec![Request::SetData { path, data: None, version: *version }];
+        let mut all = vec![Request::SetData { path, data: EMPTY, version: *version }];
         all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
         let reply = self.submit_for(&Request::Multi(all), operations).await?;
         let Response::Multi(results) = reply.response else { return Ok(Vec::new()) };
@@ -156,7 +160,7 @@ impl Tree {
                 idle.created += 1;
                 format!("{MARKER_PREFIX}{:x}-{}", session.0, idle.created)
             };
-            let request = CreateRequest::new(&path, None, Acl::open(), CreateMode::Ephemeral, 0);
+            let request = CreateRequest::new(&path, EMPTY, Acl::open(), CreateMode::Ephemeral, 0);
             let error = match root.create_znode(request).await {
                 Ok((path, stat)) => {
                     return Ok(Some(Marker { session: stat.ephemeral_owner, path, version: 0 }));
