@@ -95,11 +95,12 @@ pub(super) struct ActiveSegment {
 impl TxnLog {
     /// Opens the log in `disk`, and removes an interrupted write at its end. Checks the records of
     /// the last segment only; those of earlier ones are checked when read.
+    #[cfg(any(test, feature = "harness"))]
     pub fn open(disk: Arc<dyn Disk>, options: TxnLogOptions) -> Result<TxnLog, LogError> {
         TxnLog::open_with(disk, options, Err)
     }
 
-    /// Like [`open`](Self::open), but also removes damage in the last batch if `accept_loss`
+    /// Like `open`, but also removes damage in the last batch if `accept_loss`
     /// succeeds.
     pub(super) fn open_with<E: From<LogError>>(
         disk: Arc<dyn Disk>,
