@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
+use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use znodefs::client::{Client, Delivery, Operations};
@@ -16,7 +17,7 @@ use super::connector::{self, Connector};
 const PATH_ARGUMENTS: [&str; 2] = ["path", "paths"];
 /// Directories with more children are completed without looking for children of their own.
 const CHILDREN_LOOKED_AT_MAX: usize = 1000;
-/// A user who presses Tab does not wait longer for a server.
+/// A user who presses Tab does not wait longer for a server, unless the line says so.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Adds the completion of znode paths to all commands.
@@ -62,7 +63,9 @@ async fn children(
 ) -> Option<Vec<(String, bool)>> {
     let matches = super::definition().ignore_errors(true).try_get_matches_from(words).ok()?;
     let mut options = GlobalOptions::from_arg_matches(&matches).ok()?;
-    options.connect_timeout = options.connect_timeout.min(CONNECT_TIMEOUT);
+    if matches.value_source("connect_timeout") != Some(ValueSource::CommandLine) {
+        options.connect_timeout = CONNECT_TIMEOUT;
+    }
     let short = super::short_servers(&matches);
     let servers = short.as_ref().unwrap_or(&options.servers);
     let tls = options.tls.load().ok()?;

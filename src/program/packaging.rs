@@ -1,24 +1,29 @@
 //! Shell completion and manual pages, generated from the definition of a command line, so that
 //! packages cannot ship outdated ones. A shell asks the program itself for completions, through
-//! the script that `--generate complete-SHELL` prints.
+//! the script that `--generate complete-SHELL` prints. The folder has these scripts and their
+//! counterpart in the program.
+
+mod completion;
+mod shell_line;
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Command;
-use clap_complete::engine::complete;
-use clap_complete::env::{Bash, CompleteEnv, EnvCompleter, Fish, Shells, Zsh};
+use clap_complete::env::{CompleteEnv, EnvCompleter, Shells};
 use clap_mangen::Man;
 
 use super::output::print_result;
+use completion::Shell;
+
+pub use completion::words_to_complete;
 
 /// The environment variable with which a completion script calls the program.
 const COMPLETE: &str = "COMPLETE";
 
-const SHELLS: [&dyn EnvCompleter; 3] = [&BashWithColons, &Zsh, &Fish];
+const SHELLS: [&dyn EnvCompleter; 3] = [&Shell::Bash, &Shell::Zsh, &Shell::Fish];
 
 /// The parts of a manual page that the command line does not define.
 #[derive(Clone, Copy, Debug)]
@@ -63,11 +68,6 @@ fn generate(command: Command, manual: Manual, kind: &OsStr) -> io::Result<Option
     } else if let Some(shell) = SHELLS.iter().find(shell) {
         let name = command.get_name();
         shell.write_registration(COMPLETE, name, name, name, &mut text)?;
-        if shell.name() == "zsh" {
-            // zsh runs an installed script at the first Tab, and expects completions from that run.
-            let completer = format!("_clap_dynamic_completer_{}", name.replace('-', "_"));
-            writeln!(text, "if [[ $funcstack[1] == _{name} ]]; then {completer}; fi")?;
-        }
     } else {
         return Ok(None);
     }
@@ -134,84 +134,9 @@ fn escape(line: &str) -> String {
     if text.starts_with(['.', '\'']) { format!("\\&{text}") } else { text }
 }
 
-/// Completion in bash, which splits words at colons and equals signs, as in `-s zk1:2181`.
-struct BashWithColons;
-
-impl EnvCompleter for BashWithColons {
-    fn name(&self) -> &'static str {
-        Bash.name()
-    }
-
-    fn is(&self, name: &str) -> bool {
-        Bash.is(name)
-    }
-
-    fn write_registration(
-        &self,
-        variable: &str,
-        name: &str,
-        program: &str,
-        completer: &str,
-        out: &mut dyn Write,
-    ) -> io::Result<()> {
-        Bash.write_registration(variable, name, program, completer, out)
-    }
-
-    fn write_complete(
-        &self,
-        command: &mut Command,
-        words: Vec<OsString>,
-        directory: Option<&Path>,
-        out: &mut dyn Write,
-    ) -> io::Result<()> {
-        // Set by the script of `write_registration`.
-        let index = std::env::var("_CLAP_COMPLETE_INDEX").ok().and_then(|index| index.parse().ok());
-        let separator = std::env::var("_CLAP_IFS").unwrap_or_else(|_| "\n".into());
-        let (words, index) = join_words(words, index.unwrap_or_default());
-        let candidates = complete(command, words, index, directory)?;
-        let values = candidates.iter().map(|candidate| candidate.get_value().to_string_lossy());
-        out.write_all(values.collect::<Vec<_>>().join(&separator).as_bytes())
-    }
-}
-
-/// Returns the unfinished command line that a shell wants to complete.
-pub fn words_to_complete() -> Vec<OsString> {
-    join_words(std::env::args_os().skip_while(|word| word != "--").skip(1).collect(), 0).0
-}
-
-/// Joins words that bash has split. `index` is the position of the word to complete.
-fn join_words(words: Vec<OsString>, index: usize) -> (Vec<OsString>, usize) {
-    let is_separator = |word: &OsStr| word == ":" || word == "=";
-    let mut joined: Vec<OsString> = Vec::new();
-    let (mut index_joined, mut continues) = (0, false);
-    for (position, word) in words.into_iter().enumerate() {
-        let separates = is_separator(&word);
-        match joined.last_mut() {
-            Some(last) if separates || continues => last.push(&word),
-            _ => joined.push(word),
-        }
-        continues = separates;
-        if position == index {
-            index_joined = joined.len() - 1;
-        }
-    }
-    (joined, index_joined)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn words_that_bash_has_split_are_joined() {
-        let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
-        assert_eq!(
-            join_words(words("znode -s a : 1,b : 2 get /x"), 8),
-            (words("znode -s a:1,b:2 get /x"), 4)
-        );
-        assert_eq!(join_words(words("znode --servers = a"), 3), (words("znode --servers=a"), 1));
-        assert_eq!(join_words(vec!["znode".into(), "".into()], 1).1, 1);
-    }
 
     #[test]
     fn lines_that_begin_with_a_dot_are_text_in_the_manual() {

@@ -1,5 +1,6 @@
 //! The commands of `znode` that read and write znodes, and how they reach the servers.
 
+mod completion;
 mod large_values;
 mod reaching;
 mod znode;
