@@ -168,6 +168,11 @@ impl Client {
         *self.shared.status.server.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
+    /// Returns the znode that this client uses as its root; `None` for the real root.
+    pub fn chroot(&self) -> Option<&str> {
+        Some(self.shared.request_queue.chroot()).filter(|chroot| !chroot.is_empty())
+    }
+
     /// Returns the maximum length of a request in bytes.
     pub fn request_length_max(&self) -> usize {
         self.shared.request_queue.frame_length_max()

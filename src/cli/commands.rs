@@ -1,7 +1,8 @@
-//! The commands, in three groups. Each command has a file with its arguments, help and output. Only
+//! The commands, in groups. Each command has a file with its arguments, help and output. Only
 //! data goes to standard output; messages and logs go to standard error.
 
 mod administration;
+mod bulk;
 mod coordination;
 mod znodes;
 
@@ -15,6 +16,8 @@ pub enum Command {
     #[command(flatten)]
     Znodes(znodes::Command),
     #[command(flatten)]
+    Bulk(bulk::Command),
+    #[command(flatten)]
     Coordination(coordination::Command),
     #[command(flatten)]
     Administration(administration::Command),
@@ -24,6 +27,7 @@ impl Command {
     pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
         match self {
             Command::Znodes(command) => command.run(connector).await,
+            Command::Bulk(command) => command.run(connector).await,
             Command::Coordination(command) => command.run(connector).await,
             Command::Administration(command) => command.run(connector).await,
         }

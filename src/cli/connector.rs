@@ -5,7 +5,8 @@ mod four_letter_word;
 mod no_quorum;
 mod tls;
 
-use znodefs::client::{Client, ClientOptions, ConnectString, Error, Sink};
+use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
+use znodefs::path;
 use znodefs::tls::ClientTls;
 
 use super::GlobalOptions;
@@ -53,13 +54,44 @@ impl Connector<'_> {
         }
     }
 
+    /// Runs `work` in a session, and closes it. A session that expires, for example while the
+    /// output is blocked, is replaced.
+    pub async fn with_session<T>(
+        &self,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let client = self.open(|_: Delivery<'_>| {}, true).await?;
+        let result = work(&client).await;
+        close(&client).await;
+        result
+    }
+
+    /// Like [`with_session`](Self::with_session), in a session that ignores the chroot.
+    pub async fn with_root_session<T>(
+        &self,
+        work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        Connector { servers: &without_chroot(self.servers), ..*self }.with_session(work).await
+    }
+
+    /// Converts a path of the user to one from the real root.
+    pub fn path_from_root(&self, path: &str) -> String {
+        path::clean(&format!("{}{path}", self.servers.chroot.as_deref().unwrap_or_default()))
+    }
+
+    /// Converts a path from the real root to one of the user; `/` for ancestors of the chroot.
+    pub fn path_in_chroot<'p>(&self, path: &'p str) -> &'p str {
+        let below = path.strip_prefix(self.servers.chroot.as_deref().unwrap_or_default());
+        below.filter(|below| !below.is_empty()).unwrap_or("/")
+    }
+
     /// Opens a new session after a loss. Retries until a server answers.
     pub async fn reopen(&self, sink: impl Sink) -> Result<Client, Failure> {
         let options = ClientOptions { connect_timeout: None, ..self.client_options()? };
         Client::connect_with_sink(self.servers, options, sink).await.map_err(Failure::connecting)
     }
 
-    fn client_options(&self) -> Result<ClientOptions, Failure> {
+    pub fn client_options(&self) -> Result<ClientOptions, Failure> {
         Ok(ClientOptions { tls: self.tls.cloned(), ..self.options.client_options()? })
     }
 

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use znodefs::client::{Operations, PORT_DEFAULT, format_address};
+use znodefs::client::{Client, Operations, PORT_DEFAULT, format_address};
 use znodefs::tls::ClientTls;
 use znodefs::wire::membership::parse_line;
-use znodefs::{ErrorCode, Zxid};
+use znodefs::{ErrorCode, SessionId, Zxid};
 
 use super::connector::{self, Connector, four_letter_word, without_chroot};
 use super::failure::print_message;
@@ -259,6 +259,39 @@ fn not_serving(answer: &str) -> String {
         Some((_, reason)) => format!("not serving: {}", reason.trim().replace('\n', "; ")),
         None => answer.trim().to_string(),
     }
+}
+
+/// Returns the address from which each session is connected, as far as the given servers and the
+/// members of their ensemble answer `cons`. The client must have no chroot.
+pub async fn client_addresses(
+    connector: &Connector<'_>,
+    client: &Client,
+) -> HashMap<SessionId, String> {
+    let given = connector.servers.servers.iter().map(|(host, port)| format_address(host, *port));
+    let config = client.get_data(CONFIG_PATH, false).await.ok().and_then(|(data, _)| data);
+    let config = String::from_utf8_lossy(config.as_deref().unwrap_or_default());
+    let port = client.server_address().map(|server| server.port());
+    let members = config.lines().filter_map(|line| parse_line(line).ok()?.connect_address(port));
+    let mut asking = tokio::task::JoinSet::new();
+    for server in given.chain(members).collect::<std::collections::BTreeSet<_>>() {
+        let tls = connector.tls.cloned();
+        asking.spawn(async move { four_letter_word(&server, "cons", tls.as_ref()).await });
+    }
+    let answers = asking.join_all().await;
+    answers
+        .iter()
+        .flatten()
+        .flat_map(|answer| answer.lines().filter_map(parse_connection))
+        .collect()
+}
+
+/// Parses a line of `cons`, such as ` /10.0.0.1:4711[1](queued=0,sid=0x1f,lop=PING)`.
+fn parse_connection(line: &str) -> Option<(SessionId, String)> {
+    let (peer, fields) = line.split_once('(')?;
+    let (host, _) = peer.split_once('/')?.1.rsplit_once(':')?;
+    let session = fields.split([',', ')']).find_map(|field| field.strip_prefix("sid=0x"))?;
+    let session = SessionId(u64::from_str_radix(session, 16).ok()? as i64);
+    Some((session, host.trim_matches(['[', ']']).into()))
 }
 
 #[cfg(test)]

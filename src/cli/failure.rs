@@ -66,6 +66,22 @@ impl Failure {
         }
     }
 
+    /// Prints all failures but the last, and returns that.
+    pub fn last_of(failures: impl IntoIterator<Item = Failure>) -> Result<(), Failure> {
+        let last = failures.into_iter().reduce(|earlier, later| {
+            print_message(earlier.message());
+            later
+        });
+        last.map_or(Ok(()), Err)
+    }
+
+    /// Reports znodes that the client may not read, with the `consequence` for each.
+    pub fn unreadable(paths: &[String], consequence: &str) -> Result<(), Failure> {
+        let hint = general_hint(ErrorCode::NoAuth).unwrap_or_default();
+        let message = |path| format!("{path}: cannot be read, so it is {consequence} ({hint})");
+        Failure::last_of(paths.iter().map(message).map(Failure::Failed))
+    }
+
     /// Returns the message; empty if there is none to print.
     pub fn message(&self) -> &str {
         match self {
@@ -116,7 +132,7 @@ fn general_hint(code: ErrorCode) -> Option<String> {
             "expected SCHEME:ID:PERMISSIONS; the scheme 'auth' requires --credentials or --auth"
         }
         ErrorCode::NotReadOnly => "the server has no quorum; try again later",
-        ErrorCode::QuotaExceeded => "see the limits below /zookeeper/quota",
+        ErrorCode::QuotaExceeded => "see 'znode quota', or the limits below /zookeeper/quota",
         _ => return None,
     };
     Some(hint.into())

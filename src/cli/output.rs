@@ -120,6 +120,56 @@ pub fn printable(text: &str) -> String {
     escaped
 }
 
+/// Writes rows as columns that are as wide as their longest cell.
+pub fn print_table<const N: usize>(
+    out: &mut impl io::Write,
+    headings: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> io::Result<()> {
+    let rows = rows.map(|row| row.map(|cell| printable(&cell)));
+    let rows: Vec<_> = std::iter::once(headings.map(String::from)).chain(rows).collect();
+    // A single huge cell does not widen all rows.
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count().min(60)).max();
+    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    for row in &rows {
+        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  "));
+        writeln!(out, "{}", cells.collect::<String>().trim_end())?;
+    }
+    Ok(())
+}
+
+/// Counts znodes on standard error if that is a terminal, and erases the line at the end.
+pub struct Progress {
+    verb: &'static str,
+    count: usize,
+    is_shown: bool,
+}
+
+impl Progress {
+    /// The number of znodes between updates.
+    const STEP: usize = 1000;
+
+    pub fn new(verb: &'static str) -> Progress {
+        Progress { verb, count: 0, is_shown: false }
+    }
+
+    pub fn advance(&mut self) {
+        self.count += 1;
+        if self.count.is_multiple_of(Progress::STEP) && io::stderr().is_terminal() {
+            self.is_shown = true;
+            let _ = write!(io::stderr(), "\rznode: {} znodes {}", self.count, self.verb);
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_shown {
+            let _ = write!(io::stderr(), "\r\x1b[K");
+        }
+    }
+}
+
 /// Resolves when the reader of standard output, a pipe or socket, has closed it.
 pub async fn reader_closed() {
     let (sender, closed) = tokio::sync::oneshot::channel::<()>();

@@ -110,6 +110,11 @@ impl RequestQueue {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the chroot; empty for the real root.
+    pub(crate) fn chroot(&self) -> &str {
+        &self.chroot
+    }
+
     /// Queues a request whose paths are relative to the chroot.
     pub(crate) fn submit(&self, request: &Request<'_>) -> PendingResponse {
         self.submit_below(&self.chroot, request)

@@ -93,7 +93,8 @@ fn write_manual(command: Command, manual: Manual, out: &mut Vec<u8>) -> io::Resu
 fn write_commands(command: &Command, name: &str, out: &mut Vec<u8>) -> io::Result<()> {
     for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
         let full_name = format!("{name} {}", inner.get_name());
-        if inner.has_subcommands() {
+        // Without arguments of its own, it only groups other commands.
+        if inner.has_subcommands() && inner.get_positionals().next().is_none() {
             write_commands(inner, &full_name, out)?;
             continue;
         }
@@ -115,6 +116,7 @@ fn write_commands(command: &Command, name: &str, out: &mut Vec<u8>) -> io::Resul
             }
             writeln!(out, ".EE")?;
         }
+        write_commands(inner, &full_name, out)?;
     }
     Ok(())
 }

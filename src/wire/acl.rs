@@ -96,7 +96,8 @@ impl Acl {
         text.split(',').map(|entry| Acl::parse(entry.trim())).collect()
     }
 
-    fn parse(entry: &str) -> Result<Acl, AclTextError> {
+    /// Parses one entry, whose ID may also contain commas (`x509:CN=a,O=b:r`).
+    pub fn parse(entry: &str) -> Result<Acl, AclTextError> {
         let error = || AclTextError { entry: entry.to_string() };
         let (scheme, rest) = entry.split_once(':').ok_or_else(error)?;
         let (id, letters) = rest.rsplit_once(':').ok_or_else(error)?;

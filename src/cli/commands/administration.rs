@@ -1,7 +1,8 @@
-//! Commands that show and change the ensemble itself. They ignore a chroot.
+//! Commands that show and change the ensemble itself. Their sessions ignore a chroot.
 
 mod config;
 mod ensemble;
+mod quota;
 mod reconfig;
 mod top;
 
@@ -15,6 +16,7 @@ pub enum Command {
     Ensemble(ensemble::EnsembleCommand),
     Config(config::ConfigCommand),
     Reconfig(reconfig::ReconfigCommand),
+    Quota(quota::QuotaCommand),
     Top(top::TopCommand),
 }
 
@@ -24,6 +26,7 @@ impl Command {
             Command::Ensemble(ensemble) => ensemble.run(connector).await?,
             Command::Config(config) => config.run(connector).await?,
             Command::Reconfig(reconfig) => reconfig.run(connector).await?,
+            Command::Quota(quota) => quota.run(connector).await?,
             Command::Top(top) => return top.run(connector).await,
         }
         Ok(ExitCode::SUCCESS)

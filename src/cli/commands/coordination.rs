@@ -1,7 +1,9 @@
-//! Commands that coordinate processes. They manage their own sessions and survive lost connections.
+//! Commands that coordinate processes, or show who does. They manage their own sessions, and those
+//! that keep running survive lost connections.
 
 mod elect;
 mod lock;
+mod locks;
 mod register;
 mod wait;
 mod watch;
@@ -14,6 +16,7 @@ use crate::cli::failure::Failure;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Lock(lock::LockCommand),
+    Locks(locks::LocksCommand),
     Elect(elect::ElectCommand),
     Watch(watch::WatchCommand),
     Wait(wait::WaitCommand),
@@ -24,6 +27,7 @@ impl Command {
     pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
         match self {
             Command::Lock(lock) => lock.run(connector).await,
+            Command::Locks(locks) => locks.run(connector).await.map(|()| ExitCode::SUCCESS),
             Command::Elect(elect) => elect.run(connector).await,
             Command::Watch(watch) => watch.run(connector).await,
             Command::Wait(wait) => wait.run(connector).await,

@@ -33,7 +33,7 @@ impl Terminal {
     }
 
     /// Returns the descriptor that a new command passes to [`claim_foreground`], if it should have
-    /// the terminal from the start.
+    /// the terminal. The terminal then counts as given.
     pub fn hand_over_at_start(&mut self) -> Option<RawFd> {
         self.is_given = self.is_wanted && self.is_ours();
         self.is_given.then(|| self.file.as_raw_fd())

@@ -1,17 +1,10 @@
 //! Walks a subtree in depth-first order, parents before children, with pipelined requests.
 
-use std::future::Future;
-use std::pin::Pin;
-
 use znodefs::client::{Client, Error, Operations};
 use znodefs::{ErrorCode, Stat, path};
 
+use super::WINDOW;
 use crate::cli::failure::{Failure, no_node_hint, print_message};
-
-/// The greatest number of requests in flight.
-const WINDOW: usize = 500;
-
-type ChildrenRequest = Pin<Box<dyn Future<Output = Result<(Vec<String>, Stat), Error>> + Send>>;
 
 /// A znode of the walk.
 pub struct Visit {
@@ -27,18 +20,18 @@ pub struct TreeWalk<'a> {
     client: &'a Client,
     /// Children are not visited below this many levels.
     depth_max: usize,
+    /// Decides by its path whether to visit a descendant, and those below it.
+    is_wanted: Box<dyn Fn(&str) -> bool + Send + Sync + 'a>,
     /// Znodes to visit, the next one last.
     stack: Vec<PendingVisit>,
-    /// The top znode has been visited.
-    started: bool,
 }
 
 struct PendingVisit {
     path: String,
     depth: usize,
     is_last: bool,
-    /// The request in flight.
-    listing: Option<ChildrenRequest>,
+    /// The result of its listing. Its children are on the stack then.
+    listed: Option<Result<Stat, Box<Error>>>,
 }
 
 impl<'a> TreeWalk<'a> {
@@ -48,36 +41,31 @@ impl<'a> TreeWalk<'a> {
 
     /// Visits only `depth_max` levels below `path`.
     pub fn with_depth(client: &'a Client, path: &str, depth_max: usize) -> TreeWalk<'a> {
-        let top = PendingVisit { path: path.to_string(), depth: 0, is_last: true, listing: None };
-        TreeWalk { client, depth_max, stack: vec![top], started: false }
+        let top = PendingVisit { path: path.to_string(), depth: 0, is_last: true, listed: None };
+        TreeWalk { client, depth_max, is_wanted: Box::new(|_| true), stack: vec![top] }
+    }
+
+    /// Leaves out the descendants whose paths `is_wanted` rejects, with their subtrees.
+    pub fn only(self, is_wanted: impl Fn(&str) -> bool + Send + Sync + 'a) -> TreeWalk<'a> {
+        TreeWalk { is_wanted: Box::new(is_wanted), ..self }
     }
 
     /// Returns the next znode; `None` at the end. Skips znodes that are deleted during the walk.
+    /// After an error, the walk continues with the next znode outside the failed one.
     pub async fn next(&mut self) -> Result<Option<Visit>, (String, Error)> {
         loop {
-            self.send_requests();
-            let Some(PendingVisit { path, depth, is_last, listing: Some(listing) }) =
+            if self.stack.last().is_some_and(|next| next.listed.is_none()) {
+                self.list_ahead().await;
+            }
+            let Some(PendingVisit { path, depth, is_last, listed: Some(listed) }) =
                 self.stack.pop()
             else {
                 return Ok(None);
             };
-            match listing.await {
-                Ok((mut names, stat)) => {
-                    self.started = true;
-                    if depth == self.depth_max {
-                        names.clear();
-                    }
-                    names.sort_unstable_by(|a, b| b.cmp(a));
-                    self.stack.extend(names.iter().enumerate().map(|(index, name)| PendingVisit {
-                        path: path::join(&path, name),
-                        depth: depth + 1,
-                        is_last: index == 0,
-                        listing: None,
-                    }));
-                    return Ok(Some(Visit { path, stat, depth, is_last }));
-                }
-                Err(error) if self.started && error.code() == Some(ErrorCode::NoNode) => {}
-                Err(error) => return Err((path, error)),
+            match listed {
+                Ok(stat) => return Ok(Some(Visit { path, stat, depth, is_last })),
+                Err(error) if depth > 0 && error.code() == Some(ErrorCode::NoNode) => {}
+                Err(error) => return Err((path, *error)),
             }
         }
     }
@@ -104,15 +92,40 @@ impl<'a> TreeWalk<'a> {
         }
     }
 
-    /// Refills the window if the next znode has not been requested yet.
-    fn send_requests(&mut self) {
-        if matches!(self.stack.last(), Some(PendingVisit { listing: None, .. })) {
-            for entry in self.stack.iter_mut().rev().take(WINDOW) {
-                if entry.listing.is_none() {
-                    let listing = self.client.get_children(&entry.path, false);
-                    entry.listing = Some(Box::pin(listing));
-                }
+    /// Lists the next znodes in one round trip, and puts the children of each right after it. So a
+    /// tree of many small directories takes as few round trips as a flat one.
+    async fn list_ahead(&mut self) {
+        let window = self.stack.split_off(self.stack.len().saturating_sub(WINDOW));
+        let request = |entry: &PendingVisit| {
+            entry.listed.is_none().then(|| self.client.get_children(&entry.path, false))
+        };
+        let listings: Vec<_> = window.iter().map(request).collect();
+        for (mut entry, listing) in window.into_iter().zip(listings) {
+            if let Some(listing) = listing {
+                entry.listed = Some(match listing.await {
+                    Ok((names, stat)) => {
+                        self.push_children(&entry, names);
+                        Ok(stat)
+                    }
+                    Err(error) => Err(Box::new(error)),
+                });
             }
+            self.stack.push(entry);
         }
+    }
+
+    fn push_children(&mut self, parent: &PendingVisit, mut names: Vec<String>) {
+        if parent.depth == self.depth_max {
+            return;
+        }
+        names.sort_unstable_by(|a, b| b.cmp(a));
+        let paths = names.iter().map(|name| path::join(&parent.path, name));
+        let paths = paths.filter(|path| (self.is_wanted)(path)).enumerate();
+        self.stack.extend(paths.map(|(index, path)| PendingVisit {
+            path,
+            depth: parent.depth + 1,
+            is_last: index == 0,
+            listed: None,
+        }));
     }
 }

@@ -5,6 +5,7 @@ mod elect;
 mod ensemble;
 mod kazoo;
 mod lock;
+mod locks;
 mod outage;
 mod recipes;
 mod recipes_contended;

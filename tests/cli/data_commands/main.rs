@@ -2,5 +2,9 @@
 
 mod completion;
 mod large_values;
+mod quota;
 mod reaching;
+mod round_trip;
+mod subtrees;
+mod txn;
 mod znode;

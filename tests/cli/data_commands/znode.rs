@@ -23,7 +23,7 @@ impl Service<'_> {
         self.shell.sh(script)
     }
 
-    fn client(&self) -> WireClient {
+    pub fn client(&self) -> WireClient {
         WireClient::connect(&self.server.address())
     }
 }

@@ -42,7 +42,8 @@ pub fn assert_prints(shell: &Shell, Example { script, printed }: &Example) {
 }
 
 fn without_line_number(line: &str) -> String {
-    let Some((shell, rest)) = line.split_once(": line ") else { return line.into() };
+    let of_shell = line.split_once(": line ").filter(|(program, _)| program.ends_with("sh"));
+    let Some((shell, rest)) = of_shell else { return line.into() };
     match rest.split_once(": ") {
         Some((number, message)) if number.bytes().all(|byte| byte.is_ascii_digit()) => {
             format!("{}: {message}", shell.rsplit('/').next().unwrap_or(shell))

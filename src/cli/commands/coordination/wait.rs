@@ -5,13 +5,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use znodefs::ErrorCode;
 use znodefs::client::{Client, Error, Operations, SessionState};
 use znodefs::recipe::EventHub;
 
 use crate::cli::arguments::{parse_path, parse_wait};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::Failure;
+use crate::cli::tree::if_exists;
 
 /// Wait until a znode exists, is deleted or has a value
 ///
@@ -139,14 +139,5 @@ impl WaitCommand {
             },
         };
         format!("{}: {state}", self.path)
-    }
-}
-
-/// Returns the result of a read; `None` if the znode does not exist.
-fn if_exists<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
-        Err(error) => Err(error),
     }
 }

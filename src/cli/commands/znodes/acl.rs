@@ -7,7 +7,8 @@ use znodefs::client::{Client, Operations};
 
 use crate::cli::arguments::{AclList, parse_acl, parse_path};
 use crate::cli::failure::{Failure, no_node_hint};
-use crate::cli::output::{print_line, shell_word};
+use crate::cli::output::{Progress, print_line, shell_word};
+use crate::cli::tree::acl::set_subtree;
 
 /// Print or replace a znode's access control list
 #[derive(Debug, clap::Args)]
@@ -19,6 +20,7 @@ their parent.
 Examples:
   znode acl /app                            same as znode acl get /app
   znode acl set /app world:anyone:r
+  znode acl set -R /app world:anyone:r      the whole subtree
   znode --auth digest:me:secret acl set /app world:anyone:r,auth::cdrwa")]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct AclCommand {
@@ -50,6 +52,10 @@ enum AclAction {
         /// Fail unless the ACL has this version (aversion)
         #[arg(long, value_name = "N")]
         version: Option<i32>,
+        /// Replace the ACLs of all descendants too (not atomic); keeps the times, modes and
+        /// symbolic links that mounts store there, and leaves out /zookeeper
+        #[arg(short = 'R', short_alias = 'r', long, conflicts_with = "version")]
+        recursive: bool,
     },
 }
 
@@ -69,7 +75,14 @@ impl AclCommand {
                 }
                 Ok(out.flush()?)
             }
-            AclAction::Set { path, acl, version } => {
+            AclAction::Set { path, acl, recursive: true, .. } => {
+                let mut progress = Progress::new("changed");
+                let failure =
+                    |(path, error): (String, _)| Failure::operation(&path, error, |_| None);
+                let refused = set_subtree(client, &path, &acl.0, move || progress.advance()).await;
+                Failure::last_of(refused.map_err(failure)?.into_iter().map(failure))
+            }
+            AclAction::Set { path, acl, version, .. } => {
                 let result = client.set_acl(&path, acl.0, version).await;
                 result.map(drop).map_err(|error| {
                     Failure::operation(&path, error, |code| match code {

@@ -5,7 +5,7 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{Example, assert_prints, examples};
 
-const PAGES: [&str; 3] = ["README.md", "docs/tour.md", "docs/recipes.md"];
+const PAGES: [&str; 4] = ["README.md", "docs/tour.md", "docs/recipes.md", "docs/subtrees.md"];
 
 #[test]
 fn examples_in_the_documentation_print_the_documented_output() {

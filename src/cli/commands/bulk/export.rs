@@ -1,0 +1,52 @@
+//! `znode export`: prints a subtree as text.
+
+use std::io::{BufWriter, IsTerminal, Write};
+
+use crate::cli::arguments::parse_path;
+use crate::cli::connector::Connector;
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::Progress;
+use crate::cli::tree::export::export;
+
+/// Print a subtree as text for znode import
+///
+/// Prints the data and ACLs of PATH and its descendants, sorted, with paths relative to PATH.
+/// Ephemeral znodes are left out and counted on standard error. An export of / leaves out
+/// /zookeeper. The znodes are not read at one instant.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode export /app > app.znodes
+  znode -s old:2181 export /app | znode -s new:2181 import /app
+
+Fails at a znode that cannot be read, or whose ACL the servers show without password hashes. The
+text then lacks its last line, and znode import rejects it.")]
+pub struct ExportCommand {
+    /// Top of the subtree
+    #[arg(value_parser = parse_path)]
+    path: String,
+    /// Leave out ACLs; an import then keeps existing ones, and new znodes are open to everyone
+    #[arg(long)]
+    no_acl: bool,
+}
+
+impl ExportCommand {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
+        let mut out = BufWriter::with_capacity(1 << 16, std::io::stdout());
+        let mut progress = (!out.get_ref().is_terminal()).then(|| Progress::new("exported"));
+        // The lines have no control characters.
+        let write = |lines: &[String]| {
+            progress.iter_mut().for_each(Progress::advance);
+            Ok(lines.iter().try_for_each(|line| writeln!(out, "{line}"))?)
+        };
+        let ephemerals = connector
+            .with_session(async |client| export(client, &self.path, !self.no_acl, write).await)
+            .await?;
+        drop(progress);
+        out.flush()?;
+        if ephemerals > 0 {
+            print_message(&format!("{}: ephemeral znodes left out: {ephemerals}", self.path));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! `znode import`: makes a subtree equal to an exported text.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::path::PathBuf;
+
+use znodefs::client::Client;
+
+use crate::cli::arguments::parse_path;
+use crate::cli::connector::Connector;
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::{Progress, print_line};
+use crate::cli::tree::import::{Archive, Change, Plan, apply};
+use crate::cli::tree::text::{format_acl, format_data};
+
+/// Create or update a subtree from the text of znode export
+///
+/// Checks the whole text, compares it with the tree, and sends only the differences. Creations,
+/// deletions and new data are one transaction if they fit into one request, about 1 MiB; ACLs of
+/// existing znodes change before it. An interrupted import continues when it is repeated.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode import /app app.znodes
+  znode import --dry-run --prune /app app.znodes     show how the tree differs from the file
+  znode export /app | znode import /copy
+
+Missing parents of PATH are created. Znodes that cannot be read are left as they are and reported.
+
+Exit status: 0 on success, also if --dry-run finds differences; 1 on failure; 2 on usage errors.")]
+pub struct ImportCommand {
+    /// Top of the subtree
+    #[arg(value_parser = parse_path)]
+    path: String,
+    /// File to read [default: standard input, also for -]
+    file: Option<PathBuf>,
+    /// Print the differences and change nothing
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+    /// Delete znodes that the text lacks, except ephemeral ones and their ancestors
+    #[arg(long)]
+    prune: bool,
+    /// Ignore the ACLs in the text: keep existing ones, and open new znodes to everyone
+    #[arg(long)]
+    no_acl: bool,
+}
+
+impl ImportCommand {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
+        let (name, input): (_, Box<dyn BufRead>) = match &self.file {
+            Some(file) if file.as_os_str() != "-" => {
+                let name = file.display().to_string();
+                let opened = File::open(file)
+                    .map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
+                (name, Box::new(BufReader::new(opened)))
+            }
+            _ => ("standard input".into(), Box::new(std::io::stdin().lock())),
+        };
+        let length_max = connector.client_options()?.frame_length_max;
+        let mut archive = Archive::read(input, &self.path, !self.no_acl, length_max)
+            .map_err(|error| Failure::failed(format!("{name}: {error}")))?;
+        let plan =
+            connector.with_session(async |client| self.import(client, &mut archive).await).await?;
+        if self.dry_run {
+            print_changes(&plan, &mut archive)?;
+        }
+        self.report(&plan)
+    }
+
+    async fn import(&self, client: &Client, archive: &mut Archive) -> Result<Plan, Failure> {
+        let mut compared = Progress::new("compared");
+        let plan = Plan::compare(client, archive, self.prune, move || compared.advance()).await?;
+        if !self.dry_run {
+            let mut changed = Progress::new("changed");
+            apply(client, archive, &plan, || changed.advance()).await?;
+        }
+        Ok(plan)
+    }
+
+    /// Prints what remains different.
+    fn report(&self, plan: &Plan) -> Result<(), Failure> {
+        let top = &self.path;
+        if plan.ephemerals > 0 {
+            print_message(&format!("{top}: ephemeral znodes kept: {}", plan.ephemerals));
+        }
+        if plan.masked > 0 {
+            print_message(&format!(
+                "{top}: ACLs compared without their password hashes: {}",
+                plan.masked
+            ));
+        }
+        Failure::unreadable(&plan.unreadable, "left as it is")
+    }
+}
+
+fn print_changes(plan: &Plan, archive: &mut Archive) -> Result<(), Failure> {
+    let mut out = BufWriter::new(std::io::stdout());
+    let mut lines_of = |value| archive.values.load(value).map(|data| format_data(data.as_deref()));
+    for (path, change) in &plan.changes {
+        match change {
+            Change::Create { .. } => print_line(&mut out, format_args!("create {path}"))?,
+            Change::Delete { .. } => print_line(&mut out, format_args!("delete {path}"))?,
+            Change::Update { data, acl } => {
+                print_line(&mut out, format_args!("change {path}"))?;
+                if let Some(acl) = acl {
+                    print_difference(&mut out, &format_acl(&acl.old), &format_acl(&acl.new))?;
+                }
+                if let Some(data) = data {
+                    print_difference(&mut out, &lines_of(data.old)?, &lines_of(data.new)?)?;
+                }
+            }
+        }
+    }
+    Ok(out.flush()?)
+}
+
+/// Prints the old and the new lines between those that both begin and end with.
+fn print_difference(out: &mut impl Write, old: &[String], new: &[String]) -> std::io::Result<()> {
+    let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+    let (old, new) = (&old[start..], &new[start..]);
+    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
+    for (sign, lines) in [('-', old), ('+', new)] {
+        for line in &lines[..lines.len() - end] {
+            print_line(out, format_args!("{sign}{line}"))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,93 @@
+//! A checked text. Paths and ACLs are in memory; values move to a temporary file when they are many.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
+
+use bytes::Bytes;
+use tempfile::SpooledTempFile;
+use znodefs::{Acl, path};
+
+use crate::cli::failure::Failure;
+use crate::cli::tree::text::{self, lines::LineError};
+
+/// The number of bytes of values that are kept in memory.
+const MEMORY_MAX: usize = 16 << 20;
+
+pub struct Archive {
+    /// The path at which the subtree is imported.
+    pub top: String,
+    /// By their paths in the tree, so parents come before their children.
+    pub entries: BTreeMap<String, Entry>,
+    pub values: Values,
+}
+
+pub struct Entry {
+    /// The number of its first line in the text.
+    pub line: usize,
+    pub data: Value,
+    /// `None` keeps the ACL of an existing znode, and gives a new one the default.
+    pub acl: Option<Vec<Acl>>,
+}
+
+/// The place of a znode's data in [`Values`]; `None` for null data.
+pub type Value = Option<(u64, usize)>;
+
+pub struct Values(SpooledTempFile);
+
+impl Archive {
+    /// Reads a text for the subtree `top`. Values may have `length_max` bytes.
+    pub fn read(
+        input: impl BufRead,
+        top: &str,
+        keeps_acls: bool,
+        length_max: usize,
+    ) -> Result<Archive, LineError> {
+        let mut entries = BTreeMap::new();
+        let mut values = Values(SpooledTempFile::new(MEMORY_MAX));
+        text::parse(input, length_max, |block, line| {
+            let path = path::clean(&format!("{top}{}", block.path));
+            let data = values
+                .store(block.data.as_deref())
+                .map_err(|failure| failure.message().to_string())?;
+            let entry = Entry { line, data, acl: block.acl.filter(|_| keeps_acls) };
+            match entries.insert(path, entry) {
+                Some(first) => Err(format!("line {} has this znode already", first.line)),
+                None => Ok(()),
+            }
+        })?;
+        for (path, entry) in entries.iter().filter(|(path, _)| *path != top) {
+            let parent = path::parent(path).unwrap_or(top);
+            if !entries.contains_key(parent) {
+                let name = parent.get(top.len()..).unwrap_or_default().trim_start_matches('/');
+                let name = if name.is_empty() { "." } else { name };
+                let reason = format!("the text lacks the parent (add the line 'znode {name}')");
+                return Err(LineError { line: entry.line, reason });
+            }
+        }
+        if entries.is_empty() {
+            return Err(LineError { line: 1, reason: "the text has no znode".into() });
+        }
+        Ok(Archive { top: top.into(), entries, values })
+    }
+}
+
+impl Values {
+    pub fn store(&mut self, data: Option<&[u8]>) -> Result<Value, Failure> {
+        let Some(data) = data else { return Ok(None) };
+        let offset = self.0.seek(SeekFrom::End(0)).map_err(failure)?;
+        self.0.write_all(data).map_err(failure)?;
+        Ok(Some((offset, data.len())))
+    }
+
+    pub fn load(&mut self, value: Value) -> Result<Option<Bytes>, Failure> {
+        let Some((offset, length)) = value else { return Ok(None) };
+        let mut data = vec![0; length];
+        self.0.seek(SeekFrom::Start(offset)).map_err(failure)?;
+        self.0.read_exact(&mut data).map_err(failure)?;
+        Ok(Some(data.into()))
+    }
+}
+
+fn failure(error: io::Error) -> Failure {
+    Failure::failed(format!("cannot use a temporary file: {error} (set TMPDIR)"))
+}

@@ -1,0 +1,133 @@
+//! Finds the holders of locks and those who wait for them: the file locks of mounts, the queues of
+//! `znode lock` and `znode elect`, and ephemeral directories.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use znodefs::client::{Client, Error, Operations};
+use znodefs::recipe::LockMode;
+use znodefs::recipe::contender::{self, Contender};
+use znodefs::{ErrorCode, SessionId, Stat, path};
+
+use super::walk::TreeWalk;
+use super::{if_exists, is_reserved, pipeline};
+
+/// The parent of the queues of file locks. Each is named after its file's path, percent-encoded.
+const FILE_LOCKS: &str = "/znodefs/locks";
+/// The ephemeral child that marks the holder of a lock directory with files in it.
+const HOLDER: &str = ".znodefs-holder";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockKind {
+    /// `flock` or `fcntl` on a mount.
+    File,
+    /// `znode lock`, `znode elect` or kazoo.
+    Queue,
+    /// An ephemeral znode with null data, as `mkdir NAME@eph` creates it, or a lock directory.
+    Directory,
+}
+
+/// A client that holds a lock or waits for it.
+pub struct Claim {
+    /// The path of the lock from the real root.
+    pub path: String,
+    pub kind: LockKind,
+    pub mode: LockMode,
+    pub holds: bool,
+    /// When it asked for the lock, in milliseconds since 1970.
+    pub since: i64,
+    pub session: SessionId,
+    /// What the client says about itself, usually `HOST:PID:PROGRAM`.
+    pub owner: Option<String>,
+}
+
+#[derive(Default)]
+pub struct Locks {
+    /// By path, and in the order of each queue.
+    pub claims: Vec<Claim>,
+    /// Znodes that the client may not read, and that may hide locks.
+    pub unreadable: Vec<String>,
+}
+
+/// Returns the locks at and below `top`. The client must have no chroot.
+pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> {
+    drop(client.sync(top));
+    let (mut locks, mut candidates) = (Locks::default(), Vec::new());
+    let below = TreeWalk::new(client, top);
+    let below = below.only(|path| path != FILE_LOCKS && !is_reserved(client, top, path));
+    let is_wanted = |queue: &str| file_of(queue).is_none_or(|file| path::is_within(&file, top));
+    let files = TreeWalk::with_depth(client, FILE_LOCKS, 2).only(is_wanted);
+    for (mut walk, is_optional) in [(below, false), (files, true)] {
+        loop {
+            match walk.next().await {
+                Ok(Some(visit)) => {
+                    let is_candidate = visit.stat.data_length == 0
+                        || path::name(&visit.path) == HOLDER
+                        || Contender::parse(path::name(&visit.path)).is_some();
+                    if visit.stat.ephemeral_owner.0 != 0 && is_candidate {
+                        candidates.push(visit.path);
+                    }
+                }
+                Ok(None) => break,
+                Err((path, error)) => match error.code() {
+                    Some(ErrorCode::NoAuth) => locks.unreadable.push(path),
+                    Some(ErrorCode::NoNode) if is_optional => {}
+                    _ => return Err((path, error)),
+                },
+            }
+        }
+    }
+    let mut queues = BTreeMap::<String, BTreeMap<String, _>>::new();
+    let read = |path: &String| client.get_data(path, false);
+    pipeline(candidates, read, |path, reply| {
+        let Some((data, stat)) = if_exists(reply).map_err(|error| (path.clone(), error))? else {
+            return Ok(());
+        };
+        let name = path::name(&path);
+        if Contender::parse(name).is_some() {
+            let owner = data.filter(|data| !data.is_empty());
+            let owner = owner.map(|data| String::from_utf8_lossy(&data).into_owned());
+            let queue = queues.entry(path::parent(&path).unwrap_or("/").into()).or_default();
+            queue.insert(name.to_string(), (stat, owner));
+        } else if name == HOLDER {
+            let directory = path::parent(&path).unwrap_or("/").into();
+            locks.claims.push(Claim::holder(directory, LockKind::Directory, &stat));
+        } else if data.is_none() {
+            locks.claims.push(Claim::holder(path, LockKind::Directory, &stat));
+        }
+        Ok(())
+    })
+    .await?;
+    locks.claims.extend(queues.iter().flat_map(|(path, contenders)| claims_of(path, contenders)));
+    locks.claims.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
+    Ok(locks)
+}
+
+impl Claim {
+    fn holder(path: String, kind: LockKind, stat: &Stat) -> Claim {
+        let (since, session) = (stat.ctime, stat.ephemeral_owner);
+        Claim { path, kind, mode: LockMode::Exclusive, holds: true, since, session, owner: None }
+    }
+}
+
+/// Returns the claims of a queue, from the stats and data of its contenders by name.
+fn claims_of(queue: &str, contenders: &BTreeMap<String, (Stat, Option<String>)>) -> Vec<Claim> {
+    let (path, kind) = match file_of(queue) {
+        Some(file) => (file, LockKind::File),
+        None => (queue.into(), LockKind::Queue),
+    };
+    let ordered = contender::queue(contenders.keys().map(String::as_str));
+    let readers = ordered.iter().take_while(|contender| contender.mode == LockMode::Shared).count();
+    let claim = |(index, contender): (usize, &Contender<'_>)| {
+        let (stat, owner) = &contenders[contender.name];
+        let (mode, holds, owner) = (contender.mode, index < readers.max(1), owner.clone());
+        Claim { mode, holds, owner, ..Claim::holder(path.clone(), kind, stat) }
+    };
+    ordered.iter().enumerate().map(claim).collect()
+}
+
+/// Returns the path of the file whose lock has this queue; `None` for other znodes.
+fn file_of(queue: &str) -> Option<String> {
+    let file = || percent_decode_str(path::name(queue)).decode_utf8_lossy().into_owned();
+    (path::parent(queue) == Some(FILE_LOCKS)).then(file)
+}

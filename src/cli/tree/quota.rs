@@ -1,0 +1,181 @@
+//! Reads and changes quotas as zkCli does. The quota of `/a` is the pair of znodes
+//! `/zookeeper/quota/a/zookeeper_limits` and `zookeeper_stats`, in which the servers count the
+//! usage. The client must have no chroot.
+
+use znodefs::client::{Client, Error, Operations};
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode, ErrorCode, path};
+
+use super::if_exists;
+use super::walk::TreeWalk;
+use crate::cli::failure::Failure;
+
+const QUOTAS: &str = "/zookeeper/quota";
+const LIMITS: &str = "zookeeper_limits";
+const USAGE: &str = "zookeeper_stats";
+
+/// The numbers in a znode of limits or of usage; `None` for no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amounts {
+    pub count: Option<u64>,
+    pub bytes: Option<u64>,
+    pub hard_count: Option<u64>,
+    pub hard_bytes: Option<u64>,
+}
+
+pub struct Quota {
+    pub path: String,
+    pub limits: Amounts,
+    pub usage: Amounts,
+    /// The version of the limits.
+    version: i32,
+}
+
+impl Amounts {
+    /// Parses `count=N,bytes=M=;byteHardLimit=X;countHardLimit=Y`, where -1 is no limit.
+    fn parse(data: &[u8]) -> Amounts {
+        let text = String::from_utf8_lossy(data);
+        let number = |key: &str| {
+            let mut pairs = text.split([',', ';']).map(|pair| pair.trim().split('='));
+            pairs
+                .find_map(|mut pair| pair.next().filter(|name| *name == key).and(pair.next()))?
+                .parse()
+                .ok()
+        };
+        Amounts {
+            count: number("count"),
+            bytes: number("bytes"),
+            hard_count: number("countHardLimit"),
+            hard_bytes: number("byteHardLimit"),
+        }
+    }
+
+    /// Formats the data of a znode. The `=` after the bytes hides the rest from old servers.
+    fn format(self) -> String {
+        let [count, bytes, hard_count, hard_bytes] =
+            [self.count, self.bytes, self.hard_count, self.hard_bytes]
+                .map(|number| number.map_or("-1".into(), |number| number.to_string()));
+        format!(
+            "count={count},bytes={bytes}=;byteHardLimit={hard_bytes};countHardLimit={hard_count}"
+        )
+    }
+}
+
+/// Returns the quotas of `top`, its ancestors and its descendants, by path.
+pub async fn find(client: &Client, top: &str) -> Result<Vec<Quota>, Failure> {
+    drop(client.sync(QUOTAS));
+    let is_related = |znode: &str| {
+        let path = znode.strip_prefix(QUOTAS).unwrap_or(znode);
+        let path =
+            path.strip_suffix(LIMITS).and_then(|path| path.strip_suffix('/')).unwrap_or(path);
+        path::is_within(path, top) || path::is_within(top, path)
+    };
+    let mut walk = TreeWalk::new(client, QUOTAS).only(is_related);
+    let mut quotas = Vec::new();
+    while let Some(visit) = walk.next().await.map_err(|(path, error)| failure(&path, error))? {
+        if path::name(&visit.path) != LIMITS || visit.depth < 2 {
+            continue;
+        }
+        let parent = path::parent(&visit.path).unwrap_or(QUOTAS);
+        let limits = client.get_data(&visit.path, false);
+        let usage = client.get_data(&path::join(parent, USAGE), false);
+        let usage = if_exists(usage.await).map_err(|error| failure(parent, error))?;
+        if let Some((limits, stat)) =
+            if_exists(limits.await).map_err(|error| failure(parent, error))?
+        {
+            quotas.push(Quota {
+                path: parent.strip_prefix(QUOTAS).unwrap_or(parent).into(),
+                limits: Amounts::parse(&limits.unwrap_or_default()),
+                usage: Amounts::parse(&usage.and_then(|(data, _)| data).unwrap_or_default()),
+                version: stat.version,
+            });
+        }
+    }
+    Ok(quotas)
+}
+
+/// Creates the quota of `path`, or changes its limits.
+pub async fn set(
+    client: &Client,
+    path: &str,
+    change: impl FnOnce(&mut Amounts),
+) -> Result<(), Failure> {
+    let is_special = |name| name == LIMITS || name == USAGE;
+    if path == "/" || path::is_within(path, "/zookeeper") || path.split('/').any(is_special) {
+        return Err(Failure::failed(format!("{path}: this znode cannot have a quota")));
+    }
+    let (related, parent) = (find(client, path).await?, format!("{QUOTAS}{path}"));
+    let (limits_path, usage_path) = (path::join(&parent, LIMITS), path::join(&parent, USAGE));
+    let own = related.iter().find(|quota| quota.path == path);
+    let mut limits = own.map(|own| own.limits).unwrap_or_default();
+    change(&mut limits);
+    if let Some(own) = own {
+        let set = client.set_data(&limits_path, Some(limits.format().into()), Some(own.version));
+        return set.await.map(drop).map_err(|error| failure(&limits_path, error));
+    }
+    if let Some(other) = related.first() {
+        let other = &other.path;
+        return Err(Failure::failed(format!(
+            "{path}: quotas cannot be nested, and {other} has one"
+        )));
+    }
+    client.stat(path, false).await.map_err(|error| failure(path, error))?;
+    let usage = Amounts { count: Some(0), bytes: Some(0), ..Amounts::default() };
+    let mut znodes = vec![(&*usage_path, Some(usage)), (&*limits_path, Some(limits))];
+    for ancestor in ancestry(&parent) {
+        if client.exists(ancestor, false).await.map_err(|error| failure(ancestor, error))?.is_none()
+        {
+            znodes.push((ancestor, None));
+        }
+    }
+    let creations = znodes.into_iter().rev().map(|(path, amounts)| {
+        let data = amounts.map(|amounts| amounts.format().into());
+        Request::Create(CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0))
+    });
+    client.multi(creations.collect()).await.map(drop).map_err(|error| failure(&parent, error))
+}
+
+/// Removes the quota of `path`.
+pub async fn remove(client: &Client, path: &str) -> Result<(), Failure> {
+    if !find(client, path).await?.iter().any(|quota| quota.path == path) {
+        return Err(Failure::failed(format!("{path}: no quota")));
+    }
+    let parent = format!("{QUOTAS}{path}");
+    // The limits go last, so that an interrupted removal can be repeated.
+    for znode in [USAGE, LIMITS].map(|name| path::join(&parent, name)) {
+        if_exists(client.delete(&znode, None).await).map_err(|error| failure(&znode, error))?;
+    }
+    for ancestor in ancestry(&parent) {
+        match if_exists(client.delete(ancestor, None).await) {
+            Ok(_) => {}
+            Err(error) if error.code() == Some(ErrorCode::NotEmpty) => break,
+            Err(error) => return Err(failure(ancestor, error)),
+        }
+    }
+    Ok(())
+}
+
+/// Returns a znode and its ancestors below [`QUOTAS`].
+fn ancestry(znode: &str) -> impl Iterator<Item = &str> {
+    super::ancestry(znode).take_while(|ancestor| *ancestor != QUOTAS)
+}
+
+fn failure(path: &str, error: Error) -> Failure {
+    Failure::operation(path, error, |_| None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_have_the_format_of_zookeeper() {
+        let text = "count=4,bytes=-1=;byteHardLimit=10;countHardLimit=7";
+        let limits =
+            Amounts { count: Some(4), bytes: None, hard_count: Some(7), hard_bytes: Some(10) };
+        assert_eq!((Amounts::parse(text.as_bytes()), limits.format()), (limits, text.into()));
+        assert_eq!(Amounts::parse(b"count=-1,bytes=5").bytes, Some(5));
+        assert_eq!(Amounts::parse(b"count,=,\xff"), Amounts::default());
+    }
+}

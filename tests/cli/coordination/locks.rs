@@ -1,0 +1,60 @@
+//! `znode locks`: the holders and waiters of all kinds of locks.
+
+use znodefs_tests::{DebianZooKeeper, Mount, Server, Znoded, wait_until};
+
+use crate::world::{SOON, Service};
+
+fn holders_and_waiters_are_listed(server: &mut dyn Server) {
+    let service = Service::of(server);
+    service.sh("znode create -p '/app/a file' x && znode create /apple").ok();
+    let mount = Mount::of(&format!("{}/app", service.server.address()), &[]);
+    let file = format!("'{}/a file'", mount.display());
+    let mut running = Vec::new();
+    for (command, queue, length) in [
+        (format!("flock -s {file}"), "/znodefs/locks/%2Fapp%2Fa%20file", 1),
+        (format!("flock -s {file}"), "/znodefs/locks/%2Fapp%2Fa%20file", 2),
+        (format!("flock -x {file}"), "/znodefs/locks/%2Fapp%2Fa%20file", 3),
+        ("znode elect --name $'ann\\e' /app/e".into(), "/app/e", 1),
+        ("znode elect --name bob /app/e".into(), "/app/e", 2),
+        ("znode lock /apple/other".into(), "/apple/other", 1),
+    ] {
+        running.push(service.start(&format!("exec {command} sleep 1000")));
+        service.wait_for_children(queue, length);
+    }
+    mount.sh("mkdir job@eph pid@eph,container plain; echo 1 > pid/file; touch member@eph").ok();
+    // Leaves out time and session, and all of HOST:PID:PROGRAM but the program.
+    let list = |arguments: &str| {
+        let normalize = r"sed -E 's/ +/ /g; s/ [0-9T:.-]+Z 0x[0-9a-f]+//; s/[^ ]+:[0-9]+://'";
+        service.sh(&format!("set -o pipefail; znode {arguments} | {normalize}")).ok()
+    };
+    let expected = "PATH KIND MODE STATE SINCE SESSION OWNER\n\
+        /app/a file flock shared holds flock\n/app/a file flock shared holds flock\n\
+        /app/a file flock exclusive waits flock\n\
+        /app/e queue exclusive holds ann\\u{1b}\n/app/e queue exclusive waits bob\n\
+        /app/job mkdir exclusive holds 127.0.0.1\n/app/pid mkdir exclusive holds 127.0.0.1\n";
+    assert_eq!(list("locks /app"), expected);
+    assert_eq!(list("-s $ZNODE_SERVERS/app locks"), expected.replace("/app", ""));
+    assert_eq!(list("locks"), format!("{expected}/apple/other queue exclusive holds sleep\n"));
+    let stat = service.client().stat("/app/job").unwrap();
+    let (since, session) = (stat.ctime, stat.ephemeral_owner);
+    assert_eq!(
+        service.sh("znode locks --json /app/job").ok(),
+        format!(
+            "{{\"path\":\"/app/job\",\"kind\":\"mkdir\",\"mode\":\"exclusive\",\"state\":\"holds\",\
+             \"since\":{since},\"session\":\"{session}\",\"owner\":\"127.0.0.1\"}}\n"
+        )
+    );
+    running.drain(..3);
+    wait_until("the file is free", SOON, || !list("locks /app").contains("flock"));
+    service.sh("znode locks /missing").says_only(1, &["/missing: no such znode"]);
+}
+
+#[test]
+fn holders_and_waiters_are_listed_on_znoded() {
+    holders_and_waiters_are_listed(&mut Znoded::configured("", ""));
+}
+
+#[test]
+fn holders_and_waiters_are_listed_on_zookeeper() {
+    holders_and_waiters_are_listed(&mut DebianZooKeeper::start());
+}

@@ -1,0 +1,50 @@
+//! `znode quota`, on servers that enforce hard limits.
+
+use znodefs_tests::{DebianZooKeeper, Server, Znoded};
+
+use crate::znode::Service;
+
+const SETTINGS: &str = "enforceQuota=true\n";
+
+fn quotas_are_set_shown_enforced_and_removed(server: &dyn Server) {
+    let service = Service::of(server);
+    let rows = |script: &str| {
+        let shown = service.sh(script).ok();
+        let rows =
+            shown.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>().join(" "));
+        rows.collect::<Vec<_>>()
+    };
+    service.sh("znode create -p /a/b/c 12345 && znode create /a/d").ok();
+    service.sh("znode quota set /a/b --hard-count 3 --bytes 100").ok();
+    service.sh("znode -s $ZNODE_SERVERS/a quota set /d --hard-bytes 4").ok();
+    assert_eq!(rows("znode quota"), ["/a/b 2 - 3 5 100 -", "/a/d 1 - - 0 - 4"]);
+    assert_eq!(rows("znode -s $ZNODE_SERVERS/a quota /b/c"), ["/b 2 - 3 5 100 -"]);
+    service.sh("znode create /a/b/third").ok();
+    service.sh("znode create /a/b/fourth").says_only(1, &["quota exceeded", "znode quota"]);
+    service.sh("znode set /a/d 12345").says_only(1, &["quota exceeded"]);
+    service.sh("znode quota set /a/b --hard-count none --count 9 && znode create /a/b/fourth").ok();
+    assert_eq!(rows("znode quota /a/b"), ["/a/b 4 9 - 5 100 -"]);
+    for (path, message) in [
+        ("/a", "cannot be nested, and /a/b has one"),
+        ("/a/b/c", "cannot be nested, and /a/b has one"),
+        ("/missing", "no such znode"),
+        ("/", "cannot have a quota"),
+    ] {
+        service.sh(&format!("znode quota set {path} --count 1")).says_only(1, &[message]);
+    }
+    assert_eq!(service.sh("znode quota set /a/b --count=-1").code, 2);
+    assert_eq!(service.sh("znode quota set /a/b").code, 2);
+    service.sh("znode quota rm /a").says_only(1, &["/a: no quota"]);
+    service.sh("znode quota rm /a/d && znode set /a/d 12345 && znode quota rm /a/b").ok();
+    assert_eq!(service.sh("znode ls /zookeeper/quota").ok(), "");
+}
+
+#[test]
+fn quotas_work_on_znoded() {
+    quotas_are_set_shown_enforced_and_removed(&Znoded::configured(SETTINGS, ""));
+}
+
+#[test]
+fn quotas_work_on_zookeeper() {
+    quotas_are_set_shown_enforced_and_removed(&DebianZooKeeper::configured(SETTINGS, ""));
+}
