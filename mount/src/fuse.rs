@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::inotify::supervisor::ReplayHelper;
+use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
@@ -91,6 +91,13 @@ impl Served {
     /// Commits appends to files that are still open. Call it before closing the session.
     pub async fn commit_at_stop(&self) {
         files::commit_at_stop(&self.filesystem).await;
+    }
+
+    /// Tries a replay, and returns why programs will miss events for remote changes.
+    pub(crate) async fn check_replay(&self, lacks_fowner: bool) -> Option<EventsDefect> {
+        let helper = self.helper.as_ref()?;
+        helper.check(lacks_fowner).await;
+        helper.defect()
     }
 
     /// Stops replay, which would keep the mount busy.

@@ -24,7 +24,8 @@ use znodefs::client::{Client, ConnectString};
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::{descriptors, memory, output, service_manager};
 
-use crate::cli::{self, EarlyExit, MountSource};
+use crate::caller::{Caller, Capability};
+use crate::cli::{self, Access, EarlyExit, MountSource};
 use crate::fuse::session::EventStream;
 use crate::fuse::{Served, Watching, serve};
 use crate::inotify::{helper, supervisor::ReplayHelper};
@@ -135,6 +136,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
         running.stop(&mut signals).await;
         return readiness.failed(&format!("cannot write pid file {}: {error}", path.display()));
     }
+    running.check_events().await;
     let text = if plan.invocation.quiet { String::new() } else { running.announcement() };
     let status = if let Err(error) = readiness.ready(&text) {
         tracing::error!(%error, "the parent process has exited; unmounting");
@@ -238,6 +240,24 @@ impl<'a> RunningMount<'a> {
 
     fn mountpoint(&self) -> &Path {
         &self.plan.invocation.mountpoint
+    }
+
+    /// Warns if programs will miss events for remote changes.
+    async fn check_events(&self) {
+        let invocation = &self.plan.invocation;
+        let root = Caller { uid: 0, gid: 0, thread: std::process::id() };
+        // Other users cannot have the capability, so a warning would not help them.
+        let lacks_fowner = self.plan.mount_request(&self.source).access != Access::Owner
+            && nix::unistd::geteuid().is_root()
+            && !root.is_capable(Capability::Fowner, 0);
+        let check = self.kernel.served.check_replay(lacks_fowner);
+        let limit = invocation.options.connect_timeout();
+        let Ok(Some(defect)) = tokio::time::timeout(limit, check).await else { return };
+        let warning = format!("inotify events for remote changes: {defect}");
+        tracing::warn!("{warning}");
+        if !invocation.foreground {
+            log::message(format_args!("{}: warning: {warning}", invocation.program));
+        }
     }
 
     /// Returns the text for standard output.

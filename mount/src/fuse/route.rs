@@ -28,7 +28,7 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) fn new(filesystem: Arc<Filesystem>, helper: Option<Arc<ReplayHelper>>) -> Router {
-        Router { filesystem, status: Status::default(), helper }
+        Router { filesystem, status: Status::new(helper.clone()), helper }
     }
 
     pub(super) fn filesystem(&self) -> &Filesystem {
@@ -76,7 +76,14 @@ impl Router {
         let is_status = status::concerns(inode, call);
         match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
             Some(answer) => Ok(answer?),
-            None if is_status => self.status.answer(fs, inode, call),
+            None if is_status => match self.status.answer(fs, inode, call)? {
+                // In a shared mount the kernel checks whether the helper may open the file.
+                Answer::Attributes((mut attributes, kept)) if is_replay => {
+                    attributes.perm |= 0o222;
+                    Ok(Answer::Attributes((attributes, kept)))
+                }
+                answer => Ok(answer),
+            },
             None => {
                 self.status.count_request();
                 let answer = match call.is_change() {

@@ -1,5 +1,6 @@
 //! The read-only files in `@status` at the root, which describe the mount. Nothing is cached.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use crate::cache::listing::DirectoryEntry;
 use crate::failure::{Result, require};
 use crate::files::handles::Handles;
 use crate::files::open_file::{OpenMode, slice};
+use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
 use crate::naming;
 use crate::ops::Filesystem;
 use crate::ops::access::want;
@@ -24,7 +26,7 @@ use crate::ops::lookup::LookupReply;
 /// The inode of the directory. Its files have the following numbers.
 const DIRECTORY: u64 = ROOT + 1;
 
-const FILES: [&str; 4] = ["state", "session", "server", "stats"];
+const FILES: [&str; 5] = ["state", "session", "server", "stats", "events"];
 
 pub(super) fn concerns(inode: u64, call: &Call) -> bool {
     let is_status = |number| (DIRECTORY..=DIRECTORY + FILES.len() as u64).contains(&number);
@@ -35,8 +37,8 @@ pub(super) fn concerns(inode: u64, call: &Call) -> bool {
     }
 }
 
-#[derive(Default)]
 pub(super) struct Status {
+    helper: Option<Arc<ReplayHelper>>,
     /// The number of the kernel's requests about the tree.
     requests: AtomicU64,
     /// The open files, with their texts at the time of opening.
@@ -44,6 +46,10 @@ pub(super) struct Status {
 }
 
 impl Status {
+    pub(super) fn new(helper: Option<Arc<ReplayHelper>>) -> Status {
+        Status { helper, requests: AtomicU64::default(), open: Handles::default() }
+    }
+
     pub(super) fn count_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
     }
@@ -128,6 +134,11 @@ impl Status {
             Some("server") => service.server().map_or_else(String::new, |server| {
                 format!("{}\n", format_address(&server.ip().to_string(), server.port()))
             }),
+            Some("events") => {
+                let helper = self.helper.as_ref();
+                let defect = helper.map_or(Some(EventsDefect::NoWatches), |helper| helper.defect());
+                defect.map_or_else(|| "all\n".into(), |defect| format!("{defect}\n"))
+            }
             _ => {
                 let view = fs.cache.lock();
                 let counts = [

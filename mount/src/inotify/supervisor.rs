@@ -1,4 +1,4 @@
-//! Starts the replay helper, sends it commands, and restarts it if it dies.
+//! Starts the replay helper, checks that it works, sends it commands, and restarts it if it dies.
 
 use std::collections::HashMap;
 use std::io::{self, BufReader};
@@ -14,17 +14,36 @@ use tokio::sync::oneshot;
 
 use super::WORKERS;
 use super::helper::{Order, ROLE};
-use crate::kernel::{ReplayCommand, ReplayError};
+use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
+use crate::naming;
 use crate::system::{receive, send};
 
 /// The time to wait before restarting the helper.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
+
+/// How often a helper may die during the check. A filter of system calls kills it every time.
+const CHECKS_MAX: u32 = 5;
+
+/// Why programs miss events for remote changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum EventsDefect {
+    #[error("none: the servers do not support persistent watches")]
+    NoWatches,
+    #[error(
+        "none: the replay helper failed ({0}); it needs the system calls openat2 (Linux 5.6) and \
+         fallocate, which RestrictSUIDSGID= or a container's seccomp profile may block"
+    )]
+    Helper(ReplayError),
+    #[error("partial: without CAP_FOWNER, removals in other users' sticky directories are missing")]
+    NoFowner,
+}
 
 /// The replay helper of a mount.
 pub struct ReplayHelper {
     shared: Arc<SharedHelper>,
     device: OnceLock<(u32, u32)>,
     orders: mpsc::Sender<Order>,
+    defect: OnceLock<EventsDefect>,
 }
 
 #[derive(Default)]
@@ -46,7 +65,8 @@ impl ReplayHelper {
         let shared = Arc::new(SharedHelper { mountpoint: mountpoint.into(), ..Default::default() });
         let ((orders, queue), (started, first)) = (mpsc::channel::<Order>(), mpsc::channel());
         let (keeper, writer) = (shared.clone(), shared.clone());
-        let helper = ReplayHelper { shared, device: OnceLock::new(), orders };
+        let helper =
+            ReplayHelper { shared, device: OnceLock::new(), orders, defect: OnceLock::new() };
         // The helper dies with the thread that has started it, so that thread must keep running.
         std::thread::Builder::new().name("replay".into()).spawn(move || keeper.keep(&started))?;
         first.recv().map_err(io::Error::other)??;
@@ -72,8 +92,45 @@ impl ReplayHelper {
             && self.shared.threads.iter().any(|known| known.load(Ordering::Acquire) == thread)
     }
 
-    /// Executes a command in the helper, and returns the result of its system call.
+    /// Finds out whether replays work here, by reporting a change of `@status/events`. The mount
+    /// must be served.
+    pub(crate) async fn check(&self, lacks_fowner: bool) {
+        let (directory, name) = (naming::STATUS.into(), "events".into());
+        let command = ReplayCommand { directory, name, action: ReplayAction::Modify };
+        let mut result = self.execute(command.clone()).await;
+        for _ in 1..CHECKS_MAX {
+            if result == Err(ReplayError::Lost) {
+                tokio::time::sleep(2 * RESTART_PAUSE).await;
+                result = self.execute(command.clone()).await;
+            }
+        }
+        let defect = match result {
+            Ok(()) if lacks_fowner => EventsDefect::NoFowner,
+            // ENODEV: it was unmounted meanwhile.
+            Ok(()) | Err(ReplayError::Refused(Errno::ENODEV) | ReplayError::Stopped) => return,
+            Err(error) => EventsDefect::Helper(error),
+        };
+        let _ = self.defect.set(defect);
+    }
+
+    /// Returns what [`ReplayHelper::check`] has found.
+    pub(crate) fn defect(&self) -> Option<EventsDefect> {
+        self.defect.get().copied()
+    }
+
+    /// Executes a command in the helper, and returns the result of its system call. If the helper
+    /// cannot work, only removals fail, since the kernel must then drop their names by other means.
     pub async fn perform(&self, command: ReplayCommand) -> Result<(), ReplayError> {
+        match (self.defect(), &command.action) {
+            (None | Some(EventsDefect::NoFowner), _) => self.execute(command).await,
+            (_, ReplayAction::Unlink | ReplayAction::RemoveDirectory) => {
+                Err(ReplayError::Refused(Errno::ENOSYS))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn execute(&self, command: ReplayCommand) -> Result<(), ReplayError> {
         let device = *self.device.get().ok_or(ReplayError::Refused(Errno::ENODEV))?;
         let number = self.shared.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let (sender, receiver) = oneshot::channel();
@@ -86,7 +143,8 @@ impl ReplayHelper {
         }
         self.orders.send((number, device, command)).map_err(|_| ReplayError::Stopped)?;
         match receiver.await {
-            Ok(0) => Ok(()),
+            // EXDEV: another mount hides the place. A failure would drop its name, and that mount.
+            Ok(0 | libc::EXDEV) => Ok(()),
             Ok(errno) => Err(ReplayError::Refused(Errno::from_raw(errno))),
             Err(_) if self.shared.is_stopped.load(Ordering::Acquire) => Err(ReplayError::Stopped),
             Err(_) => Err(ReplayError::Lost),

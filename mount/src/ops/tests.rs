@@ -716,7 +716,10 @@ async fn status_files_describe_the_session() {
     let (sender, names) = std::sync::mpsc::channel();
     let add = move |entry: &DirectoryEntry| sender.send(entry.name.clone()).is_err();
     call(directory, Call::ReadDirectory(0, 2, Box::new(add))).await.unwrap();
-    assert_eq!(names.try_iter().collect::<Vec<_>>(), ["state", "session", "server", "stats"]);
+    assert_eq!(
+        names.try_iter().collect::<Vec<_>>(),
+        ["state", "session", "server", "stats", "events"]
+    );
     assert_eq!(
         mount.call(directory, Call::Create("x".into(), 0, 0)).await.err(),
         Some(Errno::EACCES)

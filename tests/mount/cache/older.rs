@@ -34,6 +34,7 @@ fn without_persistent_watches_every_access_asks_the_server() {
     assert_eq!(there.sh("flock e/g cat e/g").ok(), "x\n");
     let log = here.process().log_text();
     assert!(log.contains("do not support persistent watches"), "{log}");
+    assert!(here.sh("cat @status/events").ok().starts_with("none: the servers"));
     assert!(proxy.add_watches() >= 1);
 }
 

@@ -4,9 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Directory, Server, Shell, Znoded, binary, wait_until};
+use znodefs_tests::{Directory, Mount, Server, Shell, Znoded, binary, wait_until};
 
 use crate::{LIMIT, Place};
+
+const SERVICE: &str = "docs/systemd/znode-mount@.service";
 
 /// Returns the value of a setting in a unit.
 fn setting(unit: &Path, name: &str) -> String {
@@ -32,31 +34,99 @@ fn systemd_accepts_the_units() {
     assert_eq!((ran.code, ran.output().as_str()), (0, ""), "{ran:#?}");
 }
 
+/// Returns a command that runs its arguments with the service's capabilities except `without`.
+fn with_capabilities(without: &str) -> String {
+    let capabilities = setting(&source_directory().join(SERVICE), "CapabilityBoundingSet");
+    let names = capabilities.split_whitespace().filter(|name| *name != without);
+    let kept: Vec<_> = names.map(|name| name.replace("CAP_", "+").to_lowercase()).collect();
+    format!("setpriv --no-new-privs --bounding-set=-all,{}", kept.join(","))
+}
+
+/// Runs its arguments with a seccomp filter that fails `openat2`, as `RestrictSUIDSGID=` does.
+const WITHOUT_OPENAT2: &str = r#"/usr/bin/python3 -c '
+import ctypes, errno, os, sys
+seccomp = ctypes.CDLL("libseccomp.so.2")
+seccomp.seccomp_init.restype = ctypes.c_void_p
+ALLOW, FAIL = 0x7FFF0000, 0x50000 | errno.ENOSYS
+rules = ctypes.c_void_p(seccomp.seccomp_init(ALLOW))
+assert seccomp.seccomp_rule_add(rules, FAIL, seccomp.seccomp_syscall_resolve_name(b"openat2"), 0) == 0
+assert seccomp.seccomp_load(rules) == 0
+os.execvp(sys.argv[1], sys.argv[1:])'"#;
+
+/// Makes a shared mount through `wrapper`. Also returns the command's standard error.
+fn mount_through(wrapper: &str, server: &Znoded) -> (Place, String) {
+    let place = Place::new();
+    let (program, source) = (binary("znode-mount"), server.address());
+    let script =
+        format!("chmod 755 .; {wrapper} {} -o allow_other {source} $MNT", program.display());
+    let ran = place.sh(&script);
+    assert_eq!(ran.code, 0, "{ran:#?}");
+    (place, ran.stderr)
+}
+
+fn unmount(place: &Place) {
+    // The mount reports the remaining changes meanwhile.
+    wait_until("it is unmounted", LIMIT, || place.sh("umount $MNT").code == 0);
+}
+
 #[test]
 fn a_mount_works_with_the_capabilities_of_its_unit() {
     let server = Znoded::start();
-    let place = Place::new();
-    let unit = source_directory().join("docs/systemd/znode-mount@.service");
-    let capabilities = setting(&unit, "CapabilityBoundingSet").to_lowercase();
-    let kept: Vec<_> = capabilities
-        .split_whitespace()
-        .map(|name| format!("+{}", name.strip_prefix("cap_").expect("a capability")))
-        .collect();
-    let script = format!(
-        "setpriv --no-new-privs --bounding-set=-all,{} {} -o allow_other {} $MNT
-        echo x > $MNT/f; flock $MNT/f cat $MNT/f; mkdir $MNT/d@pid=$$
-        setpriv --reuid=65534 --clear-groups cat $MNT/f",
-        kept.join(","),
-        binary("znode-mount").display(),
-        server.address(),
+    let (place, warnings) = mount_through(&with_capabilities(""), &server);
+    let said = place.sh("echo x > $MNT/f; flock $MNT/f cat $MNT/f; mkdir $MNT/d@pid=$$
+        setpriv --reuid=65534 --clear-groups cat $MNT/f $MNT/@status/events");
+    assert_eq!((said.ok().as_str(), warnings.as_str()), ("x\nx\nall\n", ""));
+    unmount(&place);
+}
+
+#[test]
+fn the_unit_lets_a_mount_report_removals_in_sticky_directories() {
+    let unit = std::fs::read_to_string(source_directory().join(SERVICE)).unwrap();
+    assert!(!unit.contains("\nRestrictSUIDSGID="), "it blocks openat2");
+    let server = Znoded::start();
+    let there = Mount::of(&server.address(), &[]);
+    there.sh("mkdir d; touch d/f; chmod 1777 d; chown 65534 d/f d").ok();
+    let (place, _) = mount_through(&with_capabilities(""), &server);
+    let said = place.sh(&format!(
+        "stat --format '%a %u' $MNT/d
+        exec 3< <(exec inotifywait --event delete --format '%e %f' $MNT/d 2>&1)
+        read -r _ <&3; read -r _ <&3
+        rm {}/d/f
+        cat <&3",
+        there.display()
+    ));
+    assert_eq!(said.ok(), "1777 65534\nDELETE f\n");
+    unmount(&place);
+}
+
+#[test]
+fn a_shared_mount_without_cap_fowner_warns() {
+    let server = Znoded::start();
+    let (place, warnings) = mount_through(&with_capabilities("CAP_FOWNER"), &server);
+    let events = place.sh("cat $MNT/@status/events").ok();
+    assert!(events.starts_with("partial: without CAP_FOWNER"), "{events}");
+    assert!(warnings.ends_with(&events), "{warnings}");
+    unmount(&place);
+}
+
+#[test]
+fn a_mount_that_cannot_generate_events_warns_and_still_shows_changes() {
+    let server = Znoded::start();
+    let (place, warnings) = mount_through(WITHOUT_OPENAT2, &server);
+    let events = place.sh("cat $MNT/@status/events").ok();
+    assert!(events.starts_with("none: ") && events.contains("openat2"), "{events}");
+    assert_eq!(
+        warnings,
+        format!("znode-mount: warning: inotify events for remote changes: {events}")
     );
-    std::fs::set_permissions(
-        &*place.directory,
-        std::os::unix::fs::PermissionsExt::from_mode(0o755),
-    )
-    .unwrap();
-    let said = place.sh(&script).ok();
-    assert!(said.ends_with("x\nx\n"), "{said}");
-    // The mount reports the remaining changes meanwhile.
-    wait_until("it is unmounted", LIMIT, || place.sh("umount $MNT").code == 0);
+    let there = Mount::of(&server.address(), &[]);
+    for (change, expected) in [
+        ("mkdir d; echo 1 > d/f", "1\n"),
+        ("echo 22 > d/f", "22\n"),
+        ("rm -r d; mkdir d; echo 3 > d/g", "3\n"),
+    ] {
+        there.sh(change).ok();
+        wait_until(change, LIMIT, || place.sh("cat $MNT/d/*").stdout == expected);
+    }
+    unmount(&place);
 }
