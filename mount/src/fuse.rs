@@ -17,8 +17,10 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use znodefs::client::Operations;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
+use crate::naming::OWN_ZNODE;
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
@@ -98,6 +100,22 @@ impl Served {
         let helper = self.helper.as_ref()?;
         helper.check(lacks_fowner).await;
         helper.defect()
+    }
+
+    /// Returns false if the session certainly owns neither ephemeral znodes of programs nor locks.
+    pub(crate) async fn may_own_znodes(&self) -> bool {
+        // Servers without persistent watches close the connection after this request.
+        if self.helper.is_none() {
+            return true;
+        }
+        let Ok(owned) = self.filesystem.tree.at_real_root().ephemerals("/").await else {
+            return true;
+        };
+        let internal = format!("/{OWN_ZNODE}/");
+        let counts = |path: &String| {
+            path.strip_prefix(&internal).is_none_or(|rest| rest.starts_with("locks/"))
+        };
+        owned.iter().any(counts)
     }
 
     /// Stops replay, which would keep the mount busy.

@@ -4,6 +4,7 @@
 mod daemon;
 mod embedded;
 mod guard;
+mod idle;
 mod kernel_mount;
 mod mountpoint;
 mod plan;
@@ -283,6 +284,7 @@ impl<'a> RunningMount<'a> {
     async fn serve_until_the_end(self, guard: &mut Guard, signals: &mut StopSignals) -> ExitCode {
         tokio::select! {
             never = self.keep_guarded(guard) => match never {},
+            never = idle::stay_while_owning(self.mountpoint(), &self.kernel.served) => match never {},
             () = self.kernel.served.finished() => {
                 let left = MountIdentity::at(self.mountpoint()).ok();
                 if left == Some(self.kernel.identity) {

@@ -77,15 +77,15 @@ impl Role {
         arguments.len() >= 3 && arguments[0].as_encoded_bytes() == self.0.to_bytes()
     }
 
-    /// Detaches this process, which must not have opened anything yet. Returns the mount process.
+    /// Sets up this process, which must not have opened anything yet. Returns the mount process.
     pub(crate) fn enter(self, arguments: &[OsString]) -> Option<Pid> {
         // Signals from the terminal or the service manager are meant for the mount process.
         for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
             // SAFETY: ignoring a signal installs no handler.
             let _ = unsafe { signal(ignored, SigHandler::SigIgn) };
         }
-        // The name would be "exe". Neither call fails in a child.
-        let _ = (nix::sys::prctl::set_name(self.0), nix::unistd::setsid());
+        // The name would be "exe".
+        let _ = nix::sys::prctl::set_name(self.0);
         // SAFETY: nothing in this process has opened a descriptor above 2 yet.
         unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
         arguments.get(1)?.to_str()?.parse().ok().map(Pid::from_raw)

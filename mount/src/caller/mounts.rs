@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountEntry {
@@ -11,13 +12,53 @@ pub(crate) struct MountEntry {
     pub kind: String,
     /// The source, such as the server list.
     pub source_name: String,
+    /// The options of the file system, separated by commas.
+    options: String,
+}
+
+/// The autofs mount at or above a mountpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Automount {
+    /// The process group of the automounter, such as systemd.
+    group: i32,
+    /// The time without accesses after which the automounter unmounts.
+    pub idle_timeout: Option<Duration>,
+}
+
+impl Automount {
+    /// `path` must be canonical.
+    pub(crate) fn of(path: &Path) -> Option<Automount> {
+        Automount::among(&entries(), path)
+    }
+
+    fn among(entries: &[MountEntry], path: &Path) -> Option<Automount> {
+        let is_above = |entry: &&MountEntry| path.starts_with(&entry.mountpoint);
+        let entry = entries.iter().filter(is_above).rfind(|entry| entry.kind == "autofs")?;
+        let option = |name| entry.options.split(',').find_map(|option| option.strip_prefix(name));
+        let seconds = option("timeout=")?.parse().ok().filter(|seconds| *seconds > 0);
+        let idle_timeout = seconds.map(Duration::from_secs);
+        Some(Automount { group: option("pgrp=")?.parse().ok()?, idle_timeout })
+    }
+}
+
+/// Detaches a helper process from its terminal, unless the automounter of `mountpoint` has started
+/// it. Until the mount command has ended, autofs blocks everyone outside that process group. Later,
+/// accesses from within it do not count as use.
+pub(crate) fn detach_unless_automounted(mountpoint: &Path) {
+    let group = nix::unistd::getpgrp().as_raw();
+    if Automount::of(mountpoint).is_none_or(|automount| automount.group != group) {
+        // It does not fail in a child.
+        let _ = nix::unistd::setsid();
+    }
 }
 
 /// Returns the mounts at exactly `path`, the top one first. `path` must be canonical.
 pub(crate) fn mounts_at(path: &Path) -> impl Iterator<Item = MountEntry> {
-    let text = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let entries = parse(&String::from_utf8_lossy(&text));
-    entries.into_iter().rev().filter(move |entry| entry.mountpoint == path)
+    entries().into_iter().rev().filter(move |entry| entry.mountpoint == path)
+}
+
+fn entries() -> Vec<MountEntry> {
+    parse(&String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").unwrap_or_default()))
 }
 
 /// Parses the lines of proc_pid_mountinfo(5), and ignores invalid ones.
@@ -29,6 +70,7 @@ fn parse(text: &str) -> Vec<MountEntry> {
             mountpoint: OsString::from_vec(unescape(place.split(' ').nth(4)?)).into(),
             kind: kind_words.next()?.to_owned(),
             source_name: String::from_utf8_lossy(&unescape(kind_words.next()?)).into_owned(),
+            options: kind_words.next()?.to_owned(),
         })
     };
     text.lines().filter_map(entry).collect()
@@ -47,6 +89,20 @@ fn unescape(word: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_automount_at_or_above_a_mountpoint_is_found() {
+        let entries = parse(
+            "1 0 0:1 / /mnt/zk rw - autofs systemd-1 rw,fd=5,pgrp=1,timeout=600,direct\n\
+             2 1 0:2 / /mnt/zk rw - fuse.znodefs a:1 rw\n\
+             3 0 0:3 / /net rw - autofs map rw,fd=6,pgrp=77,timeout=0,indirect\n",
+        );
+        let of = |path| Automount::among(&entries, Path::new(path));
+        let idle_timeout = Some(Duration::from_secs(600));
+        assert_eq!(of("/mnt/zk"), Some(Automount { group: 1, idle_timeout }));
+        assert_eq!(of("/net/zk"), Some(Automount { group: 77, idle_timeout: None }));
+        assert_eq!(of("/mnt/zk2"), None);
+    }
 
     #[test]
     fn mountinfo_is_parsed_with_escapes_and_optional_fields() {

@@ -19,6 +19,7 @@ use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, unlinkat};
 use parking_lot::Mutex;
 
 use super::WORKERS;
+use crate::caller::mounts::detach_unless_automounted;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::system::{Role, receive, send, statx};
 
@@ -41,6 +42,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     if ROLE.enter(arguments) != Some(getppid()) {
         return ExitCode::from(2);
     }
+    detach_unless_automounted(Path::new(&arguments[2]));
     ExitCode::from(u8::from(serve(PathBuf::from(&arguments[2])).is_err()))
 }
 
@@ -97,7 +99,8 @@ fn report_modification(file: &OwnedFd) -> Result<(), Errno> {
 /// Opens the root of the mount if it is mounted. The descriptor is not kept, since that would
 /// prevent an unmount.
 fn open_root(mountpoint: &Path, device: (u32, u32)) -> Result<OwnedFd, Errno> {
-    let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    // With O_DIRECTORY, an automount point would be mounted again.
+    let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let root = open(mountpoint, flags, Mode::empty())?;
     let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
     let found = statx(&root, Path::new(""), flags, libc::STATX_TYPE)?;

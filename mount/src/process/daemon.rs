@@ -47,6 +47,8 @@ impl Readiness {
             let _ = output::print(text);
             return Ok(());
         };
+        // Not earlier: an automount point admits only its automounter's process group until now.
+        setsid()?;
         // From here on, the mount outlives its parent.
         nix::sys::prctl::set_pdeathsig(None)?;
         pipe.write_all(format!("0\n{text}").as_bytes())?;
@@ -66,8 +68,8 @@ impl Readiness {
     }
 }
 
-/// Forks. The child has its own session, works in `/` without standard input and output, and dies
-/// with its parent until it has reported that it is ready.
+/// Forks. The child works in `/` without standard input and output. Until it has reported that it
+/// is ready, it stays in its parent's process group and dies with its parent.
 pub(crate) fn into_background(program: &str) -> io::Result<ForkedProcess> {
     let (reader, writer) = pipe2(OFlag::O_CLOEXEC)?;
     let parent = Pid::this();
@@ -91,7 +93,6 @@ fn settle_in_background(pipe: &OwnedFd, parent: Pid) -> io::Result<()> {
     if nix::unistd::getppid() != parent {
         return Err(io::Error::other("the parent process has exited"));
     }
-    setsid()?;
     std::env::set_current_dir("/")?;
     dup2_stdin(open_null()?)?;
     dup2_stdout(open_null()?)?;

@@ -24,7 +24,7 @@ use nix::unistd::{Pid, getppid};
 use znodefs::program::log::LogTarget;
 
 use super::kernel_mount::{self, MountIdentity, MountRequest};
-use crate::caller::mounts::mounts_at;
+use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::cli::Access;
 use crate::system::{Role, pidfd_open, receive, send};
 
@@ -144,6 +144,7 @@ enum GuardRequest {
 /// and, unless it logs to standard error, `--syslog` or a log file.
 pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     let Some(guarded) = ROLE.enter(arguments) else { return ExitCode::from(2) };
+    detach_unless_automounted(Path::new(&arguments[2]));
     let log = match arguments.get(3) {
         None => LogTarget::StandardError,
         Some(name) if name == "--syslog" => LogTarget::Syslog,

@@ -107,7 +107,19 @@ fn rejected_mounts_are_reported_in_one_line() {
 }
 
 #[test]
-fn mounting_on_an_automount_point_does_not_deadlock() {
+fn an_automount_point_mounts_on_access_and_stays_while_it_owns_znodes() {
+    if !Feature::Autofs.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let place = Place::new();
+    std::fs::write(place.directory.join("automounter.py"), include_str!("automounter.py")).unwrap();
+    let said = with_helpers(&place, &server.address(), "/usr/bin/python3 automounter.py").ok();
+    assert_eq!(said, "all\nkept with an ephemeral znode\nunmounted without\n");
+}
+
+#[test]
+fn root_can_mount_on_an_automount_point_by_hand() {
     if !Feature::Autofs.is_available() {
         return;
     }

@@ -1,0 +1,29 @@
+//! Keeps an automounter from unmounting an idle mount whose session owns znodes, which would end
+//! with it. autofs counts every path that crosses the mountpoint as use, so the mount looks at its
+//! own. Holding a descriptor would also prevent a deliberate unmount.
+
+use std::convert::Infallible;
+use std::path::Path;
+
+use super::kernel_mount::MountIdentity;
+use crate::caller::mounts::Automount;
+use crate::fuse::Served;
+
+/// The number of checks within the idle timeout.
+const CHECKS: u32 = 6;
+
+pub(super) async fn stay_while_owning(mountpoint: &Path, served: &Served) -> Infallible {
+    let Some(timeout) = Automount::of(mountpoint).and_then(|found| found.idle_timeout) else {
+        return std::future::pending().await;
+    };
+    let period = timeout / CHECKS;
+    loop {
+        tokio::time::sleep(period).await;
+        // Without an answer, the session may still own znodes.
+        if tokio::time::timeout(period, served.may_own_znodes()).await != Ok(false) {
+            let mountpoint = mountpoint.to_owned();
+            // This sends no request to the mount, but waits while the automounter is busy with it.
+            let _ = tokio::task::spawn_blocking(move || MountIdentity::at(&mountpoint)).await;
+        }
+    }
+}
