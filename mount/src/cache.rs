@@ -112,6 +112,14 @@ impl Cache {
         }
     }
 
+    /// Tells the kernel that a file has grown to this value. sendfile(2) and splice(2) stop at the
+    /// length that the kernel has, however old it is.
+    pub(crate) async fn extend(&self, number: u64, value: &[u8]) {
+        let Some((kernel, last)) = self.kernel().zip(value.last()) else { return };
+        kernel.extend(number, value.len() as u64, *last).await;
+        self.lock().inodes.note_extended(number, value.len());
+    }
+
     /// Returns the moment before a request, which determines the validity of its answer.
     pub(crate) fn moment(&self) -> Moment {
         self.view.lock().moment()

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use znodefs::client::Operations;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
-use crate::naming::OWN_ZNODE;
+use crate::naming::MARKER_PREFIX;
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
@@ -111,11 +111,7 @@ impl Served {
         let Ok(owned) = self.filesystem.tree.at_real_root().ephemerals("/").await else {
             return true;
         };
-        let internal = format!("/{OWN_ZNODE}/");
-        let counts = |path: &String| {
-            path.strip_prefix(&internal).is_none_or(|rest| rest.starts_with("locks/"))
-        };
-        owned.iter().any(counts)
+        owned.iter().any(|path| !path.starts_with(MARKER_PREFIX))
     }
 
     /// Stops replay, which would keep the mount busy.

@@ -26,6 +26,11 @@ pub trait Kernel: Send + Sync + 'static {
     /// names at once, and with `ENOENT` for an unknown inode.
     fn forget(&self, what: Forget) -> io::Result<()>;
 
+    /// Raises the length that the kernel has for a file, whose last byte is `last`. Waits for reads.
+    fn extend(&self, _inode: u64, _length: u64, _last: u8) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
     /// Makes the kernel look up these names of a directory again. Waits for pending requests in it,
     /// so no request may wait for this.
     fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()>;

@@ -55,6 +55,8 @@ pub(crate) struct Inode {
     pub generation: u64,
     /// The moment of the listing that the kernel may have cached.
     pub listed: Option<Moment>,
+    /// The shortest length that the kernel may have for it.
+    pub shortest: usize,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
     /// The number of lookups that the kernel has not forgotten.
@@ -101,6 +103,7 @@ impl Inode {
                 || seen.aversion < held.aversion);
         if !is_older {
             self.znode = znode;
+            self.shortest = self.shortest.min(self.length());
         }
     }
 }
@@ -251,6 +254,7 @@ impl InodeTable {
             presence: Presence::Live,
             generation: znode.stat.czxid.0 as u64,
             listed: None,
+            shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
             changed_after: None,
             lookups: 0,
             znode,
@@ -317,6 +321,13 @@ impl InodeTable {
     pub(crate) fn listed(&mut self, number: u64, taken: Option<Moment>) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.listed = taken;
+        }
+    }
+
+    /// Records that the kernel has at least this length for a file.
+    pub(crate) fn note_extended(&mut self, number: u64, length: usize) {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.shortest = length.min(inode.length());
         }
     }
 

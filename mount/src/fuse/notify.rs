@@ -12,6 +12,8 @@ use crate::kernel::{Forget, Kernel, ReplayCommand, ReplayError, Waiting};
 const INVALIDATE_INODE: i32 = 2;
 /// `FUSE_NOTIFY_INVAL_ENTRY`.
 const INVALIDATE_ENTRY: i32 = 3;
+/// `FUSE_NOTIFY_STORE`.
+const STORE: i32 = 4;
 /// `FUSE_EXPIRE_ONLY`, a flag of `FUSE_NOTIFY_INVAL_ENTRY`, ignored before Linux 6.2.
 const EXPIRE_ONLY: u32 = 1;
 /// `FUSE_NOTIFY_INC_EPOCH`, since Linux 6.16.
@@ -59,6 +61,14 @@ impl Kernel for MountedKernel {
             Forget::Names => return self.send(INCREMENT_EPOCH, &[]),
         };
         self.send(INVALIDATE_INODE, &[&inode.to_ne_bytes(), &offset.to_ne_bytes(), &[0; 8]])
+    }
+
+    fn extend(&self, inode: u64, length: u64, last: u8) -> Waiting<()> {
+        self.wait(move |kernel| {
+            let (inode, offset) = (inode.to_ne_bytes(), (length - 1).to_ne_bytes());
+            // The kernel may have forgotten the inode.
+            let _ = kernel.send(STORE, &[&inode, &offset, &1_u32.to_ne_bytes(), &[0; 4], &[last]]);
+        })
     }
 
     fn expire_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {

@@ -82,6 +82,12 @@ pub(crate) async fn open(
         }
     };
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
+    if let Some(Value { data, .. }) = content.as_ref().filter(|_| mode.read)
+        && data.len() > inode.shortest
+        && fs.files.future_length(number, data.len()) == data.len()
+    {
+        fs.cache.extend(number, data).await;
+    }
     let opened = add(fs, &inode, OpenFile::new(mode, opener, content));
     if mode.write && fs.recent.has(caller.thread, Act::FoundBySuffix, number, fs.tree.now()) {
         fs.files.get(opened.handle).inspect(|file| file.note_other_name());

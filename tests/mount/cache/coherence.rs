@@ -2,6 +2,7 @@
 //! however they access it.
 
 use std::fs;
+use std::io::Read;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,6 +14,7 @@ on_every_backend!(
     readers_never_see_an_older_state,
     a_recreated_file_is_never_shown_with_its_old_content,
     a_recreated_directory_does_not_show_old_entries,
+    sendfile_reads_the_whole_value,
 );
 
 /// The number of versions written.
@@ -148,5 +150,22 @@ fn a_recreated_directory_does_not_show_old_entries(world: &World) {
         let expected = if round % 2 == 0 { "directory inside\n" } else { "regular file file\n" };
         let script = "stat --printf='%F ' n; if test -d n; then ls n; else cat n; fi";
         wait_until(expected, LIMIT, || world.sh(script).stdout == expected);
+    }
+}
+
+fn sendfile_reads_the_whole_value(world: &World) {
+    let there = world.mount_again(&[]);
+    there.sh("echo old > v").ok();
+    wait_until("the file is there", LIMIT, || world.sh("cat v").stdout == "old\n");
+    // Neither reader calls stat(2), which would tell the kernel the length.
+    let length = || fs::File::open(world.path("v")).unwrap().read(&mut [0; 8192]).unwrap();
+    let send = "/usr/bin/python3 -Ic 'import os
+file = os.open(\"v\", os.O_RDONLY)
+while os.sendfile(1, file, None, 1 << 20): pass'";
+    for value in ["a-much-longer-value".into(), "short".into(), "x".repeat(5000)] {
+        there.sh(&format!("echo {value} > v")).ok();
+        let expected = format!("{value}\n");
+        wait_until("the value has arrived", LIMIT, || length() == expected.len());
+        assert_eq!(world.sh(send).ok(), expected);
     }
 }
