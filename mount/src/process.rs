@@ -25,6 +25,7 @@ use znodefs::client::{Client, ConnectString};
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::{descriptors, memory, output, service_manager};
 
+use crate::caller::mounts::Automount;
 use crate::caller::{Caller, Capability};
 use crate::cli::{self, Access, EarlyExit, MountSource};
 use crate::fuse::session::EventStream;
@@ -246,7 +247,7 @@ impl<'a> RunningMount<'a> {
     /// Warns if programs will miss events for remote changes.
     async fn check_events(&self) {
         let invocation = &self.plan.invocation;
-        let root = Caller { uid: 0, gid: 0, thread: std::process::id() };
+        let root = Caller::of_thread(std::process::id());
         // Other users cannot have the capability, so a warning would not help them.
         let lacks_fowner = self.plan.mount_request(&self.source).access != Access::Owner
             && nix::unistd::geteuid().is_root()
@@ -286,12 +287,15 @@ impl<'a> RunningMount<'a> {
             never = self.keep_guarded(guard) => match never {},
             never = idle::stay_while_owning(self.mountpoint(), &self.kernel.served) => match never {},
             () = self.kernel.served.finished() => {
-                let left = MountIdentity::at(self.mountpoint()).ok();
-                if left == Some(self.kernel.identity) {
+                if self.is_left_behind() {
                     tracing::error!("the kernel closed the FUSE connection; exiting");
                     return self.leave(guard).await;
                 }
                 tracing::info!(mountpoint = %self.mountpoint().display(), "unmounted; exiting");
+                service_manager::stopping();
+                self.kernel.served.stop_replay().await;
+                self.close().await;
+                return ExitCode::SUCCESS;
             }
             reason = self.replica_failed() => {
                 tracing::error!(%reason, "embedded replica failed; exiting");
@@ -382,6 +386,14 @@ impl<'a> RunningMount<'a> {
 
     fn is_mounted(&self) -> bool {
         MountIdentity::at(self.mountpoint()).is_ok_and(|found| found == self.kernel.identity)
+    }
+
+    /// Returns whether the mount is still there after its connection has ended. A look at an
+    /// automount point may wait for the next mount, which has the same identity before Linux 6.8.
+    fn is_left_behind(&self) -> bool {
+        let place = self.mountpoint();
+        self.is_mounted()
+            && (Automount::of(place).is_none() || kernel_mount::dead_mount(place).is_some())
     }
 
     /// Retries for a while, then detaches the mount. A second signal detaches it at once.
