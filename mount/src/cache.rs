@@ -12,6 +12,7 @@ pub(crate) mod listing;
 pub(crate) mod prefetch;
 pub(crate) mod recent;
 pub(crate) mod remote_changes;
+pub(crate) mod renames;
 mod value_cache;
 pub(crate) mod view;
 

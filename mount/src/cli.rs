@@ -82,6 +82,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   nofence                  let processes that have lost a lock change the tree
   nometadata               add no modes, owners, times or extended attributes to ACLs
   strict_chmod             reject every chown, and chmod where it does not bind other clients
+  empty=dir                show znodes that other clients create with zero bytes as directories
   nocache                  disable caching: every access asks the servers
   jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)
   cache_size=BYTES         memory for file contents, such as 512K or 1G (64M)

@@ -174,6 +174,8 @@ impl Filesystem {
         { replay::create(self, parent, name, kind) }
     pub fn replayed_removal(&self, parent: u64, name: &OsStr) -> Result<()>
         { replay::remove(self, parent, name) }
+    pub fn replayed_rename(&self, from: Name<'_>, to: Name<'_>) -> Result<()>
+        { replay::rename(self, from, to) }
     pub fn replayed_attributes(&self, inode: u64) -> Result<FileAttr>
         { replay::attributes(self, inode) }
 }

@@ -63,8 +63,10 @@ pub struct ReplayCommand {
     pub action: ReplayAction,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplayAction {
+    /// `mknod`, which creates a file without closing it.
+    BeginFile,
     /// `open(O_CREAT|O_EXCL)`, followed by a modification unless the file is empty.
     CreateFile {
         is_empty: bool,
@@ -73,6 +75,15 @@ pub enum ReplayAction {
     CreateLink,
     /// `open` for writing, and a modification.
     Modify,
+    /// `open` for writing only.
+    Close,
+    /// Sets the modification time of a symbolic link.
+    ModifyLink,
+    /// Renames an entry of another or the same directory to this name.
+    RenameFrom {
+        directory: String,
+        name: String,
+    },
     Unlink,
     RemoveDirectory,
 }

@@ -39,6 +39,18 @@ pub(crate) struct Metadata {
     pub times: Option<Times>,
     /// Extended attributes by their full names.
     pub xattrs: BTreeMap<String, Vec<u8>>,
+    /// How a mount has created the znode, if as a file of zero bytes.
+    pub created: Option<Created>,
+}
+
+/// Distinguishes a new file from a znode of zero bytes that another client has created. It has no
+/// meaning after the data was set, so no request is needed to remove it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Created {
+    /// A program is writing it. The first change of the data completes it.
+    Open,
+    /// It is complete.
+    Empty,
 }
 
 /// Times set by a program, in nanoseconds since 1970. The modification time is valid until the
@@ -68,6 +80,8 @@ impl Metadata {
                 "mtime" => {
                     has_times = value.parse().map(|time| times.modified = time).is_ok();
                 }
+                "created" if value == "open" => metadata.created = Some(Created::Open),
+                "created" => metadata.created = Some(Created::Empty),
                 "atime" => accessed = value.parse().ok(),
                 "version" => times.version = value.parse().unwrap_or(-1),
                 "cversion" => times.cversion = value.parse().unwrap_or(-1),
@@ -118,6 +132,10 @@ impl Metadata {
         }
         fields.extend(self.xattrs.iter().map(|(name, value)| {
             format!("xattr.{}={}", percent_encode(name.as_bytes()), percent_encode(value))
+        }));
+        fields.extend(self.created.map(|created| match created {
+            Created::Open => "created=open".into(),
+            Created::Empty => "created=empty".into(),
         }));
         fields.join(";")
     }
@@ -215,13 +233,15 @@ mod tests {
             some(any::<u32>()),
             proptest::option::of(times),
             xattrs,
+            proptest::sample::select(&[None, Some(Created::Open), Some(Created::Empty)]),
         )
-            .prop_map(|(mode, uid, gid, times, xattrs)| Metadata {
+            .prop_map(|(mode, uid, gid, times, xattrs, created)| Metadata {
                 mode,
                 uid,
                 gid,
                 times,
                 xattrs,
+                created,
             })
     }
 

@@ -69,6 +69,7 @@ impl Filesystem {
             value_bytes_max: options.cached_bytes_max,
         };
         let (tree, cache) = (Tree::new(service, clock.clone()), Arc::new(Cache::new(view, clock)));
+        let tree = tree.with_empty_directories(options.empty_is_directory);
         let files = Arc::new(OpenFiles::default());
         let holdings = Arc::new(Holdings::new(tree.clone(), options.fence));
         let (locked, held) = (files.clone(), holdings.clone());

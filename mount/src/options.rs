@@ -24,6 +24,8 @@ pub struct MountOptions {
     pub metadata: bool,
     /// `sync`: commit every write immediately.
     pub sync: bool,
+    /// `empty=dir`: show znodes that other clients have created with zero bytes as directories.
+    pub empty_is_directory: bool,
     /// Allow all users.
     pub allow_other: bool,
     /// Allow root as well as the owner.
@@ -51,6 +53,7 @@ impl Default for MountOptions {
             fence: true,
             metadata: true,
             sync: false,
+            empty_is_directory: false,
             allow_other: false,
             allow_root: false,
             identities: Vec::new(),

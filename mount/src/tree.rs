@@ -80,6 +80,8 @@ pub(crate) struct Tree {
     service: Arc<dyn Service>,
     clock: Arc<dyn Timer>,
     is_absolute: bool,
+    /// `empty=dir`.
+    reads_empty_as_null: bool,
     shared: Arc<Shared>,
 }
 
@@ -95,7 +97,13 @@ struct Shared {
 
 impl Tree {
     pub(crate) fn new(service: Arc<dyn Service>, clock: Arc<dyn Timer>) -> Tree {
-        Tree { service, clock, is_absolute: false, shared: Arc::default() }
+        let shared = Arc::default();
+        Tree { service, clock, is_absolute: false, reads_empty_as_null: false, shared }
+    }
+
+    /// Sets whether znodes that other clients have created with zero bytes are directories.
+    pub(crate) fn with_empty_directories(self, reads_empty_as_null: bool) -> Tree {
+        Tree { reads_empty_as_null, ..self }
     }
 
     /// Returns the same operations with paths from the real root.

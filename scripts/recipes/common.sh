@@ -22,7 +22,7 @@ on_mount() {
     command -v inotifywait >/dev/null || fail "inotifywait not found: install the package inotify-tools"
     case $1 in
         '' | . | .. | */. | */.. | */) resolve "$1" ;;
-        */*) resolve "${1%/*}/" && path=${path%/}/${1##*/} ;;
+        */*) as_directory "${1%/*}" && resolve "$path/" && path=${path%/}/${1##*/} ;;
         *) resolve . && path=${path%/}/$1 ;;
     esac
     parent=${path%/*}/
@@ -36,6 +36,13 @@ on_mount() {
         "$root"/*) ;;
         *) fail "$1: symbolic link that leaves the mount" ;;
     esac
+}
+
+# as_directory PATH: sets path to a name under which PATH is a directory. Other clients create parents with
+# zero bytes, which a mount shows as files until their first child.
+as_directory() {
+    path=$1
+    if [ -f "$1" ] && [ ! -s "$1" ] && [ -d "$1@dir" ]; then path=$1@dir; fi
 }
 
 # resolve PATH: sets path to the absolute PATH without symbolic links. The shell's pwd would report no failure.

@@ -13,6 +13,7 @@ case $2 in
     *[!0-9]* | '' | 0) usage ;;
 esac
 on_mount "$1"
+as_directory "$path"
 barrier=$path count=$2 name=$3
 shift 3
 check_name "$name"

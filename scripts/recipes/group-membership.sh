@@ -13,6 +13,7 @@ recipes=${0%"${0##*/}"}
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
+as_directory "$path"
 group=$path
 shift 2
 

@@ -15,6 +15,7 @@ recipes=${0%"${0##*/}"}
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
+as_directory "$path"
 election=$path
 shift 2
 

@@ -15,6 +15,7 @@ case $1 in
     put | take) on_mount "$2" ;;
     *) usage ;;
 esac
+as_directory "$path"
 queue=$path
 own=$(uname -n).$$
 # mv copies larger files, which is not atomic.

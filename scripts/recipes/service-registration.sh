@@ -14,6 +14,7 @@ recipes=${0%"${0##*/}"}
 [ $# -ge 2 ] || usage
 action=$1
 on_mount "$2"
+as_directory "$path"
 service=$path
 shift 2
 

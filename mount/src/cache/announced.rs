@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use znodefs::{Stat, Zxid, path};
 
@@ -77,7 +78,25 @@ struct AnnouncedDirectory {
     is_outdated: bool,
     /// The number of failed attempts to list the children.
     attempts: u32,
+    /// Whether the last entry that was created in one step was a file.
+    gets_files: bool,
+    first_listing: FirstListing,
 }
+
+/// The first time that a program lists a directory, with when that began or ended.
+#[derive(Clone, Copy, Debug, Default)]
+enum FirstListing {
+    #[default]
+    NotYet,
+    Open(Duration),
+    Closed(Duration),
+}
+
+/// How long a program may take to list a directory and those below it before it watches it.
+const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How long it may take from closing the directory to watching it.
+const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The maximum number of attempts to list a directory that keeps changing.
 const ATTEMPTS_MAX: u32 = 5;
@@ -269,6 +288,38 @@ impl Announced {
             && let Some(child) = directory.children.get_mut(name)
         {
             child.kind = AnnouncedKind::Directory;
+        }
+    }
+
+    /// Records the type of a znode that was created in one step.
+    pub(crate) fn note_created(&mut self, znode: &str, view: InodeView) {
+        if let Some((directory, _)) = self.place(znode) {
+            directory.gets_files = view == InodeView::File;
+        }
+    }
+
+    /// Guesses the type of a znode that was deleted before the mount could ask, and never set.
+    pub(crate) fn likely_view(&self, znode: &str) -> InodeView {
+        let directory = path::parent(znode).and_then(|parent| self.directories.get(parent));
+        AnnouncedKind::of(!directory.is_some_and(|known| known.gets_files)).view()
+    }
+
+    /// Records that a program has opened or closed a directory.
+    pub(crate) fn note_listing(&mut self, directory: &str, is_open: bool, now: Duration) {
+        let Some(known) = self.directories.get_mut(directory) else { return };
+        known.first_listing = match (known.first_listing, is_open) {
+            (FirstListing::NotYet, true) => FirstListing::Open(now),
+            (FirstListing::Open(_), false) => FirstListing::Closed(now),
+            (same, _) => same,
+        };
+    }
+
+    /// Returns whether a directory is being listed for the first time, or just was.
+    pub(crate) fn is_being_entered(&self, directory: &str, now: Duration) -> bool {
+        match self.directories.get(directory).map(|known| known.first_listing) {
+            Some(FirstListing::Open(since)) => now < since + LISTING_TIME_MAX,
+            Some(FirstListing::Closed(since)) => now < since + WATCHING_TIME_MAX,
+            Some(FirstListing::NotYet) | None => false,
         }
     }
 

@@ -64,6 +64,29 @@ pub(crate) struct Inode {
 }
 
 impl Inode {
+    fn new(
+        number: u64,
+        (parent, name): (u64, Arc<str>),
+        view: InodeView,
+        path: Arc<str>,
+        znode: Znode,
+    ) -> Inode {
+        Inode {
+            number,
+            parent,
+            name,
+            view,
+            path,
+            presence: Presence::Live,
+            generation: znode.stat.czxid.0 as u64,
+            listed: None,
+            shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
+            changed_after: None,
+            lookups: 0,
+            znode,
+        }
+    }
+
     /// Returns the czxid, which distinguishes recreated znodes.
     pub(crate) fn czxid(&self) -> Zxid {
         self.znode.stat.czxid
@@ -245,21 +268,22 @@ impl InodeTable {
         self.names.entry(parent).or_default().insert(name.clone(), number);
         let path: Arc<str> = path.into();
         self.paths.entry(path.clone()).or_default().push(number);
-        let inode = Inode {
-            number,
-            parent,
-            name,
-            view,
-            path,
-            presence: Presence::Live,
-            generation: znode.stat.czxid.0 as u64,
-            listed: None,
-            shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
-            changed_after: None,
-            lookups: 0,
-            znode,
-        };
-        self.inodes.insert(number, inode);
+        self.inodes.insert(number, Inode::new(number, (parent, name), view, path, znode));
+    }
+
+    /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
+    /// name nor its path leads to it, so it displaces no successor.
+    pub(crate) fn add_ghost(&mut self, name: (u64, &str), view: InodeView, path: &str) -> &Inode {
+        let number = self.free_number(derive_number(name.0, name.1, view, Zxid(-1)));
+        let new = Inode::new(number, (name.0, name.1.into()), view, path.into(), Znode::default());
+        self.inodes.entry(number).or_insert(Inode { presence: Presence::Gone, lookups: 1, ..new })
+    }
+
+    /// Returns whether the kernel holds a directory at a path other than the one with this number,
+    /// be it deleted or under another name.
+    pub(crate) fn has_other_directory(&self, path: &str, number: Option<u64>) -> bool {
+        let others = self.paths.get(path).into_iter().flatten().filter(|it| Some(**it) != number);
+        others.filter_map(|other| self.get(*other)).any(|inode| inode.view.is_directory())
     }
 
     /// Returns the number of an entry in a listing, whether or not the kernel holds it.

@@ -1,18 +1,23 @@
-//! Remote changes that were not replayed yet, merged by znode and queued by directory, so that a
-//! blocked request in one directory does not delay others. A state machine without I/O.
+//! Remote changes that were not replayed yet, numbered in their order and queued by directory, so
+//! that a blocked request in one directory does not delay others. A change only ever waits for
+//! lower numbers. A state machine without I/O.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use znodefs::{Zxid, path};
 
-use crate::cache::echo::ZnodeChangeKind;
+use super::echo::ZnodeChangeKind;
+use super::renames::Rename;
 
-/// The maximum number of znodes to remember. Beyond that, everything is compared with the servers.
+/// The maximum number of changes to remember. Beyond that, everything is compared with the servers.
 pub(crate) const ZNODES_MAX: usize = 1 << 16;
 
-/// The changes of a znode since the last replay. Bursts are merged: only the first and last state
-/// matter.
+/// The number of queued changes from which creations and deletions of one name are merged too, and
+/// renames count as their operations, so that a mount that lags catches up.
+const EXACT_MAX: usize = 1 << 11;
+
+/// Consecutive changes of a znode, of which only the first and last state matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PendingChange {
     /// Whether the znode existed before: the first creation or deletion was a deletion.
@@ -62,23 +67,59 @@ pub(crate) struct ReplayBatch {
     pub directory: Arc<str>,
     /// The paths of znodes with their changes.
     pub changes: Vec<(Arc<str>, PendingChange)>,
+    /// The number of each change.
+    pub numbers: Vec<u64>,
+}
+
+/// What the queue knows about a znode beyond one of its changes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sequel {
+    /// Whether its data is set later, before any deletion.
+    pub is_set: bool,
+    pub is_deleted: bool,
+    /// The target, if that deletion is a rename.
+    pub renamed_to: Option<Arc<str>>,
+    pub is_recreated: bool,
+    /// The mzxid of the value that the replay of an earlier change has already reported.
+    pub replayed: Option<Zxid>,
+}
+
+/// How a change is replayed.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Alone,
+    /// It is the last change of a rename, and stands for all of them.
+    Rename(Rename),
+    PartOfRename,
 }
 
 #[derive(Debug, Default)]
 struct ChangeQueue {
-    order: VecDeque<Arc<str>>,
-    changes: HashMap<Arc<str>, PendingChange>,
-    /// The changes that are being replayed.
-    in_progress: HashSet<Arc<str>>,
+    numbers: VecDeque<u64>,
+    /// The last number of the batch that is being replayed.
+    taken: Option<u64>,
 }
 
-/// All changes to replay.
+/// The queued changes of a znode.
+#[derive(Debug, Default)]
+struct History {
+    numbers: VecDeque<u64>,
+    replayed: Option<Zxid>,
+    /// The changes below this number are older than a creation through this mount.
+    overtaken_below: u64,
+}
+
+/// All changes to replay. They stay here until they are finished.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteChanges {
+    changes: BTreeMap<u64, (Arc<str>, PendingChange)>,
     directories: HashMap<Arc<str>, ChangeQueue>,
+    znodes: HashMap<Arc<str>, History>,
+    /// By the number of their last change.
+    renames: BTreeMap<u64, Rename>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
-    count: usize,
+    next_number: u64,
 }
 
 fn directory_of(znode: &str) -> &str {
@@ -120,86 +161,171 @@ impl RemoteChanges {
         )
     }
 
-    /// Requeues a change that could not be replayed. Changes recorded meanwhile are newer.
-    pub(crate) fn put_back(&mut self, znode: &str, remote: PendingChange) -> bool {
-        let queue = self.directories.get_mut(directory_of(znode));
-        let Some(known) = queue.and_then(|queue| queue.changes.get_mut(znode)) else {
-            return self.put(znode, remote);
-        };
-        let newer = std::mem::replace(known, remote);
-        known.merge(newer);
-        true
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next_number
     }
 
-    fn queue(&self, znode: &str) -> Option<&ChangeQueue> {
-        self.directories.get(directory_of(znode))
+    /// Records the deletion that completes a rename. Returns false if the queue is too long.
+    pub(crate) fn note_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
+        let has_room = self.changes.len() < EXACT_MAX;
+        if has_room {
+            self.note(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
+            self.renames.insert(self.next_number - 1, rename.clone());
+        }
+        has_room
+    }
+
+    /// Records that a transaction is no rename after all.
+    pub(crate) fn cancel_rename(&mut self, zxid: Option<Zxid>) {
+        if let Some(last) = self.renames.last_entry().filter(|it| Some(it.get().zxid) == zxid) {
+            last.remove();
+        }
+    }
+
+    /// Records that this mount has created a znode, which the kernel has reported at once.
+    pub(crate) fn note_own_creation(&mut self, znode: &str) {
+        if let Some(history) = self.znodes.get_mut(znode) {
+            history.overtaken_below = self.next_number;
+        }
+    }
+
+    /// Returns whether this mount has created a znode after its next change to replay.
+    pub(crate) fn is_overtaken(&self, znode: &str) -> bool {
+        self.znodes.get(znode).is_some_and(|history| history.numbers[0] < history.overtaken_below)
     }
 
     fn put(&mut self, znode: &str, remote: PendingChange) -> bool {
         let directory = directory_of(znode);
-        if !self.directories.contains_key(directory) {
-            self.directories.insert(directory.into(), ChangeQueue::default());
-        }
-        let Some(queue) = self.directories.get_mut(directory) else { return false };
-        if let Some(known) = queue.changes.get_mut(znode) {
+        let taken = self.directories.get(directory).and_then(|queue| queue.taken);
+        let fixed = taken.max(self.renames.keys().next_back().copied());
+        let last = self.znodes.get(znode).and_then(|history| history.numbers.back().copied());
+        let merges = last > fixed && (remote.last.is_none() || self.changes.len() >= EXACT_MAX);
+        if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it)) {
             known.merge(remote);
             return true;
         }
-        if self.count >= ZNODES_MAX {
+        if self.changes.len() >= ZNODES_MAX {
             return false;
         }
-        if queue.order.is_empty() && queue.in_progress.is_empty() {
-            self.ready.push_back(directory.into());
-        }
-        let znode: Arc<str> = znode.into();
-        queue.order.push_back(znode.clone());
-        queue.changes.insert(znode, remote);
-        self.count += 1;
+        let queue = self.directories.entry(directory.into()).or_insert_with_key(|directory| {
+            self.ready.push_back(directory.clone());
+            ChangeQueue::default()
+        });
+        let (number, znode): (_, Arc<str>) = (self.next_number, znode.into());
+        queue.numbers.push_back(number);
+        self.znodes.entry(znode.clone()).or_default().numbers.push_back(number);
+        self.changes.insert(number, (znode, remote));
+        self.next_number += 1;
         true
     }
 
     /// Returns the next changes, at most `length_max` of one directory, which is then locked until
-    /// they are done. The deletion of a directory follows the deletions of its entries.
+    /// they are done.
     pub(crate) fn take(&mut self, length_max: usize) -> Option<ReplayBatch> {
         for _ in 0..self.ready.len() {
             let directory = self.ready.pop_front()?;
-            let count = self.ready_length(&directory, length_max);
-            if count == 0 {
+            let queued = self.directories.get(&directory)?.numbers.iter().copied();
+            let numbers: Vec<_> =
+                queued.take(length_max).take_while(|it| self.is_due(&directory, *it)).collect();
+            if numbers.is_empty() {
                 self.ready.push_back(directory);
                 continue;
             }
-            let queue = self.directories.get_mut(&directory)?;
-            let mut changes = Vec::with_capacity(count);
-            for znode in queue.order.drain(..count) {
-                let Some(remote) = queue.changes.remove(&znode) else { continue };
-                queue.in_progress.insert(znode.clone());
-                changes.push((znode, remote));
-            }
-            self.count -= changes.len();
-            return Some(ReplayBatch { directory, changes });
+            self.directories.get_mut(&directory)?.taken = numbers.last().copied();
+            let changes = numbers.iter().map(|number| self.changes[number].clone()).collect();
+            return Some(ReplayBatch { directory, changes, numbers });
         }
         None
     }
 
-    /// Returns how many changes of a directory precede the first one that must wait.
-    fn ready_length(&self, directory: &str, length_max: usize) -> usize {
-        let Some(queue) = self.directories.get(directory) else { return 0 };
-        let may_be_reported = |znode: &&Arc<str>| {
-            let is_gone = queue
-                .changes
-                .get(*znode)
-                .is_some_and(|remote| remote.last == Some(ZnodeChangeKind::Deleted));
-            // The queue of the root also contains its children.
-            !is_gone || &***znode == directory || !self.directories.contains_key(*znode)
-        };
-        queue.order.iter().take(length_max).take_while(may_be_reported).count()
+    /// Returns whether a change waits for none in another directory. It follows the changes of its
+    /// directory, and a deletion follows those of its entries. A rename, which changes the meaning
+    /// of paths, follows everything before it and precedes everything after it.
+    fn is_due(&self, directory: &str, number: u64) -> bool {
+        let (znode, remote) = &self.changes[&number];
+        let is_earlier = |numbers: &VecDeque<u64>| numbers.front().is_some_and(|it| *it < number);
+        match self.renames.keys().next() {
+            Some(rename) if *rename < number => false,
+            Some(rename) if *rename == number => self.changes.keys().next() == Some(rename),
+            // The queue of the root contains the root too.
+            _ if &**znode == directory => true,
+            _ => {
+                let above = self.znodes.get(directory).filter(|_| directory != "/");
+                let is_gone = remote.last == Some(ZnodeChangeKind::Deleted);
+                let below = self.directories.get(znode).filter(|_| is_gone);
+                !above.is_some_and(|history| is_earlier(&history.numbers))
+                    && !below.is_some_and(|queue| is_earlier(&queue.numbers))
+            }
+        }
     }
 
-    /// Records that the changes of a directory were replayed.
+    /// Returns how a change is replayed. That is certain after a reply that was requested after its
+    /// event, since all events of a transaction precede it.
+    pub(crate) fn role(&self, number: u64) -> Role {
+        let zxid = self.changes.get(&number).and_then(|(_, remote)| remote.zxid);
+        match self.renames.range(number..).next() {
+            Some((last, rename)) if *last == number => Role::Rename(rename.clone()),
+            Some((_, rename)) if rename.first <= number && zxid == Some(rename.zxid) => {
+                Role::PartOfRename
+            }
+            _ => Role::Alone,
+        }
+    }
+
+    /// Returns what happens to a znode after the change with this number.
+    pub(crate) fn sequel(&self, znode: &str, number: u64) -> Sequel {
+        let Some(history) = self.znodes.get(znode) else { return Sequel::default() };
+        let mut sequel = Sequel { replayed: history.replayed, ..Sequel::default() };
+        for later in history.numbers.iter().filter(|later| **later > number) {
+            let (_, remote) = &self.changes[later];
+            match remote.last {
+                None => sequel.is_set |= remote.is_changed && !sequel.is_deleted,
+                Some(ZnodeChangeKind::Created) => {
+                    return Sequel { is_deleted: true, is_recreated: true, ..sequel };
+                }
+                Some(_) if sequel.is_deleted => {}
+                Some(_) => {
+                    sequel.is_deleted = true;
+                    sequel.renamed_to = self.renames.get(later).map(|rename| rename.to.clone());
+                }
+            }
+        }
+        sequel
+    }
+
+    /// Records that a value was reported, so that queued changes that it contains are not.
+    pub(crate) fn note_value_replayed(&mut self, znode: &str, mzxid: Zxid) {
+        if let Some(history) = self.znodes.get_mut(znode) {
+            history.replayed = Some(mzxid);
+        }
+    }
+
+    /// Counts a failed attempt to replay a change.
+    pub(crate) fn note_attempt(&mut self, number: u64) {
+        if let Some((_, remote)) = self.changes.get_mut(&number) {
+            remote.attempts += 1;
+        }
+    }
+
+    /// Removes a change, which must be the first of its directory.
+    pub(crate) fn finish(&mut self, number: u64) {
+        let Some((znode, _)) = self.changes.remove(&number) else { return };
+        self.renames.remove(&number);
+        if let Some(queue) = self.directories.get_mut(directory_of(&znode)) {
+            queue.numbers.pop_front();
+        }
+        let Some(history) = self.znodes.get_mut(&znode) else { return };
+        history.numbers.pop_front();
+        if history.numbers.is_empty() {
+            self.znodes.remove(&znode);
+        }
+    }
+
+    /// Unlocks the directory of a batch. Its unfinished changes are taken again.
     pub(crate) fn done(&mut self, directory: &str) {
         let Some(queue) = self.directories.get_mut(directory) else { return };
-        queue.in_progress.clear();
-        if queue.order.is_empty() {
+        queue.taken = None;
+        if queue.numbers.is_empty() {
             self.directories.remove(directory);
         } else {
             self.ready.push_back(directory.into());
@@ -208,104 +334,117 @@ impl RemoteChanges {
 
     /// Returns whether a znode has changes to replay.
     pub(crate) fn is_pending(&self, znode: &str) -> bool {
-        self.queue(znode).is_some_and(|queue| {
-            queue.changes.contains_key(znode) || queue.in_progress.contains(znode)
-        })
+        self.znodes.contains_key(znode) || self.is_renamed(znode)
+    }
+
+    /// Returns whether a znode is within the source or the target of a rename to replay.
+    pub(crate) fn is_renamed(&self, znode: &str) -> bool {
+        let mut ends = self.renames.values().flat_map(|rename| [&rename.from, &rename.to]);
+        ends.any(|end| path::is_within(znode, end))
+    }
+
+    /// Returns the znodes within a path that have changes to replay.
+    pub(crate) fn within(&self, path: &str) -> Vec<Arc<str>> {
+        let znodes = self.changes.values().map(|(znode, _)| znode);
+        znodes.filter(|znode| path::is_within(znode, path)).cloned().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ZnodeChangeKind::{Changed, Created, Deleted};
+
     use super::*;
 
-    fn note(changes: &mut RemoteChanges, znode: &str, kind: ZnodeChangeKind, zxid: i64) {
-        assert!(changes.note(znode, kind, Some(Zxid(zxid)), Zxid(zxid - 1)));
+    fn queue_of(changes: &[(&str, ZnodeChangeKind)]) -> RemoteChanges {
+        let mut queue = RemoteChanges::default();
+        for (znode, kind) in changes {
+            assert!(queue.note(znode, *kind, None, Zxid::ZERO));
+        }
+        queue
+    }
+
+    fn finish(queue: &mut RemoteChanges, batch: &ReplayBatch) -> Vec<String> {
+        batch.numbers.iter().for_each(|number| queue.finish(*number));
+        queue.done(&batch.directory);
+        batch.changes.iter().map(|(znode, _)| znode.to_string()).collect()
+    }
+
+    fn next(queue: &mut RemoteChanges) -> Vec<String> {
+        let batch = queue.take(10).unwrap();
+        finish(queue, &batch)
     }
 
     #[test]
-    fn a_burst_is_merged_into_its_beginning_and_end() {
-        let mut changes = RemoteChanges::default();
-        note(&mut changes, "/a", ZnodeChangeKind::Changed, 1);
-        note(&mut changes, "/a", ZnodeChangeKind::Deleted, 2);
-        note(&mut changes, "/a", ZnodeChangeKind::Created, 3);
-        note(&mut changes, "/a", ZnodeChangeKind::Changed, 4);
-        let batch = changes.take(10).unwrap();
-        let expected = PendingChange {
-            was_there: true,
-            last: Some(ZnodeChangeKind::Created),
-            is_changed: true,
-            zxid: Some(Zxid(4)),
-            after: Zxid(0),
-            ..PendingChange::default()
-        };
-        assert_eq!(batch.changes, [("/a".into(), expected)]);
-        changes.done(&batch.directory);
-        assert!(changes.directories.is_empty());
+    fn changes_of_data_are_merged_and_those_of_names_are_not() {
+        let mut queue =
+            queue_of(&[Changed, Changed, Deleted, Created, Changed].map(|kind| ("/a", kind)));
+        let sequel = queue.sequel("/a", 0);
+        assert!(sequel.is_deleted && sequel.is_recreated && !sequel.is_set);
+        let batch = queue.take(10).unwrap();
+        let kinds: Vec<_> = batch.changes.iter().map(|(_, it)| (it.last, it.is_changed)).collect();
+        assert_eq!(kinds, [(None, true), (Some(Deleted), false), (Some(Created), true)]);
+        finish(&mut queue, &batch);
+        assert!(queue.directories.is_empty() && queue.znodes.is_empty());
     }
 
     #[test]
     fn each_directory_has_its_own_queue_in_order() {
-        let mut changes = RemoteChanges::default();
-        for znode in ["/a/1", "/b/1", "/a/2", "/a/3"] {
-            note(&mut changes, znode, ZnodeChangeKind::Created, 1);
-        }
-        let names = |batch: &ReplayBatch| -> Vec<String> {
-            batch.changes.iter().map(|(znode, _)| znode.to_string()).collect()
-        };
-        let first = changes.take(2).unwrap();
-        assert_eq!(names(&first), ["/a/1", "/a/2"]);
-        let second = changes.take(2).unwrap();
-        assert_eq!(names(&second), ["/b/1"]);
-        assert_eq!(changes.take(2), None, "the rest waits for the first of its directory");
-        assert!(changes.is_pending("/a/1") && changes.is_pending("/a/3"));
-        changes.done(&first.directory);
-        assert!(!changes.is_pending("/a/1"));
-        assert_eq!(names(&changes.take(2).unwrap()), ["/a/3"]);
+        let mut queue = queue_of(&["/a/1", "/b/1", "/a/2", "/a/3"].map(|znode| (znode, Created)));
+        let (first, second) = (queue.take(2).unwrap(), queue.take(2).unwrap());
+        assert_eq!(finish(&mut queue, &second), ["/b/1"]);
+        assert_eq!(queue.take(2), None, "the rest waits for the first of its directory");
+        assert!(queue.is_pending("/a/1") && queue.is_pending("/a/3"));
+        assert_eq!(finish(&mut queue, &first), ["/a/1", "/a/2"]);
+        assert!(!queue.is_pending("/a/1"));
+        assert_eq!(next(&mut queue), ["/a/3"]);
     }
 
     #[test]
-    fn a_directory_ends_after_what_was_in_it() {
-        let mut changes = RemoteChanges::default();
-        note(&mut changes, "/d", ZnodeChangeKind::Created, 1);
-        note(&mut changes, "/e", ZnodeChangeKind::Changed, 2);
-        note(&mut changes, "/e/f", ZnodeChangeKind::Deleted, 3);
-        note(&mut changes, "/e", ZnodeChangeKind::Deleted, 4);
-        note(&mut changes, "/g", ZnodeChangeKind::Created, 5);
-        let top = changes.take(10).unwrap();
-        assert_eq!(top.changes.len(), 1, "the deletion of /e and later changes wait");
-        let inside = changes.take(10).unwrap();
-        assert_eq!(&*inside.changes[0].0, "/e/f");
-        changes.done(&top.directory);
-        assert_eq!(changes.take(10), None);
-        changes.done(&inside.directory);
-        let rest = changes.take(10).unwrap();
-        let names: Vec<_> = rest.changes.iter().map(|(znode, _)| &**znode).collect();
-        assert_eq!(names, ["/e", "/g"]);
-        changes.done(&rest.directory);
-        assert!(changes.directories.is_empty());
+    fn a_directory_begins_before_its_entries_and_ends_after_them() {
+        let mut queue =
+            queue_of(&[("/e", Created), ("/e/f", Deleted), ("/e", Deleted), ("/g", Created)]);
+        let top = queue.take(10).unwrap();
+        assert_eq!(queue.take(10), None);
+        assert_eq!(finish(&mut queue, &top), ["/e"]);
+        assert_eq!(next(&mut queue), ["/e/f"]);
+        assert_eq!(next(&mut queue), ["/e", "/g"]);
     }
 
     #[test]
-    fn changes_during_a_replay_are_replayed_later() {
-        let mut changes = RemoteChanges::default();
-        note(&mut changes, "/a", ZnodeChangeKind::Changed, 1);
-        let batch = changes.take(10).unwrap();
-        note(&mut changes, "/a", ZnodeChangeKind::Deleted, 2);
-        assert_eq!(changes.take(10), None);
-        changes.put_back("/a", batch.changes[0].1);
-        changes.done(&batch.directory);
-        let again = changes.take(10).unwrap();
-        assert_eq!(again.changes[0].1.last, Some(ZnodeChangeKind::Deleted));
-        assert!(again.changes[0].1.was_there && !again.changes[0].1.is_changed);
+    fn a_rename_is_replayed_between_everything_before_and_after_it() {
+        let mut queue = queue_of(&[("/x/other", Changed)]);
+        queue.note("/b/to", Created, Some(Zxid(5)), Zxid(4));
+        let (from, to, zxid) = ("/a/from".into(), "/b/to".into(), Zxid(5));
+        let rename = Rename { from, to, zxid, keeps_target: false, first: 1 };
+        assert!(queue.note_rename(&rename, Zxid(4)));
+        queue.note("/b/to", Changed, None, zxid);
+        let roles = [Role::Alone, Role::PartOfRename, Role::Rename(rename), Role::Alone];
+        assert_eq!([0, 1, 2, 3].map(|number| queue.role(number)), roles);
+        let other = queue.take(10).unwrap();
+        assert_eq!(next(&mut queue), ["/b/to"]);
+        assert_eq!(queue.take(10), None);
+        finish(&mut queue, &other);
+        assert_eq!([next(&mut queue), next(&mut queue)], [["/a/from"], ["/b/to"]]);
+    }
+
+    #[test]
+    fn an_unfinished_change_is_taken_again_before_later_ones() {
+        let mut queue = queue_of(&[("/a", Changed)]);
+        let batch = queue.take(10).unwrap();
+        queue.note("/a", Changed, None, Zxid::ZERO);
+        assert_eq!(queue.take(10), None);
+        queue.done(&batch.directory);
+        assert_eq!(queue.take(10).unwrap().numbers, [0, 1]);
     }
 
     #[test]
     fn memory_is_bounded_and_known_znodes_are_still_merged() {
-        let mut changes = RemoteChanges::default();
+        let mut queue = RemoteChanges::default();
         for number in 0..ZNODES_MAX {
-            note(&mut changes, &format!("/d/{number}"), ZnodeChangeKind::Created, 1);
+            assert!(queue.note(&format!("/d/{number}"), Created, None, Zxid(1)));
         }
-        assert!(!changes.note("/d/one-more", ZnodeChangeKind::Created, None, Zxid(1)));
-        assert!(changes.note("/d/1", ZnodeChangeKind::Changed, None, Zxid(1)));
+        assert!(!queue.note("/d/one-more", Created, None, Zxid(1)));
+        assert!(queue.note("/d/1", Deleted, None, Zxid(1)));
     }
 }

@@ -7,6 +7,7 @@
 //! that the kernel knows it.
 
 mod invalidation;
+mod renaming;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use super::expiring::Expiring;
 use super::inode_table::{Inode, InodeTable};
 use super::journal::{Journal, Moment};
 use super::remote_changes::{PendingChange, RemoteChanges};
+use super::renames::Renames;
 use super::value_cache::ValueCache;
 use crate::kernel::Forget;
 use crate::metadata::permission::ProvedIdentities;
@@ -89,7 +91,11 @@ pub(crate) struct KernelView {
     options: ViewOptions,
     echoes: EchoFilter,
     journal: Journal,
-    changes: RemoteChanges,
+    /// The remote changes that were not reported yet.
+    pub changes: RemoteChanges,
+    renames: Renames,
+    /// The inodes of files that remote renames have just given another value.
+    replaced: Vec<u64>,
     expiring: Expiring,
     /// Znodes that were recently deleted here. The kernel looks up a name again before it creates a
     /// file.
@@ -135,6 +141,8 @@ impl KernelView {
             echoes: EchoFilter::default(),
             journal: Journal::default(),
             changes: RemoteChanges::default(),
+            renames: Renames::default(),
+            replaced: Vec::new(),
             expiring: Expiring::default(),
             absent: LruCache::new(ABSENT_MAX),
             forgotten: HashMap::new(),
@@ -216,7 +224,7 @@ impl KernelView {
         }
         // Programs know their own changes.
         let (mut has_room, mut is_due) = (true, !decided.is_own);
-        if !decided.is_own && self.concerns(znode) {
+        if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
             has_room = self.changes.note(znode, *kind, *zxid, *after);
         }
         if *kind == ZnodeChangeKind::Created
@@ -246,6 +254,7 @@ impl KernelView {
             path::parent(znode).into_iter().flat_map(|parent| self.inodes.at_path(parent));
         parents.any(|inode| inode.view.is_directory())
             || self.inodes.at_path(znode).next().is_some()
+            || self.changes.is_renamed(znode)
     }
 
     fn session_changed(&mut self, state: SessionState, answered: Zxid) {
@@ -270,6 +279,7 @@ impl KernelView {
     fn note_own(&mut self, znode: &str, change: ZnodeChangeKind, zxid: Zxid) {
         match change {
             ZnodeChangeKind::Created => {
+                self.changes.note_own_creation(znode);
                 let kind = self.shown_view(znode);
                 let kind = kind
                     .map_or(AnnouncedKind::Unknown, |view| AnnouncedKind::of(view.is_directory()));

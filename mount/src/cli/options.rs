@@ -107,7 +107,7 @@ const KNOWN: &str = "\
     nofence nometadata \
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client- \
-    key.pem log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M";
+    key.pem log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M empty=dir";
 
 /// Options of mount(8), fstab, systemd and libfuse that have no effect: they concern other
 /// programs, describe what the mount does anyway (`nosuid`, `nodev`, `direct_io`), or tune caches
@@ -188,6 +188,8 @@ impl Options {
         match name {
             "ro" | "rw" => mount.read_only = name == "ro",
             "sync" | "async" => mount.sync = name == "sync",
+            "empty" if matches!(value, "dir" | "file") => mount.empty_is_directory = value == "dir",
+            "empty" => return Err("expected dir or file"),
             "allow_other" => self.access = Access::Everyone,
             "allow_root" => self.access = Access::OwnerAndRoot,
             "nonempty" => self.allow_nonempty = true,

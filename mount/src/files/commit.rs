@@ -15,7 +15,7 @@ use super::policy::{Blame, Relation, Trigger, decide};
 use super::{FileHandle, OpenFiles};
 use crate::cache::{Cache, Inode, Moment, Presence};
 use crate::caller::is_thread_of;
-use crate::failure::{Failure, Result, Unless};
+use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::fences::PendingSince;
 use crate::locks::holdings::Holdings;
 use crate::metadata::permission::ProvedIdentities;
@@ -187,6 +187,33 @@ impl Committer {
         }
         file.state().fail_commit(keeps.then(|| pending.into_changes()));
         Err(failure)
+    }
+
+    /// Tells other mounts that a new file is complete without data, by setting none. A failure only
+    /// costs their watchers an event.
+    pub(crate) async fn finish_empty(&self, file: &FileHandle) {
+        let _turn = file.committing.lock().await;
+        let is_due = file.state().is_unfinished();
+        let inode = self.cache.live_inode(file.inode).ok();
+        let Some(inode) = inode.filter(|inode| is_due && inode.znode.is_unfinished()) else {
+            return;
+        };
+        let finished = async {
+            file.check_session(self.tree.session_id())?;
+            // A successor of the znode may have version 0 too.
+            let stat = self.tree.stat(&inode.path, false).await?;
+            require((stat.czxid, stat.version) == (inode.czxid(), 0), Errno::ESTALE)?;
+            let base = Value { data: Bytes::new(), version: 0 };
+            let commit = Commit::ReadModify { changes: Changes::truncation(0), base };
+            self.send_as_creator(file, &inode.path, &commit).await
+        };
+        let Ok(content) = Box::pin(finished).await else { return };
+        self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
+        let mut view = self.cache.lock();
+        view.inodes.note_content(inode.number, &content);
+        if file.has_other_name.load(Ordering::Relaxed) {
+            view.announce_own_change(&inode.path, content.stat.mzxid);
+        }
     }
 
     fn note_committed(

@@ -155,6 +155,7 @@ pub(crate) struct OpenFile {
     /// Whether this open created or emptied the file, and this mount has not changed a part of it
     /// since. A commit that writes from the start then replaces the value.
     starts_empty: bool,
+    is_replaced: bool,
 }
 
 impl OpenFile {
@@ -200,6 +201,26 @@ impl OpenFile {
     /// separate commit then.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
+    }
+
+    /// Returns whether other mounts wait for this open to complete the file, and it has no commit.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.is_new && self.mode.write
+    }
+
+    /// Records that a remote rename has replaced the value.
+    pub(crate) fn note_replaced(&mut self) {
+        self.is_replaced = !self.mode.write && self.progress == Progress::All;
+    }
+
+    /// Returns whether the program has read to the end of a value that a rename has replaced, and
+    /// has neither learned of that nor read since.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced
+    }
+
+    pub(crate) fn take_replaced(&mut self) -> bool {
+        std::mem::take(&mut self.is_replaced)
     }
 
     /// Records a chmod on this mount, which does not affect open files.
@@ -274,6 +295,7 @@ impl OpenFile {
         self.value = Some(value);
         self.progress = Progress::Nothing;
         self.take_anew = false;
+        self.is_replaced = false;
     }
 
     /// Records that the server has caught up: unless reading has begun, the next read takes a new

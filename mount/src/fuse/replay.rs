@@ -31,6 +31,10 @@ pub(super) fn answer(
             attributes(fs, inode).map(|attributes| Answer::Attributes((attributes, Duration::ZERO)))
         }
         Call::Mkdir(name, _) => create(fs, inode, name, FileType::Directory).map(found),
+        Call::Mknod(name, _) => create(fs, inode, name, FileType::RegularFile).map(found),
+        Call::Rename(name, parent, new_name, _) => {
+            rename(fs, (inode, name), (*parent, new_name)).map(|()| Answer::Done)
+        }
         Call::Symlink(name, _) => create(fs, inode, name, FileType::Symlink).map(found),
         Call::Create(name, ..) => create(fs, inode, name, FileType::RegularFile)
             .map(|entry| Answer::Created((entry, OPENED, Duration::ZERO))),
@@ -59,6 +63,11 @@ pub(crate) fn create(
 pub(crate) fn remove(fs: &Filesystem, parent: u64, name: &OsStr) -> Result<(), Errno> {
     let mut view = fs.cache.lock();
     fs.replayer.intents().remove(&mut view, (parent, &name.to_string_lossy()))
+}
+
+pub(crate) fn rename(fs: &Filesystem, from: (u64, &OsStr), to: (u64, &OsStr)) -> Result<(), Errno> {
+    let (mut view, names) = (fs.cache.lock(), [from.1, to.1].map(OsStr::to_string_lossy));
+    fs.replayer.intents().rename(&mut view, (from.0, &names[0]), (to.0, &names[1]))
 }
 
 pub(crate) fn attributes(fs: &Filesystem, number: u64) -> Result<FileAttr, Errno> {

@@ -116,12 +116,7 @@ async fn answer_from_tree(
             cacheable::entry(fs, caller, (inode, name), found).await.map(Answer::Entry)
         }
         Call::GetAttributes(handle) => {
-            match cacheable::known_attributes(fs, caller, inode, *handle).await {
-                Some(known) => Ok(Answer::Attributes((known, Duration::ZERO))),
-                None => {
-                    cacheable::attributes(fs, caller, inode, *handle).await.map(Answer::Attributes)
-                }
-            }
+            cacheable::stat(fs, caller, inode, *handle).await.map(Answer::Attributes)
         }
         Call::SetAttributes(handle, change) => {
             let changed =

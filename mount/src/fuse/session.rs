@@ -149,7 +149,11 @@ impl EventStream {
                 ViewInput::Session { state, answered }
             }
         };
-        filesystem.cache.lock().step(input);
+        let mut view = filesystem.cache.lock();
+        view.step(input);
+        for file in view.take_replaced().into_iter().flat_map(|inode| filesystem.files.of(inode)) {
+            file.state().note_replaced();
+        }
     }
 
     fn filesystem(&self) -> Option<Arc<Filesystem>> {

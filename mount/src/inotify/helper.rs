@@ -12,9 +12,10 @@ use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, open, openat2};
+use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, open, openat2, renameat};
 use nix::sys::signal::Signal;
-use nix::sys::stat::{Mode, mkdirat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mkdirat, mknodat, utimensat};
+use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, unlinkat};
 use parking_lot::Mutex;
 
@@ -74,16 +75,26 @@ fn serve(mountpoint: PathBuf) -> io::Result<()> {
 fn perform(mountpoint: &Path, device: (u32, u32), command: &ReplayCommand) -> Result<(), Errno> {
     let directory = descend(open_root(mountpoint, device)?, &command.directory)?;
     let name = command.name.as_str();
-    match command.action {
+    match &command.action {
+        ReplayAction::BeginFile => mknodat(&directory, name, SFlag::S_IFREG, Mode::S_IRWXU, 0),
         ReplayAction::CreateFile { is_empty } => {
             let file =
                 open_below(&directory, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL)?;
-            if is_empty { Ok(()) } else { report_modification(&file) }
+            if *is_empty { Ok(()) } else { report_modification(&file) }
         }
         ReplayAction::CreateDirectory => mkdirat(&directory, name, Mode::S_IRWXU),
         ReplayAction::CreateLink => symlinkat(".", &directory, name),
         ReplayAction::Modify => {
             report_modification(&open_below(&directory, name, OFlag::O_WRONLY)?)
+        }
+        ReplayAction::Close => open_below(&directory, name, OFlag::O_WRONLY).map(drop),
+        ReplayAction::ModifyLink => {
+            let (accessed, modified) = (TimeSpec::UTIME_OMIT, TimeSpec::UTIME_NOW);
+            utimensat(&directory, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)
+        }
+        ReplayAction::RenameFrom { directory: from, name: old_name } => {
+            let from = descend(open_root(mountpoint, device)?, from)?;
+            renameat(&from, old_name.as_str(), &directory, name)
         }
         ReplayAction::Unlink => unlinkat(&directory, name, UnlinkatFlags::NoRemoveDir),
         ReplayAction::RemoveDirectory => unlinkat(&directory, name, UnlinkatFlags::RemoveDir),

@@ -7,8 +7,21 @@ use std::collections::HashMap;
 use fuser::{Errno, FileType};
 
 use super::plan::{Intent, ReplayStep};
-use crate::cache::{Inode, KernelView};
-use crate::tree::Znode;
+use crate::cache::{Inode, KernelView, ROOT};
+use crate::tree::{InodeView, Znode};
+
+/// An empty directory in the root that only the helper sees. It stands for the directories that the
+/// kernel does not hold, as one end of a rename.
+pub(super) const OUTSIDE_NAME: &str = "@replay";
+
+/// The number of that directory in an intent. No inode has it.
+pub(super) const OUTSIDE: u64 = 0;
+
+/// Returns a name with the number of its directory as intents have it.
+fn as_intended<'a>(view: &KernelView, (parent, name): (u64, &'a str)) -> (u64, &'a str) {
+    let is_outside = |inode: &Inode| !inode.is_live() && &*inode.name == OUTSIDE_NAME;
+    (if view.inodes.get(parent).is_some_and(is_outside) { OUTSIDE } else { parent }, name)
+}
 
 /// The pending commands, by directory and name.
 #[derive(Default)]
@@ -16,11 +29,15 @@ pub(crate) struct Intents(HashMap<(u64, Box<str>), Intent>);
 
 impl Intents {
     pub(super) fn begin(&mut self, step: &ReplayStep) {
-        self.0.insert((step.parent, step.command.name.as_str().into()), step.intent.clone());
+        for ((parent, name), intent) in step.intents() {
+            self.0.insert((parent, name.into()), intent.clone());
+        }
     }
 
     pub(super) fn end(&mut self, step: &ReplayStep) {
-        self.0.remove(&(step.parent, step.command.name.as_str().into()));
+        for ((parent, name), _) in step.intents() {
+            self.0.remove(&(parent, name.into()));
+        }
     }
 
     fn get(&self, (parent, name): (u64, &str)) -> Option<Intent> {
@@ -29,8 +46,18 @@ impl Intents {
 
     /// `LOOKUP`: `None` for a name that is about to be created or that the kernel does not know.
     pub(crate) fn lookup(&mut self, view: &mut KernelView, name: (u64, &str)) -> Option<Inode> {
-        Some(match (self.get(name), view.inodes.find(name.0, name.1).cloned()) {
-            (Some(Intent::Appear(..)), _) | (None, None) => return None,
+        let mut intent = self.get(as_intended(view, name));
+        if name == (ROOT, OUTSIDE_NAME) {
+            return Some(view.inodes.add_ghost(name, InodeView::Directory, "/").clone());
+        }
+        intent.take_if(|intent| intent.is_overtaken(view));
+        Some(match (intent, view.inodes.find(name.0, name.1).cloned()) {
+            (Some(Intent::Appear(..) | Intent::Arrive(_)), _)
+            | (Some(Intent::Ghost { appears: true, .. }), _)
+            | (None, None) => return None,
+            (Some(Intent::Ghost { view: shown, path, .. }), _) => {
+                view.inodes.add_ghost(name, shown, &path).clone()
+            }
             (Some(Intent::Modify(shown, path, znode)), Some(known)) => {
                 let is_other = known.czxid() != znode.stat.czxid || known.view != shown;
                 let is_newer = is_other || known.znode.stat.mzxid > znode.stat.mzxid;
@@ -58,7 +85,13 @@ impl Intents {
         name: (u64, &str),
         kind: FileType,
     ) -> Option<Inode> {
-        let Intent::Appear(shown, path, znode) = self.get(name)? else { return None };
+        let (shown, path, znode) = match self.get(name).filter(|it| !it.is_overtaken(view))? {
+            Intent::Appear(shown, path, znode) => (shown, path, znode),
+            Intent::Ghost { view: shown, path, appears: true } if shown.file_type() == kind => {
+                return Some(view.inodes.add_ghost(name, shown, &path).clone());
+            }
+            _ => return None,
+        };
         let is_newer = view.inodes.find(name.0, name.1).is_some_and(|known| {
             known.czxid() > znode.stat.czxid
                 || known.czxid() == znode.stat.czxid && known.view != shown
@@ -69,8 +102,10 @@ impl Intents {
 
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub(crate) fn remove(&self, view: &mut KernelView, name: (u64, &str)) -> Result<(), Errno> {
-        let Some(Intent::Vanish { inode: Some(meant), lives_on, .. }) = self.get(name) else {
-            return Err(Errno::EBUSY);
+        let (meant, lives_on) = match self.get(name).filter(|it| !it.is_overtaken(view)) {
+            Some(Intent::Vanish { inode: Some(meant), lives_on, .. }) => (meant, lives_on),
+            Some(Intent::Ghost { .. }) => return Ok(()),
+            _ => return Err(Errno::EBUSY),
         };
         match view.inodes.find(name.0, name.1) {
             Some(inode) if inode.number == meant => view.inodes.vanish(meant, lives_on),
@@ -78,6 +113,33 @@ impl Intents {
             None => {}
         }
         Ok(())
+    }
+
+    /// `RENAME`. The source must still be the one that was meant, and no program may use a
+    /// directory at the target, which would have to give way.
+    pub(crate) fn rename(
+        &self,
+        view: &mut KernelView,
+        from: (u64, &str),
+        to: (u64, &str),
+    ) -> Result<(), Errno> {
+        let (from, to) = (as_intended(view, from), as_intended(view, to));
+        let Some(Intent::Arrive(rename)) = self.get(to) else { return Err(Errno::EBUSY) };
+        let source = view.inodes.find(from.0, from.1).map(|it| (it.number, it.view.is_directory()));
+        match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
+            (Some(Intent::Ghost { .. }), _) => Ok(()),
+            (Some(Intent::Vanish { inode, .. }), Some((number, is_directory)))
+                if inode == Some(number) =>
+            {
+                let names = Some([from, to]).filter(|_| is_directory && to.0 != OUTSIDE);
+                if names.is_some() && view.inodes.find(to.0, to.1).is_some() {
+                    return Err(Errno::EBUSY);
+                }
+                view.leave(&rename, names);
+                Ok(())
+            }
+            _ => Err(Errno::EBUSY),
+        }
     }
 
     /// `GETATTR` and `SETATTR`, which change nothing. The kernel may take the length from the

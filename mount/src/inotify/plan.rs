@@ -1,11 +1,14 @@
 //! Plans the system calls that repeat a remote change on the mountpoint. No I/O.
 
+pub(super) mod rename;
+
 use fuser::FileType;
 use znodefs::{Zxid, path};
 
 use crate::cache::announced::{AnnouncedKind, Child};
 use crate::cache::echo::ZnodeChangeKind;
-use crate::cache::remote_changes::PendingChange;
+use crate::cache::remote_changes::{PendingChange, Sequel};
+use crate::cache::renames::Rename;
 use crate::cache::{Inode, KernelView};
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::naming;
@@ -21,6 +24,17 @@ pub(crate) enum Intent {
     /// The name disappears. Contains the inode number once it is known. With `lives_on` the znode
     /// still exists but is shown as something else.
     Vanish { view: InodeView, inode: Option<u64>, path: Box<str>, lives_on: bool },
+    /// The change concerns a znode that is gone, for which the kernel gets an inode of its own.
+    Ghost { view: InodeView, path: Box<str>, appears: bool },
+    /// The name is the target of a rename.
+    Arrive(Rename),
+}
+
+impl Intent {
+    /// Returns whether a local program has created a successor, whose event must remain the last.
+    pub(super) fn is_overtaken(&self, view: &KernelView) -> bool {
+        matches!(self, Intent::Ghost { path, .. } if view.changes.is_overtaken(path))
+    }
 }
 
 /// A command with the information to answer its requests.
@@ -30,45 +44,99 @@ pub(crate) struct ReplayStep {
     pub parent: u64,
     pub command: ReplayCommand,
     pub intent: Intent,
+    /// The directory and the intent for the source of a rename.
+    pub source: Option<(u64, Intent)>,
+}
+
+impl ReplayStep {
+    /// Returns the names that the command concerns, with their intents.
+    pub(super) fn intents(&self) -> impl Iterator<Item = ((u64, &str), &Intent)> {
+        let source = match (&self.command.action, &self.source) {
+            (ReplayAction::RenameFrom { name, .. }, Some((parent, intent))) => {
+                Some(((*parent, name.as_str()), intent))
+            }
+            _ => None,
+        };
+        source.into_iter().chain([((self.parent, self.command.name.as_str()), &self.intent)])
+    }
+}
+
+/// A change with what is known about its znode.
+pub(super) struct Case<'a> {
+    pub znode: &'a str,
+    pub remote: PendingChange,
+    pub sequel: Sequel,
+    pub now: Option<&'a Znode>,
+    /// The type that the znode had, if it is gone and a rename shows it.
+    pub former_view: Option<InodeView>,
+}
+
+impl Case<'_> {
+    /// Returns whether later changes in the queue have led to the present state, so that it says
+    /// nothing about this one.
+    pub(super) fn is_past(&self) -> bool {
+        let Sequel { is_deleted, is_recreated, .. } = self.sequel;
+        match self.remote.last {
+            Some(ZnodeChangeKind::Deleted) => is_recreated,
+            _ => is_deleted && self.now.is_none_or(|now| !self.is_old(now.stat.czxid)),
+        }
+    }
+
+    /// Returns whether a znode was created no later than the change.
+    fn is_old(&self, czxid: Zxid) -> bool {
+        match (self.remote.zxid, self.now) {
+            (Some(zxid), _) => czxid <= zxid,
+            (None, Some(now)) if self.sequel.is_recreated => czxid < now.stat.czxid,
+            (None, _) => true,
+        }
+    }
+}
+
+/// Returns the directories in which the kernel shows a znode, each with its path and the name.
+fn places<'a>(
+    known: &'a KernelView,
+    znode: &'a str,
+) -> impl Iterator<Item = (u64, String, String)> + use<'a> {
+    let (inodes, name) = (&known.inodes, path::name(znode));
+    let parents = path::parent(znode).into_iter().flat_map(|parent| inodes.at_path(parent));
+    let shows = move |it: &&Inode| it.view.is_directory() && !known.is_hidden(&it.path, name);
+    parents.filter(shows).filter_map(move |directory| {
+        let shown = naming::file_name(name, directory.is_root())?;
+        Some((directory.number, inodes.shown_path(directory.number)?, shown))
+    })
 }
 
 /// Returns the steps that update the kernel after a change of a znode.
-pub(crate) fn plan(
-    known: &KernelView,
-    znode: &str,
-    remote: &PendingChange,
-    now: Option<&Znode>,
-) -> Vec<ReplayStep> {
+pub(super) fn plan(known: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+    let (znode, remote, now, replayed) = (case.znode, &case.remote, case.now, case.sequel.replayed);
     let mut steps = Vec::new();
     let inodes = &known.inodes;
     let (reported, missed) = (known.announced.child(znode), known.announced.missed_of(znode));
-    let name = path::name(znode);
-    let parents = path::parent(znode).into_iter().flat_map(|parent| inodes.at_path(parent));
-    for directory in parents.filter(|inode| inode.view.is_directory()) {
-        let Some(shown_path) = inodes.shown_path(directory.number) else { continue };
-        let Some(shown) = naming::file_name(name, directory.is_root()) else { continue };
-        if known.is_hidden(&directory.path, name) {
+    for (parent, shown_path, shown) in places(known, znode) {
+        let steps = &mut steps;
+        let mut place =
+            ReplayDirectory { parent, shown_path, znode, reported, missed, replayed, steps };
+        if case.is_past() {
+            let likely = known.announced.likely_view(znode);
+            place.follow_past(&shown, case, inodes.find(parent, &shown), likely);
             continue;
         }
-        let parent = directory.number;
-        let mut place =
-            ReplayDirectory { parent, shown_path, znode, reported, missed, steps: &mut steps };
         let as_directory = format!("{shown}@dir");
-        let view = inodes.find(directory.number, &as_directory);
+        let view = inodes.find(parent, &as_directory);
         if let Some(known) = view
             && now.is_none_or(|now| now.stat.czxid != known.czxid())
         {
             place.vanish(&as_directory, InodeView::AsDirectory, Some(known.number), false);
         }
-        place.follow(&shown, remote, now, inodes.find(directory.number, &shown));
+        place.follow(&shown, remote, now, inodes.find(parent, &shown));
     }
     for directory in inodes.at_path(znode).filter(|inode| inode.view.is_directory()) {
         let Some(shown_path) = inodes.shown_path(directory.number) else { continue };
         let same = |now: &&Znode| directory.is_root() || now.stat.czxid == directory.czxid();
-        let Some(now) = now.filter(same) else { continue };
-        let parent = directory.number;
+        let Some(now) = now.filter(same).filter(|_| !case.is_past()) else { continue };
+        let (parent, steps) = (directory.number, &mut steps);
         let mut place =
-            ReplayDirectory { parent, shown_path, znode, reported, missed, steps: &mut steps };
+            ReplayDirectory { parent, shown_path, znode, reported, missed, replayed, steps };
         place.follow_data(remote, now, directory, inodes.find(directory.number, naming::DATA));
     }
     steps
@@ -83,6 +151,8 @@ struct ReplayDirectory<'a> {
     reported: Option<Child>,
     /// The transaction up to which its changes were reported, if some may have been missed.
     missed: Option<Zxid>,
+    /// The mzxid of a value that needs no further report.
+    replayed: Option<Zxid>,
     steps: &'a mut Vec<ReplayStep>,
 }
 
@@ -146,10 +216,41 @@ impl ReplayDirectory<'_> {
                 }
                 self.appear(shown, view, now);
             }
-            _ if remote.is_changed && view == InodeView::File && !is_newer => {
-                self.modify(shown, InodeView::File, now);
-            }
+            _ if remote.is_changed && view.is_leaf() && !is_newer => self.modify(shown, view, now),
             _ => {}
+        }
+    }
+
+    /// Plans steps for a change of a znode that is gone. `likely` is a guess of its type.
+    fn follow_past(&mut self, shown: &str, case: &Case, known: Option<&Inode>, likely: InodeView) {
+        let Case { remote, sequel, .. } = case;
+        let known = known.filter(|known| case.is_old(known.czxid()));
+        let reported = self.reported.map(|reported| reported.kind.view());
+        let old_view = known.map(|known| known.view).or(reported).unwrap_or(InodeView::File);
+        let path: Box<str> = self.znode.into();
+        let ghost = |view, appears| Intent::Ghost { view, path: path.clone(), appears };
+        match known {
+            _ if !remote.was_there => {}
+            Some(known) => self.vanish(shown, known.view, Some(known.number), false),
+            None => self.step(shown, removal(old_view), ghost(old_view, false)),
+        }
+        if remote.last == Some(ZnodeChangeKind::Created) || remote.is_announced {
+            let known = known.filter(|_| !remote.was_there).map(|known| known.view);
+            let written = (remote.is_changed || sequel.is_set).then_some(InodeView::File);
+            let view = known.or(case.former_view).or(written).unwrap_or(likely);
+            let action = match view {
+                InodeView::File if sequel.is_set && !remote.is_changed => ReplayAction::BeginFile,
+                _ => creation(view, !remote.is_changed),
+            };
+            self.step(shown, action, ghost(view, true));
+        } else if remote.is_changed
+            && old_view.is_leaf()
+            && self.replayed.is_none_or(|it| remote.zxid.is_none_or(|zxid| it < zxid))
+        {
+            let intent = known.map_or(ghost(old_view, false), |known| {
+                Intent::Modify(old_view, path.clone(), known.znode.clone())
+            });
+            self.step(shown, modification(old_view), intent);
         }
     }
 
@@ -175,7 +276,7 @@ impl ReplayDirectory<'_> {
         let Some(reported) = self.reported else {
             if now.stat.czxid > reported_up_to || known.is_none_or(|known| known.view != view) {
                 self.appear(shown, view, now);
-            } else if now.stat.mzxid > reported_up_to && view == InodeView::File {
+            } else if now.stat.mzxid > reported_up_to && view.is_leaf() {
                 self.modify(shown, view, now);
             }
             return;
@@ -194,7 +295,7 @@ impl ReplayDirectory<'_> {
             let lives_on = !was_replaced || has_current;
             self.vanish(shown, old_view, known.map(|known| known.number), lives_on);
             self.appear(shown, view, now);
-        } else if reported.was_set(&now.stat, reported_up_to) && view == InodeView::File {
+        } else if reported.was_set(&now.stat, reported_up_to) && view.is_leaf() {
             self.modify(shown, view, now);
         }
     }
@@ -227,29 +328,45 @@ impl ReplayDirectory<'_> {
     }
 
     fn appear(&mut self, name: &str, view: InodeView, now: &Znode) {
-        let action = match view.file_type() {
-            FileType::Directory => ReplayAction::CreateDirectory,
-            FileType::Symlink => ReplayAction::CreateLink,
-            _ => ReplayAction::CreateFile { is_empty: now.stat.data_length == 0 },
+        let action = match view {
+            InodeView::File if now.is_unfinished() => ReplayAction::BeginFile,
+            _ => creation(view, now.stat.data_length == 0),
         };
         self.step(name, action, Intent::Appear(view, self.znode.into(), now.clone()));
     }
 
     fn modify(&mut self, name: &str, view: InodeView, now: &Znode) {
-        let intent = Intent::Modify(view, self.znode.into(), now.clone());
-        self.step(name, ReplayAction::Modify, intent);
+        if self.replayed == Some(now.stat.mzxid) || now.is_unfinished() {
+            return;
+        }
+        let action = if now.is_finished_empty() { ReplayAction::Close } else { modification(view) };
+        self.step(name, action, Intent::Modify(view, self.znode.into(), now.clone()));
     }
 
     fn vanish(&mut self, name: &str, view: InodeView, inode: Option<u64>, lives_on: bool) {
-        let action =
-            if view.is_directory() { ReplayAction::RemoveDirectory } else { ReplayAction::Unlink };
         let intent = Intent::Vanish { view, inode, path: self.znode.into(), lives_on };
-        self.step(name, action, intent);
+        self.step(name, removal(view), intent);
     }
 
     fn step(&mut self, name: &str, action: ReplayAction, intent: Intent) {
         let directory = self.shown_path.clone();
         let command = ReplayCommand { directory, name: name.into(), action };
-        self.steps.push(ReplayStep { parent: self.parent, command, intent });
+        self.steps.push(ReplayStep { parent: self.parent, command, intent, source: None });
     }
+}
+
+fn creation(view: InodeView, is_empty: bool) -> ReplayAction {
+    match view.file_type() {
+        FileType::Directory => ReplayAction::CreateDirectory,
+        FileType::Symlink => ReplayAction::CreateLink,
+        _ => ReplayAction::CreateFile { is_empty },
+    }
+}
+
+fn modification(view: InodeView) -> ReplayAction {
+    if view == InodeView::Link { ReplayAction::ModifyLink } else { ReplayAction::Modify }
+}
+
+fn removal(view: InodeView) -> ReplayAction {
+    if view.is_directory() { ReplayAction::RemoveDirectory } else { ReplayAction::Unlink }
 }

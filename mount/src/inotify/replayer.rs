@@ -7,19 +7,22 @@ use std::time::Duration;
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use znodefs::ErrorCode;
 use znodefs::client::Operations;
+use znodefs::{ErrorCode, Zxid, path};
 
 use super::WORKERS;
-use super::intents::Intents;
-use super::plan::{Intent, ReplayStep, plan};
-use crate::cache::Cache;
-use crate::cache::remote_changes::{PendingChange, ReplayBatch};
+use super::intents::{Intents, OUTSIDE};
+use super::plan::{self, Case, Intent, ReplayStep};
+use crate::cache::announced::{AnnouncedKind, Child};
+use crate::cache::echo::ZnodeChangeKind;
+use crate::cache::remote_changes::{PendingChange, ReplayBatch, Role};
+use crate::cache::renames::Rename;
 use crate::cache::view::tasks::{Task, TaskCapacity};
+use crate::cache::{Cache, KernelView};
 use crate::failure::{Result, Unless};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
-use crate::tree::{Tree, Znode};
+use crate::tree::{InodeView, Tree, Znode};
 
 /// The maximum number of concurrent requests for one directory.
 const BATCH_MAX: usize = 32;
@@ -131,26 +134,69 @@ impl Replayer {
         }
     }
 
-    /// Returns false if some changes were queued again.
+    /// Returns false if some changes remain for another attempt.
     pub(crate) async fn replay(self: &Arc<Self>, kernel: &dyn Kernel, batch: &ReplayBatch) -> bool {
         // Send all requests before waiting for the first reply.
         let ask = |(znode, _): &(Arc<str>, _)| {
             let (this, znode) = (self.clone(), znode.clone());
             tokio::spawn(async move { this.state_to_replay(&znode).await })
         };
-        let (states, mut is_done): (Vec<_>, _) = (batch.changes.iter().map(ask).collect(), true);
-        for ((znode, remote), state) in batch.changes.iter().zip(states) {
-            let again = match state.await {
-                Ok(Ok(state)) => self.replay_one(kernel, znode, remote, state).await,
-                // Disconnected: retry until there is a connection.
-                _ => Some(*remote),
+        let states: Vec<_> = batch.changes.iter().map(ask).collect();
+        for (((znode, remote), number), state) in
+            batch.changes.iter().zip(&batch.numbers).zip(states)
+        {
+            // Disconnected: retry until there is a connection.
+            let Ok(Ok(now)) = state.await else { return false };
+            let role = self.cache.lock().changes.role(*number);
+            let mut case = self.case(znode, *number, *remote, now.as_ref());
+            let is_done = match role {
+                Role::PartOfRename => true,
+                Role::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
+                Role::Alone if self.would_go_unwatched(&case) => return false,
+                Role::Alone => {
+                    case.former_view = self.view_after_rename(&case).await;
+                    self.replay_one(kernel, &case).await
+                }
             };
-            if let Some(again) = again {
-                self.cache.lock().replay_again(znode, again);
-                is_done = false;
+            if !is_done {
+                self.cache.lock().changes.note_attempt(*number);
+                return false;
             }
+            self.cache.lock().changes.finish(*number);
         }
-        is_done
+        true
+    }
+
+    /// `now` must have been read before, since the events of its changes precede it.
+    fn case<'a>(
+        &self,
+        znode: &'a str,
+        number: u64,
+        remote: PendingChange,
+        now: Option<&'a Znode>,
+    ) -> Case<'a> {
+        let known = self.cache.lock();
+        let sequel = known.changes.sequel(znode, number);
+        let has_successor =
+            |now: &Znode| known.inodes.at_path(znode).any(|it| it.czxid() > now.stat.czxid);
+        let now = now.filter(|now| !(sequel.is_deleted && has_successor(now)));
+        Case { znode, remote, sequel, now, former_view: None }
+    }
+
+    /// Returns whether a new directory must wait. `inotifywait -r` watches a directory after it has
+    /// listed it, and would never watch a subdirectory that is reported in between.
+    fn would_go_unwatched(&self, case: &Case<'_>) -> bool {
+        case.remote.last == Some(ZnodeChangeKind::Created)
+            && case.now.is_some_and(|now| now.view(None).is_directory())
+            && path::parent(case.znode).is_some_and(|it| self.cache.lock().is_being_entered(it))
+    }
+
+    /// Returns the type of a new znode that was renamed before the mount could ask.
+    async fn view_after_rename(&self, case: &Case<'_>) -> Option<InodeView> {
+        let is_new = case.remote.last == Some(ZnodeChangeKind::Created);
+        let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.sequel.is_set;
+        let target = case.sequel.renamed_to.as_ref().filter(|_| is_unknown)?;
+        Some(self.tree.fetch(target, None).await.ok()??.view(None))
     }
 
     async fn state_to_replay(&self, path: &str) -> Result<Option<Znode>> {
@@ -167,43 +213,125 @@ impl Replayer {
         Ok(Some(state))
     }
 
-    /// Replays a change. Returns it if it must be retried.
-    async fn replay_one(
+    /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
+    async fn replay_rename(
         &self,
         kernel: &dyn Kernel,
-        znode: &str,
-        remote: &PendingChange,
-        now: Option<Znode>,
-    ) -> Option<PendingChange> {
-        let steps = plan(&self.cache.lock(), znode, remote, now.as_ref());
-        let again = PendingChange { attempts: remote.attempts + 1, ..*remote };
+        rename: &Rename,
+        number: u64,
+        source: Case<'_>,
+    ) -> bool {
+        let Ok(now) = self.state_to_replay(&rename.to).await else { return false };
+        let PendingChange { zxid, after, attempts, .. } = source.remote;
+        let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
+        let mut target = self.case(&rename.to, number, set, now.as_ref());
+        target.sequel.replayed = None;
+        let planned = plan::rename::plan(&self.cache.lock(), rename, &target);
+        if let Some((step, view)) = planned
+            && self.rename(kernel, &step).await
+        {
+            let mut known = self.cache.lock();
+            note_past(&mut known, &source, None);
+            if !rename.keeps_target && !known.changes.is_overtaken(&rename.to) {
+                let (czxid, kind) = (rename.zxid, AnnouncedKind::of(view.is_directory()));
+                known.announced.note(&rename.to, Child { czxid, mzxid: czxid, kind });
+            }
+            if view.is_directory() {
+                known.leave(rename, None);
+                known.invalidate_moved(&rename.to);
+                return true;
+            }
+        } else {
+            target.remote.last = (!rename.keeps_target).then_some(ZnodeChangeKind::Created);
+            if !self.replay_one(kernel, &source).await {
+                return false;
+            }
+        }
+        self.cache.lock().leave(rename, None);
+        // Programs that wait for the new value of a file need not know about renames.
+        self.replay_one(kernel, &target).await
+    }
+
+    /// Executes the step of a rename, and returns whether the kernel has reported it.
+    async fn rename(&self, kernel: &dyn Kernel, step: &ReplayStep) -> bool {
+        // The helper must be told that the target is absent, and the source must not be cached
+        // under its name.
+        for ((parent, name), _) in step.intents().filter(|((parent, _), _)| *parent != OUTSIDE) {
+            kernel.expire_names(parent, vec![name.into()]).await;
+        }
+        self.execute(kernel, step).await.is_ok()
+    }
+
+    async fn execute(&self, kernel: &dyn Kernel, step: &ReplayStep) -> Result<(), ReplayError> {
+        self.intents().begin(step);
+        let result = kernel.replay(step.command.clone()).await;
+        self.intents().end(step);
+        result
+    }
+
+    /// Replays a change. Returns false if it must be retried.
+    async fn replay_one(&self, kernel: &dyn Kernel, case: &Case<'_>) -> bool {
+        let Case { znode, remote, .. } = case;
+        let steps = plan::plan(&self.cache.lock(), case);
         for step in &steps {
-            self.intents().begin(step);
-            let result = kernel.replay(step.command.clone()).await;
-            self.intents().end(step);
+            let is_ghost = matches!(step.intent, Intent::Ghost { .. });
             let creates = matches!(
                 step.command.action,
-                ReplayAction::CreateFile { .. } | ReplayAction::CreateDirectory
+                ReplayAction::BeginFile
+                    | ReplayAction::CreateFile { .. }
+                    | ReplayAction::CreateDirectory
             );
-            match result {
+            match self.execute(kernel, step).await {
                 Ok(()) => {}
-                Err(ReplayError::Stopped) => return None,
-                Err(ReplayError::Lost) => return Some(again),
+                Err(ReplayError::Stopped) => return true,
+                Err(ReplayError::Lost) => return false,
                 // The kernel already has a newer state, or nothing to remove.
+                Err(ReplayError::Refused(_)) if is_ghost => {}
                 Err(ReplayError::Refused(Errno::EBUSY | Errno::ENOENT)) if !creates => {}
                 Err(ReplayError::Refused(error)) => {
                     tracing::debug!(%znode, command = ?step.command, %error, "cannot replay a change");
                     kernel.drop_name(step.parent, &step.command.name).await;
                     // ESTALE: a local change of the file is pending, and may still fail.
-                    if (creates || error == Errno::ESTALE) && again.attempts < ATTEMPTS_MAX {
-                        return Some(again);
+                    if (creates || error == Errno::ESTALE) && remote.attempts + 1 < ATTEMPTS_MAX {
+                        return false;
                     }
                 }
             }
         }
-        let appears =
-            |step: &ReplayStep| matches!(&step.intent, Intent::Appear(view, ..) if view.is_name());
-        self.cache.lock().note_replayed(znode, remote, now.as_ref(), steps.iter().any(appears));
-        None
+        note_replayed(&mut self.cache.lock(), case, &steps);
+        true
+    }
+}
+
+/// Records what programs know after the steps of a change.
+fn note_replayed(known: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
+    let Case { znode, remote, now, .. } = case;
+    let appeared = steps.iter().find_map(|step| match step.intent {
+        Intent::Appear(view, ..) | Intent::Ghost { view, appears: true, .. } => {
+            Some(view).filter(InodeView::is_name)
+        }
+        _ => None,
+    });
+    if case.is_past() {
+        return note_past(known, case, appeared);
+    }
+    known.note_replayed(znode, remote, *now, appeared.is_some());
+    let Some(now) = now else { return };
+    if steps.iter().any(|step| matches!(step.intent, Intent::Appear(..) | Intent::Modify(..))) {
+        known.changes.note_value_replayed(znode, now.stat.mzxid);
+    }
+    if let Some(view) = appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished()) {
+        known.announced.note_created(znode, view);
+    }
+}
+
+/// Records what programs know after the change of a znode that is gone.
+fn note_past(known: &mut KernelView, case: &Case<'_>, appeared: Option<InodeView>) {
+    let czxid = case.remote.zxid.unwrap_or(Zxid::ZERO);
+    match appeared.map(|view| AnnouncedKind::of(view.is_directory())) {
+        _ if known.changes.is_overtaken(case.znode) => {}
+        Some(kind) => known.announced.note(case.znode, Child { czxid, mzxid: czxid, kind }),
+        None if case.remote.was_there => known.announced.note_replaced(case.znode),
+        None => {}
     }
 }

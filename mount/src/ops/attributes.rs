@@ -53,6 +53,12 @@ pub(crate) async fn setattr(
     if change.sets_times() {
         require(fs.access.owns(caller, &fs.cache.inode(number)?.znode).await, Errno::EPERM)?;
     }
+    if change.size.is_none() && (change.mtime.is_some() || change.atime.is_some()) {
+        // Programs set times last, and a later change of the data would replace them.
+        for file in fs.files.of(number) {
+            fs.committer.finish_empty(&file).await;
+        }
+    }
     match (change.size, handle.and_then(|handle| fs.files.get(handle))) {
         (Some(size), Some(file)) => files::truncate(fs, &file, size).await?,
         (Some(size), None) => truncate(fs, caller, number, size).await?,
@@ -205,6 +211,12 @@ pub(super) async fn set_acl(
     acl: Vec<Acl>,
     aversion: Option<i32>,
 ) -> Result<bool> {
+    let acl = match Metadata::of(&acl) {
+        spent if spent.created.is_some() && inode.znode.stat.version != 0 => {
+            Metadata { created: None, ..spent }.stored_in(&acl)
+        }
+        _ => acl,
+    };
     let Some(stat) = fs.tree.update_acl(&inode.path, &acl, aversion).await? else {
         return Ok(false);
     };

@@ -95,6 +95,23 @@ pub(crate) fn attributes_validity(
     if is_shared { ACL_VALIDITY } else { Duration::ZERO }
 }
 
+/// `GETATTR`.
+pub(crate) async fn stat(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    handle: Option<u64>,
+) -> Result<(FileAttr, Duration)> {
+    let (found, validity) = match known_attributes(fs, caller, inode, handle).await {
+        Some(known) => (known, Duration::ZERO),
+        None => attributes(fs, caller, inode, handle).await?,
+    };
+    Ok(match handle.is_none() && fs.files.take_truncation(caller, inode) {
+        true => (FileAttr { size: 0, blocks: 0, ..found }, Duration::ZERO),
+        false => (found, validity),
+    })
+}
+
 /// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the reply.
 pub(crate) async fn known_attributes(
     fs: &Filesystem,

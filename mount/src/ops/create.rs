@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, ErrorCode, path};
+use znodefs::{Acl, ErrorCode, Stat, path};
 
 use super::Filesystem;
 use super::files::{self, Opened};
@@ -20,6 +20,7 @@ use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::OpenFile;
 use crate::locks::claims::ClaimId;
 use crate::locks::holdings::Claimant;
+use crate::metadata::{Created, Metadata};
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName, NameError};
 use crate::tree::lock_directory::is_lock_directory;
@@ -36,6 +37,8 @@ struct NewFile<'a> {
     mode: u32,
     data: Option<Bytes>,
     exclusive: bool,
+    /// Whether the program goes on to write it.
+    is_written: bool,
 }
 
 impl NewFile<'_> {
@@ -54,7 +57,8 @@ impl NewFile<'_> {
             FileName::Status => return Err(Errno::EEXIST.into()),
         };
         require(znode_name != naming::HOLDER, Errno::EPERM)?;
-        Ok(NewFile { directory, requested, znode_name, suffix, mode, data, exclusive: true })
+        let (exclusive, is_written) = (true, false);
+        Ok(NewFile { directory, requested, znode_name, suffix, mode, data, exclusive, is_written })
     }
 
     fn file_name(&self, znode_name: &str) -> Result<String> {
@@ -141,6 +145,7 @@ pub(crate) async fn create(
     }
     let mode = mode & 0o7777 | libc::S_IFREG;
     let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
+    new.is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
     if exclusive {
         // The kernel would reject the flag only after the creation.
         require(flags & libc::O_NOATIME == 0 || fs.access.is_owner(caller), Errno::EPERM)?;
@@ -191,7 +196,7 @@ async fn create_znode(
     }
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
     let (mode, ttl_ms) = (kind.create_mode(), kind.time_to_live_ms());
-    let request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
+    let mut request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
     let asked = fs.cache.moment();
     let creation = async {
         if suffix.is_lock_directory() {
@@ -200,7 +205,7 @@ async fn create_znode(
         }
         // A lock directory ends with the session that holds it.
         let session = (kind != *suffix).then(|| fs.tree.live_session());
-        fs.tree.bound_to(session, fs.tree.create_new(&request, new.exclusive)).await
+        fs.tree.bound_to(session, create_marked(fs, new, &mut request)).await
     };
     let created = Claimant::during(claimant.as_mut(), caller, creation).await?;
     let Some((path, stat)) = created else {
@@ -241,6 +246,25 @@ pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Ar
         Some(znode) => Ok(znode.ok_or(Errno::ENOENT)?.acl),
         None => Ok(Arc::default()),
     }
+}
+
+/// Creates a znode. That of a file tells other mounts whether it is complete, unless the servers
+/// store no metadata.
+async fn create_marked(
+    fs: &Filesystem,
+    new: &NewFile<'_>,
+    request: &mut CreateRequest<'_>,
+) -> Result<Option<(String, Stat)>> {
+    if new.mode & libc::S_IFMT == libc::S_IFREG && fs.access.stores_metadata() {
+        let created = Some(if new.is_written { Created::Open } else { Created::Empty });
+        let marked = Metadata { created, ..Metadata::of(&request.acl) }.stored_in(&request.acl);
+        let plain = std::mem::replace(&mut request.acl, marked);
+        match fs.tree.create_new(request, new.exclusive).await.unless(ErrorCode::InvalidAcl)? {
+            Some(created) => return Ok(created),
+            None => request.acl = plain,
+        }
+    }
+    fs.tree.create_new(request, new.exclusive).await
 }
 
 /// Opens an existing file instead of creating it.

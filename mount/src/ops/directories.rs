@@ -78,6 +78,7 @@ impl Listings {
             Some(taken) if !self.is_stale(taken, directory) => ListingValidity::Kept,
             _ => ListingValidity::New,
         };
+        self.cache.lock().note_listing(directory.number, true);
         let (inode, (listing, given)) = (directory.number, Default::default());
         (self.open.insert(inode, OpenDirectory { inode, listing, is_kept, given }), validity)
     }
@@ -202,6 +203,7 @@ impl Listings {
 
     pub(crate) fn release(&self, handle: u64) {
         let Some(closed) = self.open.remove(handle) else { return };
+        self.cache.lock().note_listing(closed.inode, false);
         if closed.is_kept
             && let Ok(mut listing) = closed.listing.try_lock()
             && let Some(listing) = listing.take_if(|listing| listing.items.len() <= BATCH)

@@ -170,6 +170,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     fs.holdings.fences.table().end(FenceKey::File(handle));
     // The commit of a killed process may still be pending.
     let changes = doomed.is_some() || file.state().is_changed() || file.is_committing();
+    let changes = changes || file.state().is_unfinished();
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
     (changes || !held.is_empty()).then_some(Closing { file, doomed, barrier, held })
 }
@@ -189,6 +190,7 @@ pub(crate) async fn finish_release(
              the file; use fsync)"
         );
     }
+    fs.committer.finish_empty(&file).await;
     drop(barrier);
     let process = if let LockMark::Held { process, .. } = *file.lock_mark() { process } else { 0 };
     end_locks(fs, file.inode, process, held).await;

@@ -383,11 +383,11 @@ async fn touch_sets_the_same_bytes_and_explicit_times_set_nothing() {
     let then = AttributeChange { mtime: Some(then), ..AttributeChange::default() };
     mount.filesystem.setattr(ROOT_USER, inode, None, then).await.unwrap();
     assert_eq!(mount.tree.stat("/f").unwrap().version, 1);
-    // touch of a new file only creates it.
+    // touch of a new file sets its data once, which tells other mounts that it is complete.
     let (entry, opened) = mount.create("/new", libc::O_WRONLY).await.unwrap();
     mount.filesystem.setattr(ROOT_USER, entry.attributes.ino.0, None, now).await.unwrap();
     mount.close(opened.handle).await.unwrap();
-    assert_eq!(mount.tree.stat("/new").unwrap().version, 0);
+    assert_eq!(mount.tree.stat("/new").unwrap().version, 1);
 }
 
 #[tokio::test]
@@ -622,7 +622,8 @@ async fn chmod_with_credentials_restricts_the_acl() {
     assert_eq!(bob.tree.acl("/f"), "digest:bob:x=:cdrwa");
     assert_eq!(changed.perm, 0o600);
     bob.create("/new", 0).await.unwrap();
-    assert_eq!(bob.tree.acl("/new"), "digest:bob:x=:cdrwa,world:anyone:r", "mode 644");
+    let expected = "digest:bob:x=:cdrwa,world:anyone:r,digest:znodefs;created=empty:x:";
+    assert_eq!(bob.tree.acl("/new"), expected, "mode 644");
 }
 
 #[tokio::test]

@@ -52,6 +52,9 @@ impl Tree {
             None if self.read_acl(path, &mut znode).await? => {}
             None => return Ok(None),
         }
+        if self.counts_as_null(&znode) {
+            znode.null_data = Some(true);
+        }
         if znode.is_ambiguous() {
             let read = self.get_data(path, false).await.unless(NoAuth).unless(NoNode)?;
             let Some(read) = read else { return Ok(None) };
@@ -65,6 +68,11 @@ impl Tree {
             }
         }
         Ok(Some(znode))
+    }
+
+    /// Returns whether a znode with its ACL is a directory because of `empty=dir`.
+    fn counts_as_null(&self, znode: &Znode) -> bool {
+        self.reads_empty_as_null && znode.may_be_meant_as_parent()
     }
 
     /// Returns whether the znode exists. Without permission to read the ACL, nothing is permitted.
@@ -106,7 +114,9 @@ impl Tree {
                 let fits = (1..libc::PATH_MAX).contains(&stat.data_length);
                 if znode.is_ambiguous() {
                     values.push((index, self.get_data(path, false)));
-                } else if finds_links && !has_acl && stat.num_children == 0 && fits {
+                }
+                let may_be_null = self.reads_empty_as_null && znode.is_blank();
+                if !has_acl && stat.num_children == 0 && (finds_links && fits || may_be_null) {
                     acls.push((index, self.get_acl(path)));
                 }
                 znode
@@ -126,6 +136,9 @@ impl Tree {
                 ..znode
             });
         }
+        for znode in found.iter_mut().flatten().filter(|znode| self.counts_as_null(znode)) {
+            znode.null_data = Some(true);
+        }
         Ok(found)
     }
 
@@ -144,6 +157,8 @@ impl Tree {
                 let children = is_recursive.then(|| self.get_children(&path, false));
                 async move {
                     let ((data, stat), (acl, _)) = (data.await?, acl.await?);
+                    let znode = Znode { stat, acl: acl.as_slice().into(), null_data: None };
+                    let data = data.filter(|_| !self.counts_as_null(&znode));
                     let names = match children {
                         Some(children) => children.await?.0,
                         None => Vec::new(),

@@ -7,7 +7,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
 
-use crate::metadata::{Metadata, Times, nanoseconds};
+use crate::metadata::{Created, Metadata, Times, nanoseconds};
 use crate::tree::Znode;
 
 /// The maximum number of znodes to move.
@@ -47,7 +47,13 @@ impl MovedZnode {
         let is_new = |time: i128| !is_set && (time - now).abs() < AGE_MAX;
         let times = Times { modified, accessed, version, cversion };
         let times = (!is_new(modified) || !is_new(accessed)).then_some(times);
-        Metadata { times, ..metadata }
+        // The new znode has version 0 again.
+        let created = match metadata.created {
+            _ if self.stat.data_length > 0 || self.is_directory() => None,
+            created if self.stat.version == 0 => created,
+            _ => Some(Created::Empty),
+        };
+        Metadata { times, created, ..metadata }
     }
 }
 
@@ -159,7 +165,8 @@ pub(crate) fn move_subtree(
         let children = children.get(source.path.as_str()).copied().unwrap_or(0);
         operations.push(RenameOperation::Create {
             path: format!("{to}{}", &source.path[root.path.len()..]),
-            data: source.data.clone(),
+            // The new znode has never had children.
+            data: source.data.clone().filter(|data| !data.is_empty() || !source.is_directory()),
             acl: match renamer.now {
                 Some(now) => source.metadata(0, children, now).stored_in(&source.acl),
                 None => source.acl.clone(),
@@ -296,6 +303,7 @@ mod tests {
         let mut sources = [source("/a", 1), source("/a/b", 2)];
         for source in &mut sources {
             source.stat = Stat { mtime: 7000, version: 4, cversion: 9, ..source.stat };
+            source.stat.data_length = 1;
         }
         sources[0].stat.num_children = 1;
         let operations = move_subtree(&sources, "/x", None, US).unwrap();

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::FileType;
-use znodefs::{Acl, Stat, Zxid};
+use znodefs::{Acl, SessionId, Stat, Zxid};
 
-use crate::metadata::Metadata;
+use crate::metadata::{Created, Metadata};
 
 /// A znode's data with its stat.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,14 +35,42 @@ impl Znode {
     /// Returns whether the stat does not determine the file type, because the data may be empty or
     /// null.
     pub(crate) fn is_ambiguous(&self) -> bool {
-        self.stat.num_children == 0 && self.stat.data_length == 0 && self.null_data.is_none()
+        !self.is_parent() && self.stat.data_length == 0 && self.null_data.is_none()
+    }
+
+    /// Returns whether it has children, or has had some and has no data that would make it a file.
+    fn is_parent(&self) -> bool {
+        self.stat.num_children > 0 || self.stat.data_length == 0 && self.stat.cversion != 0
+    }
+
+    /// Returns whether it has no bytes and was never set, as after the creation of a file.
+    pub(super) fn is_blank(&self) -> bool {
+        (self.stat.version, self.stat.data_length) == (0, 0)
+    }
+
+    /// Returns whether a client other than a mount has created it without data, and it may get
+    /// children.
+    pub(super) fn may_be_meant_as_parent(&self) -> bool {
+        let is_foreign = || Metadata::of(&self.acl) == Metadata::default();
+        self.is_blank() && self.stat.ephemeral_owner == SessionId(0) && is_foreign()
+    }
+
+    /// Returns whether it is a new file whose creator has neither committed nor closed it.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.is_blank() && Metadata::of(&self.acl).created == Some(Created::Open)
+    }
+
+    /// Returns whether it is a new file that its creator has left empty.
+    pub(crate) fn is_finished_empty(&self) -> bool {
+        (self.stat.version, self.stat.data_length) == (1, 0)
+            && Metadata::of(&self.acl).created == Some(Created::Open)
     }
 
     /// Returns how a znode is shown under its own name. `held_directory` is the czxid of the
     /// directory that the kernel holds under that name: it remains one, so that `rm -rf` works.
     pub(crate) fn view(&self, held_directory: Option<Zxid>) -> InodeView {
         let stays = held_directory == Some(self.stat.czxid);
-        if stays || self.stat.num_children > 0 || self.null_data == Some(true) {
+        if stays || self.is_parent() || self.null_data == Some(true) {
             InodeView::Directory
         } else if Metadata::of(&self.acl).is_link() {
             InodeView::Link

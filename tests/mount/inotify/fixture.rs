@@ -9,6 +9,33 @@ use znodefs_tests::{Directory, Mount, Process, Ran, Server, Shell, binary, wait_
 /// The timeout for an event, which usually takes a millisecond.
 pub const LIMIT: Duration = Duration::from_secs(20);
 
+/// Turns functions of [`TwoMounts`] into tests on a `znoded` that is never restarted, since an
+/// outage merges events.
+macro_rules! on_steady_znoded {
+    ($($name:ident),* $(,)?) => {
+        mod znoded {
+            $(#[test] fn $name() {
+                super::$name(&mut super::TwoMounts::on(&znodefs_tests::Znoded::start()));
+            })*
+        }
+    };
+}
+
+/// Like `on_steady_znoded`, and on Debian's ZooKeeper too.
+macro_rules! on_both_servers {
+    ($($name:ident),* $(,)?) => {
+        $crate::fixture::on_steady_znoded![$($name),*];
+
+        mod zookeeper {
+            $(#[test] fn $name() {
+                super::$name(&mut super::TwoMounts::on(&znodefs_tests::DebianZooKeeper::start()));
+            })*
+        }
+    };
+}
+
+pub(crate) use {on_both_servers, on_steady_znoded};
+
 /// A server and two mounts. Changes on `there` must be reported on `here`.
 pub struct TwoMounts<'a> {
     pub here: Mount,
@@ -41,9 +68,17 @@ pub struct Inotifywait {
 impl Inotifywait {
     /// Watches a directory recursively, or a file.
     pub fn of(path: &Path) -> Inotifywait {
+        Inotifywait::start(path, "-mr")
+    }
+
+    pub fn without_subdirectories(path: &Path) -> Inotifywait {
+        Inotifywait::start(path, "-m")
+    }
+
+    fn start(path: &Path, flags: &str) -> Inotifywait {
         let directory = Directory::new();
         let mut command = Command::new("inotifywait");
-        command.args(["-m", "-r", "--format", "%e %w%f"]);
+        command.args([flags, "--format", "%e %w%f"]);
         command.args(["-e", "create,modify,close_write,delete,delete_self,attrib,move"]);
         command.arg(path);
         let process = Process::spawn(&mut command, &directory.join("events"));
@@ -67,6 +102,23 @@ impl Inotifywait {
             line.replace("CLOSE_WRITE,CLOSE", "CLOSE_WRITE")
         };
         events.map(below).collect()
+    }
+
+    /// Returns the names that have got an event of one kind so far.
+    pub fn names_of(&self, kind: &str) -> Vec<String> {
+        let name = |event: &String| Some(event.strip_prefix(kind)?.strip_prefix(' ')?.to_string());
+        self.events().iter().filter_map(name).collect()
+    }
+
+    /// Waits until the directory with this inode number is watched.
+    #[track_caller]
+    pub fn wait_for_watch(&self, inode: u64, name: &str) {
+        let is_watched = || {
+            let files = std::fs::read_dir(format!("/proc/{}/fdinfo", self.process.pid()));
+            let mut texts = files.ok()?.flatten().flat_map(|it| std::fs::read_to_string(it.path()));
+            texts.any(|text| text.contains(&format!(" ino:{inode:x} "))).then_some(())
+        };
+        assert!(wait_for(LIMIT, is_watched).is_some(), "{name}: {}", self.process.log_text());
     }
 
     /// Waits for an event, and returns all events so far.

@@ -3,8 +3,12 @@
 
 mod bursts;
 mod changes;
+mod differential;
 mod failures;
 mod fixture;
+mod new_files;
+mod order;
 mod own_changes;
 mod programs;
 mod reconnection;
+mod renames;

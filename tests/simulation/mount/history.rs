@@ -39,7 +39,9 @@ pub struct History(Mutex<BTreeMap<String, Vec<(Zxid, Node)>>>);
 fn state(tree: &DataTree, path: &str) -> Node {
     let Some(node) = tree.node(path) else { return Node::Absent };
     match node.data() {
-        Some(data) if node.stat().num_children == 0 => {
+        Some(data)
+            if node.stat().num_children == 0 && (!data.is_empty() || node.stat().cversion == 0) =>
+        {
             Node::File(String::from_utf8_lossy(data).into_owned())
         }
         _ => Node::Directory(node.children().map(str::to_string).collect()),

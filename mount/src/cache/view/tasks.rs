@@ -6,7 +6,7 @@ use std::sync::Arc;
 use znodefs::Zxid;
 
 use super::{KernelView, ViewEffect};
-use crate::cache::remote_changes::{PendingChange, ReplayBatch};
+use crate::cache::remote_changes::ReplayBatch;
 
 /// A task of the replayer.
 #[derive(Debug)]
@@ -79,11 +79,16 @@ impl KernelView {
         self.changes.note_compared(znode, reported_up_to)
     }
 
-    /// Schedules another attempt to replay a change.
-    pub(crate) fn replay_again(&mut self, znode: &str, remote: PendingChange) {
-        if !self.changes.put_back(znode, remote) {
-            self.missed_changes(remote.after);
+    /// Records that a program has opened or closed a directory.
+    pub(crate) fn note_listing(&mut self, directory: u64, is_open: bool) {
+        if let Some(inode) = self.inodes.get(directory) {
+            self.announced.note_listing(&inode.path, is_open, self.now);
         }
+    }
+
+    /// Returns whether a program may be about to watch a directory that it has listed.
+    pub(crate) fn is_being_entered(&self, directory: &str) -> bool {
+        self.announced.is_being_entered(directory, self.now)
     }
 
     /// Records that a batch of a directory was replayed.

@@ -212,7 +212,8 @@ async fn a_missed_deletion_is_reported_after_a_recreation() {
     mount.tree.delete("/d/file");
     change_elsewhere(&mount, &filesystem, "/d/file", EventType::NodeDeleted);
     let batch = next_batch(&filesystem).unwrap();
-    assert_eq!(replay(&filesystem, &batch).await, [("file".to_string(), ReplayAction::Unlink)]);
+    let expected = [ReplayAction::CreateDirectory, ReplayAction::RemoveDirectory];
+    assert_eq!(replay(&filesystem, &batch).await, expected.map(|it| ("file".to_string(), it)));
 }
 
 #[tokio::test]
@@ -250,9 +251,16 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
     let merged = next_batch(&filesystem).unwrap();
     miss(&mount, &filesystem);
     mount.tree.create("/d/new", Some("new"));
-    assert_eq!(replay(&filesystem, &merged).await, [], "nothing is left of the reported changes");
+    let mut reported = replay(&filesystem, &merged).await;
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
-    let found = next_batch(&filesystem).unwrap();
-    let expected = [("new".to_string(), ReplayAction::CreateFile { is_empty: false })];
-    assert_eq!(replay(&filesystem, &found).await, expected);
+    while let Some(found) = next_batch(&filesystem) {
+        reported.extend(replay(&filesystem, &found).await);
+    }
+    // The type of the first one is a guess.
+    let expected = [
+        ReplayAction::CreateDirectory,
+        ReplayAction::RemoveDirectory,
+        ReplayAction::CreateFile { is_empty: false },
+    ];
+    assert_eq!(reported, expected.map(|action| ("new".to_string(), action)));
 }

@@ -100,6 +100,13 @@ impl Machine {
             self.drop_cached_name(new_parent, new_name);
         }
         renamed?;
+        self.move_name(inode, (parent, name), (new_parent, new_name));
+        Ok(())
+    }
+
+    /// Completes a rename.
+    pub(super) fn move_name(&self, inode: u64, from: (u64, &str), to: (u64, &str)) {
+        let ((parent, name), (new_parent, new_name)) = (from, to);
         {
             let caches = &mut *self.caches.lock();
             // A name keeps its validity. The system call holds it even under memory pressure.
@@ -115,6 +122,5 @@ impl Machine {
             self.directory_changed(directory);
             self.announce(directory, name);
         }
-        Ok(())
     }
 }

@@ -18,7 +18,13 @@ impl Machine {
         let (mut held, by, fs) = (self.held(), Origin::Helper, self.filesystem());
         let parent = self.walk(by, &command.directory, &mut held).await?;
         let (name, os_name) = (command.name.as_str(), OsStr::new(&command.name));
-        if let ReplayAction::Modify = command.action {
+        if let ReplayAction::RenameFrom { directory, name: old_name } = &command.action {
+            let old_parent = self.walk(by, directory, &mut held).await?;
+            return self.repeat_rename((old_parent, old_name), (parent, name)).await;
+        }
+        if let ReplayAction::Modify | ReplayAction::ModifyLink | ReplayAction::Close =
+            command.action
+        {
             let inode = self.look_up(by, parent, name, false, false).await?;
             let inode = inode.ok_or(Errno::ENOENT)?;
             return self.resize(inode, parent, name);
@@ -26,7 +32,7 @@ impl Machine {
         let lock = self.lock_of(parent);
         let _alone = lock.write().await;
         let kind = match command.action {
-            ReplayAction::CreateFile { .. } => FileType::RegularFile,
+            ReplayAction::BeginFile | ReplayAction::CreateFile { .. } => FileType::RegularFile,
             ReplayAction::CreateDirectory => FileType::Directory,
             ReplayAction::CreateLink => FileType::Symlink,
             _ => {
@@ -55,6 +61,23 @@ impl Machine {
             ReplayAction::CreateFile { is_empty: false } => self.resize(inode, parent, name),
             _ => Ok(()),
         }
+    }
+
+    /// rename(2) by the helper.
+    async fn repeat_rename(&self, from: (u64, &str), to: (u64, &str)) -> Result<(), Errno> {
+        let (mut held, by) = (self.held(), Origin::Helper);
+        let _first = self.lock_of(from.0.min(to.0)).write_owned().await;
+        let _second = match from.0 == to.0 {
+            true => None,
+            false => Some(self.lock_of(from.0.max(to.0)).write_owned().await),
+        };
+        let inode = self.look_up(by, from.0, from.1, true, false).await?.ok_or(Errno::ENOENT)?;
+        held.add(inode);
+        assert_eq!(self.look_up(by, to.0, to.1, true, false).await?, None, "the target survives");
+        self.filesystem()
+            .replayed_rename((from.0, OsStr::new(from.1)), (to.0, OsStr::new(to.1)))?;
+        self.move_name(inode, from, to);
+        Ok(())
     }
 
     /// ftruncate(2) by the helper.

@@ -1,0 +1,135 @@
+//! Recognizes renames among remote changes. A rename is one transaction that creates or sets its
+//! target, creates what is below it, and deletes the source from the bottom. Servers that send no
+//! zxid with their events have no recognizable renames. A state machine without I/O.
+
+use std::sync::Arc;
+
+use znodefs::{Zxid, path};
+
+use super::echo::{ZnodeChange, ZnodeChangeKind};
+
+/// A remote rename.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rename {
+    pub from: Arc<str>,
+    pub to: Arc<str>,
+    pub zxid: Zxid,
+    /// Whether the target is the same znode as before, with the source's data.
+    pub keeps_target: bool,
+    /// The number that the first of its changes has in the replay queue, if it is queued.
+    pub first: u64,
+}
+
+/// What an event means for its transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Finding {
+    Nothing,
+    /// It completes a rename.
+    Rename(Rename),
+    /// It follows what has seemed to be a whole rename.
+    Mistake,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    /// At most a replaced target was deleted.
+    #[default]
+    Start,
+    /// With the number of znodes below the target whose originals are not deleted yet.
+    Target {
+        is_kept: bool,
+        below: usize,
+    },
+    Complete,
+    Other,
+}
+
+/// Follows the events of the latest transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Renames {
+    zxid: Zxid,
+    stage: Stage,
+    target: String,
+    first: u64,
+}
+
+impl Renames {
+    /// Processes a remote change. `number` is the one that the next queued change gets.
+    pub(crate) fn step(&mut self, change: &ZnodeChange, number: u64) -> Finding {
+        use ZnodeChangeKind::{Changed, Created, Deleted};
+        let (Some(zxid), znode) = (change.zxid, change.path.as_str()) else {
+            return Finding::Nothing;
+        };
+        let is_first = std::mem::replace(&mut self.zxid, zxid) != zxid;
+        if is_first {
+            self.stage = Stage::Start;
+            znode.clone_into(&mut self.target);
+        }
+        let is_within = path::is_within(znode, &self.target);
+        let mut finding = Finding::Nothing;
+        self.stage = match (self.stage, change.kind) {
+            (Stage::Start, Deleted) if is_first => Stage::Start,
+            (Stage::Start, Created | Changed) if znode == self.target => {
+                self.first = number;
+                Stage::Target { is_kept: change.kind == Changed, below: 0 }
+            }
+            (Stage::Target { is_kept: false, below }, Created) if is_within => {
+                Stage::Target { is_kept: false, below: below + 1 }
+            }
+            (Stage::Target { is_kept, below: 0 }, Deleted) if !is_within => {
+                let (from, to) = (znode.into(), self.target.as_str().into());
+                let first = self.first;
+                finding = Finding::Rename(Rename { from, to, zxid, keeps_target: is_kept, first });
+                Stage::Complete
+            }
+            (Stage::Target { is_kept, below }, Deleted) if !is_within => {
+                Stage::Target { is_kept, below: below - 1 }
+            }
+            (Stage::Complete, _) => {
+                finding = Finding::Mistake;
+                Stage::Other
+            }
+            _ => Stage::Other,
+        };
+        finding
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the rename in a transaction such as `+/created =/set -/deleted`.
+    fn rename_in(transaction: &str, zxid: Option<Zxid>) -> Option<String> {
+        let (mut renames, mut found) = (Renames::default(), None);
+        for word in transaction.split(' ') {
+            let kind = match &word[..1] {
+                "+" => ZnodeChangeKind::Created,
+                "=" => ZnodeChangeKind::Changed,
+                _ => ZnodeChangeKind::Deleted,
+            };
+            let change = ZnodeChange { path: word[1..].into(), kind, zxid, after: Zxid::ZERO };
+            match renames.step(&change, 0) {
+                Finding::Nothing => {}
+                Finding::Rename(Rename { from, to, .. }) => found = Some(format!("{from} {to}")),
+                Finding::Mistake => found = None,
+            }
+        }
+        found
+    }
+
+    #[test]
+    fn every_form_of_a_rename_is_recognized() {
+        for form in ["+/b -/a", "=/b -/a", "-/b +/b -/a", "+/b +/b/c +/b/c/d -/a/c/d -/a/c -/a"] {
+            assert_eq!(rename_in(form, Some(Zxid(1))).as_deref(), Some("/a /b"), "{form}");
+            assert_eq!(rename_in(form, None), None, "{form}");
+        }
+    }
+
+    #[test]
+    fn other_transactions_are_no_renames() {
+        for other in ["-/a +/b", "+/b -/b", "+/b +/c -/a", "+/b -/a -/c", "=/b -/b/c", "=/a =/b"] {
+            assert_eq!(rename_in(other, Some(Zxid(1))), None, "{other}");
+        }
+    }
+}

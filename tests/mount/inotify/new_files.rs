@@ -1,0 +1,101 @@
+//! IN_CLOSE_WRITE means that a new file is complete.
+
+use std::fs::File;
+use std::io::Write;
+
+use znodefs_tests::binaries::source_directory;
+use znodefs_tests::{Mount, WireClient, wait_until};
+
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_both_servers};
+
+fn a_file_is_closed_when_its_writer_closes_it(mounts: &mut TwoMounts) {
+    let watching = Inotifywait::of(&mounts.here);
+    let [mut job, empty] = ["job", "empty"].map(|it| File::create(mounts.there.join(it)).unwrap());
+    job.write_all(b"work").unwrap();
+    let mut expected = vec!["CREATE job", "CREATE empty"];
+    watching.expect(&expected);
+    drop(job);
+    expected.extend(["MODIFY job", "CLOSE_WRITE job"]);
+    watching.expect(&expected);
+    drop(empty);
+    expected.push("CLOSE_WRITE empty");
+    watching.expect(&expected);
+}
+
+fn a_spool_gets_each_job_once_and_whole(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir in").ok();
+    let watching = Inotifywait::of(&mounts.here.join("in"));
+    let writers = "for n in 1 2 3 4 5; do
+        { sleep .1; echo job; } > in/slow$n; echo job > in/fast$n; cp in/../job in/copy$n
+        { sleep .1; echo job; } > in/n-@seq
+    done";
+    std::thread::scope(|scope| {
+        scope.spawn(|| mounts.there.sh(&format!("echo job > job; {writers}")).ok());
+        for taken in 0..20 {
+            let closed = || watching.names_of("CLOSE_WRITE");
+            wait_until("the next job", LIMIT, || closed().len() > taken);
+            let job = mounts.here.join("in").join(&closed()[taken]);
+            assert_eq!(std::fs::read_to_string(&job).unwrap(), "job\n", "{}", job.display());
+            std::fs::remove_file(job).unwrap();
+        }
+    });
+    mounts.there.sh("mkdir in/last").ok();
+    watching.wait_for("CREATE,ISDIR last");
+    assert_eq!(watching.names_of("CLOSE_WRITE").len(), 20);
+}
+
+fn files_that_are_complete_without_data_are_closed(mounts: &mut TwoMounts) {
+    let watching = Inotifywait::of(&mounts.here);
+    mounts.there.sh("touch touched; touch -d @1000000000 dated; : > redirected").ok();
+    WireClient::connect(&mounts.server.address()).create("/foreign", Some(b""));
+    for name in ["touched", "dated", "redirected", "foreign"] {
+        watching.wait_for(&format!("CLOSE_WRITE {name}"));
+    }
+    assert_eq!(mounts.there.sh("stat --format=%Y dated").ok(), "1000000000\n");
+}
+
+fn a_parent_of_zero_bytes_stays_a_directory(mounts: &mut TwoMounts) {
+    let mut client = WireClient::connect(&mounts.server.address());
+    client.create("/group", Some(b""));
+    client.create("/group/member", Some(b""));
+    client.delete("/group/member").unwrap();
+    let later = Mount::of(&mounts.server.address(), &[]);
+    let script = "find group -type d; mkdir -p group; mv group moved; stat --format=%F moved";
+    assert_eq!(later.sh(script).ok(), "group\ndirectory\n");
+    let fresh = Mount::of(&mounts.server.address(), &[]);
+    fresh.sh("test -d moved").ok();
+}
+
+fn with_an_option_a_new_parent_of_zero_bytes_is_a_directory(mounts: &mut TwoMounts) {
+    let mut client = WireClient::connect(&mounts.server.address());
+    client.create("/group", Some(b""));
+    let files = "touch touched; : > redirected; flock locked true; touch old; mv old renamed";
+    mounts.there.sh(&format!("test -f group; {files}")).ok();
+    let mount = Mount::of(&mounts.server.address(), &["-o", "empty=dir"]);
+    let found = mount.sh("touch own; find . -maxdepth 1 -type f | sort; mkdir -p group").ok();
+    assert_eq!(found, "./locked\n./own\n./redirected\n./renamed\n./touched\n");
+    let watching = Inotifywait::of(&mount.join("group"));
+    client.create("/group/member", Some(b"address"));
+    watching.expect(&["CREATE member", "MODIFY member", "CLOSE_WRITE member"]);
+}
+
+fn recipes_work_in_new_parents_of_zero_bytes(mounts: &mut TwoMounts) {
+    let mut client = WireClient::connect(&mounts.server.address());
+    for parent in ["/group", "/locks", "/queue"] {
+        client.create(parent, Some(b""));
+    }
+    let script = "group-membership.sh join group ann ls group; mutex-mkdir.sh locks/l ls locks
+        echo item | queue.sh put queue > /dev/null; queue.sh take queue";
+    let recipes = source_directory().join("scripts/recipes");
+    let ran = mounts.there.sh(&format!("set -e; PATH=$PATH:{}; {script}", recipes.display()));
+    assert_eq!(ran.ok(), "ann\nl\nitem\n");
+}
+
+on_both_servers![
+    recipes_work_in_new_parents_of_zero_bytes,
+    a_file_is_closed_when_its_writer_closes_it,
+    a_spool_gets_each_job_once_and_whole,
+    files_that_are_complete_without_data_are_closed,
+    a_parent_of_zero_bytes_stays_a_directory,
+    with_an_option_a_new_parent_of_zero_bytes_is_a_directory,
+];

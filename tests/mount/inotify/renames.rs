@@ -1,0 +1,80 @@
+//! Remote renames are reported as such by servers that send a zxid with their events.
+
+use std::process::Command;
+
+use znodefs_tests::{Directory, Process, wait_until};
+
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_steady_znoded};
+
+fn a_published_file_is_moved_and_its_watch_survives(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir d; echo 0 > d/config").ok();
+    let directory = Inotifywait::of(&mounts.here.join("d"));
+    let file = Inotifywait::of(&mounts.here.join("d/config"));
+    for round in 1..=5 {
+        mounts.there.sh(&format!("echo {round} > d/t; mv d/t d/config")).ok();
+        let ends = || directory.events().split(|event| event == "MOVED_TO config").count();
+        wait_until("the rename", LIMIT, || ends() > round);
+        let is_closed = || directory.events().ends_with(&["CLOSE_WRITE config".into()]);
+        wait_until("the new value", LIMIT, is_closed);
+        assert_eq!(mounts.here.sh("cat d/config; ls d").ok(), format!("{round}\nconfig\n"));
+    }
+    assert_eq!(directory.names_of("MOVED_FROM"), ["t"; 5]);
+    assert_eq!(directory.names_of("DELETE"), [""; 0]);
+    mounts.there.sh("rm d/config").ok();
+    file.wait_for("DELETE_SELF .");
+    assert!(file.names_of("CLOSE_WRITE").len() >= 5, "{:#?}", file.events());
+}
+
+fn a_replaced_link_is_reported_like_a_file(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir d; ln -s v1 d/current").ok();
+    let watching = Inotifywait::of(&mounts.here.join("d"));
+    mounts.there.sh("ln -s v2 d/t; mv -T d/t d/current").ok();
+    watching.expect(&["CREATE t", "MOVED_FROM t", "MOVED_TO current", "MODIFY current"]);
+    assert_eq!(mounts.here.sh("readlink d/current").ok(), "v2\n");
+}
+
+fn one_end_of_a_rename_may_be_unknown_here(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p other/staging new").ok();
+    let watching = Inotifywait::of(&mounts.here.join("new"));
+    mounts.there.sh("echo mail > other/staging/m; mv other/staging/m new").ok();
+    let mut expected = vec!["MOVED_TO m", "MODIFY m", "CLOSE_WRITE m"];
+    watching.expect(&expected);
+    mounts.there.sh("mv new/m other/staging").ok();
+    expected.push("MOVED_FROM m");
+    watching.expect(&expected);
+}
+
+fn watches_follow_a_moved_directory(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p a/sub; echo old > a/sub/f").ok();
+    let watching = Inotifywait::of(&mounts.here);
+    mounts.here.sh("cat a/sub/f; ! test -e a/sub/new").ok();
+    mounts.there.sh("mv a b; mkdir b/sub/new").ok();
+    watching.expect(&["MOVED_FROM,ISDIR a", "MOVED_TO,ISDIR b", "CREATE,ISDIR b/sub/new"]);
+    assert_eq!(mounts.here.sh("cat b/sub/f; ls b/sub; ! test -e a").ok(), "old\nf\nnew\n");
+}
+
+fn tail_prints_each_published_value(mounts: &mut TwoMounts) {
+    mounts.there.sh("echo primary=db1 > f").ok();
+    let (directory, mut command) = (Directory::new(), Command::new("tail"));
+    command.args(["-F", "--sleep-interval=0.1"]).arg(mounts.here.join("f"));
+    let tail = Process::spawn(&mut command, &directory.join("tail.log"));
+    let values = || {
+        let log = tail.log_text();
+        log.lines().filter(|line| !line.starts_with("tail:")).collect::<Vec<_>>().join(" ")
+    };
+    let mut expected = "primary=db1".to_string();
+    for value in ["primary=db2", "primary=db3.example.org"] {
+        wait_until(&expected, LIMIT, || values() == expected);
+        mounts.there.sh(&format!("echo {value} > t; mv t f")).ok();
+        expected = format!("{expected} {value}");
+    }
+    wait_until(&expected, LIMIT, || values() == expected);
+}
+
+on_steady_znoded![
+    a_published_file_is_moved_and_its_watch_survives,
+    a_replaced_link_is_reported_like_a_file,
+    one_end_of_a_rename_may_be_unknown_here,
+    watches_follow_a_moved_directory,
+    tail_prints_each_published_value,
+];
