@@ -9,6 +9,7 @@ mod expiring;
 pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;
+mod other_names;
 pub(crate) mod prefetch;
 pub(crate) mod recent;
 pub(crate) mod remote_changes;

@@ -32,6 +32,7 @@ use super::journal::{Journal, Moment};
 use super::remote_changes::{PendingChange, RemoteChanges};
 use super::renames::Renames;
 use super::value_cache::ValueCache;
+use crate::cache::other_names::OtherNames;
 use crate::kernel::Forget;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
@@ -97,6 +98,7 @@ pub(crate) struct KernelView {
     /// The inodes of files that remote renames have just given another value.
     replaced: Vec<u64>,
     expiring: Expiring,
+    pub other_names: OtherNames,
     /// Znodes that were recently deleted here. The kernel looks up a name again before it creates a
     /// file.
     absent: LruCache<Box<str>, Moment>,
@@ -144,6 +146,7 @@ impl KernelView {
             renames: Renames::default(),
             replaced: Vec::new(),
             expiring: Expiring::default(),
+            other_names: OtherNames::default(),
             absent: LruCache::new(ABSENT_MAX),
             forgotten: HashMap::new(),
             due: Due::default(),
@@ -352,6 +355,7 @@ impl KernelView {
         path: &str,
         znode: Znode,
     ) -> Inode {
+        self.other_names.note_present(name);
         let inode = self.inodes.add_lookup(name, view, path, znode);
         if self.is_announcing && note_shown(&mut self.announced, inode) {
             self.effects.push(ViewEffect::Wake);

@@ -200,12 +200,20 @@ impl Committer {
         };
         let finished = async {
             file.check_session(self.tree.session_id())?;
-            // A successor of the znode may have version 0 too.
-            let stat = self.tree.stat(&inode.path, false).await?;
+            // A successor of the znode may have version 0 too. Events tell of it as early as a reply.
+            let known = self.cache.lock().known_value(&inode, false);
+            let stat = match known {
+                Some(known) => known.stat,
+                None => self.tree.stat(&inode.path, false).await?,
+            };
             require((stat.czxid, stat.version) == (inode.czxid(), 0), Errno::ESTALE)?;
             let base = Value { data: Bytes::new(), version: 0 };
             let commit = Commit::ReadModify { changes: Changes::truncation(0), base };
-            self.send_as_creator(file, &inode.path, &commit).await
+            let fences = &self.holdings.fences;
+            let since = PendingSince { changed: fences.table().moment(), sent: None };
+            let (opener, send) =
+                (file.state().opener(), self.send_as_creator(file, &inode.path, &commit));
+            fences.guard_commit(opener, since, send).await
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));

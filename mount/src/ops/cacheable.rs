@@ -15,6 +15,7 @@ use crate::cache::view::validity::ACL_VALIDITY;
 use crate::cache::{KernelView, Moment};
 use crate::caller::Caller;
 use crate::failure::Result;
+use crate::kernel::Forget;
 use crate::naming::has_suffix;
 
 /// Practically unlimited: 34 years.
@@ -80,7 +81,15 @@ pub(crate) fn absence_validity(
     asked: Moment,
     (parent, name): (u64, &OsStr),
 ) -> Duration {
-    if fs.cache.lock().may_keep_absence(asked, parent, name) { FOREVER } else { Duration::ZERO }
+    let mut view = fs.cache.lock();
+    if !view.may_keep_absence(asked, parent, name) {
+        return Duration::ZERO;
+    }
+    if !view.other_names.note_absent((parent, &name.to_string_lossy())) {
+        drop(view);
+        fs.cache.forget(Forget::Names);
+    }
+    FOREVER
 }
 
 /// Attributes are not cached while processes see different lengths of the file.

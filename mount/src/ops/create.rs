@@ -225,6 +225,9 @@ async fn create_znode(
         view.note_empty(&path);
     }
     let inode = view.add_lookup(name, shown_as, &path, znode);
+    if let Some(as_of) = as_of.filter(|_| shown_as == InodeView::File) {
+        view.keep_value(as_of, &inode, Content { data: data.clone(), stat });
+    }
     let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
     drop(view);
     let owner = Some(stat.ephemeral_owner).filter(|owner| owner.0 != 0);

@@ -99,7 +99,7 @@ pub(super) struct Removal {
     pub path: String,
     /// The state in which the kernel has looked it up.
     pub known: Option<Stat>,
-    suffix: Option<Suffix>,
+    pub suffix: Option<Suffix>,
 }
 
 impl Removal {

@@ -42,6 +42,10 @@ fn changes_send_the_minimum_number_of_requests(world: &World) {
     check("a new file with data", 3, &|number| {
         fs::write(path(&format!("w{number}")), "x").unwrap()
     });
+    check("a file published by rename", 5, &|_| {
+        fs::write(path("temporary"), "x").unwrap();
+        fs::rename(path("temporary"), path("rewritten")).unwrap();
+    });
     check("reading them back", 1, &|number| {
         assert_eq!(fs::read(path(&format!("w{number}"))).unwrap(), b"x");
     });

@@ -67,6 +67,11 @@ impl KernelView {
                 names.push((directory.number, shown));
             }
         }
+        let is_removed_here = change.kind == ZnodeChangeKind::Deleted
+            && self.other_names.removing.contains(&change.path);
+        if is_removed_here && self.inodes.at_path(&change.path).count() <= 1 {
+            names.clear();
+        }
         find_disproved_files(&self.inodes, change, &mut names);
         self.expire(names);
     }
@@ -106,7 +111,10 @@ impl KernelView {
         }
         if self.is_caching {
             self.effects.push(ViewEffect::Forget(Forget::Listing(parent)));
-            self.expire(vec![(parent, shown.to_string())]);
+            let is_known = self.inodes.find(parent, shown).is_some();
+            if self.other_names.note_present((parent, shown)) || is_known {
+                self.expire(vec![(parent, shown.to_string())]);
+            }
         }
     }
 
