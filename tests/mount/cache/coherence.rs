@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::Read;
 use std::path::Path;
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use znodefs_tests::{World, on_every_backend, wait_until};
@@ -27,11 +28,16 @@ struct Seen {
     entries: usize,
 }
 
+/// While a thread reads a value, stat(2) shows that value's length to its whole process. The readers
+/// stand for separate programs, so none asks then.
+static READING: RwLock<()> = RwLock::new(());
+
 impl Seen {
     /// Accesses the file and directory in all ways. The writer creates entry `eN` before the value
     /// of length N.
     fn look(&mut self, root: &Path, looks: usize) {
         let by_content = |seen: &mut Seen| {
+            let _reading = READING.read();
             let value = fs::read(root.join("value"));
             let value = value.unwrap_or_else(|error| panic!("the value, {error}, after {seen:?}"));
             let length = value.len();
@@ -39,6 +45,7 @@ impl Seen {
             seen.length = length;
         };
         let by_attributes = |seen: &mut Seen| {
+            let _alone = READING.write();
             let file = fs::metadata(root.join("value"));
             let file = file.unwrap_or_else(|error| panic!("the file, {error}, after {seen:?}"));
             let length = file.len() as usize;
