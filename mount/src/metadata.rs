@@ -28,6 +28,10 @@ const SUFFIX: &str = ":x";
 /// The maximum length of all extended attributes of a znode, as on ext4.
 pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 
+/// A bit of the stored mode: the ACL gives everyone less than the mode, because its directory does.
+/// The permissions of others then apply to the users of mounts, like those of the group.
+pub(crate) const CONFINED: u32 = 0o1000000;
+
 /// The stored metadata of a znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Metadata {

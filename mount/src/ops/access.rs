@@ -10,8 +10,8 @@ use crate::cache::Inode;
 use crate::caller::{Caller, Capability};
 use crate::failure::{Result, require};
 use crate::files::open_file::OpenMode;
-use crate::metadata::Metadata;
 use crate::metadata::permission::ProvedIdentities;
+use crate::metadata::{CONFINED, Metadata};
 use crate::options::MountOptions;
 use crate::tree::Znode;
 
@@ -131,7 +131,7 @@ impl Access {
     ) -> Ownership {
         let permissions = match metadata.permissions(is_directory) {
             // The ACL may have been restricted since.
-            Some(given) => given & self.permitted(acl, is_directory) & !self.umask,
+            Some(given) => given & self.permitted(metadata, acl, is_directory) & !self.umask,
             None => self.default_permissions(acl, is_directory),
         };
         Ownership {
@@ -149,10 +149,12 @@ impl Access {
 
     /// Returns the permission bits that an ACL allows. The group uses this mount like the owner,
     /// and ACLs have no permissions for executing and searching.
-    fn permitted(&self, acl: &[Acl], is_directory: bool) -> u16 {
+    fn permitted(&self, metadata: &Metadata, acl: &[Acl], is_directory: bool) -> u16 {
         let allowed = self.identities.rights(acl).mode(is_directory);
         let class = |bits: u16| bits & 6 | 1;
-        let (owner, other) = (class(allowed >> 6), class(allowed));
+        let is_confined = metadata.mode.is_some_and(|mode| mode & CONFINED != 0);
+        let owner = class(allowed >> 6);
+        let other = if is_confined { owner } else { class(allowed) };
         0o7000 | owner << 6 | owner << 3 | other
     }
 
@@ -165,7 +167,9 @@ impl Access {
         // What everyone may do already is not taken away.
         let allowed = [directory, &plain].concat();
         let changed = self.identities.with_mode(&plain, mode);
-        let plain = changed.map_or(plain, |changed| self.identities.confined(&changed, &allowed));
+        let confined = changed.as_ref().map(|changed| self.identities.confined(changed, &allowed));
+        let mode = if confined == changed { mode } else { mode | CONFINED };
+        let plain = confined.unwrap_or(plain);
         let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
         let is_link = mode & libc::S_IFMT == libc::S_IFLNK;
         let shown = (mode & 0o7777) as u16 & !self.umask;
