@@ -111,8 +111,7 @@ impl KernelView {
         }
         if self.is_caching {
             self.effects.push(ViewEffect::Forget(Forget::Listing(parent)));
-            let is_known = self.inodes.find(parent, shown).is_some();
-            if self.other_names.note_present((parent, shown)) || is_known {
+            if self.other_names.note_present((parent, shown)) {
                 self.expire(vec![(parent, shown.to_string())]);
             }
         }
