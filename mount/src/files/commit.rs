@@ -18,8 +18,9 @@ use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::fences::PendingSince;
 use crate::locks::holdings::Holdings;
+use crate::metadata::Metadata;
 use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Tree};
+use crate::tree::{Content, Tree, Znode};
 
 /// How often an operation is repeated in a new session.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
@@ -160,6 +161,7 @@ impl Committer {
             match fences.guard_commit(opener, since, send).await {
                 Ok(content) => {
                     self.note_committed(file, &inode, asked, content, &pending);
+                    self.remove_mark(file.inode).await;
                     return Ok(());
                 }
                 Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => {
@@ -217,10 +219,30 @@ impl Committer {
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
-        let mut view = self.cache.lock();
-        view.inodes.note_content(inode.number, &content);
+        self.cache.lock().inodes.note_content(inode.number, &content);
         if file.has_other_name.load(Ordering::Relaxed) {
-            view.announce_own_change(&inode.path, content.stat.mzxid);
+            self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid);
+        }
+        self.remove_mark(file.inode).await;
+    }
+
+    /// Takes the mark of a new file out of its ACL once the file is complete. That is worth a request
+    /// only with credentials, whose users audit ACLs. A mark that remains has no meaning.
+    async fn remove_mark(&self, number: u64) {
+        let inode = self.cache.live_inode(number).ok().filter(|_| !self.identities.is_empty());
+        let Some(Inode { path, znode, .. }) = inode else { return };
+        let metadata = Metadata::of(&znode.acl);
+        if metadata.created.is_none() {
+            return;
+        }
+        let acl = Metadata { created: None, ..metadata }.stored_in(&znode.acl);
+        let removed = Box::pin(self.tree.update_acl(&path, &acl, Some(znode.stat.aversion))).await;
+        if let Ok(Some(stat)) = removed {
+            let null_data = znode.null_data.filter(|_| stat.mzxid == znode.stat.mzxid);
+            self.cache
+                .lock()
+                .inodes
+                .update(number, Some(Znode { stat, acl: acl.into(), null_data }));
         }
     }
 
