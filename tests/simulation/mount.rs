@@ -171,9 +171,6 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
             programs.push(Box::pin(world.clone().contend(mount.clone(), 50 + thread, CALLS / 8)));
         }
     }
-    for mount in &mounts {
-        programs.push(Box::pin(world.clone().script(mount.clone(), CALLS / 4, mutation)));
-    }
     if random.percent(70) {
         programs.push(Box::pin(cut_connections(world.clone(), mounts.clone())));
     }
@@ -193,6 +190,10 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let looks =
         mounts.iter().map(|mount| -> Program { Box::pin(world.clone().inspect(mount.clone())) });
     finish(&world, &idle, looks.collect()).await;
+    let script = |mount: &Arc<Mount>| -> Program {
+        Box::pin(world.clone().script(mount.clone(), CALLS / 10, mutation))
+    };
+    finish(&world, &idle, mounts.iter().map(script).collect()).await;
     world.outcome(&mounts)
 }
 

@@ -1,4 +1,4 @@
-//! A script on each mount that takes a lock with mkdir and appends to a journal, and the promises
+//! A script on each mount that creates directories and takes a lock while its connection breaks, and the promises
 //! that it relies on.
 
 use std::sync::Arc;
@@ -14,6 +14,9 @@ pub const SCRIPTS: &str = "/scripts";
 
 const LOCK: &str = "/scripts/lock";
 
+/// How often a script asks for the lock.
+const ATTEMPTS_MAX: usize = 20;
+
 impl World {
     pub async fn script(
         self: Arc<World>,
@@ -23,7 +26,11 @@ impl World {
     ) {
         for round in 0..rounds {
             self.clock.sleep_us(self.random.around(20_000)).await;
-            self.create_once(&mount, round).await;
+            let cut = async {
+                self.clock.sleep_us(self.random.around(500)).await;
+                mount.session.cut();
+            };
+            tokio::join!(biased; self.create_once(&mount, round), cut);
             self.use_lock(&mount, mutation).await;
         }
     }
@@ -41,12 +48,18 @@ impl World {
 
     async fn use_lock(&self, mount: &Mount, mutation: Option<Mutation>) {
         let (script, name) = (caller(80 + mount.number), format!("{LOCK}@eph"));
-        let expiries = mount.session.expiries();
-        if mount.machine.mkdir(script, &name).await.is_err() {
-            return;
-        }
+        let mut attempts = 0..ATTEMPTS_MAX;
+        let expiries = loop {
+            let expiries = mount.session.expiries();
+            match (mount.machine.mkdir(script, &name).await, attempts.next()) {
+                (Ok(()), _) => break expiries,
+                (_, None) => return,
+                _ => self.clock.sleep_us(self.random.around(100_000)).await,
+            }
+        };
+        mount.session.cut();
         self.note(mount.number, || "the script has the lock".into());
-        let work = self.random.pick(&[1000, 100_000, 1_000_000]);
+        let work = self.random.pick(&[1000, 300_000, 1_000_000]);
         self.clock.sleep_us(self.random.around(work)).await;
         let is_held = || mount.session.expiries() == expiries;
         if is_held() && !self.ensemble.history.last(LOCK).is_directory() {
