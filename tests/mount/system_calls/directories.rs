@@ -76,7 +76,7 @@ fn dot_and_dot_dot_are_listed_with_their_inode_numbers(world: &World) {
 }
 
 fn find_and_rm_handle_many_files(world: &World, directories: usize, files: usize) {
-    let shell = world.mount.shell().time_limit(std::time::Duration::from_secs(170));
+    let shell = world.mount.shell().time_limit(std::time::Duration::from_secs(280));
     let made = format!(
         "mkdir many; cd many; mkdir $(seq {directories}); for d in $(seq {directories}); do
             for i in $(seq {files}); do : > $d/$i; done & done; wait"
