@@ -16,7 +16,7 @@ use super::create::{current_acl, parse_new};
 use super::lifetimes::Removal;
 use super::lookup::{directory_to_change, settled_znode};
 use super::remove::save_content;
-use crate::cache::Inode;
+use crate::cache::{Inode, Moment};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::Occasion;
@@ -74,6 +74,15 @@ impl Place {
         Ok(Some((znode, view)))
     }
 
+    /// Returns the view in which the kernel holds the znode, or would get it.
+    async fn view(&self, fs: &Filesystem) -> Result<InodeView> {
+        settled_znode(fs, self.name()).await;
+        match fs.cache.find(self.parent, &self.shown) {
+            Some(held) => Ok(held.view),
+            None => Ok(self.fetch(fs).await?.ok_or(Errno::ENOENT)?.1),
+        }
+    }
+
     /// Keeps what moves into a private directory private.
     fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
         for source in sources {
@@ -93,6 +102,13 @@ impl Place {
         let (path, acl) = (self.path.clone(), inode.znode.acl.to_vec());
         (stat.aversion == inode.znode.stat.aversion)
             .then(|| vec![MovedZnode { path, data, stat, acl }])
+    }
+
+    /// Caches the value that a rename has given the file, which the next one must save.
+    fn remember(&self, fs: &Filesystem, asked: Moment, value: Content) {
+        if let Some(inode) = fs.cache.find(self.parent, &self.shown) {
+            fs.cache.lock().keep_committed(asked, &inode, value);
+        }
     }
 
     /// Reads what will move, with the times that programs see.
@@ -171,11 +187,7 @@ async fn try_rename(
     kind: RenameKind,
     is_first: bool,
 ) -> Result<bool> {
-    settled_znode(fs, from.name()).await;
-    let view = match fs.cache.find(from.parent, &from.shown) {
-        Some(held) => held.view,
-        None => from.fetch(fs).await?.ok_or(Errno::ENOENT)?.1,
-    };
+    let view = from.view(fs).await?;
     let mut target = to.fetch(fs).await?;
     if let Some((target, target_view)) = &target {
         require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
@@ -218,7 +230,8 @@ async fn try_rename(
     let renaming = fs.committer.begin_rename().await;
     let inodes = sources.iter().flat_map(|source| inodes_at(fs, &source.path));
     let barriers: Vec<_> = inodes.map(|inode| fs.barriers.raise(inode)).collect();
-    let rename = fs.tree.rename(&operations, Some((source, &to.path)));
+    let (asked, rename) =
+        (fs.cache.moment(), fs.tree.rename(&operations, Some((source, &to.path))));
     let Some(stats) = fs.holdings.rename((&from.path, &to.path), kept.is_some(), rename).await?
     else {
         return Ok(false);
@@ -238,7 +251,8 @@ async fn try_rename(
         move_files(fs, &format!("{}{}", to.path, &moved.path[from.path.len()..]), moved, &stats);
     }
     drop((renaming, barriers));
-    if kept.is_some() && stats.contains_key(&to.path) {
+    if let Some(stat) = kept.and(stats.get(&to.path)) {
+        to.remember(fs, asked, Content { data: source.data.clone(), stat: *stat });
         store_moved(fs, to, source).await;
     }
     Ok(true)
