@@ -126,17 +126,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
     let ensemble = Ensemble::start(clock.clone(), random.clone(), &sessions, mutation);
-    let locked = (locks::LOCKED, Some("x".into()));
-    for (path, data) in
-        DIRECTORIES.map(|path| (path, None)).into_iter().chain([locked, (scripts::SCRIPTS, None)])
-    {
-        let new = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
-        ensemble.write(&Request::Create(new));
-    }
-    if mutation == Some(Mutation::ForbidMarkers) {
-        let acl = vec![Acl::world(Permissions::READ)];
-        ensemble.write(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
-    }
+    prepare(&ensemble, mutation);
     let world = Arc::new(World {
         clock: clock.clone(),
         random: random.clone(),
@@ -195,6 +185,21 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     };
     finish(&world, &idle, mounts.iter().map(script).collect()).await;
     world.outcome(&mounts)
+}
+
+/// Creates the znodes that the programs expect.
+fn prepare(ensemble: &Ensemble, mutation: Option<Mutation>) {
+    let locked = (locks::LOCKED, Some("x".into()));
+    for (path, data) in
+        DIRECTORIES.map(|path| (path, None)).into_iter().chain([locked, (scripts::SCRIPTS, None)])
+    {
+        let new = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
+        ensemble.write(&Request::Create(new));
+    }
+    if mutation == Some(Mutation::ForbidMarkers) {
+        let acl = vec![Acl::world(Permissions::READ)];
+        ensemble.write(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
+    }
 }
 
 /// Runs programs until all have ended.
