@@ -63,7 +63,8 @@ fn changes_and_deletion_of_a_watched_file_are_reported(mounts: &mut TwoMounts) {
 }
 
 fn changes_of_a_directorys_data_are_reported(mounts: &mut TwoMounts) {
-    mounts.there.sh("mkdir d").ok();
+    mounts.here.sh("mkdir d").ok();
+    mounts.there.sh("sync .; test -d d").ok();
     // With data and without children, it is a directory only while the kernel holds it.
     let _held = std::fs::File::open(mounts.there.join("d")).expect("the directory");
     let watching = Inotifywait::of(&mounts.here);
