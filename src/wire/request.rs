@@ -138,8 +138,8 @@ pub enum Request<'a> {
     WhoAmI,
     CloseSession,
     /// For the leader, which replies before it hands over. Fails with `BadVersion` on any other
-    /// replica, `BadArguments` if the successor is no other voter, and `NewConfigNoQuorum` if it
-    /// has not caught up.
+    /// replica, `BadArguments` if the successor is the leader or not a voter, and
+    /// `NewConfigNoQuorum` if it has not caught up.
     TransferLeader {
         successor: ServerId,
     },

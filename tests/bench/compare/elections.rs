@@ -11,7 +11,7 @@ use znodefs_tests::server::four_letter_word_to;
 use crate::system::System;
 
 /// Elections within this time count as one. Epochs of `znoded` depend on the clock, so their
-/// difference is no count.
+/// difference does not give the number of elections.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// A thread that watches an ensemble.

@@ -326,7 +326,7 @@ impl Machine {
         let mut held = self.held();
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let attributes = self.attributes(caller, inode).await?;
-        // Only `/proc` tells the mount that this is no fstat(2), so its answer is modeled here.
+        // The mount needs `/proc` to tell stat(2) from fstat(2), so its answer is modeled here.
         if self.mutation != Some(Mutation::UseLostNames)
             && self.filesystem().has_lost_its_name(inode)
         {

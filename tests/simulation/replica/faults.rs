@@ -8,6 +8,8 @@ use znodefs::Zxid;
 use znodefs_core::zab::Packet;
 use znodefs_server::harness::Driver;
 
+use super::client::Link;
+use super::client::request::ClientRequest;
 use super::invariants::recovered::{check_adopted, check_found, holds_acknowledged};
 use super::invariants::violation;
 use super::node::Promises;
@@ -41,6 +43,9 @@ impl World {
         self.disturb(self.agenda.now());
         if self.plan.has_silent_faults && self.fault_random.percent(20) {
             return self.silent_fault(node);
+        }
+        if self.plan.transfers_leadership && self.fault_random.percent(30) {
+            return self.transfer_leadership(node);
         }
         match self.fault_random.below(100) {
             0..=9 => self.crash(node, true),
@@ -112,7 +117,7 @@ impl World {
         }
     }
 
-    /// Injects the fault that [`World::plan_interruption`] has scheduled.
+    /// Injects a fault in the middle of a reconfiguration or a transfer of the leadership.
     pub fn interrupt(&mut self, node: usize) {
         if !self.count_fault() {
             return;
@@ -230,6 +235,22 @@ impl World {
             if side == Side::Leader && other.is_some_and(|other| other < self.nodes.len()) {
                 self.send(leader, connection as u64, bytes.clone());
             }
+        }
+    }
+
+    /// Lets a client of the leader ask for a successor. In half of the cases a fault interrupts the
+    /// transfer.
+    fn transfer_leadership(&mut self, node: usize) {
+        let Some(leader) = self.leader() else { return };
+        let asks = |link: &Link| link.established && link.node == leader && link.alone.is_none();
+        let client = self.clients.iter().position(|client| client.link.as_ref().is_some_and(asks));
+        let Some(client) = client else { return };
+        self.log
+            .fault(self.agenda.now(), || format!("node {leader} is asked to hand over to {node}"));
+        self.ask(client, ClientRequest::TransferLeader(Plan::id(node)));
+        if self.fault_random.percent(50) {
+            let delay = self.fault_random.between(0, 4 * self.plan.latency.max_us + 20_000);
+            self.agenda.schedule_in(delay, Happening::Interrupt { node });
         }
     }
 

@@ -67,6 +67,8 @@ pub struct Plan {
     pub reconfiguration_percent: u64,
     /// Whether additional faults strike while a reconfiguration is uncommitted.
     pub interrupts_reconfigurations: bool,
+    /// Whether clients also ask for transfers of the leadership.
+    pub transfers_leadership: bool,
     /// Whether there are also faults that cause no error and close no connection.
     pub has_silent_faults: bool,
     /// The nodes that serve reads without a quorum, as a bit set.
@@ -132,6 +134,7 @@ impl Plan {
             has_groups: Random::new(seed ^ 0x6772_6f75_7073).one_in(4),
             reconfiguration_percent,
             interrupts_reconfigurations: seed % 4 == 2,
+            transfers_leadership: seed % 5 == 4 && reconfiguration_percent > 0,
             has_silent_faults,
             read_only_nodes,
             read_only_clients,

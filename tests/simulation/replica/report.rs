@@ -59,6 +59,7 @@ counts!(
     refused_starts,
     stops,
     handovers,
+    transfers,
     jumps,
     wipes,
     disk_failures,

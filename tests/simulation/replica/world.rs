@@ -91,7 +91,7 @@ pub enum Happening {
     Network(NetworkEvent),
     /// A fault or repair.
     Fault,
-    /// A fault during a reconfiguration that this node has in its log.
+    /// A fault during a reconfiguration that this node has in its log, or while it takes over.
     Interrupt {
         node: usize,
     },

@@ -269,6 +269,10 @@ impl World {
                 state.watches.arm_recursive(states, zxid);
                 Ok(())
             }
+            ClientRequest::TransferLeader(_) => {
+                self.counts.transfers += u64::from(answer.is_ok());
+                Ok(())
+            }
             ClientRequest::Ping => Ok(()),
             read => {
                 requests.check_read(states, asked, zxid, answer)?;

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use znodefs::wire::request::{CreateRequest, put_request};
 use znodefs::wire::{AddWatchMode, OpCode, Request, WatchSets};
 use znodefs::{Acl, CreateMode, Zxid};
+use znodefs_core::zab::ServerId;
 
 use crate::random::Random;
 use crate::replica::invariants::watches::Kind;
@@ -61,6 +62,7 @@ pub enum ClientRequest {
         at_once: bool,
         version: Zxid,
     },
+    TransferLeader(ServerId),
     Ping,
     Close,
 }
@@ -173,6 +175,7 @@ impl ClientRequest {
                     current_config_id: version.0,
                 }
             }
+            &ClientRequest::TransferLeader(successor) => Request::TransferLeader { successor },
             ClientRequest::Ping | ClientRequest::Multi(_) | ClientRequest::SetWatches { .. } => {
                 Request::Ping
             }
