@@ -68,6 +68,7 @@ fn invariants_hold_while_members_fail_more_often_than_clients_write() {
         total.snapshots_installed,
         total.wipes,
         total.handovers,
+        total.transfers,
         total.syncs,
         total.reconfigurations,
     ];
@@ -140,6 +141,14 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
     let mount::Counts { looks, changes, events, outages, expiries, renames, locks, .. } = total;
     let tried = [looks, changes, events, outages, expiries, renames, locks, total.stale_looks];
     assert!(!tried.contains(&0), "{tried:?}");
+}
+
+#[test]
+fn a_replay_that_outlasts_an_outage_does_not_hide_a_value_that_was_set_meanwhile() {
+    for seed in [11_338, 11_641] {
+        let violation = mount::run(seed, None, Detail::Nothing).violation;
+        assert!(violation.is_none(), "{violation:?}");
+    }
 }
 
 #[test]

@@ -321,6 +321,8 @@ fn note_replayed(known: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) 
     if case.is_past() {
         return note_past(known, case, appeared);
     }
+    let reported = known.announced.child(znode);
+    let awaits_comparison = remote.compared.is_none() && known.announced.missed_of(znode).is_some();
     known.note_replayed(znode, remote, *now, appeared.is_some());
     let Some(now) = now else { return };
     // The creation of a directory does not report its data.
@@ -330,6 +332,10 @@ fn note_replayed(known: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) 
     };
     if steps.iter().any(shows_value) {
         known.changes.note_value_replayed(znode, now.stat.mzxid);
+    } else if awaits_comparison {
+        // The value may have been set during an outage, so that no event will report it.
+        let reported = reported.filter(|reported| reported.czxid == now.stat.czxid);
+        known.announced.note_set(znode, reported.unwrap_or_default().mzxid);
     }
     if let Some(view) = appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished()) {
         known.announced.note_created(znode, view);
