@@ -24,7 +24,7 @@ use run::{Failure, run};
 
 const USAGE: &str = "\
 usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
-                     [--mutation NAME]
+                     [--frozen-disks] [--mutation NAME]
 
   --minutes N     how long to inject faults. Every two minutes the faults pause and the history is
                   checked; the first violation ends the run
@@ -33,6 +33,7 @@ usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls]
   --observers O   number of observers (default 0)
   --tls           use TLS between members
   --power-cuts    discard a member's unsynced data on kill -9, as in a power failure
+  --frozen-disks  use ext4 on loop devices, and freeze it for seconds
   --mutation NAME enable a deliberate bug, which the run must detect;
                   `scripts/chaos --mutation list` lists them
 
@@ -59,6 +60,7 @@ fn plan() -> Result<Plan, String> {
             "--observers" => plan.observers = number(value()?)?.min(100) as u8,
             "--tls" => plan.tls = true,
             "--power-cuts" => plan.forgets = Some(SYNC_MAX),
+            "--frozen-disks" => plan.freezes = true,
             "--mutation" => {
                 let name = value()?;
                 let found = Mutation::ALL.iter().find(|mutation| mutation.name() == name);

@@ -1,5 +1,6 @@
-//! Injects faults: kills, shutdowns, pauses beyond all timeouts, partitions, filtered ports, full
-//! and lost disks, transfers of the leadership and reconfigurations. The seed determines all choices.
+//! Injects faults: kills, shutdowns, pauses beyond all timeouts, partitions, filtered ports, full,
+//! frozen and lost disks, transfers of the leadership and reconfigurations. The seed determines all
+//! choices.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub enum Fault {
     FilteredPort,
     Transfer,
     FullDisk,
+    FrozenDisk,
     LostDisk,
     Reconfiguration,
 }
@@ -49,6 +51,7 @@ impl Fault {
             Fault::Transfer => "transfer of the leadership",
             Fault::Flap => "flapping link",
             Fault::FullDisk => "full disk",
+            Fault::FrozenDisk => "frozen disk",
             Fault::LostDisk => "lost disk",
             Fault::Reconfiguration => "reconfiguration requested",
         }
@@ -78,6 +81,8 @@ pub struct Nemesis {
     /// unusable then gets an empty disk, as an operator might do, so that clients can notice the
     /// bug too.
     pub has_mutation: bool,
+    /// Whether the disks can be frozen.
+    pub freezes: bool,
     /// The error of the last member that has stopped because of a bug.
     pub complaint: Option<String>,
     /// Whether members are reconfigured in this round. Otherwise disks are lost: with only two
@@ -99,6 +104,7 @@ impl Nemesis {
             full: None,
             wiped: None,
             has_mutation: false,
+            freezes: false,
             complaint: None,
             members_change: false,
             cuts: Vec::new(),
@@ -149,6 +155,7 @@ impl Nemesis {
                     self.count(Fault::Transfer);
                 }
             }
+            23 if self.freezes => self.freeze_disk(id),
             _ => self.ease(ensemble),
         }
         Ok(())
@@ -355,6 +362,14 @@ impl Nemesis {
             }
             pause(Duration::from_millis(self.random.between(20, 300)));
         }
+    }
+
+    /// Freezes a disk for less or more than `syncLimit`. A killed process would wait for the thaw,
+    /// so no other fault begins meanwhile.
+    fn freeze_disk(&mut self, id: u8) {
+        self.count(Fault::FrozenDisk);
+        let _frozen = self.disks[usize::from(id) - 1].freeze();
+        pause(Duration::from_millis(self.random.between(200, 6000)));
     }
 
     fn fill_or_empty(&mut self, id: u8) {

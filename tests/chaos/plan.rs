@@ -23,6 +23,8 @@ pub struct Plan {
     /// The maximum duration of a sync on disks that lose unsynced data with SIGKILL; `None` for
     /// ordinary disks.
     pub forgets: Option<Duration>,
+    /// Whether disks are also frozen, which requires loop devices.
+    pub freezes: bool,
     /// A deliberate bug.
     pub mutation: Option<Mutation>,
 }
@@ -31,7 +33,8 @@ impl Plan {
     /// Creates a plan with default settings.
     pub fn new(seed: u64, voters: u8, observers: u8, time: Duration) -> Plan {
         let round = Duration::from_secs(120);
-        Plan { seed, voters, observers, time, round, tls: false, forgets: None, mutation: None }
+        let (tls, forgets, freezes, mutation) = (false, None, false, None);
+        Plan { seed, voters, observers, time, round, tls, forgets, freezes, mutation }
     }
 
     /// Returns the IDs of all members.
@@ -51,6 +54,9 @@ impl Plan {
         }
         if self.forgets.is_some() {
             command += " --power-cuts";
+        }
+        if self.freezes {
+            command += " --frozen-disks";
         }
         if let Some(mutation) = self.mutation {
             command += &format!(" --mutation {}", mutation.name());

@@ -127,7 +127,8 @@ fn start(plan: &Plan, certificates: &Directory) -> (Ensemble, Vec<SmallDisk>) {
             ensemble.set_settings(id, &settings);
         }
     }
-    let disk = |id: &u8| SmallDisk::mount(&ensemble.data_directory(*id), DISK_MIB);
+    let mount = if plan.freezes { SmallDisk::freezable } else { SmallDisk::mount };
+    let disk = |id: &u8| mount(&ensemble.data_directory(*id), DISK_MIB);
     let disks = plan.ids().iter().map(disk).collect();
     plan.ids().into_iter().for_each(|id| ensemble.start_member(id));
     plan.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
@@ -142,6 +143,7 @@ pub fn run(plan: &Plan, progress: &mut Progress) -> Result<Summary, Failure> {
     let members = usize::from(plan.voters + plan.observers);
     let mut nemesis = Nemesis::new(Random::from_seed(plan.seed), members, disks);
     nemesis.has_mutation = plan.mutation.is_some();
+    nemesis.freezes = plan.freezes;
     let mut summary = Summary::default();
     let end = Deadline::after(plan.time);
     while summary.rounds == 0 || !end.has_passed() {

@@ -15,6 +15,10 @@ const NOTES: &str = "ZNODEFS_TEST_NOTES";
 pub enum Feature {
     /// The file system `autofs`, which systemd's automount units use.
     Autofs,
+    /// `FUSE_EXPIRE_ONLY`: the kernel checks a name again without detaching what is mounted on it.
+    ExpiringNames,
+    /// `fsfreeze` of ext4 on a loop device.
+    FrozenDisks,
     /// IPv6 on the loopback device.
     Ipv6,
     /// Network namespaces joined by virtual devices.
@@ -44,6 +48,8 @@ impl Feature {
     fn name(self) -> &'static str {
         match self {
             Feature::Autofs => "autofs",
+            Feature::ExpiringNames => "kernel that can expire names",
+            Feature::FrozenDisks => "file systems that tests can freeze",
             Feature::Ipv6 => "IPv6 on loopback",
             Feature::NetworkNamespaces => "network namespaces for tests",
             Feature::Tmpfs => "tmpfs for tests",
@@ -59,6 +65,13 @@ impl Feature {
             Feature::Autofs => run("set -o pipefail
                 unshare --mount --propagation private \
                     mount -i -t autofs -o fd=1,minproto=5,maxproto=5,direct probe . | cat"),
+            Feature::ExpiringNames => {
+                run("{ echo 6.2; uname -r; } | sort --version-sort --check=quiet ||
+                { echo 'that needs Linux 6.2' >&2; exit 1; }")
+            }
+            Feature::FrozenDisks => run("mkdir disk && mkfs.ext4 -q image 8m >/dev/null &&
+                exec unshare --mount --propagation private \
+                    sh -c 'mount -o loop image disk && fsfreeze -f disk && fsfreeze -u disk'"),
             Feature::Ipv6 => {
                 TcpListener::bind(("::1", 0)).map(drop).map_err(|error| error.to_string())
             }

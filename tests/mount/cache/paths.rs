@@ -7,12 +7,14 @@ use znodefs_tests::{Directory, Feature, Mount, Proxy, Server, Shell, Znoded, wai
 
 use crate::LIMIT;
 
-/// Works in `$HERE/locks`, with a tmpfs and a file bound inside the mount, until `stop` exists.
+/// Works in `$HERE/locks`, with a tmpfs inside the mount and its file bound to `$BOUND`, until `stop`
+/// exists.
 const WORKER: &str = r#"set -e
-    trap 'umount --quiet --lazy $HERE/d/bound $HERE/d/sub' EXIT
+    trap 'umount --quiet --lazy $BOUND $HERE/d/sub' EXIT
     mount -t tmpfs t $HERE/d/sub
     echo kept > $HERE/d/sub/f
-    mount --bind $HERE/d/sub/f $HERE/d/bound
+    test -e $BOUND || touch $BOUND
+    mount --bind $HERE/d/sub/f $BOUND
     /usr/bin/python3 -c '
 import os, time
 here, flags = os.environ["HERE"], os.getcwd()
@@ -25,10 +27,11 @@ while not os.path.exists(flags + "/stop"):
     for _ in range(10):
         os.getcwd()
         time.sleep(0.0001)'
-    cat $HERE/d/sub/f $HERE/d/bound"#;
+    cat $HERE/d/sub/f $BOUND"#;
 
-/// Runs the [`WORKER`] on one mount while `disturb` uses its proxy and another mount.
-fn assert_undisturbed(disturb: impl FnOnce(&Mount, &Proxy, &Mount)) {
+/// Runs the [`WORKER`] on one mount while `disturb` uses its proxy and another mount. `bound` is a
+/// path within the mount.
+fn assert_undisturbed(bound: &str, disturb: impl FnOnce(&Mount, &Proxy, &Mount)) {
     if !Feature::Tmpfs.is_available() {
         return;
     }
@@ -38,7 +41,8 @@ fn assert_undisturbed(disturb: impl FnOnce(&Mount, &Proxy, &Mount)) {
     let there = Mount::of(&server.address(), &[]);
     here.sh("mkdir -p locks d/sub; echo 0 > d/bound").ok();
     let flags = Directory::new();
-    let shell = Shell::new(&flags).variable("HERE", here.display()).time_limit(4 * LIMIT);
+    let shell = Shell::new(&flags).variable("HERE", here.display());
+    let shell = shell.variable("BOUND", here.join(bound).display()).time_limit(4 * LIMIT);
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| shell.sh(WORKER));
         let is_ready = || flags.join("ready").exists() || worker.is_finished();
@@ -53,7 +57,7 @@ fn assert_undisturbed(disturb: impl FnOnce(&Mount, &Proxy, &Mount)) {
 
 #[test]
 fn working_directories_and_inner_mounts_survive_remote_changes() {
-    assert_undisturbed(|_, _, there| {
+    assert_undisturbed("d/bound", |_, _, there| {
         for round in 0..20 {
             for name in ["locks/l", "d/other", "d/sub/hidden", "top"] {
                 fs::create_dir(there.join(name)).unwrap();
@@ -64,21 +68,30 @@ fn working_directories_and_inner_mounts_survive_remote_changes() {
     });
 }
 
+fn cut_and_mend(here: &Mount, proxy: &Proxy, there: &Mount) {
+    let wait_for_state = |state: &str| {
+        let is_so = || fs::read_to_string(here.join("@status/state")).unwrap() == state;
+        wait_until(state, LIMIT, is_so);
+    };
+    for round in 0..3 {
+        proxy.cut();
+        wait_for_state("suspended\n");
+        there.sh(&format!("mkdir locks/{round} d/{round}")).ok();
+        proxy.mend();
+        wait_for_state("connected\n");
+    }
+}
+
 #[test]
-fn working_directories_and_inner_mounts_survive_outages() {
-    assert_undisturbed(|here, proxy, there| {
-        let wait_for_state = |state: &str| {
-            let is_so = || fs::read_to_string(here.join("@status/state")).unwrap() == state;
-            wait_until(state, LIMIT, is_so);
-        };
-        for round in 0..3 {
-            proxy.cut();
-            wait_for_state("suspended\n");
-            there.sh(&format!("mkdir locks/{round} d/{round}")).ok();
-            proxy.mend();
-            wait_for_state("connected\n");
-        }
-    });
+fn working_directories_and_mounts_on_directories_survive_outages() {
+    assert_undisturbed("d/sub/bound", cut_and_mend);
+}
+
+#[test]
+fn mounts_on_files_survive_outages() {
+    if Feature::ExpiringNames.is_available() {
+        assert_undisturbed("d/bound", cut_and_mend);
+    }
 }
 
 #[test]

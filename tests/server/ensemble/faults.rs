@@ -2,6 +2,7 @@
 
 mod come_and_go;
 mod failover;
+mod frozen_disk;
 mod full_disk;
 mod garbled_peers;
 mod known_failures;
