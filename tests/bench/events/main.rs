@@ -16,8 +16,11 @@ use anyhow::{Context, Result, ensure};
 use plotters::prelude::*;
 use znodefs_tests::{Directory, Mount, Server, WireClient, Znoded, binary};
 
-/// The number of changes for each latency.
-const ROUNDS: usize = 2000;
+/// The programs take turns in so many rounds.
+const ROUNDS: usize = 5;
+
+/// The number of changes for each latency in a round.
+const CHANGES: usize = 400;
 
 /// How long each kind of access is repeated.
 const LOOKING: Duration = Duration::from_secs(2);
@@ -36,30 +39,67 @@ fn main() -> Result<()> {
     }
     let programs = std::iter::once(binary("znode-mount")).chain(others.iter().map(PathBuf::from));
     let programs: Vec<PathBuf> = programs.collect();
-    for (index, program) in programs.iter().enumerate() {
-        println!("{}", program.display());
-        measure(program, index == 0)?;
+    let mut subjects: Vec<Subject> = programs.iter().map(|it| Subject::start(it)).collect();
+    for round in 0..ROUNDS {
+        for Subject { here, server, times, .. } in &mut subjects {
+            let mut client = WireClient::connect(&server.address());
+            for ((_, measure), times) in LATENCIES.iter().zip(times) {
+                times.push(measure(here, &mut client, round)?);
+            }
+        }
     }
+    for (program, subject) in programs.iter().zip(&subjects) {
+        println!("{}", program.display());
+        print_latencies(subject);
+        measure_looks(program, subject)?;
+    }
+    let curves = LATENCIES.iter().zip(&subjects[0].times);
+    let curves: Vec<_> = curves.map(|((name, _), times)| (*name, times.concat())).collect();
+    println!("The distribution of the first program is drawn in {}", draw(&curves)?.display());
+    drop(subjects);
     bystanders::measure(&programs)
 }
 
-fn measure(program: &Path, draws: bool) -> Result<()> {
-    let server = Znoded::start();
-    let here = Mount::by_program(program, &[&server.address()]);
+/// Makes the changes of a round, and returns how long each took to arrive on a mount.
+type Latency = fn(&Path, &mut WireClient, usize) -> Result<Vec<Duration>>;
+
+const LATENCIES: [(&str, Latency); 3] = [
+    ("set: commit to inotifywait's line", sets),
+    ("create: commit to inotifywait's line", creations),
+    ("set: commit to the reader on another mount", versions),
+];
+
+/// The mount of a program, with a server of its own.
+struct Subject {
+    here: Mount,
+    server: Znoded,
+    /// By latency and round.
+    times: [Vec<Vec<Duration>>; LATENCIES.len()],
+}
+
+impl Subject {
+    fn start(program: &Path) -> Subject {
+        let server = Znoded::start();
+        let here = Mount::by_program(program, &[&server.address()]);
+        Subject { here, server, times: Default::default() }
+    }
+}
+
+fn print_latencies(subject: &Subject) {
+    println!("Latencies on loopback in ms, {ROUNDS} rounds of {CHANGES} changes, one at a time:");
+    for ((name, _), rounds) in LATENCIES.iter().zip(&subject.times) {
+        let [median, high, worst] = [0.5, 0.99, 1.0].map(|it| milliseconds(&rounds.concat(), it));
+        let mut medians: Vec<f64> = rounds.iter().map(|times| milliseconds(times, 0.5)).collect();
+        medians.sort_by(f64::total_cmp);
+        let range = format!("{:.3}–{:.3}", medians[0], medians[ROUNDS - 1]);
+        println!("  {name:<45} median {median:.3} ({range}), 99 % {high:.3}, worst {worst:.3}");
+    }
+}
+
+fn measure_looks(program: &Path, Subject { here, server, .. }: &Subject) -> Result<()> {
     let there = Mount::by_program(program, &[&server.address()]);
     let without = Mount::by_program(program, &["-o", "nocache", &server.address()]);
     there.sh("mkdir d; for n in $(seq 1 100); do head -c 1024 /dev/zero > d/f$n; done").ok();
-    let mut client = WireClient::connect(&server.address());
-    println!("Latencies on loopback, {ROUNDS} changes each, one at a time:");
-    let curves = [
-        ("set: commit to inotifywait's line", sets(&here, &mut client)?),
-        ("create: commit to inotifywait's line", creations(&here, &mut client)?),
-        ("set: commit to the reader on another mount", versions(&here, &mut client)?),
-    ];
-    for (name, times) in &curves {
-        let [median, high, worst] = [0.5, 0.99, 1.0].map(|part| milliseconds(times, part));
-        println!("  {name:<45} median {median:.3} ms, 99 % {high:.3} ms, worst {worst:.3} ms");
-    }
     println!("Looks per second at what does not change, one thread:");
     let tmpfs = tempfile::Builder::new().prefix("znodefs-bench-").tempdir_in("/dev/shm");
     let tmpfs = tmpfs.context("a directory in /dev/shm")?;
@@ -67,11 +107,8 @@ fn measure(program: &Path, draws: bool) -> Result<()> {
     there.sh(&copy).ok();
     println!("  {:<24} {:>12} {:>12} {:>12}", "", "cached", "nocache", "tmpfs");
     for (name, look) in LOOKS {
-        let rates = [&*here, &*without, tmpfs.path()].map(|root| rate(root, *look));
+        let rates = [&**here, &*without, tmpfs.path()].map(|root| rate(root, *look));
         println!("  {name:<24} {:>12.0} {:>12.0} {:>12.0}", rates[0], rates[1], rates[2]);
-    }
-    if draws {
-        println!("The latencies' distribution is drawn in {}", draw(&curves)?.display());
     }
     Ok(())
 }
@@ -128,25 +165,34 @@ impl Drop for Events {
     }
 }
 
-fn sets(here: &Path, client: &mut WireClient) -> Result<Vec<Duration>> {
-    client.create("/set", Some(b"0"));
-    let events = Events::of(&here.join("set"), "modify")?;
-    (1..=ROUNDS)
+/// Waits until a mount shows a new znode, and returns its path.
+fn arrived(here: &Path, znode: &str) -> PathBuf {
+    let path = here.join(&znode[1..]);
+    znodefs_tests::wait_until("the mount shows the znode", LIMIT, || path.exists());
+    path
+}
+
+fn sets(here: &Path, client: &mut WireClient, round: usize) -> Result<Vec<Duration>> {
+    let znode = format!("/set{round}");
+    client.create(&znode, Some(b"0"));
+    let events = Events::of(&arrived(here, &znode), "modify")?;
+    (1..=CHANGES)
         .map(|number| {
             events.drain();
-            client.set("/set", Some(number.to_string().as_bytes()));
+            client.set(&znode, Some(number.to_string().as_bytes()));
             let committed = now();
             Ok(events.next()?.saturating_duration_since(committed))
         })
         .collect()
 }
 
-fn creations(here: &Path, client: &mut WireClient) -> Result<Vec<Duration>> {
-    client.create("/new", None);
-    let events = Events::of(&here.join("new"), "create")?;
-    (1..=ROUNDS)
+fn creations(here: &Path, client: &mut WireClient, round: usize) -> Result<Vec<Duration>> {
+    let znode = format!("/new{round}");
+    client.create(&znode, None);
+    let events = Events::of(&arrived(here, &znode), "create")?;
+    (1..=CHANGES)
         .map(|number| {
-            client.create(&format!("/new/n{number}"), Some(b"x"));
+            client.create(&format!("{znode}/n{number}"), Some(b"x"));
             let committed = now();
             Ok(events.next()?.saturating_duration_since(committed))
         })
@@ -154,13 +200,14 @@ fn creations(here: &Path, client: &mut WireClient) -> Result<Vec<Duration>> {
 }
 
 /// A reader that reads continuously.
-fn versions(here: &Path, client: &mut WireClient) -> Result<Vec<Duration>> {
-    client.create("/version", Some(b"0"));
-    let path = here.join("version");
+fn versions(here: &Path, client: &mut WireClient, round: usize) -> Result<Vec<Duration>> {
+    let znode = format!("/version{round}");
+    client.create(&znode, Some(b"0"));
+    let path = arrived(here, &znode);
     let (sender, seen) = channel();
     let reader = std::thread::spawn(move || -> Result<()> {
         let mut newest = 0;
-        while newest < ROUNDS {
+        while newest < CHANGES {
             let number = fs::read_to_string(&path)?.parse()?;
             ensure!(number >= newest, "{number} after {newest}");
             if number > newest {
@@ -170,9 +217,9 @@ fn versions(here: &Path, client: &mut WireClient) -> Result<Vec<Duration>> {
         }
         Ok(())
     });
-    let mut times = Vec::with_capacity(ROUNDS);
-    for number in 1..=ROUNDS {
-        client.set("/version", Some(number.to_string().as_bytes()));
+    let mut times = Vec::with_capacity(CHANGES);
+    for number in 1..=CHANGES {
+        client.set(&znode, Some(number.to_string().as_bytes()));
         let committed = now();
         let (when, version) = seen.recv_timeout(LIMIT).context("a version was not seen")?;
         ensure!(version == number, "{version} instead of {number}");

@@ -1,5 +1,6 @@
 //! The workloads: the system calls and commands on which programs spend their time.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -63,6 +64,9 @@ pub struct Workload {
 
 const COPIED: usize = 1000;
 
+/// The least that a script must do to run a program under a `mkdir` lock.
+const BARE_LOCK: &str = r#"mkdir "$0@eph" && (exec "$@"); exec rmdir "$0@eph""#;
+
 pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "open, read, close",
@@ -76,6 +80,19 @@ pub const WORKLOADS: &[Workload] = &[
                 ensure!(File::open(&path)?.read(&mut buffer)? == DATA.len(), "a short read");
                 Ok(())
             })
+        },
+        by_client: None,
+    },
+    Workload {
+        name: "stats of an absent name",
+        needs_tree: false,
+        count: |_| 3000,
+        tree: Tree::Own,
+        prepare: nothing,
+        act: |root, count, _| {
+            let path = root.join("absent");
+            ensure!((0..count).all(|_| !path.exists()), "it exists");
+            Ok(())
         },
         by_client: None,
     },
@@ -223,7 +240,7 @@ pub const WORKLOADS: &[Workload] = &[
         count: |_| 100,
         tree: Tree::Own,
         prepare: nothing,
-        act: |root, count, _| contend(Path::new("flock"), &root.join("flocked"), 1, count),
+        act: |root, count, _| contend(&["flock"], &root.join("flocked"), 1, count),
         by_client: None,
     },
     Workload {
@@ -232,7 +249,16 @@ pub const WORKLOADS: &[Workload] = &[
         count: |_| 100,
         tree: Tree::Own,
         prepare: nothing,
-        act: |root, count, _| contend(&mutex_mkdir(), &root.join("mutex"), 1, count),
+        act: |root, count, _| contend(&[mutex_mkdir()], &root.join("mutex"), 1, count),
+        by_client: None,
+    },
+    Workload {
+        name: "mkdir locks by a bare script",
+        needs_tree: true,
+        count: |_| 100,
+        tree: Tree::Own,
+        prepare: nothing,
+        act: |root, count, _| contend(&["sh", "-c", BARE_LOCK], &root.join("bare"), 1, count),
         by_client: None,
     },
     Workload {
@@ -241,7 +267,7 @@ pub const WORKLOADS: &[Workload] = &[
         count: |_| 200,
         tree: Tree::Own,
         prepare: nothing,
-        act: |root, count, _| contend(Path::new("flock"), &root.join("flocked"), 8, count),
+        act: |root, count, _| contend(&["flock"], &root.join("flocked"), 8, count),
         by_client: None,
     },
     Workload {
@@ -250,7 +276,7 @@ pub const WORKLOADS: &[Workload] = &[
         count: |_| 200,
         tree: Tree::Own,
         prepare: nothing,
-        act: |root, count, _| contend(&mutex_mkdir(), &root.join("mutex"), 8, count),
+        act: |root, count, _| contend(&[mutex_mkdir()], &root.join("mutex"), 8, count),
         by_client: None,
     },
     Workload {
@@ -336,11 +362,17 @@ fn mutex_mkdir() -> PathBuf {
 }
 
 /// Runs `PROGRAM LOCK true` so many times in all, from several threads.
-fn contend(program: &Path, lock: &Path, contenders: usize, count: usize) -> Result<()> {
+fn contend(
+    program: &[impl AsRef<OsStr> + Sync],
+    lock: &Path,
+    contenders: usize,
+    count: usize,
+) -> Result<()> {
     let take_turns = || {
         (0..count / contenders).try_for_each(|_| {
-            let status = Command::new(program).arg(lock).arg("true").status()?;
-            ensure!(status.success(), "{} failed: {status}", program.display());
+            let mut command = Command::new(&program[0]);
+            let status = command.args(&program[1..]).arg(lock).arg("true").status()?;
+            ensure!(status.success(), "{command:?} failed: {status}");
             Ok(())
         })
     };
