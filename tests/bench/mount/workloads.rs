@@ -65,7 +65,8 @@ pub struct Workload {
 const COPIED: usize = 1000;
 
 /// The least that a script must do to run a program under a `mkdir` lock.
-const BARE_LOCK: &str = r#"mkdir "$0@eph" && (exec "$@"); exec rmdir "$0@eph""#;
+const BARE_LOCK: &str =
+    r#"until mkdir "$0@eph" 2>/dev/null; do sleep 0.1; done; (exec "$@"); exec rmdir "$0@eph""#;
 
 pub const WORKLOADS: &[Workload] = &[
     Workload {
@@ -277,6 +278,15 @@ pub const WORKLOADS: &[Workload] = &[
         tree: Tree::Own,
         prepare: nothing,
         act: |root, count, _| contend(&[mutex_mkdir()], &root.join("mutex"), 8, count),
+        by_client: None,
+    },
+    Workload {
+        name: "the bare script by 8",
+        needs_tree: true,
+        count: |_| 200,
+        tree: Tree::Own,
+        prepare: nothing,
+        act: |root, count, _| contend(&["sh", "-c", BARE_LOCK], &root.join("bare"), 8, count),
         by_client: None,
     },
     Workload {
