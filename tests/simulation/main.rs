@@ -144,8 +144,8 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
 }
 
 #[test]
-fn a_replay_that_outlasts_an_outage_does_not_hide_a_value_that_was_set_meanwhile() {
-    for seed in [11_338, 11_641] {
+fn a_replay_that_outlasts_an_outage_does_not_hide_what_has_changed_meanwhile() {
+    for seed in [11_338, 11_641, 13_638, 18_549] {
         let violation = mount::run(seed, None, Detail::Nothing).violation;
         assert!(violation.is_none(), "{violation:?}");
     }

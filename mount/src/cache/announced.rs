@@ -235,6 +235,11 @@ impl Announced {
         self.due.entry(znode.into()).or_insert(reported_up_to);
     }
 
+    /// Records that the differences found by comparisons were replayed.
+    pub(crate) fn settle(&mut self, znode: &str) {
+        self.due.remove(znode);
+    }
+
     /// Returns the transaction up to which changes of a znode were reported, if some may have been
     /// missed.
     pub(crate) fn missed_of(&self, znode: &str) -> Option<Zxid> {
@@ -243,7 +248,6 @@ impl Announced {
 
     /// Records that a znode was reported in this state.
     pub(crate) fn note(&mut self, znode: &str, child: Child) {
-        self.due.remove(znode);
         let has_room = self.names < self.names_max;
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(known) = directory.children.get_mut(name) {
@@ -268,7 +272,6 @@ impl Announced {
 
     /// Records that the deletion of a znode was reported, but not yet its successor.
     pub(crate) fn note_replaced(&mut self, znode: &str) {
-        self.due.remove(znode);
         if let Some((directory, name)) = self.place(znode)
             && directory.children.remove(name).is_some()
         {
@@ -480,6 +483,9 @@ mod tests {
         assert_eq!(announced.missed_of("/d/a"), Some(Zxid(10)));
         announced.note("/d/a", child(11, AnnouncedKind::File));
         announced.note_deleted("/d/b");
+        assert_eq!(announced.missed_of("/d/b"), Some(Zxid(10)), "an older change was replayed");
+        announced.settle("/d/a");
+        announced.settle("/d/b");
         assert_eq!(announced.missed_of("/d/a"), None);
         assert_eq!(announced.names("/d").unwrap().0.len(), 2);
         assert!(announced.due.is_empty() && announced.len() == 2);

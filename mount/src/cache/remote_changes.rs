@@ -337,6 +337,12 @@ impl RemoteChanges {
         self.znodes.contains_key(znode) || self.is_renamed(znode)
     }
 
+    /// Returns whether a comparison has found one of them.
+    pub(crate) fn has_compared(&self, znode: &str) -> bool {
+        let mut numbers = self.znodes.get(znode).into_iter().flat_map(|history| &history.numbers);
+        numbers.any(|number| self.changes[number].1.compared.is_some())
+    }
+
     /// Returns whether a znode is within the source or the target of a rename to replay.
     pub(crate) fn is_renamed(&self, znode: &str) -> bool {
         let mut ends = self.renames.values().flat_map(|rename| [&rename.from, &rename.to]);

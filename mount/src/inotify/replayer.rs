@@ -154,7 +154,7 @@ impl Replayer {
                 self.cache.lock().changes.note_attempt(*number);
                 return false;
             }
-            self.cache.lock().changes.finish(*number);
+            self.cache.lock().change_done(znode, *number);
         }
         true
     }

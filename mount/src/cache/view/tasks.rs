@@ -86,6 +86,14 @@ impl KernelView {
         self.announced.is_being_entered(directory, self.now)
     }
 
+    /// Records that a change of a znode was replayed.
+    pub(crate) fn change_done(&mut self, znode: &str, number: u64) {
+        self.changes.finish(number);
+        if !self.changes.has_compared(znode) {
+            self.announced.settle(znode);
+        }
+    }
+
     /// Records that a batch of a directory was replayed.
     pub(crate) fn batch_done(&mut self, directory: &str) {
         self.changes.done(directory);
