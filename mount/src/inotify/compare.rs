@@ -44,6 +44,11 @@ impl Replayer {
         if self.tree.probe("/").await?.is_some_and(|stat| stat.mzxid > reported_up_to) {
             self.hand_to_replay("/", reported_up_to).await;
         }
+        // If these were deleted meanwhile, neither a listing nor the reported state names them.
+        let unreported = self.cache.lock().unreported();
+        for znode in unreported {
+            self.hand_to_replay(&znode, reported_up_to).await;
+        }
         let directories = self.cache.lock().announced.directories();
         let (count, mut directories) = (directories.len(), directories.into_iter());
         let mut comparing = JoinSet::new();

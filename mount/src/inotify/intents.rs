@@ -103,13 +103,16 @@ impl Intents {
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub(crate) fn remove(&self, view: &mut KernelView, name: (u64, &str)) -> Result<(), Errno> {
         let (meant, lives_on) = match self.get(name).filter(|it| !it.is_overtaken(view)) {
-            Some(Intent::Vanish { inode: Some(meant), lives_on, .. }) => (meant, lives_on),
+            Some(Intent::Vanish { inode, lives_on, .. }) => (inode, lives_on),
             Some(Intent::Ghost { .. }) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
         match view.inodes.find(name.0, name.1) {
-            Some(inode) if inode.number == meant => view.inodes.vanish(meant, lives_on),
+            Some(inode) if Some(inode.number) == meant => {
+                view.inodes.vanish(inode.number, lives_on)
+            }
             Some(_) => return Err(Errno::EBUSY),
+            // The kernel may still have the name of an inode that the mount has found deleted.
             None => {}
         }
         Ok(())

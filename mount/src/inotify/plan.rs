@@ -174,7 +174,10 @@ impl ReplayDirectory<'_> {
             if is_newer && !is_compared {
                 return;
             }
-            if known.is_some() || remote.was_there || self.reported.is_some() && is_deleted {
+            // A listing may have shown a znode whose creation was not reported yet.
+            let may_be_known =
+                self.reported.is_some() || remote.last == Some(ZnodeChangeKind::Created);
+            if known.is_some() || remote.was_there || may_be_known && is_deleted {
                 let view = known.map_or(reported_view, |known| known.view);
                 self.vanish(shown, view, known.map(|known| known.number), false);
             }

@@ -1,6 +1,7 @@
 //! Schedules the work for remote changes that takes too long for a reply to the kernel. The
 //! replayer requests one task at a time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use znodefs::Zxid;
@@ -64,6 +65,14 @@ impl KernelView {
     pub(crate) fn compare_again(&mut self) {
         self.effects.push(ViewEffect::Wake);
         self.due.comparison = true;
+    }
+
+    /// Returns the znodes that programs may have seen although they do not count as reported: their
+    /// events are still to be replayed, or were lost with the connection.
+    pub(crate) fn unreported(&self) -> BTreeSet<Arc<str>> {
+        let held = self.inodes.iter().filter(|inode| inode.is_live() && !inode.is_root());
+        let seen = held.map(|inode| inode.path.clone()).chain(self.changes.within("/"));
+        seen.filter(|znode| self.announced.child(znode).is_none()).collect()
     }
 
     /// Records a difference found by a comparison. Returns false if the queue is full; retry
