@@ -43,12 +43,19 @@ pub(crate) struct Child {
     /// The transaction that last set its data, or 0.
     pub mzxid: Zxid,
     pub kind: AnnouncedKind,
+    /// Whether that data is known to have bytes.
+    pub has_data: bool,
 }
 
 impl Child {
     /// Creates the entry of a znode with this stat.
     pub(crate) fn new(stat: &Stat, kind: AnnouncedKind) -> Child {
-        Child { czxid: stat.czxid, mzxid: stat.mzxid, kind }
+        Child { czxid: stat.czxid, mzxid: stat.mzxid, kind, has_data: stat.data_length > 0 }
+    }
+
+    /// Creates the entry of a znode that this transaction has created.
+    pub(crate) fn created(czxid: Zxid, kind: AnnouncedKind) -> Child {
+        Child { czxid, mzxid: czxid, kind, has_data: false }
     }
 
     /// Returns whether the znode was replaced. Unknown transactions count as reported up to
@@ -266,7 +273,7 @@ impl Announced {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
         {
-            child.mzxid = mzxid;
+            (child.mzxid, child.has_data) = (mzxid, false);
         }
     }
 
@@ -409,7 +416,7 @@ mod tests {
     use super::*;
 
     fn child(zxid: i64, kind: AnnouncedKind) -> Child {
-        Child { czxid: Zxid(zxid), mzxid: Zxid(zxid), kind }
+        Child::created(Zxid(zxid), kind)
     }
 
     fn holding(directory: &str) -> Announced {
@@ -495,7 +502,7 @@ mod tests {
     fn changes_are_recognized_by_their_transactions() {
         let stat =
             |czxid, mzxid| Stat { czxid: Zxid(czxid), mzxid: Zxid(mzxid), ..Stat::default() };
-        let known = Child { czxid: Zxid(5), mzxid: Zxid(7), kind: AnnouncedKind::File };
+        let known = Child { mzxid: Zxid(7), ..child(5, AnnouncedKind::File) };
         assert!(!known.was_replaced(&stat(5, 7), Zxid(1)) && !known.was_set(&stat(5, 7), Zxid(1)));
         assert!(known.was_replaced(&stat(9, 9), Zxid(20)));
         assert!(known.was_set(&stat(5, 8), Zxid(20)));
@@ -513,7 +520,7 @@ mod tests {
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File);
         announced.note_parent("/d/a");
         announced.note_set("/d/a", Zxid(8));
-        let expected = Child { czxid: Zxid(6), mzxid: Zxid(8), kind: AnnouncedKind::Directory };
+        let expected = Child { mzxid: Zxid(8), ..child(6, AnnouncedKind::Directory) };
         assert_eq!(announced.child("/d/a"), Some(expected));
     }
 

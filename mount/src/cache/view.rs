@@ -279,7 +279,7 @@ impl KernelView {
                 let kind = self.shown_view(znode);
                 let kind = kind
                     .map_or(AnnouncedKind::Unknown, |view| AnnouncedKind::of(view.is_directory()));
-                self.announced.note(znode, Child { czxid: zxid, mzxid: zxid, kind });
+                self.announced.note(znode, Child::created(zxid, kind));
                 if let Some(parent) = path::parent(znode) {
                     self.announced.note_parent(parent);
                 }

@@ -322,7 +322,10 @@ impl ReplayDirectory<'_> {
             None => now.stat.mzxid > reported_up_to,
         });
         let has_data = now.null_data != Some(true);
-        let had_data = known.is_some() || directory.znode.stat.data_length > 0;
+        // The kernel may have forgotten the file, and the inode may already have the new state.
+        let had_data = known.is_some()
+            || directory.znode.stat.data_length > 0
+            || self.reported.is_some_and(|reported| reported.has_data);
         match (had_data, has_data) {
             (true, false) => {
                 self.vanish(naming::DATA, InodeView::Data, known.map(|known| known.number), false);

@@ -233,7 +233,7 @@ impl Replayer {
             note_past(&mut known, &source, None);
             if !rename.keeps_target && !known.changes.is_overtaken(&rename.to) {
                 let (czxid, kind) = (rename.zxid, AnnouncedKind::of(view.is_directory()));
-                known.announced.note(&rename.to, Child { czxid, mzxid: czxid, kind });
+                known.announced.note(&rename.to, Child::created(czxid, kind));
             }
             if view.is_directory() {
                 known.leave(rename, None);
@@ -347,7 +347,7 @@ fn note_past(known: &mut KernelView, case: &Case<'_>, appeared: Option<InodeView
     let czxid = case.remote.zxid.unwrap_or(Zxid::ZERO);
     match appeared.map(|view| AnnouncedKind::of(view.is_directory())) {
         _ if known.changes.is_overtaken(case.znode) => {}
-        Some(kind) => known.announced.note(case.znode, Child { czxid, mzxid: czxid, kind }),
+        Some(kind) => known.announced.note(case.znode, Child::created(czxid, kind)),
         None if case.remote.was_there => known.announced.note_replaced(case.znode),
         None => {}
     }

@@ -156,6 +156,11 @@ impl TestTree {
         self.theirs(&Request::SetData { path, data, version: -1 });
     }
 
+    /// Another client sets the data to null.
+    pub(crate) fn clear(&self, path: &str) {
+        self.theirs(&Request::SetData { path, data: None, version: -1 });
+    }
+
     /// Another client deletes a znode.
     pub(crate) fn delete(&self, path: &str) {
         self.theirs(&Request::Delete { path, version: -1 });

@@ -264,3 +264,17 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
     ];
     assert_eq!(reported, expected.map(|action| ("new".to_string(), action)));
 }
+
+#[tokio::test]
+async fn the_data_of_a_directory_is_followed_although_the_kernel_does_not_hold_its_file() {
+    let (mount, filesystem) = announcing().await;
+    let created = ReplayAction::CreateFile { is_empty: false };
+    for (data, action) in
+        [(Some("1"), created), (Some("2"), ReplayAction::Modify), (None, ReplayAction::Unlink)]
+    {
+        data.map_or_else(|| mount.tree.clear("/d"), |data| mount.tree.set("/d", data));
+        change_elsewhere(&mount, &filesystem, "/d", EventType::NodeDataChanged);
+        let batch = next_batch(&filesystem).unwrap();
+        assert_eq!(replay(&filesystem, &batch).await, [("@data".to_string(), action)]);
+    }
+}
