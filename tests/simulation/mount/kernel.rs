@@ -214,8 +214,19 @@ impl Machine {
             Origin::Program(caller) => {
                 let name = OsStr::new(name);
                 let looked = fs.lookup(caller, parent, name);
-                self.cacheable().entry(caller, (parent, name), looked).await
+                let entry = self.cacheable().entry(caller, (parent, name), looked).await;
+                entry.inspect_err(|error| self.distrust(parent, *error))
             }
+        }
+    }
+
+    /// After `ESTALE`, Linux repeats a call and looks up the whole path again. Programs here get
+    /// the error instead, so their next call does that.
+    fn distrust(&self, inode: u64, error: Errno) {
+        if error == Errno::ESTALE {
+            let mut caches = self.caches.lock();
+            let names = caches.names.values_mut().filter(|known| known.inode == Some(inode));
+            names.for_each(|known| known.until_us = NEVER);
         }
     }
 
@@ -366,7 +377,7 @@ impl Machine {
         let mut held = self.held();
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let opened = self.cacheable().opendir(caller, inode).await;
-        let (handle, validity) = opened?;
+        let (handle, validity) = opened.inspect_err(|error| self.distrust(inode, *error))?;
         if validity != ListingValidity::Kept
             && self.mutation != Some(Mutation::KeepListings)
             && let Some(known) = self.caches.lock().inodes.get_mut(&inode)
