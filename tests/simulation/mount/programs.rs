@@ -229,9 +229,8 @@ impl World {
         let written = mount.machine.write(caller, &format!("{path}{suffix}"), &content).await;
         mount.writes.lock().end(write);
         self.note(mount.number, || format!("wrote {path}: '{}' {written:?}", shorten(&content)));
-        // The znode may have gained children meanwhile, and then its content is not recorded.
-        let fits =
-            |node: &Node| matches!(node, Node::Directory(_)) || node.content() == Some(&*content);
+        // If the file was removed meanwhile, the write succeeds and no state has its content.
+        let fits = |node: &Node| node.content() == Some(&*content);
         match written {
             Ok(()) => self.changed(mount, began, path, &fits),
             Err(_) => self.count(|counts| counts.errors += 1),
