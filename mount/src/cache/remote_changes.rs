@@ -9,6 +9,7 @@ use znodefs::{Zxid, path};
 
 use super::echo::ZnodeChangeKind;
 use super::renames::Rename;
+use crate::tree::InodeView;
 
 /// The maximum number of changes to remember. Beyond that, everything is compared with the servers.
 pub(crate) const ZNODES_MAX: usize = 1 << 16;
@@ -28,9 +29,9 @@ pub(crate) struct PendingChange {
     pub is_changed: bool,
     /// The last zxid, if the server sends it.
     pub zxid: Option<Zxid>,
-    /// Whether to report the name although this mount created it, because the program has requested
-    /// another name.
-    pub is_announced: bool,
+    /// The type of a znode that this mount has created, if its name must be reported because the
+    /// program has requested another one.
+    pub announced: Option<InodeView>,
     /// If a comparison found the change, the transaction up to which everything was reported. The
     /// difference to the reported state matters then.
     pub compared: Option<Zxid>,
@@ -53,7 +54,7 @@ impl PendingChange {
             self.is_changed |= newer.is_changed;
         }
         self.zxid = self.zxid.max(newer.zxid);
-        self.is_announced |= newer.is_announced;
+        self.announced = newer.announced.or(self.announced);
         self.compared = self.compared.or(newer.compared);
         self.after = self.after.min(newer.after);
         self.attempts = self.attempts.max(newer.attempts);
@@ -148,8 +149,8 @@ impl RemoteChanges {
     }
 
     /// Records that a znode created here must be reported under its actual name.
-    pub(crate) fn note_announcement(&mut self, znode: &str, after: Zxid) -> bool {
-        self.put(znode, PendingChange { is_announced: true, after, ..PendingChange::default() })
+    pub(crate) fn note_announcement(&mut self, znode: &str, view: InodeView, after: Zxid) -> bool {
+        self.put(znode, PendingChange { announced: Some(view), after, ..PendingChange::default() })
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.

@@ -189,7 +189,7 @@ impl ReplayDirectory<'_> {
             let planned = self.steps.len();
             self.follow_compared(shown, (now, view), known, reported_up_to);
             // A local change under another name counts as reported, but still needs its event.
-            let is_local = remote.is_announced || remote.is_changed && remote.last.is_none();
+            let is_local = remote.announced.is_some() || remote.is_changed && remote.last.is_none();
             if self.steps.len() > planned || !is_local {
                 return;
             }
@@ -203,7 +203,7 @@ impl ReplayDirectory<'_> {
                 self.vanish(shown, known.view, Some(known.number), lives_on);
                 self.appear(shown, view, now);
             }
-            _ if remote.is_announced => self.appear(shown, view, now),
+            _ if remote.announced.is_some() => self.appear(shown, view, now),
             None if remote.last == Some(ZnodeChangeKind::Deleted) && remote.was_there => {
                 self.vanish(shown, reported_view, None, false);
             }
@@ -243,10 +243,11 @@ impl ReplayDirectory<'_> {
             Some(known) => self.vanish(shown, known.view, Some(known.number), false),
             None => self.step(shown, removal(old_view), ghost(old_view, false)),
         }
-        if remote.last == Some(ZnodeChangeKind::Created) || remote.is_announced {
+        if remote.last == Some(ZnodeChangeKind::Created) || remote.announced.is_some() {
             let known = known.filter(|_| !remote.was_there).map(|known| known.view);
             let written = (remote.is_changed || sequel.is_set).then_some(InodeView::File);
-            let view = known.or(case.former_view).or(written).unwrap_or(likely);
+            let view =
+                remote.announced.or(known).or(case.former_view).or(written).unwrap_or(likely);
             let action = match view {
                 InodeView::File if sequel.is_set && !remote.is_changed => ReplayAction::BeginFile,
                 _ => creation(view, !remote.is_changed),

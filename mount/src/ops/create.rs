@@ -218,13 +218,13 @@ async fn create_znode(
     let (name, shown_as, mut view) =
         ((directory.number, &*shown), znode.view(None), fs.cache.lock());
     let as_of = view.after_own(asked, &path);
-    if new.requested != &*shown {
-        view.note_other_name(directory.number, &path, fs.tree.service().last_zxid());
-    }
     if shown_as.is_directory() && as_of.is_some() {
         view.note_empty(&path);
     }
     let inode = view.add_lookup(name, shown_as, &path, znode);
+    if new.requested != &*shown {
+        view.note_other_name(&inode, fs.tree.service().last_zxid());
+    }
     if let Some(as_of) = as_of.filter(|_| shown_as == InodeView::File) {
         view.keep_value(as_of, &inode, Content { data: data.clone(), stat });
     }

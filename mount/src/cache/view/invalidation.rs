@@ -95,12 +95,12 @@ impl KernelView {
 
     /// Records that a znode was created here under another name than requested, so that programs
     /// that watch the directory are notified.
-    pub(crate) fn note_other_name(&mut self, parent: u64, znode: &str, answered: Zxid) {
-        if self.is_announcing && self.changes.note_announcement(znode, answered) {
+    pub(crate) fn note_other_name(&mut self, inode: &Inode, answered: Zxid) {
+        if self.is_announcing && self.changes.note_announcement(&inode.path, inode.view, answered) {
             self.effects.push(ViewEffect::Wake);
         }
         if self.is_caching {
-            self.effects.push(ViewEffect::Forget(Forget::Listing(parent)));
+            self.effects.push(ViewEffect::Forget(Forget::Listing(inode.parent)));
         }
     }
 

@@ -266,6 +266,33 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
 }
 
 #[tokio::test]
+async fn a_znode_created_with_a_suffix_keeps_its_type_if_it_is_gone_before_it_is_reported() {
+    let (mount, filesystem) = announcing().await;
+    // A guess by the last new entry of the directory would be wrong each time.
+    for (other, is_directory) in [(None, false), (Some("1"), true)] {
+        mount.tree.create("/d/last", other);
+        change_elsewhere(&mount, &filesystem, "/d/last", EventType::NodeCreated);
+        replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+        let (entry, expected) = if is_directory {
+            let entry = mount.mkdir("/d/member@eph").await.unwrap();
+            (entry, [ReplayAction::CreateDirectory, ReplayAction::RemoveDirectory])
+        } else {
+            let (entry, opened) = mount.create("/d/member@eph", libc::O_RDONLY).await.unwrap();
+            mount.close(opened.handle).await.unwrap();
+            (entry, [ReplayAction::CreateFile { is_empty: true }, ReplayAction::Unlink])
+        };
+        filesystem.forget(entry.attributes.ino.0, 1);
+        mount.tree.delete("/d/member");
+        change_elsewhere(&mount, &filesystem, "/d/member", EventType::NodeDeleted);
+        let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+        assert_eq!(reported, expected.map(|action| ("member".to_string(), action)));
+        mount.tree.delete("/d/last");
+        change_elsewhere(&mount, &filesystem, "/d/last", EventType::NodeDeleted);
+        replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    }
+}
+
+#[tokio::test]
 async fn the_data_of_a_directory_is_followed_although_the_kernel_does_not_hold_its_file() {
     let (mount, filesystem) = announcing().await;
     let created = ReplayAction::CreateFile { is_empty: false };
