@@ -144,14 +144,6 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
 }
 
 #[test]
-fn a_replay_that_outlasts_an_outage_does_not_hide_what_has_changed_meanwhile() {
-    for seed in [735, 4_548, 11_338, 11_641, 13_638, 14_211, 18_549, 19_934] {
-        let violation = mount::run(seed, None, Detail::Nothing).violation;
-        assert!(violation.is_none(), "{violation:?}");
-    }
-}
-
-#[test]
 fn one_seed_is_one_run_of_mounts() {
     for seed in 0..10 {
         let run = || mount::run(seed, None, Detail::Last).lines;

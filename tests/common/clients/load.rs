@@ -12,7 +12,7 @@ use znodefs::acl::Acl;
 use znodefs::client::{Client, ClientOptions, Error, Operations};
 use znodefs::{CreateMode, ErrorCode};
 
-use crate::Ensemble;
+use crate::{Ensemble, wait_until};
 
 /// The parent of the written znodes.
 pub const ROOT: &str = "/load";
@@ -87,6 +87,16 @@ impl Load {
     /// Returns the number of acknowledged writes so far.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
+    }
+
+    /// Waits until `more` further writes are acknowledged.
+    ///
+    /// # Panics
+    /// After a minute.
+    #[track_caller]
+    pub fn wait_for(&self, more: usize) {
+        let enough = self.count() + more;
+        wait_until("writes flow", Duration::from_secs(60), || self.count() >= enough);
     }
 
     /// Stops the writers and returns their results.

@@ -19,11 +19,6 @@ fn store(directory: &Path, id: u8, signer: &Authority, trusted: &[&Authority]) -
     quorum_settings(directory, id, "127.0.0.1", signer, trusted)
 }
 
-fn wait_for_progress(load: &Load, more: usize) {
-    let enough = load.count() + more;
-    wait_until("writes flow", Duration::from_secs(60), || load.count() >= enough);
-}
-
 #[test]
 fn an_ensemble_with_tls_survives_a_failover() {
     let directory = Directory::new();
@@ -37,10 +32,10 @@ fn an_ensemble_with_tls_survives_a_failover() {
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 8);
     for _ in 0..2 {
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         let leader = ensemble.leader();
         ensemble.kill(leader);
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         // It returns empty, so that a snapshot is sent with TLS too.
         ensemble.wipe(leader);
         ensemble.start_member(leader);

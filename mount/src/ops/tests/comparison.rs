@@ -3,6 +3,7 @@
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
+use crate::cache::announced::{AnnouncedKind, Child};
 use crate::cache::remote_changes::ReplayBatch;
 use crate::cache::view::ViewInput;
 use crate::cache::view::tasks::{Task, TaskCapacity};
@@ -263,6 +264,45 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
         ReplayAction::CreateFile { is_empty: false },
     ];
     assert_eq!(reported, expected.map(|action| ("new".to_string(), action)));
+}
+
+#[tokio::test]
+async fn a_value_that_a_late_replay_has_read_but_not_reported_is_found() {
+    let (mount, filesystem) = announcing().await;
+    mount.tree.create("/d/new", None);
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeCreated);
+    let late = next_batch(&filesystem).unwrap();
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/new/child", None);
+    mount.tree.set("/d/new", "1");
+    assert_eq!(replay(&filesystem, &late).await, [("new".into(), ReplayAction::CreateDirectory)]);
+    assert_eq!(found(&filesystem).await, ["/d/new"]);
+}
+
+#[tokio::test]
+async fn a_name_that_was_seen_before_its_event_is_reported_as_deleted_after_an_outage() {
+    let (mount, filesystem) = announcing().await;
+    mount.tree.create("/d/new", Some("1"));
+    mount.walk("/d/new").await.unwrap();
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/new");
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    assert_eq!(reported, [("new".into(), ReplayAction::Unlink)]);
+}
+
+#[tokio::test]
+async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
+    let (mount, filesystem) = announcing().await;
+    mount.mkdir("/d/lock@eph").await.unwrap();
+    // The echo of the creation makes it count as reported.
+    let created = Child::created(mount.tree.last_zxid(), AnnouncedKind::Directory);
+    filesystem.cache.lock().announced.note("/d/lock", created);
+    miss(&mount, &filesystem);
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    assert!(filesystem.cache.lock().changes.has_compared("/d/lock"));
+    let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    assert_eq!(reported, [("lock".into(), ReplayAction::CreateDirectory)]);
 }
 
 #[tokio::test]

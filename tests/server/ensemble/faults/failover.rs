@@ -12,13 +12,6 @@ use crate::load::{Load, assert_nothing_is_lost, client_of, create};
 
 const WRITERS: usize = 8;
 
-/// Waits until `more` further writes are acknowledged.
-fn wait_for_progress(load: &Load, more: usize) {
-    let enough = load.count() + more;
-    let limit = Duration::from_secs(60);
-    wait_until("writes flow", limit, || load.count() >= enough);
-}
-
 #[allow(clippy::disallowed_methods, reason = "measures the service in real time")]
 fn now() -> Instant {
     Instant::now()
@@ -33,15 +26,15 @@ fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
     let load = Load::start(&runtime, &ensemble, WRITERS);
     let mut kills = Vec::new();
     for _ in 0..3 {
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         let leader = ensemble.leader();
         kills.push(now());
         ensemble.kill(leader);
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         ensemble.start_member(leader);
         ensemble.wait_until_serving(leader);
     }
-    wait_for_progress(&load, 200);
+    load.wait_for(200);
     let report = load.stop(&runtime);
     for kill in &kills {
         let gap = report.gap_at(*kill);
@@ -57,10 +50,10 @@ fn a_killed_follower_does_not_interrupt_writes_and_catches_up() {
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
     for _ in 0..3 {
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         let follower = ensemble.follower();
         ensemble.kill(follower);
-        wait_for_progress(&load, 200);
+        load.wait_for(200);
         ensemble.start_member(follower);
         ensemble.wait_until_serving(follower);
     }
@@ -74,12 +67,12 @@ fn all_members_killed_at_once_recover_all_acknowledged_writes() {
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
     for _ in 0..2 {
-        wait_for_progress(&load, 300);
+        load.wait_for(300);
         (1..=3).for_each(|id| ensemble.kill(id));
         (1..=3).for_each(|id| ensemble.start_member(id));
         (1..=3).for_each(|id| ensemble.wait_until_serving(id));
     }
-    wait_for_progress(&load, 100);
+    load.wait_for(100);
     let report = load.stop(&runtime);
     assert_nothing_is_lost(&runtime, &ensemble, &report);
 }
@@ -89,11 +82,11 @@ fn a_leader_that_is_stopped_hands_over() {
     let mut ensemble = Ensemble::start(3, 0);
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
-    wait_for_progress(&load, 200);
+    load.wait_for(200);
     let leader = ensemble.leader();
     let stopped = now();
     ensemble.stop(leader);
-    wait_for_progress(&load, 200);
+    load.wait_for(200);
     ensemble.start_member(leader);
     ensemble.wait_until_serving(leader);
     let report = load.stop(&runtime);
@@ -143,9 +136,9 @@ fn a_rolling_restart_does_not_interrupt_writes() {
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
     for id in ensemble.ids() {
-        wait_for_progress(&load, 100);
+        load.wait_for(100);
         ensemble.stop(id);
-        wait_for_progress(&load, 100);
+        load.wait_for(100);
         ensemble.start_member(id);
         ensemble.wait_until_serving(id);
     }
@@ -167,19 +160,19 @@ fn suspend_leader(settings: &str) {
     let mut ensemble = Ensemble::start_with(3, 0, settings);
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, WRITERS);
-    wait_for_progress(&load, 100);
+    load.wait_for(100);
     let leader = ensemble.leader();
     ensemble.process(leader).signal(Signal::SIGSTOP);
     let others: Vec<u8> = ensemble.ids().into_iter().filter(|id| *id != leader).collect();
     wait_until("another one leads", Duration::from_secs(40), || {
         others.iter().any(|id| ensemble.role(*id).as_deref() == Some("leader"))
     });
-    wait_for_progress(&load, 100);
+    load.wait_for(100);
     ensemble.process(leader).signal(Signal::SIGCONT);
     wait_until("it follows", Duration::from_secs(40), || {
         ensemble.role(leader).as_deref() == Some("follower")
     });
-    wait_for_progress(&load, 100);
+    load.wait_for(100);
     let report = load.stop(&runtime);
     assert_nothing_is_lost(&runtime, &ensemble, &report);
 }

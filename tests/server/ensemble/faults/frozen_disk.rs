@@ -21,18 +21,14 @@ fn a_leader_with_a_frozen_disk_hands_over_and_serves_no_old_values() {
     ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 8);
-    let writes_flow = || {
-        let enough = load.count() + 100;
-        wait_until("writes flow", SOON, || load.count() >= enough);
-    };
-    writes_flow();
+    load.wait_for(100);
 
     let leader = ensemble.leader();
     let is_stalled =
         || ensemble.word(leader, "mntr").is_some_and(|it| it.contains("does not respond"));
     let frozen = disks[usize::from(leader) - 1].freeze();
     wait_until("monitoring shows the frozen disk", SOON, is_stalled);
-    writes_flow();
+    load.wait_for(100);
     assert!(!ensemble.is_serving(leader));
 
     drop(frozen);

@@ -29,11 +29,6 @@ fn is_full(ensemble: &Ensemble, id: u8) -> bool {
     ensemble.word(id, "srvr").is_some_and(|answer| answer.contains("disk is full"))
 }
 
-fn wait_for_progress(load: &Load) {
-    let enough = load.count() + 100;
-    wait_until("writes flow", SOON, || load.count() >= enough);
-}
-
 #[test]
 fn members_with_full_disks_leave_and_return_without_losing_data() {
     if !Feature::Tmpfs.is_available() {
@@ -44,35 +39,35 @@ fn members_with_full_disks_leave_and_return_without_losing_data() {
     let disk = &disks[0];
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 8);
-    wait_for_progress(&load);
+    load.wait_for(100);
     assert_eq!(ensemble.leader(), 3);
     disk.fill();
     wait_until("the leader leaves", SOON, || is_full(&ensemble, 3));
     wait_until("another one leads", SOON, || {
         [1, 2].iter().any(|id| ensemble.role(*id).as_deref() == Some("leader"))
     });
-    wait_for_progress(&load);
+    load.wait_for(100);
     assert!(is_full(&ensemble, 3) && ensemble.process(3).exit_status().is_none());
     assert_eq!(ensemble.log_text(3).matches(SAID).count(), 1, "said once");
     disk.free();
     ensemble.wait_until_serving(3);
-    wait_for_progress(&load);
+    load.wait_for(100);
     assert_eq!(ensemble.monitored(3, "zk_disk_full").as_deref(), Some("0"));
 
     // Now it is a follower.
     assert_eq!(ensemble.role(3).as_deref(), Some("follower"));
     disk.fill();
     wait_until("the follower leaves", SOON, || is_full(&ensemble, 3));
-    wait_for_progress(&load);
+    load.wait_for(100);
     // The disk is still full at the next start.
     ensemble.kill(3);
     ensemble.start_member(3);
     wait_until("it waits for room", SOON, || is_full(&ensemble, 3));
-    wait_for_progress(&load);
+    load.wait_for(100);
     assert!(ensemble.process(3).exit_status().is_none());
     disk.free();
     ensemble.wait_until_serving(3);
-    wait_for_progress(&load);
+    load.wait_for(100);
     let report = load.stop(&runtime);
     assert_nothing_is_lost(&runtime, &ensemble, &report);
     // Its last write was complete, so it can start again.

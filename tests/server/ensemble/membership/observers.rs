@@ -11,11 +11,6 @@ use crate::load::{Load, assert_nothing_is_lost};
 const SOON: Duration = Duration::from_secs(60);
 const OBSERVERS: [u8; 2] = [6, 7];
 
-fn wait_for_progress(load: &Load) {
-    let enough = load.count() + 200;
-    wait_until("writes flow", SOON, || load.count() >= enough);
-}
-
 #[test]
 fn losing_the_observers_and_two_of_five_voters_does_not_stop_writes() {
     let mut ensemble = Ensemble::start(5, 2);
@@ -39,20 +34,20 @@ fn losing_the_observers_and_two_of_five_voters_does_not_stop_writes() {
     }
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 6);
-    wait_for_progress(&load);
+    load.wait_for(200);
     let leader = ensemble.leader();
     OBSERVERS.iter().for_each(|id| ensemble.kill(*id));
-    wait_for_progress(&load);
+    load.wait_for(200);
     assert_eq!(ensemble.leader(), leader, "the leader is unchanged");
     // Three of five voters are a quorum without the observers.
     let victims: Vec<u8> = (1..=5).filter(|id| *id != leader).take(1).chain([leader]).collect();
     victims.iter().for_each(|id| ensemble.kill(*id));
-    wait_for_progress(&load);
+    load.wait_for(200);
     for id in OBSERVERS {
         ensemble.start_member(id);
         ensemble.wait_until_serving(id);
     }
-    wait_for_progress(&load);
+    load.wait_for(200);
     for id in victims {
         ensemble.start_member(id);
         ensemble.wait_until_serving(id);
