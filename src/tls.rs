@@ -7,6 +7,7 @@ pub mod errors;
 mod key_exchange;
 mod signature;
 pub mod store;
+mod subject;
 mod transport;
 mod verifier;
 
@@ -25,6 +26,7 @@ use tokio::net::TcpStream;
 
 pub use signature::certified_key;
 pub use store::{KeyPassword, StoreFile, TlsError};
+pub use subject::subject_of;
 pub use transport::{SocketReady, Transport};
 pub use verifier::{Side, Verifier};
 
@@ -99,6 +101,12 @@ impl ClientTls {
         let config = Arc::new(configuration(&files, &password)?);
         let current = Arc::new(Mutex::new(Loaded { config, fingerprint }));
         Ok(ClientTls { files, password, current })
+    }
+
+    /// Returns the subject of the client's certificate, which is its identity in ACLs.
+    pub fn subject(&self) -> Option<String> {
+        let own = self.current().client_auth_cert_resolver.resolve(&[], &[])?;
+        subject_of(own.cert.first()?)
     }
 
     /// Loads the files again if they have changed, since certificates are renewed while a client

@@ -65,7 +65,8 @@ impl Filesystem {
         options: &MountOptions,
         clock: Arc<dyn Timer>,
     ) -> Filesystem {
-        let identities = ProvedIdentities::new(options.identities.clone());
+        let identities = ProvedIdentities::new(options.identities.clone())
+            .with_certificate(options.certificate_subject.clone());
         let view = ViewOptions {
             identities: identities.clone(),
             is_whole_tree: service.chroot().is_empty(),

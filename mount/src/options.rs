@@ -36,6 +36,9 @@ pub struct MountOptions {
     /// `("digest", znodefs::acl::digest_id("user:password"))`. If there are any, chmod edits the
     /// ACL.
     pub identities: Vec<(String, String)>,
+    /// The subject of the certificate that the mount shows to the servers. It has the permissions
+    /// of `x509` entries, but does not own new znodes.
+    pub certificate_subject: Option<String>,
     /// Enable caching in the kernel and in this process.
     pub cache: bool,
     /// The maximum size of cached values.
@@ -61,6 +64,7 @@ impl Default for MountOptions {
             allow_other: false,
             allow_root: false,
             identities: Vec::new(),
+            certificate_subject: None,
             cache: true,
             cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
             stale: None,

@@ -24,15 +24,21 @@ pub(crate) struct Rights {
 pub(crate) struct ProvedIdentities {
     /// Scheme and ID, as in an ACL entry.
     proved: Vec<(String, String)>,
+    /// The subject of the mount's certificate. Hosts have different ones, so it owns no new znodes.
+    certified: Option<String>,
 }
 
 impl ProvedIdentities {
     /// Creates a list of identities with scheme and ID.
     pub(crate) fn new(proved: Vec<(String, String)>) -> ProvedIdentities {
-        ProvedIdentities { proved }
+        ProvedIdentities { proved, certified: None }
     }
 
-    /// Returns whether the mount has no identity beyond that of everyone.
+    pub(crate) fn with_certificate(self, subject: Option<String>) -> ProvedIdentities {
+        ProvedIdentities { certified: subject, ..self }
+    }
+
+    /// Returns whether the mount has no credentials.
     pub(crate) fn is_empty(&self) -> bool {
         self.proved.is_empty()
     }
@@ -46,6 +52,7 @@ impl ProvedIdentities {
     fn may_match(&self, acl: &Acl) -> bool {
         match acl.scheme.as_str() {
             "world" => true,
+            "x509" if self.certified.as_ref() == Some(&acl.id) => true,
             "digest" | "sasl" | "x509" => self.is_ours(acl),
             _ => true,
         }

@@ -117,6 +117,7 @@ impl MountPlan {
             allow_other: options.access == Access::Everyone,
             allow_root: options.access == Access::OwnerAndRoot,
             identities: self.credentials.iter().map(Credential::identity).collect(),
+            certificate_subject: self.tls.as_ref().and_then(ClientTls::subject),
             ..options.mount.clone()
         }
     }

@@ -111,6 +111,12 @@ impl Login {
                 connection.limits().reached(Limit::Identities);
                 (scheme, Err(Rejection::Failed(ErrorCode::AuthFailed)))
             }
+            // As in ZooKeeper, it confirms the certificate of the connection.
+            Ok(Request::Auth { scheme: scheme @ "x509", .. })
+                if self.identities.iter().any(|identity| identity.scheme == scheme) =>
+            {
+                (scheme, Ok(Vec::new()))
+            }
             Ok(Request::Auth { scheme, credential }) => {
                 let proved = settings.authenticate(scheme, &credential, connection.peer.ip());
                 if scheme == "ensemble" && proved.is_ok() {

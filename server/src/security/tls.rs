@@ -5,7 +5,6 @@
 pub(crate) mod clients;
 pub(crate) mod errors;
 mod secret;
-mod subject;
 pub(crate) mod verify;
 
 use std::sync::Arc;

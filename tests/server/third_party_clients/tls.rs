@@ -13,6 +13,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned, SupportedProtocolVersi
 use znodefs::tls::{StoreFile, store};
 use znodefs_tests::binaries::{python, source_directory};
 use znodefs_tests::certificates::replace;
+use znodefs_tests::server::write_private;
 use znodefs_tests::{
     Authority, Directory, Mount, Process, SecureReplica, Shell, binary, wait_until,
 };
@@ -177,6 +178,26 @@ fn a_mount_uses_tls() {
     mount.sh("head -c 900000 /dev/urandom >/tmp/$$ && cp /tmp/$$ big && cmp /tmp/$$ big; c=$?; rm /tmp/$$; exit $c").ok();
     let length = replica.znode("alice", &["get", "/big"]).ok().len();
     assert!(length > 0);
+}
+
+#[test]
+fn a_mount_has_the_permissions_of_its_certificate() {
+    let replica = SecureReplica::start("");
+    let mount = |name: &str, more: &str| {
+        let (ca, cert) = (replica.directory.join("ca.pem"), replica.client(name));
+        let options = format!("tls_ca={},tls_cert={}{more}", ca.display(), cert.display());
+        Mount::of(&format!("localhost:{}", replica.secure), &["-o", &options])
+    };
+    let credentials = replica.directory.join("credentials");
+    write_private(&credentials, "x509:CN=alice");
+    let owner = mount("alice", &format!(",credentials={}", credentials.display()));
+    owner.sh("umask 077; echo secret >private").ok();
+
+    let (alice, bob) = (mount("alice", ""), mount("bob", ""));
+    assert_eq!(alice.sh("echo more >>private; cat private").ok(), "secret\nmore\n");
+    bob.sh("cat private").fails("Permission denied");
+    alice.sh("echo 1 >shared").ok();
+    bob.sh("echo 2 >>shared").ok();
 }
 
 /// Creates certificates of X.509 version 1. Both authorities have the same name.

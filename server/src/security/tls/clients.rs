@@ -11,9 +11,8 @@ use rustls::{CertificateError, Error, ServerConfig, ServerConnection};
 use tracing::warn;
 use znodefs::tls::certificate::check_dates;
 use znodefs::tls::store::{self, TlsError};
-use znodefs::tls::{StoreFile, Verifier, certified_key, describe_own, errors};
+use znodefs::tls::{StoreFile, Verifier, certified_key, describe_own, errors, subject_of};
 
-use super::subject::subject_of;
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
 use crate::security::reload::{Reloaded, Watched};
 

@@ -25,7 +25,7 @@ const NAMES: [(&str, &str); 9] = [
 const ESCAPED: &str = ",=+<>#;\"\\";
 
 /// Returns the subject of a certificate; `None` if it is malformed.
-pub(super) fn subject_of(certificate: &CertificateDer<'_>) -> Option<String> {
+pub fn subject_of(certificate: &CertificateDer<'_>) -> Option<String> {
     // The only way to a subject in rustls, also for certificates of version 1.
     let mut parsed = RootCertStore::empty();
     parsed.add(certificate.clone()).ok()?;
