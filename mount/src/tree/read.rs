@@ -105,11 +105,29 @@ impl Tree {
         znodes: &[(String, Option<Znode>)],
         finds_links: bool,
     ) -> Result<Vec<Option<Znode>>> {
-        let stats: Vec<_> = znodes.iter().map(|(path, _)| self.probe(path)).collect();
+        // Most unknown znodes may be links, and the ACL that tells comes with a stat.
+        let ask = |(path, known): &(String, Option<Znode>)| {
+            (finds_links && known.is_none()).then(|| self.get_acl(path))
+        };
+        let mut stats = Vec::new();
+        for ((path, _), acl) in znodes.iter().zip(znodes.iter().map(ask).collect::<Vec<_>>()) {
+            let read = match acl {
+                Some(acl) => acl.await.unless(NoAuth).unless(NoNode)?.flatten(),
+                None => None,
+            };
+            stats.push(read.ok_or_else(|| self.probe(path)));
+        }
         let (mut found, mut values, mut acls) = (Vec::new(), Vec::new(), Vec::new());
         for (index, ((path, known), stat)) in znodes.iter().zip(stats).enumerate() {
-            found.push(stat.await?.map(|stat| {
-                let (znode, has_acl) = inherit(stat, known.as_ref());
+            let (stat, acl) = match stat {
+                Ok((acl, stat)) => (Some(stat), Some(acl)),
+                Err(probe) => (probe.await?, None),
+            };
+            found.push(stat.map(|stat| {
+                let (mut znode, mut has_acl) = inherit(stat, known.as_ref());
+                if let Some(acl) = acl {
+                    (znode.acl, has_acl) = (acl.into(), true);
+                }
                 // A symbolic link has a target that the kernel accepts.
                 let fits = (1..libc::PATH_MAX).contains(&stat.data_length);
                 if znode.is_ambiguous() {
