@@ -55,8 +55,9 @@ impl PendingChange {
         }
         self.zxid = self.zxid.max(newer.zxid);
         self.announced = newer.announced.or(self.announced);
-        self.compared = self.compared.or(newer.compared);
         self.after = self.after.min(newer.after);
+        // A comparison starts from the last event, which need not have been replayed.
+        self.compared = self.compared.or(newer.compared).map(|it| it.min(self.after));
         self.attempts = self.attempts.max(newer.attempts);
     }
 }
@@ -106,7 +107,7 @@ struct ChangeQueue {
 struct History {
     numbers: VecDeque<u64>,
     replayed: Option<Zxid>,
-    /// The changes below this number are older than a creation through this mount.
+    /// The changes below this number are older than the file that this mount gave the name to.
     overtaken_below: u64,
 }
 
@@ -183,14 +184,15 @@ impl RemoteChanges {
         }
     }
 
-    /// Records that this mount has created a znode, which the kernel has reported at once.
-    pub(crate) fn note_own_creation(&mut self, znode: &str) {
+    /// Records that this mount has created a name or renamed a file to it, which the kernel has
+    /// reported at once.
+    pub(crate) fn note_own_name(&mut self, znode: &str) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.overtaken_below = self.next_number;
         }
     }
 
-    /// Returns whether this mount has created a znode after its next change to replay.
+    /// Returns whether this mount has given a name to a file after its next change to replay.
     pub(crate) fn is_overtaken(&self, znode: &str) -> bool {
         self.znodes.get(znode).is_some_and(|history| history.numbers[0] < history.overtaken_below)
     }

@@ -275,7 +275,7 @@ impl KernelView {
     fn note_own(&mut self, znode: &str, change: ZnodeChangeKind, zxid: Zxid) {
         match change {
             ZnodeChangeKind::Created => {
-                self.changes.note_own_creation(znode);
+                self.changes.note_own_name(znode);
                 let kind = self.shown_view(znode);
                 let kind = kind
                     .map_or(AnnouncedKind::Unknown, |view| AnnouncedKind::of(view.is_directory()));

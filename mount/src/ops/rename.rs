@@ -173,6 +173,11 @@ pub(crate) async fn rename(
             kind => try_rename(fs, &from, &to, kind, attempt == 0).await?,
         };
         if done {
+            // The kernel moves its cached names, which no late replay may take for earlier files.
+            let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
+            for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
+                fs.cache.lock().changes.note_own_name(&place.path);
+            }
             return Ok(());
         }
     }

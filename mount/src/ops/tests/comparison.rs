@@ -306,6 +306,31 @@ async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
 }
 
 #[tokio::test]
+async fn a_creation_that_waits_for_its_replay_when_an_outage_begins_is_reported() {
+    let (mount, filesystem) = announcing().await;
+    mount.tree.create("/d/new", Some("1"));
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeCreated);
+    miss(&mount, &filesystem);
+    mount.walk("/d/new").await.unwrap();
+    assert_eq!(filesystem.replayer.compare().await, Ok(true));
+    let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    assert_eq!(reported, [("new".into(), ReplayAction::CreateFile { is_empty: false })]);
+}
+
+#[tokio::test]
+async fn a_local_rename_overtakes_the_queued_changes_of_the_names_that_it_gives() {
+    for kind in [RenameKind::Replace, RenameKind::Exchange] {
+        let (mount, filesystem) = announcing().await;
+        for znode in ["/d/file", "/d/other"] {
+            change_elsewhere(&mount, &filesystem, znode, EventType::NodeDataChanged);
+        }
+        mount.rename_as("/d/file", "/d/other", kind).await.unwrap();
+        let is_overtaken = |znode| filesystem.cache.lock().changes.is_overtaken(znode);
+        assert_eq!(["/d/file", "/d/other"].map(is_overtaken), [kind == RenameKind::Exchange, true]);
+    }
+}
+
+#[tokio::test]
 async fn a_znode_created_with_a_suffix_keeps_its_type_if_it_is_gone_before_it_is_reported() {
     let (mount, filesystem) = announcing().await;
     // A guess by the last new entry of the directory would be wrong each time.
