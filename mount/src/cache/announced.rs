@@ -228,8 +228,13 @@ impl Announced {
             && !self.due.contains_key(znode);
         let Some((directory, name)) = self.place(znode) else { return };
         match directory.children.get_mut(name) {
-            Some(known) if known.kind == AnnouncedKind::Unknown && known.czxid == child.czxid => {
-                known.kind = child.kind;
+            // A directory with data becomes a file without an event when its last child goes.
+            Some(known)
+                if known.kind == AnnouncedKind::Unknown || child.kind == AnnouncedKind::File =>
+            {
+                if known.czxid == child.czxid {
+                    known.kind = child.kind;
+                }
             }
             Some(_) => {}
             None if directory.is_complete || !is_announced => {}
@@ -522,6 +527,10 @@ mod tests {
         announced.note_set("/d/a", Zxid(8));
         let expected = Child { mzxid: Zxid(8), ..child(6, AnnouncedKind::Directory) };
         assert_eq!(announced.child("/d/a"), Some(expected));
+        announced.observe("/d/a", child(6, AnnouncedKind::File));
+        assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File, "the child is gone");
+        announced.observe("/d/a", child(6, AnnouncedKind::Directory));
+        assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File, "an event is due");
     }
 
     #[test]

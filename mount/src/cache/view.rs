@@ -381,7 +381,7 @@ impl KernelView {
         }
         let moved =
             self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
-        for inode in moved.filter(|inode| inode.view.is_directory()) {
+        for inode in moved {
             self.effects.extend(note_shown(&mut self.announced, inode).then_some(ViewEffect::Wake));
         }
     }

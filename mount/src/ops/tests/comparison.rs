@@ -1,5 +1,6 @@
 //! Missed changes are found by a comparison.
 
+use znodefs::Zxid;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
@@ -328,6 +329,25 @@ async fn a_local_rename_overtakes_the_queued_changes_of_the_names_that_it_gives(
         let is_overtaken = |znode| filesystem.cache.lock().changes.is_overtaken(znode);
         assert_eq!(["/d/file", "/d/other"].map(is_overtaken), [kind == RenameKind::Exchange, true]);
     }
+}
+
+#[tokio::test]
+async fn a_file_that_was_renamed_here_and_forgotten_is_reported_when_it_gets_a_child() {
+    let (mount, filesystem) = announcing().await;
+    let inode = mount.inode("/d/file").await;
+    // The echo of the creation precedes the reply, and does not tell the type.
+    let echoed = filesystem.clone();
+    mount.tree.before(OpCode::Multi, move |tree| {
+        let created = Child::created(Zxid(tree.last_zxid().0 + 1), AnnouncedKind::Unknown);
+        echoed.cache.lock().announced.note("/d/new", created);
+    });
+    mount.rename("/d/file", "/d/new").await.unwrap();
+    filesystem.forget(inode, u64::MAX);
+    mount.tree.create("/d/new/child", None);
+    change_elsewhere(&mount, &filesystem, "/d/new/child", EventType::NodeCreated);
+    let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
+    let expected = [ReplayAction::Unlink, ReplayAction::CreateDirectory];
+    assert_eq!(reported, expected.map(|action| ("new".to_string(), action)));
 }
 
 #[tokio::test]
