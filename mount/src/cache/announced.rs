@@ -228,13 +228,12 @@ impl Announced {
             && !self.due.contains_key(znode);
         let Some((directory, name)) = self.place(znode) else { return };
         match directory.children.get_mut(name) {
+            Some(known) if known.czxid != child.czxid => {}
             // A directory with data becomes a file without an event when its last child goes.
             Some(known)
                 if known.kind == AnnouncedKind::Unknown || child.kind == AnnouncedKind::File =>
             {
-                if known.czxid == child.czxid {
-                    known.kind = child.kind;
-                }
+                known.kind = child.kind;
             }
             Some(_) => {}
             None if directory.is_complete || !is_announced => {}

@@ -107,7 +107,7 @@ struct ChangeQueue {
 struct History {
     numbers: VecDeque<u64>,
     replayed: Option<Zxid>,
-    /// The changes below this number are older than the file that this mount gave the name to.
+    /// The changes below this number precede a local creation of the name, or a rename to it.
     overtaken_below: u64,
 }
 
@@ -192,7 +192,7 @@ impl RemoteChanges {
         }
     }
 
-    /// Returns whether this mount has given a name to a file after its next change to replay.
+    /// Returns whether such a local change is newer than the znode's next change to replay.
     pub(crate) fn is_overtaken(&self, znode: &str) -> bool {
         self.znodes.get(znode).is_some_and(|history| history.numbers[0] < history.overtaken_below)
     }

@@ -105,7 +105,7 @@ impl Tree {
         znodes: &[(String, Option<Znode>)],
         finds_links: bool,
     ) -> Result<Vec<Option<Znode>>> {
-        // Most unknown znodes may be links, and the ACL that tells comes with a stat.
+        // Only the ACL tells a link from a file, and it comes with a stat.
         let ask = |(path, known): &(String, Option<Znode>)| {
             (finds_links && known.is_none()).then(|| self.get_acl(path))
         };
