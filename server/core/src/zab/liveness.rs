@@ -11,12 +11,12 @@
 //! - Any part of a message counts, and a learner reports by itself while pings wait after proposals.
 //! - A busy replica sends [heartbeats](Notification::heartbeat), which count up to `initLimit`.
 //! - `initLimit` is the time without progress, on the network or on a disk.
-//! - A follower is too slow only if it lags behind the quorum.
+//! - A follower is too slow only if it lags behind a quorum that can go on without it.
 
 use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::follower::{Follower, FollowerPhase};
-use super::leader::{Leader, LeaderPhase, Next};
+use super::leader::{Leader, LeaderPhase, LearnerHandler, Next};
 use super::leader_election::Election;
 use super::packet::{Notification, PeerState};
 use super::quorum::ServerId;
@@ -81,14 +81,20 @@ impl Leader {
         let peer_limit = state.settings.peer_timeout_ms.map_or(limit, |timeout| {
             limit.min(timeout.saturating_sub(state.settings.ping_interval_ms()))
         });
+        let is_silent = |handler: &LearnerHandler| {
+            let has_caught_up = handler.ponged >= handler.first_active_ping;
+            let silence_max = if has_caught_up { peer_limit } else { limit };
+            handler.heard_at + state.settings.busy_limit_ms() < state.now
+                || handler.heard_at.max(handler.busy_at) + silence_max < state.now
+        };
+        let lags = |handler: &LearnerHandler| {
+            handler.unacked.is_some_and(|(_, since)| since + limit < state.now)
+        };
+        let is_quorum_ahead = self.has_quorum(state, |handler| {
+            handler.phase.is_synced() && !is_silent(handler) && !lags(handler)
+        });
         self.connections(|handler| match handler.phase.is_synced() {
-            true => {
-                let has_caught_up = handler.ponged >= handler.first_active_ping;
-                let silence_max = if has_caught_up { peer_limit } else { limit };
-                handler.heard_at + state.settings.busy_limit_ms() < state.now
-                    || handler.heard_at.max(handler.busy_at) + silence_max < state.now
-                    || handler.unacked.is_some_and(|(_, since)| since + limit < state.now)
-            }
+            true => is_silent(handler) || is_quorum_ahead && lags(handler),
             false => handler.deadline <= state.now,
         })
     }

@@ -37,14 +37,20 @@ fn a_silent_follower_is_disconnected_after_sync_limit() {
     assert_eq!(looked(&effects), Some("lost quorum of followers"));
 }
 
-#[test]
-fn a_follower_that_acknowledges_no_proposals_is_disconnected() {
+/// Returns a leader that has committed a proposal with follower 1, and without follower 2.
+fn leader_with_a_lagging_follower() -> Replica {
     let mut leader = Replica::with_history(3, 3, 0);
     leader.establish();
     leader.join(2);
     leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
     leader.packet(1, Packet::Ack(Ack::forged(zxid(2, 1))));
+    leader
+}
+
+#[test]
+fn a_follower_that_acknowledges_no_proposals_is_disconnected() {
+    let mut leader = leader_with_a_lagging_follower();
     for sequence in 1..=12 {
         leader.pass(TICK_MS / 2);
         for id in [1, 2] {
@@ -56,6 +62,19 @@ fn a_follower_that_acknowledges_no_proposals_is_disconnected() {
     let Role::Leading(role) = &leader.zab.role else { panic!() };
     assert!(role.handler(server(2)).is_none(), "it has lagged behind the quorum for syncLimit");
     assert!(role.handler(server(1)).is_some());
+}
+
+#[test]
+fn a_lagging_follower_stays_while_the_quorum_needs_it() {
+    let mut leader = leader_with_a_lagging_follower();
+    leader.step(Event::Disconnected(PeerConnectionId(1)));
+    for sequence in 1..=12 {
+        assert_eq!(looked(&leader.pass(TICK_MS / 2)), None);
+        leader.packet(2, Packet::Ping { sequence, touched: Vec::new() });
+    }
+    leader.step_and_sync(Event::Propose(vec![entry(2, 2)]));
+    let effects = leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 2))));
+    assert_eq!(delivered(&effects), [zxid(2, 2)]);
 }
 
 #[test]
