@@ -23,10 +23,11 @@ pub(crate) enum Act {
     /// The lookup answers the getattr of the same stat(2), but only while events show that nothing
     /// has changed. A wrong guess costs a request, or gives an ACL that is 5 ms old.
     LookedUp,
-    /// The same for the fstat(2) after an open. The ACL is no older than in cached attributes.
+    /// The same for the fstat(2) after an open. Cached attributes may have an equally old ACL.
     Opened,
     /// Its request was answered with `ESTALE`, after which the kernel looks up the path again. If it
-    /// then opens the same inode, however late, it holds that without a name. This is no guess.
+    /// then opens the same inode, it holds that without a name. The kernel always repeats the call,
+    /// so this needs no time limit and cannot be wrong.
     FoundStale,
     /// The kernel repeats its system call after `ESTALE`, and has come to this inode. If that has
     /// lost its name too, a repetition that takes over a second fails with `ESTALE`, and a new call

@@ -4,9 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::deadline::{pause, wait_for, wait_until};
+use crate::deadline::{pause, wait_until};
 use crate::ensemble::SERVICE_LIMIT;
-use crate::server::{Java, STOP_LIMIT, four_letter_word, is_serving, spawn_zookeeper, write_log4j};
+use crate::server::{
+    Java, STOP_LIMIT, four_letter_word, spawn_zookeeper, wait_until_serving, write_log4j,
+};
 use crate::{Directory, Ensemble, Process, Random, free_port};
 
 /// An ensemble whose members can be restarted.
@@ -119,12 +121,10 @@ impl ZooKeeperEnsemble {
         self.processes[usize::from(id) - 1] = Some(spawn_zookeeper(&directory, &self.java));
     }
 
-    fn wait_until_serving(&self, id: u8) {
-        let port = self.ports[usize::from(id) - 1];
-        // Java starts slowly on a busy machine.
-        let serves = wait_for(2 * SERVICE_LIMIT, || is_serving(port).then_some(()));
-        let log = || self.processes[usize::from(id) - 1].as_ref().map(Process::log_text);
-        assert!(serves.is_some(), "ZooKeeper {id} does not serve: {}", log().unwrap_or_default());
+    fn wait_until_serving(&mut self, id: u8) {
+        let index = usize::from(id) - 1;
+        let process = self.processes[index].as_mut().expect("a member that was started");
+        wait_until_serving(self.ports[index], process);
     }
 
     /// Returns the dataDir of a member.

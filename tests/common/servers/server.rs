@@ -280,7 +280,7 @@ pub fn is_serving(port: u16) -> bool {
 /// # Panics
 ///
 /// If the server exits or does not serve in time.
-fn wait_until_serving(port: u16, process: &mut Process) {
+pub(crate) fn wait_until_serving(port: u16, process: &mut Process) {
     let serving = wait_for(START_LIMIT, || {
         if let Some(status) = process.exit_status() {
             panic!("the server ended while starting ({status}): {}", process.log_text());

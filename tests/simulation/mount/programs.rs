@@ -62,7 +62,8 @@ impl Mount {
 
     /// Records that the mount has received all changes up to a transaction.
     pub fn note_seen(&self, zxid: Zxid) {
-        *self.seen.lock() = zxid;
+        let mut seen = self.seen.lock();
+        *seen = zxid.max(*seen);
     }
 
     fn begin(&self) -> Began {
@@ -74,17 +75,6 @@ impl Mount {
         let renames = self.renames.lock();
         let parent = znodefs::path::parent(path).unwrap_or("/");
         Some(renames.before(path)? + renames.before(parent)?)
-    }
-
-    /// Returns whether a program was removing a name since `before`. As on a local disk, a call that
-    /// overlaps the removal may find the inode, which then has no name.
-    fn was_removed(&self, path: &str, before: Option<usize>) -> bool {
-        before.is_none() || self.removals.lock().before(path) != before
-    }
-
-    /// Returns whether a program was writing a file since `before`.
-    fn was_written(&self, path: &str, before: Option<usize>) -> bool {
-        before.is_none() || self.writes.lock().before(path) != before
     }
 }
 
@@ -105,10 +95,7 @@ impl World {
         self.count(|counts| counts.looks += 1);
         let judged = self.ensemble.history.judge(path, began.seen, fits);
         match judged {
-            Ok(seen) => {
-                let mut known = mount.seen.lock();
-                *known = known.max(seen);
-            }
+            Ok(seen) => mount.note_seen(seen),
             // While no server answers, `stat` shows the last known state, which may be older
             // than what was seen unless `-o stale` answers.
             Err(_)
@@ -126,8 +113,7 @@ impl World {
     fn changed(&self, mount: &Mount, began: Began, path: &str, fits: &dyn Fn(&Node) -> bool) {
         self.count(|counts| counts.changes += 1);
         if let Ok(seen) = self.ensemble.history.judge(path, began.seen, fits) {
-            let mut known = mount.seen.lock();
-            *known = known.max(seen);
+            mount.note_seen(seen);
         }
     }
 
@@ -144,10 +130,11 @@ impl World {
             // The inode may have another path by the time of its attributes.
             Ok(_) if renamed.is_none() || mount.renames(path) != renamed => {}
             // The file was removed or replaced after its name was looked up. Its size is that of
-            // the last value that the mount has seen.
+            // the last value that the mount has seen. As on a local disk, a call that overlaps the
+            // removal may find the inode.
             Ok(found) if found.nlink == 0 => {
                 if !self.ensemble.history.has_changed_after(path, began.seen)
-                    && !mount.was_removed(path, removed)
+                    && !mount.removals.lock().has_any_since(path, removed)
                 {
                     let detail = format!("mount {} saw {path} as removed again", mount.number);
                     self.violate("no reader goes back in time", detail);
@@ -156,7 +143,7 @@ impl World {
             Ok(found) if found.kind == FileType::Directory => {
                 self.judge(mount, began, path, "a directory", &Node::is_directory);
             }
-            Ok(found) if mount.was_written(path, written) => {
+            Ok(found) if mount.writes.lock().has_any_since(path, written) => {
                 let what = format!("a file being written, {} bytes", found.size);
                 self.judge(mount, began, path, &what, &|node| node.content().is_some());
             }
@@ -185,7 +172,7 @@ impl World {
             Ok(ReadFile { content, size, is_removed }) => {
                 if let Some(size) = size
                     && size != content.len() as u64
-                    && !mount.was_written(path, written)
+                    && !mount.writes.lock().has_any_since(path, written)
                 {
                     let detail = format!(
                         "mount {} opened {path}: fstat reported {size} bytes, reads returned {}",
@@ -202,7 +189,7 @@ impl World {
                 let what = format!("'{}', {} bytes", shorten(&content), content.len());
                 self.judge(mount, began, path, &what, &|node| node.content() == Some(&*content));
             }
-            Err(Errno::EISDIR) if mount.was_removed(path, removed) => {}
+            Err(Errno::EISDIR) if mount.removals.lock().has_any_since(path, removed) => {}
             Err(Errno::EISDIR) => {
                 self.judge(mount, began, path, "a directory", &Node::is_directory);
             }
@@ -255,8 +242,7 @@ impl World {
         self.count(|counts| counts.changes += 1);
         // If the file was removed meanwhile, the write succeeds and its content is not stored.
         if let Some(stored) = self.ensemble.history.stored(&content) {
-            let mut seen = mount.seen.lock();
-            *seen = stored.max(*seen);
+            mount.note_seen(stored);
         }
     }
 

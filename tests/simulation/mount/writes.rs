@@ -19,6 +19,11 @@ impl Writes {
         (!is_written).then(|| self.begun.get(path).copied().unwrap_or_default())
     }
 
+    /// Returns whether a path was being written at any time since [`Writes::before`] gave `before`.
+    pub fn has_any_since(&self, path: &str, before: Option<usize>) -> bool {
+        before.is_none() || self.before(path) != before
+    }
+
     /// Records that a program begins to write a file. Pass the result to [`Writes::end`].
     pub fn begin(&mut self, path: &str) -> usize {
         self.last += 1;

@@ -238,9 +238,7 @@ impl World {
         let is_wanted = self.plan.reads_without_quorum_at(node);
         let Some(process) = &mut self.nodes[node].process else { return };
         let serves = process.service.status.borrow().read_only;
-        let tree = process.service.database.tree.read();
-        let (applied, digest) = (tree.last_applied(), tree.digest());
-        drop(tree);
+        let applied = process.service.database.tree.read().last_applied();
         let before = std::mem::replace(&mut process.shows_alone, serves.then_some(applied));
         let detail = || format!("node {node} at {applied}, before {before:?}");
         let check = match before {
@@ -258,6 +256,7 @@ impl World {
                 self.log.note(self.agenda.now(), || {
                     format!("node {node} serves reads without a quorum, as of {applied}")
                 });
+                let digest = process.service.database.tree.read().digest();
                 self.invariants.order.compare(node, applied, digest)
             }
             _ => Ok(()),
