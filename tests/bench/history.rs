@@ -8,8 +8,9 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::{Acl, CreateMode, Zxid};
-use znodefs_tests::{Directory, Server, Znoded, binary};
+use znodefs_tests::{Directory, Server, Spread, Znoded, binary};
 
+const ROUNDS: usize = 3;
 const ZNODES: usize = 10_000;
 /// The number of writes in flight.
 const WINDOW: usize = 500;
@@ -23,21 +24,21 @@ async fn main() -> Result<()> {
     for path in ["/app".to_owned()].into_iter().chain((0..ZNODES).map(path)) {
         client.create(&path, None, Acl::open(), CreateMode::Persistent).await?;
     }
-    println!("Seconds and peak MiB, for values of 100 bytes in {ZNODES} znodes");
+    println!("Values of 100 bytes in {ZNODES} znodes; median and range of {ROUNDS} rounds");
     for range in [0..writes / 4, writes / 4..writes] {
         let total = range.end;
         let last = write(&client, range).await?;
-        let directory = Directory::new();
-        let file = directory.join("backup").display().to_string();
         let earlier = Zxid(last.0 - total as i64 / 2).to_string();
         for (name, arguments) in [
             ("history of one znode", &["history", &data, "/app/7"][..]),
             ("history of one znode, --diff", &["history", "--diff", &data, "/app/7"]),
             ("history of all znodes", &["history", &data, "/"]),
-            ("backup --to", &["backup", &data, &file, "--to", &earlier]),
+            ("backup --to", &["backup", &data, "backup", "--to", &earlier]),
         ] {
-            let (seconds, peak_mib) = measure(arguments)?;
-            println!("{total:>9} writes  {name:<30} {seconds:>6.2} {peak_mib:>5}");
+            let runs = (0..ROUNDS).map(|_| measure(arguments)).collect::<Result<Vec<Run>>>()?;
+            let seconds = Spread::of(runs.iter().map(|run| run.seconds));
+            let peak_mib = runs.iter().map(|run| run.peak_mib).max().unwrap_or_default();
+            println!("{total:>9} writes  {name:<30} {seconds:.2} s, at most {peak_mib} MiB");
         }
     }
     Ok(())
@@ -61,11 +62,19 @@ async fn write(client: &Client, numbers: std::ops::Range<usize>) -> Result<Zxid>
     Ok(last)
 }
 
-/// Runs `znoded`, and returns its time and its peak memory.
+struct Run {
+    seconds: f64,
+    peak_mib: i64,
+}
+
+/// Runs `znoded` in an empty directory.
 #[allow(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn measure(arguments: &[&str]) -> Result<(f64, i64)> {
+fn measure(arguments: &[&str]) -> Result<Run> {
+    let directory = Directory::new();
+    let mut command = Command::new(binary("znoded"));
+    command.args(arguments).current_dir(&directory).stdout(Stdio::null());
     let start = Instant::now();
-    let pid = Command::new(binary("znoded")).args(arguments).stdout(Stdio::null()).spawn()?.id();
+    let pid = command.spawn()?.id();
     let mut status = -1;
     // SAFETY: zeros are a valid `rusage`, and the pointers are valid during the call.
     let usage = unsafe {
@@ -74,5 +83,5 @@ fn measure(arguments: &[&str]) -> Result<(f64, i64)> {
         usage
     };
     ensure!(status == 0, "znoded {arguments:?} failed");
-    Ok((start.elapsed().as_secs_f64(), usage.ru_maxrss >> 10))
+    Ok(Run { seconds: start.elapsed().as_secs_f64(), peak_mib: usage.ru_maxrss >> 10 })
 }

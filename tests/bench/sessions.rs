@@ -11,7 +11,9 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use znodefs::client::{Client, ClientOptions, ConnectString};
 use znodefs::tls::{ClientFiles, ClientTls};
-use znodefs_tests::{Ensemble, SecureReplica};
+use znodefs_tests::{Ensemble, SecureReplica, Spread};
+
+const ROUNDS: usize = 3;
 
 /// The sessions that are opened at the same time.
 const AT_ONCE: usize = 64;
@@ -20,16 +22,33 @@ const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000
 
 fn main() -> Result<()> {
     let count = std::env::args().nth(1).map_or(Ok(10_000), |count| count.parse())?;
-    // A new runtime for each measurement ends the clients of the one before.
+    println!("{count} sessions; median and range of {ROUNDS} rounds");
     for with_tls in [false, true] {
-        Runtime::new()?.block_on(measure(count, with_tls))?;
+        let costs = rounds(|| measure(count, with_tls))?;
+        println!(
+            "{} TLS: {:.1} KiB each, {} opened per second, {} per second of the replica's \
+             processor time",
+            if with_tls { "with" } else { "without" },
+            Spread::of(costs.iter().map(|cost| cost.memory_kib)),
+            Spread::of(costs.iter().map(|cost| 1.0 / cost.seconds)),
+            Spread::of(costs.iter().map(|cost| 1.0 / cost.processor_seconds)),
+        );
     }
     for at_once in [1, AT_ONCE] {
         for local in [false, true] {
-            Runtime::new()?.block_on(measure_ensemble(count, local, at_once))?;
+            println!(
+                "{} at a follower of three replicas, {at_once} at a time: {} opened per second",
+                if local { "local" } else { "global" },
+                Spread::of(rounds(|| rate_at_follower(count, local, at_once))?),
+            );
         }
     }
     Ok(())
+}
+
+/// Gives each round a new runtime, which ends the clients of the one before.
+fn rounds<T>(measure: impl AsyncFn() -> Result<T>) -> Result<Vec<T>> {
+    (0..ROUNDS).map(|_| Runtime::new()?.block_on(measure())).collect()
 }
 
 /// Opens sessions, and returns them with the time that this took.
@@ -62,19 +81,22 @@ async fn open(
     Ok((clients, start.elapsed()))
 }
 
-async fn measure_ensemble(count: usize, local: bool, at_once: usize) -> Result<()> {
+/// Returns the sessions opened per second.
+async fn rate_at_follower(count: usize, local: bool, at_once: usize) -> Result<f64> {
     let ensemble = Ensemble::start_with(3, 0, &format!("{SETTINGS}localSessionsEnabled={local}\n"));
     let (_clients, duration) =
         open(&ensemble.address(ensemble.follower()), None, count, at_once).await?;
-    println!(
-        "{count} {} sessions at a follower of three replicas, {at_once} at a time: {:.0} opened per second",
-        if local { "local" } else { "global" },
-        count as f64 / duration.as_secs_f64()
-    );
-    Ok(())
+    Ok(count as f64 / duration.as_secs_f64())
 }
 
-async fn measure(count: usize, with_tls: bool) -> Result<()> {
+/// The cost of one session.
+struct Cost {
+    memory_kib: f64,
+    seconds: f64,
+    processor_seconds: f64,
+}
+
+async fn measure(count: usize, with_tls: bool) -> Result<Cost> {
     let replica = SecureReplica::start(SETTINGS);
     let files = ClientFiles {
         authorities: replica.directory.join("ca.pem"),
@@ -87,15 +109,11 @@ async fn measure(count: usize, with_tls: bool) -> Result<()> {
     let (_clients, duration) = open(&format!("localhost:{port}"), tls, count, AT_ONCE).await?;
     let cpu = cpu_time(&replica)? - cpu;
     let memory = self::memory(&replica)? - memory;
-    println!(
-        "{count} sessions {} TLS: {:.1} KiB each, {:.0} opened per second, {:.0} per second of the \
-         replica's processor time",
-        if with_tls { "with" } else { "without" },
-        memory as f64 / count as f64,
-        count as f64 / duration.as_secs_f64(),
-        count as f64 / cpu,
-    );
-    Ok(())
+    Ok(Cost {
+        memory_kib: memory as f64 / count as f64,
+        seconds: duration.as_secs_f64() / count as f64,
+        processor_seconds: cpu / count as f64,
+    })
 }
 
 /// Resident memory in KiB.

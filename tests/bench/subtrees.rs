@@ -11,7 +11,7 @@ use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
-use znodefs_tests::{Directory, Server, Znoded, binary};
+use znodefs_tests::{Directory, Server, Spread, Znoded, binary};
 
 const ROUNDS: usize = 5;
 const DIRECTORIES: usize = 1000;
@@ -45,15 +45,9 @@ async fn main() -> Result<()> {
     }
     println!("Seconds for {} znodes: median and range of {ROUNDS} rounds", znodes.len());
     for (name, column) in [("export", 0), ("import", 2)] {
-        let [(znode, znode_range), (client, client_range)] = [column, column + 1].map(|column| {
-            rounds.sort_by(|one, other| one[column].total_cmp(&other[column]));
-            let [least, median, most] = [0, ROUNDS / 2, ROUNDS - 1].map(|at| rounds[at][column]);
-            (median, format!("{least:.2}–{most:.2}"))
-        });
-        let ratio = znode / client;
-        println!(
-            "{name} {znode:.2} ({znode_range}), client {client:.2} ({client_range}): {ratio:.2}×"
-        );
+        let spread = |column: usize| Spread::of(rounds.iter().map(|round| round[column]));
+        let (znode, client) = (spread(column), spread(column + 1));
+        println!("{name} {znode:.2}, client {client:.2}: {:.2}×", znode.median / client.median);
     }
     Ok(())
 }

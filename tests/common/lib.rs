@@ -16,6 +16,7 @@ pub mod random;
 pub mod restarts;
 mod servers;
 pub mod shell;
+mod spread;
 pub mod tree;
 
 pub use clients::{load, wire_client};
@@ -45,4 +46,5 @@ pub use server::{DebianZooKeeper, Server, Znoded};
 pub use shell::{Ran, Shell};
 pub use slow_disks::SlowDisks;
 pub use small_disk::SmallDisk;
+pub use spread::Spread;
 pub use wire_client::WireClient;

@@ -20,7 +20,7 @@ use plotters::prelude::*;
 use tokio::runtime::Runtime;
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
 use znodefs_tests::server::Java;
-use znodefs_tests::{Ensemble, SlowDisks};
+use znodefs_tests::{Ensemble, SlowDisks, Spread};
 
 use etcd::EtcdCluster;
 use writers::{Protocol, Writers};
@@ -72,17 +72,8 @@ impl System {
     }
 }
 
-/// Returns the minimum, the median and the maximum.
-fn spread(values: &[f64]) -> [f64; 3] {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let last = sorted.len() - 1;
-    [sorted[0], sorted[last / 2].midpoint(sorted[last.div_ceil(2)]), sorted[last]]
-}
-
 fn cell(gaps_ms: &[f64]) -> String {
-    let [least, median, most] = spread(gaps_ms);
-    format!("{median:.0} ({least:.0}–{most:.0})")
+    Spread::of(gaps_ms.iter().copied()).to_string()
 }
 
 fn rounds() -> anyhow::Result<usize> {
