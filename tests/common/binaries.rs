@@ -41,7 +41,7 @@ pub fn example(name: &str) -> PathBuf {
 }
 
 /// Returns `target/debug`, or the directory in which this test executable was built.
-fn build_directory() -> PathBuf {
+pub(crate) fn build_directory() -> PathBuf {
     let executable = std::env::current_exe().expect("the path of the running test");
     // The test executable is in `deps` or `examples` below it.
     executable.ancestors().nth(2).expect("a build directory").to_path_buf()

@@ -23,7 +23,7 @@ pub use clients::{load, wire_client};
 pub use machine::{
     directory, feature, mount_table, network, ports, proxy, reaper, slow_disks, small_disk,
 };
-pub use servers::{backend, ensemble, replicas, secure_replica, server};
+pub use servers::{backend, ensemble, replicas, secure_replica, server, zookeeper};
 
 pub use backend::{Backend, World};
 pub use background::Background;
@@ -42,9 +42,10 @@ pub use proxy::Proxy;
 pub use random::Random;
 pub use replicas::{Replicas, ZooKeeperEnsemble};
 pub use secure_replica::SecureReplica;
-pub use server::{DebianZooKeeper, Server, Znoded};
+pub use server::{Server, Znoded};
 pub use shell::{Ran, Shell};
 pub use slow_disks::SlowDisks;
 pub use small_disk::SmallDisk;
 pub use spread::Spread;
 pub use wire_client::WireClient;
+pub use zookeeper::DebianZooKeeper;

@@ -5,3 +5,4 @@ pub mod ensemble;
 pub mod replicas;
 pub mod secure_replica;
 pub mod server;
+pub mod zookeeper;

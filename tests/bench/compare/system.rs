@@ -2,7 +2,8 @@
 
 use znodefs_tests::Ensemble;
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
-use znodefs_tests::server::{DEBIAN_JARS, Java, four_letter_word_to};
+use znodefs_tests::server::four_letter_word_to;
+use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
 
 /// Both have the same limits for clients, all of which come from one address.
 const SETTINGS: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\n";

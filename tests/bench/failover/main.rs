@@ -19,7 +19,7 @@ use nix::sys::signal::Signal;
 use plotters::prelude::*;
 use tokio::runtime::Runtime;
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
-use znodefs_tests::server::Java;
+use znodefs_tests::zookeeper::Java;
 use znodefs_tests::{Ensemble, SlowDisks, Spread};
 
 use etcd::EtcdCluster;

@@ -8,7 +8,8 @@ use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
-use znodefs_tests::server::{Java, four_letter_word_to};
+use znodefs_tests::server::four_letter_word_to;
+use znodefs_tests::zookeeper::Java;
 use znodefs_tests::{Ensemble, WireClient};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use crate::mount::Mount;
 use crate::restarts::settle;
-use crate::server::{DebianZooKeeper, Server, Znoded};
+use crate::server::{Server, Znoded};
+use crate::zookeeper::DebianZooKeeper;
 use crate::{Directory, Ran, WireClient};
 
 /// The server of a test's tree.

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use crate::deadline::{pause, wait_until};
 use crate::ensemble::SERVICE_LIMIT;
-use crate::server::{
-    Java, STOP_LIMIT, four_letter_word, spawn_zookeeper, wait_until_serving, write_log4j,
-};
+use crate::server::{STOP_LIMIT, four_letter_word, wait_until_serving};
+use crate::zookeeper::{Java, spawn_zookeeper, write_log4j};
 use crate::{Directory, Ensemble, Process, Random, free_port};
 
 /// An ensemble whose members can be restarted.

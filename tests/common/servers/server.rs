@@ -1,4 +1,4 @@
-//! Servers under test, each on a free port on loopback: znodefs and Debian's ZooKeeper.
+//! Standalone servers under test, each on a free port on loopback, and `znoded` as one of them.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -115,42 +115,12 @@ fn spawn_znoded(command: &mut Command, directory: &Path) -> Process {
     Process::spawn(command, &directory.join("znoded.log"))
 }
 
-/// ZooKeeper from Debian's package `zookeeper`.
-#[derive(Debug)]
-pub struct DebianZooKeeper {
-    process: Process,
-    port: u16,
-    java: Java,
-    directory: Directory,
-}
-
-impl DebianZooKeeper {
-    /// Starts a server with an empty directory and waits until it serves.
-    pub fn start() -> DebianZooKeeper {
-        DebianZooKeeper::configured("", "")
-    }
-
-    /// The same with these lines in its configuration, and with a JAAS file.
-    pub fn configured(lines: &str, jaas: &str) -> DebianZooKeeper {
-        let (directory, port) = (Directory::new(), free_port());
-        write_configuration(&directory, port, lines, jaas);
-        write_log4j(&directory);
-        let mut java = Java::default();
-        // `znoded` has a key for this option of the virtual machine.
-        let interval = lines.lines().find(|line| line.starts_with("znode.container."));
-        java.options.extend(interval.map(|option| format!("-D{option}")));
-        let mut process = spawn_zookeeper(&directory, &java);
-        wait_until_serving(port, &mut process);
-        DebianZooKeeper { process, port, java, directory }
-    }
-}
-
-const CONFIGURATION: &str = "zoo.cfg";
-const JAAS: &str = "jaas.conf";
+pub(crate) const CONFIGURATION: &str = "zoo.cfg";
+pub(crate) const JAAS: &str = "jaas.conf";
 
 /// Writes the configuration of a standalone server. The JAAS file is a configuration key for
 /// `znoded` and a JVM option for ZooKeeper.
-fn write_configuration(directory: &Path, port: u16, lines: &str, jaas: &str) {
+pub(crate) fn write_configuration(directory: &Path, port: u16, lines: &str, jaas: &str) {
     let mut text = format!(
         "tickTime=2000\ndataDir={}\nclientPort={port}\nclientPortAddress=127.0.0.1\n\
          4lw.commands.whitelist=*\nadmin.enableServer=false\n{lines}",
@@ -174,76 +144,6 @@ pub fn write_private(path: &Path, text: &str) {
     let mut file = std::fs::File::options();
     let file = file.write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes())).expect("a file of the test");
-}
-
-/// Writes the configuration of the logger.
-pub(crate) fn write_log4j(directory: &Path) {
-    std::fs::write(directory.join("log4j.properties"), LOG4J).expect("a file in a fresh directory");
-}
-
-/// The Java virtual machine of a ZooKeeper server, and its version of ZooKeeper.
-#[derive(Clone, Debug)]
-pub struct Java {
-    /// The class path.
-    pub jars: String,
-    /// The options of the virtual machine.
-    pub options: Vec<String>,
-    /// A library for `LD_PRELOAD`.
-    pub preload: Option<std::path::PathBuf>,
-}
-
-impl Default for Java {
-    /// Returns Debian's version, or that in `ZNODEFS_TEST_JARS`, and options for a fast start.
-    /// Durability is not under test, and disks may be slow.
-    fn default() -> Java {
-        let options = [
-            "-Xmx256m",
-            "-XX:+UseSerialGC",
-            "-XX:TieredStopAtLevel=1",
-            "-XX:-UsePerfData",
-            "-Dzookeeper.forceSync=no",
-            "-Dzookeeper.jmx.log4j.disable=true",
-        ];
-        let jars = std::env::var("ZNODEFS_TEST_JARS").unwrap_or_else(|_| DEBIAN_JARS.to_string());
-        Java { jars, options: options.map(str::to_string).to_vec(), preload: None }
-    }
-}
-
-/// Starts the server configured in `directory`.
-pub(crate) fn spawn_zookeeper(directory: &Path, java: &Java) -> Process {
-    let mut command = Command::new("java");
-    command.args(&java.options).envs(java.preload.iter().map(|path| ("LD_PRELOAD", path)));
-    let jaas = directory.join(JAAS);
-    if jaas.exists() {
-        command.arg(format!("-Djava.security.auth.login.config={}", jaas.display()));
-    }
-    command.arg("-cp").arg(format!("{}:{}", directory.display(), java.jars));
-    command
-        .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
-        .arg(directory.join(CONFIGURATION));
-    Process::spawn(&mut command, &directory.join("zookeeper.log"))
-}
-
-/// The package's server, and the logger it was built for.
-pub const DEBIAN_JARS: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-log4j12.jar:\
-                               /usr/share/java/log4j-1.2.jar";
-
-const LOG4J: &str = "log4j.rootLogger=WARN, C
-log4j.appender.C=org.apache.log4j.ConsoleAppender
-log4j.appender.C.layout=org.apache.log4j.PatternLayout
-log4j.appender.C.layout.ConversionPattern=%d %p %c: %m%n
-";
-
-impl Server for DebianZooKeeper {
-    fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
-    }
-
-    fn start_again(&mut self) {
-        self.process.kill();
-        self.process = spawn_zookeeper(&self.directory, &self.java);
-        wait_until_serving(self.port, &mut self.process);
-    }
 }
 
 /// Sends a four-letter word and returns the answer, if any.
