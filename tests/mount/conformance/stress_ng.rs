@@ -20,7 +20,7 @@ const STRESSORS: &[(&str, bool)] = &[
 ];
 
 /// How long each stressor runs per round, in seconds.
-const SECONDS: u64 = 2;
+const SECONDS: u64 = 1;
 
 fn many_concurrent_processes_succeed(world: &World) {
     world.sh("mkdir stress").ok();

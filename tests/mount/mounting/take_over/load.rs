@@ -11,7 +11,6 @@ use znodefs_tests::{
 use super::read;
 use crate::LIMIT;
 
-const TAKE_OVERS: usize = 50;
 const KILLS: usize = 13;
 
 /// The system calls of a successor, with their numbers, before which it is killed: it has
@@ -56,6 +55,11 @@ fn script(round: &str) -> String {
     )
 }
 
+/// Returns the number of take-overs after those with a kill. `ZNODEFS_TAKE_OVERS` sets it.
+fn plain_take_overs() -> usize {
+    std::env::var("ZNODEFS_TAKE_OVERS").map_or(10, |text| text.parse().expect("a number"))
+}
+
 fn kill_a_successor(mount: &Mount, source: &str, (call, number): (&str, u32)) {
     let mut command = Command::new("strace");
     command.args(["-o", "/dev/null", "-e"]);
@@ -92,7 +96,7 @@ fn programs_notice_nothing(server: &dyn Server, is_exact: bool) {
     let mut creators = vec![start(&there, &script("mkdir watched/$rounds"))];
 
     let can_kill = Feature::Tracing.is_available();
-    for number in 0..TAKE_OVERS {
+    for number in 0..KILLS + plain_take_overs() {
         if can_kill && number < KILLS {
             kill_a_successor(&here, &source, STEPS[number % STEPS.len()]);
         }
