@@ -15,13 +15,27 @@ fn line_of<'a>(table: &'a str, address: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no line of {address}: {table}"))
 }
 
+/// A write returns before all members have applied it.
+fn wait_until_level(ensemble: &Ensemble, ids: &[u8]) {
+    let zxid = |id: &u8| {
+        let answer = ensemble.word(*id, "srvr")?;
+        answer.lines().find(|line| line.starts_with("Zxid: ")).map(str::to_string)
+    };
+    wait_until("the members have the same zxid", SOON, || {
+        let zxids: Vec<_> = ids.iter().map(zxid).collect();
+        zxids.iter().all(|one| one.is_some() && *one == zxids[0])
+    });
+}
+
 #[test]
 fn any_member_reports_the_status_of_all_members() {
     let mut ensemble = Ensemble::start(3, 1);
     let shells = Shells::new();
     // One address is sufficient to find the others.
     let one = ensemble.address(2);
-    let table = shells.sh_to(&one, "znode create /a x; znode ensemble status --all").ok();
+    shells.sh_to(&one, "znode create /a x").ok();
+    wait_until_level(&ensemble, &ensemble.ids());
+    let table = shells.sh_to(&one, "znode ensemble status --all").ok();
     let leader = ensemble.leader();
     for id in ensemble.ids() {
         let words: Vec<_> = line_of(&table, &ensemble.address(id)).split_whitespace().collect();
@@ -45,6 +59,8 @@ fn any_member_reports_the_status_of_all_members() {
     assert!(line_of(&ran.stdout, &ensemble.address(4)).contains("no answer within"), "{ran:?}");
     let missing = shells.sh_to(&servers, "znode ensemble status --all");
     missing.says_only(1, &["not serving", &ensemble.address(follower), &ensemble.address(4)]);
+    let running: Vec<u8> = (1..=3).filter(|id| *id != follower).collect();
+    wait_until_level(&ensemble, &running);
     let json = shells.sh_to(&servers, "znode ensemble status --json").ok();
     assert_eq!(json.lines().count(), 1, "{json}");
     let leads = format!("{{\"leader\":\"{}\",\"servers\":[", ensemble.address(leader));
