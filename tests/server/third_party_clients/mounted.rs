@@ -3,7 +3,7 @@
 use znodefs_tests::{World, on_every_backend};
 
 use crate::kazoo::kazoo;
-use crate::zk_cli::{last_line, zk_cli};
+use crate::zk_cli::{without_events, zk_cli};
 
 fn kazoo_and_the_mount_see_each_others_changes(world: &World) {
     world.sh("mkdir service; echo from the mount > service/file").ok();
@@ -24,7 +24,7 @@ fn zk_cli_and_the_mount_see_each_others_changes(world: &World) {
     assert_eq!(world.sh("cat service/other; ls service").ok(), "typedfile\nother\n");
     world.sh("rm service/file").ok();
     let listed = zk_cli(&world.address, &["ls", "/service"]);
-    assert_eq!(last_line(&listed.stdout), "[other]", "{listed:#?}");
+    assert_eq!(without_events(&listed.stdout).lines().last(), Some("[other]"), "{listed:#?}");
     // `deleteall` would not report a lost connection.
     zk_cli(&world.address, &["delete", "/service/other"]).ok();
     zk_cli(&world.address, &["delete", "/service"]).ok();

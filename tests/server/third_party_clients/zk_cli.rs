@@ -9,7 +9,6 @@ use znodefs_tests::{Ran, Server, Shell, on_every_server};
 pub fn zk_cli(address: &str, arguments: &[&str]) -> Ran {
     let mut command = Command::new("/usr/share/zookeeper/bin/zkCli.sh");
     command.arg("-server").arg(address).args(arguments);
-    // Makes it wait for the connection before it runs the command.
     command.env("CLIENT_JVMFLAGS", "-XX:TieredStopAtLevel=1 -Xmx128m");
     Shell::new(&std::env::temp_dir()).run(&mut command)
 }
@@ -24,9 +23,13 @@ fn zk_cli_session(address: &str, lines: &str) -> String {
     shell.variable("CLIENT_JVMFLAGS", "-XX:TieredStopAtLevel=1 -Xmx128m").sh(&script).output()
 }
 
-/// Returns the last nonempty line of the output.
-pub fn last_line(output: &str) -> &str {
-    output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default()
+/// Removes the reports of events, which another thread may print in the middle of any line.
+pub fn without_events(output: &str) -> String {
+    let mut text = output.replace("\nWATCHER::\n", "");
+    while let Some((before, event)) = text.split_once("\nWatchedEvent ") {
+        text = format!("{before}{}", event.split_once('\n').unwrap_or_default().1);
+    }
+    text
 }
 
 fn zk_cli_creates_reads_watches_and_deletes(server: &mut dyn Server) {
@@ -54,7 +57,7 @@ deleteall /cli
 ls /";
     let output = zk_cli_session(&server.address(), lines);
     assert_in_order(
-        &output,
+        &without_events(&output),
         &[
             "Created /cli",
             "dataVersion = 0",
@@ -75,7 +78,6 @@ ls /";
             "[absent, zookeeper]",
         ],
     );
-    // Its event thread may print events between any two lines.
     assert_in_order(
         &output,
         &[
