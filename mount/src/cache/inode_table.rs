@@ -301,12 +301,6 @@ impl InodeTable {
         self.inodes.len()
     }
 
-    /// Returns the czxid of the inode with a name, if it was created after `znode`.
-    pub(crate) fn successor_of(&self, dentry: Dentry, znode: &Znode) -> Option<Zxid> {
-        let known = self.find(dentry.parent, dentry.name)?;
-        (known.czxid() > znode.stat.czxid && !known.may_go_back).then(|| known.czxid())
-    }
-
     /// Returns how a znode is shown under its own name in a directory.
     pub(crate) fn shape_of(&self, parent: u64, name: &str, znode: &Znode) -> Shape {
         znode.shape(self.find(parent, name).and_then(Inode::held_directory))
@@ -593,17 +587,6 @@ mod tests {
         assert!(table.get(number).is_none());
         assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
         assert!(number >= NUMBER_MIN);
-    }
-
-    #[test]
-    fn only_a_later_znode_is_a_successor_and_none_after_a_restore() {
-        let mut table = InodeTable::new();
-        add(&mut table, ROOT, "/a", znode(6));
-        let successor =
-            |table: &InodeTable, czxid| table.successor_of(Dentry::new(ROOT, "a"), &znode(czxid));
-        assert_eq!([5, 6, 7].map(|czxid| successor(&table, czxid)), [Some(Zxid(6)), None, None]);
-        table.expect_restore();
-        assert_eq!(successor(&table, 5), None);
     }
 
     #[test]

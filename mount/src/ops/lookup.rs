@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
-use znodefs::{SessionId, Zxid, path};
+use znodefs::{SessionId, path};
 
 use super::Filesystem;
 use super::access::{Ownership, want};
@@ -60,38 +60,12 @@ fn may_use(fs: &Filesystem, memory: Memory, inode: &Inode) -> bool {
     (memory == Memory::Last || !inode.is_outdated()) && (inode.is_root() || !fs.tree.is_stale())
 }
 
-/// The kernel revalidates a name without the lock of its directory, so another thread may create the
-/// name anew before the answer is used. That answer would make the new file count as deleted.
 async fn request_entry(
     fs: &Filesystem,
     caller: Caller,
     parent: u64,
     name: &OsStr,
 ) -> Result<LookupReply> {
-    let mut known_before = None;
-    loop {
-        match request_once(fs, caller, (parent, name), known_before).await? {
-            Answer::Current(entry) => return Ok(entry),
-            Answer::Overtaken { successor } => known_before = Some(successor),
-        }
-    }
-}
-
-enum Answer {
-    Current(LookupReply),
-    /// The name has got a znode with this later czxid.
-    Overtaken {
-        successor: Zxid,
-    },
-}
-
-/// A znode with the czxid `known_before` had the name before the request, so it cannot overtake it.
-async fn request_once(
-    fs: &Filesystem,
-    caller: Caller,
-    (parent, name): (u64, &OsStr),
-    known_before: Option<Zxid>,
-) -> Result<Answer> {
     let directory = fs.cache.directory(parent)?;
     fs.access.check_directory(caller, &directory, want::SEARCH).await?;
     let parsed = naming::parse(name, directory.is_root()).map_err(Errno::from)?;
@@ -151,13 +125,9 @@ async fn request_once(
         fs.tree.follow(&[&path]).await;
     }
     let mut view = fs.cache.lock();
-    let successor = view.inodes().successor_of(dentry, &znode);
-    if let Some(successor) = successor.filter(|_| successor != known_before) {
-        return Ok(Answer::Overtaken { successor });
-    }
     let shape = shape.unwrap_or_else(|| shape_of(&view));
     let inode = view.add_lookup(dentry, shape, &path, znode);
-    Ok(Answer::Current(entry(fs, &mut view, &inode)))
+    Ok(entry(fs, &mut view, &inode))
 }
 
 /// A program that creates one file after another does not have to wait for the servers each time.
