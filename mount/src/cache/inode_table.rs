@@ -109,6 +109,14 @@ impl Inode {
         self.znode.stat.czxid
     }
 
+    /// Returns whether its file may not exist yet in an answer as of this transaction. Any change of
+    /// a directory's data may have created `@data`.
+    pub(crate) fn is_created_after(&self, zxid: Zxid) -> bool {
+        let Stat { czxid, mzxid, .. } = self.znode.stat;
+        let created = if self.shape == Shape::Data { mzxid } else { czxid };
+        created > zxid && !self.may_go_back
+    }
+
     pub(crate) fn is_live(&self) -> bool {
         self.presence == Presence::Live
     }
@@ -307,7 +315,8 @@ impl InodeTable {
     }
 
     /// Returns the inode for a lookup that the kernel is about to get, and counts the lookup.
-    /// Another znode or shape with the same name is another inode.
+    /// Another znode or shape with the same name is another inode. If a successor has overtaken the
+    /// answer, that keeps the name, and the returned inode is already deleted.
     pub(super) fn add_lookup(
         &mut self,
         dentry: Dentry,
@@ -320,6 +329,9 @@ impl InodeTable {
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
+                Some(successor) if successor.is_created_after(znode.stat.czxid) => {
+                    return self.insert_gone(Inode::new(number, dentry, shape, path.into(), znode));
+                }
                 Some(replaced) => self.displace(replaced.number),
                 None => {}
             }
@@ -342,8 +354,12 @@ impl InodeTable {
     /// name nor its path leads to it, so it displaces no successor.
     pub(crate) fn add_ghost(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
         let number = self.free_number(derive_number(dentry.parent, dentry.name, shape, Zxid(-1)));
-        let new = Inode::new(number, dentry, shape, path.into(), Znode::default());
-        self.inodes.entry(number).or_insert(Inode { presence: Presence::Gone, lookups: 1, ..new })
+        self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
+    }
+
+    fn insert_gone(&mut self, new: Inode) -> &Inode {
+        let gone = Inode { presence: Presence::Gone, lookups: 1, ..new };
+        self.inodes.entry(gone.number).or_insert(gone)
     }
 
     /// Returns whether the kernel holds a directory at a path other than the one with this number,
@@ -587,6 +603,21 @@ mod tests {
         assert!(table.get(number).is_none());
         assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
         assert!(number >= NUMBER_MIN);
+    }
+
+    #[test]
+    fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it() {
+        let mut table = InodeTable::new();
+        let successor = add(&mut table, ROOT, "/a", znode(6));
+        let late = add(&mut table, ROOT, "/a", znode(5));
+        assert_eq!(table.get(late).unwrap().presence, Presence::Gone);
+        table.forget(late, 1);
+        assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [successor]);
+        assert_eq!(table.find(ROOT, "a").unwrap().number, successor);
+        table.expect_restore();
+        let restored = add(&mut table, ROOT, "/a", znode(5));
+        assert_eq!(table.find(ROOT, "a").unwrap().number, restored);
+        assert_eq!(table.get(successor).unwrap().presence, Presence::Gone);
     }
 
     #[test]

@@ -16,6 +16,8 @@ pub(super) struct Case<'a> {
     pub remote: PendingChange,
     pub sequel: Sequel,
     pub now: Option<&'a Znode>,
+    /// A transaction that `now` includes.
+    pub as_of: Zxid,
     /// The type that the znode had, if it is gone and a rename shows it.
     pub former_shape: Option<Shape>,
 }
@@ -29,6 +31,12 @@ impl Case<'_> {
             Some(Deleted) => is_recreated,
             _ => is_deleted && self.now.is_none_or(|now| !self.is_old(now.stat.czxid)),
         }
+    }
+
+    /// Returns whether a program here may have created or found an inode after `now` was read. The
+    /// replay must leave it alone; if its znode is deleted, that has its own event.
+    pub(super) fn predates(&self, inode: &Inode) -> bool {
+        inode.is_created_after(self.as_of)
     }
 
     /// Returns whether a znode was created no later than the change.

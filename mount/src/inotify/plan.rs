@@ -86,6 +86,9 @@ pub(super) fn change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         let Some(directory) = view.inodes().shown_path(inode.number) else { continue };
         let place = Place { parent: inode.number, directory, name: naming::DATA.into() };
         let held = view.inodes().find(inode.number, naming::DATA);
+        if held.is_some_and(|held| case.predates(held)) {
+            continue;
+        }
         let state = case.data_state(view.announced(), now, inode, held);
         steps.extend(decide(state).iter().map(|&step| match step {
             Step::Create => place.create(case.znode, Shape::Data, now),
@@ -101,11 +104,14 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     let Case { znode, now, .. } = *case;
     let mut steps = Vec::new();
     let alias = Place { name: format!("{}@dir", place.name), ..place.clone() };
-    let held = view.inodes().find(alias.parent, &alias.name);
+    let held = view.inodes().find(alias.parent, &alias.name).filter(|it| !case.predates(it));
     if held.is_some_and(|held| now.is_none_or(|now| now.stat.czxid != held.czxid())) {
         steps.push(alias.remove(znode, Shape::AsDirectory, held, Step::Remove));
     }
     let held = view.inodes().find(place.parent, &place.name);
+    if held.is_some_and(|held| case.predates(held)) {
+        return steps;
+    }
     let shape = |now: &Znode| now.shape(held.and_then(Inode::held_directory));
     for &step in decide(case.state(view.announced(), held)) {
         steps.extend(match step {
@@ -122,7 +128,8 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
 /// Returns the steps for a change of a znode that is gone, which repeat its events as they came.
 fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
     let Case { znode, remote, ref sequel, .. } = *case;
-    let held = view.inodes().find(place.parent, &place.name).filter(|it| case.is_old(it.czxid()));
+    let held = view.inodes().find(place.parent, &place.name);
+    let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view, znode, held);
     let ghost = |shape, appears| Intent::Ghost { shape, path: znode.into(), appears };
     let mut steps = Vec::new();

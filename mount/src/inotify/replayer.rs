@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedRwLockWriteGuard, OwnedSemaphorePermit, RwLock, Semaphore};
 use znodefs::client::Operations;
-use znodefs::{ErrorCode, path};
+use znodefs::{ErrorCode, Zxid, path};
 
 use super::WORKERS;
 use super::case::Case;
@@ -39,6 +39,13 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The maximum number of attempts if the kernel rejects a change.
 const ATTEMPTS_MAX: u32 = 20;
+
+/// The state of a znode, or its absence.
+struct Reading {
+    now: Option<Znode>,
+    /// A transaction that it includes.
+    as_of: Zxid,
+}
 
 pub(crate) struct Replayer {
     /// A replay must not make a filtered watch follow the directory that it reports.
@@ -155,17 +162,17 @@ impl Replayer {
             let this = self.clone();
             let znode = znode.clone();
             let was_deleted = remote.was_there;
-            tokio::spawn(async move { this.state_to_replay(&znode, was_deleted).await })
+            tokio::spawn(async move { this.read(&znode, was_deleted).await })
         };
         let states: Vec<_> = batch.changes.iter().map(ask).collect();
         for (((znode, remote), number), state) in
             batch.changes.iter().zip(&batch.numbers).zip(states)
         {
             // Disconnected: retry until there is a connection.
-            let Ok(Ok(now)) = state.await else { return false };
+            let Ok(Ok(reading)) = state.await else { return false };
             let _replaying = self.replaying.read().await;
             let role = self.cache.announcer().changes().role(*number);
-            let mut case = self.case(znode, *number, *remote, now.as_ref());
+            let mut case = self.case(znode, *number, *remote, &reading);
             let is_done = match role {
                 Role::PartOfRename => true,
                 Role::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
@@ -184,20 +191,21 @@ impl Replayer {
         true
     }
 
-    /// `now` must have been read before, since the events of its changes precede it.
+    /// The state must have been read before, since the events of its changes precede it.
     fn case<'a>(
         &self,
         znode: &'a str,
         number: u64,
         remote: PendingChange,
-        now: Option<&'a Znode>,
+        reading: &'a Reading,
     ) -> Case<'a> {
         let view = self.cache.lock();
         let sequel = view.changes().sequel(znode, number);
         let has_successor =
             |now: &Znode| view.inodes().at_path(znode).any(|it| it.czxid() > now.stat.czxid);
-        let now = now.filter(|now| !(sequel.is_deleted && has_successor(now)));
-        Case { znode, remote, sequel, now, former_shape: None }
+        let now = reading.now.as_ref().filter(|now| !(sequel.is_deleted && has_successor(now)));
+        let as_of = reading.as_of.max(remote.zxid.unwrap_or(Zxid::ZERO));
+        Case { znode, remote, sequel, now, as_of, former_shape: None }
     }
 
     /// Returns whether a new directory must wait. `inotifywait -r` watches a directory after it has
@@ -214,6 +222,13 @@ impl Replayer {
         let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.sequel.is_set;
         let target = case.sequel.renamed_to.as_ref().filter(|_| is_unknown)?;
         Some(self.tree.fetch(target, None).await.ok()??.shape(None))
+    }
+
+    async fn read(&self, path: &str, was_deleted: bool) -> Result<Reading> {
+        let before = self.tree.service().last_zxid();
+        let now = self.state_to_replay(path, was_deleted).await?;
+        let as_of = now.as_ref().map_or(before, |now| now.stat.mzxid.max(before));
+        Ok(Reading { now, as_of })
     }
 
     async fn state_to_replay(&self, path: &str, was_deleted: bool) -> Result<Option<Znode>> {
@@ -247,12 +262,10 @@ impl Replayer {
         number: u64,
         source: Case<'_>,
     ) -> bool {
-        let Ok(now) = self.state_to_replay(&rename.to, !rename.keeps_target).await else {
-            return false;
-        };
+        let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
         let PendingChange { zxid, after, attempts, .. } = source.remote;
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
-        let mut target = self.case(&rename.to, number, set, now.as_ref());
+        let mut target = self.case(&rename.to, number, set, &reading);
         target.sequel.replayed = None;
         let planned = plan::rename(&self.cache.lock(), rename, &target);
         if let Some((step, shape)) = planned

@@ -9,6 +9,7 @@ mod metadata;
 mod once;
 mod privacy;
 mod read_only;
+mod successors;
 mod unmarked;
 
 use std::ffi::OsStr;

@@ -39,7 +39,7 @@ impl KernelView {
     /// Records that a program can reach an inode, and therefore the directories above it.
     pub(super) fn note_accessed(&mut self, mut number: u64) {
         while let Some(inode) = self.inodes.access(number) {
-            if self.is_announcing && inode.shape.is_directory() {
+            if self.is_announcing && inode.is_live() && inode.shape.is_directory() {
                 self.announcer.announced_mut().hold_anew(&inode.path);
                 self.effects.push(ViewEffect::Wake);
             }
@@ -64,7 +64,7 @@ impl KernelView {
 
 /// Records that programs see an inode. Returns whether it is a directory to be listed.
 fn note_shown(announced: &mut Announced, inode: &Inode) -> bool {
-    if inode.shape == Shape::Data {
+    if inode.shape == Shape::Data || !inode.is_live() {
         return false;
     }
     let is_new = inode.is_accessed_directory() && announced.hold(&inode.path);

@@ -34,7 +34,7 @@ impl Kernel for Recorder {
 }
 
 /// Returns a mount on which programs have listed `/d`.
-async fn announcing() -> (Mount, Arc<Filesystem>) {
+pub(super) async fn announcing() -> (Mount, Arc<Filesystem>) {
     let mount = Mount::new();
     let (tree, filesystem) = (&mount.tree, mount.filesystem.clone());
     for (path, data) in [("/d", None), ("/d/file", Some("1")), ("/d/other", Some("1"))] {
@@ -66,7 +66,7 @@ async fn found(filesystem: &Arc<Filesystem>) -> Vec<String> {
     found
 }
 
-fn miss(mount: &Mount, filesystem: &Filesystem) {
+pub(super) fn miss(mount: &Mount, filesystem: &Filesystem) {
     filesystem.cache.announcer().announced_mut().miss(mount.tree.last_zxid());
 }
 
@@ -135,7 +135,7 @@ fn change_elsewhere(mount: &Mount, filesystem: &Filesystem, znode: &str, event_t
     filesystem.step(ViewInput::Reported { event: &event, answered: zxid });
 }
 
-fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
+pub(super) fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
     let task =
         filesystem.cache.lock().next_task(32, TaskCapacity { replays: true, surveys: false });
     match task? {

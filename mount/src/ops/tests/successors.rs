@@ -1,0 +1,106 @@
+//! A program creates a file between the moment when a replay reads its name and the replay's steps.
+
+use parking_lot::Mutex;
+use znodefs::wire::{EventType, KeeperState, WatchedEvent};
+
+use super::comparison::{announcing, miss, next_batch};
+use super::*;
+use crate::cache::view::ViewInput;
+use crate::tree::Service;
+
+/// A kernel in which a program acts during the first replay.
+struct Interleaved {
+    program: Mutex<Option<Waiting<()>>>,
+    removed: Mutex<Vec<String>>,
+}
+
+impl Kernel for Interleaved {
+    fn forget(&self, _: Forget) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn expire_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
+    fn drop_name(&self, _: u64, _: &str) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
+    fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
+        // A displaced predecessor is removed elsewhere.
+        if command.action == ReplayAction::Unlink && command.directory != "@replay" {
+            self.removed.lock().push(command.name);
+        }
+        let program = self.program.lock().take();
+        Box::pin(async {
+            if let Some(program) = program {
+                program.await;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Reports a change as ZooKeeper 3.8 does, without its zxid.
+fn report(mount: &Mount, znode: &str, event_type: EventType) {
+    let state = KeeperState::SYNC_CONNECTED;
+    let event = WatchedEvent { event_type, state, path: znode.into(), zxid: None };
+    mount.filesystem.step(ViewInput::Reported { event: &event, answered: mount.tree.last_zxid() });
+}
+
+/// Queues a change of `/d/other`, whose replay delays those after it.
+fn delay_replays(mount: &Mount) {
+    mount.tree.set("/d/other", "2");
+    report(mount, "/d/other", EventType::NodeDataChanged);
+}
+
+/// Replays the queued changes while a program creates a file, and returns the removed names.
+async fn removed_while_creating(mount: Mount, path: &'static str) -> Vec<String> {
+    let filesystem = mount.filesystem.clone();
+    let program = async move { mount.create(path, libc::O_WRONLY | libc::O_EXCL).await.map(drop) };
+    let program: Waiting<()> = Box::pin(async { program.await.unwrap() });
+    let kernel = Interleaved { program: Mutex::new(Some(program)), removed: Mutex::default() };
+    assert!(filesystem.replayer.replay(&kernel, &next_batch(&filesystem).unwrap()).await);
+    assert!(kernel.program.lock().is_none(), "the program has run");
+    kernel.removed.into_inner()
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_file_spares_its_successor() {
+    for (created, removed) in [("/d/file", &[][..]), ("/d/unrelated", &["file"])] {
+        let (mount, _) = announcing().await;
+        mount.inode("/d/file").await;
+        delay_replays(&mount);
+        mount.tree.delete("/d/file");
+        report(&mount, "/d/file", EventType::NodeDeleted);
+        assert_eq!(removed_while_creating(mount, created).await, removed);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_during_an_outage_spares_the_successor() {
+    for (created, removed) in [("/d/file", &[][..]), ("/d/unrelated", &["file"])] {
+        let (mount, filesystem) = announcing().await;
+        mount.inode("/d/file").await;
+        delay_replays(&mount);
+        miss(&mount, &filesystem);
+        mount.tree.delete("/d/file");
+        assert_eq!(filesystem.replayer.compare().await, Ok(true));
+        assert_eq!(removed_while_creating(mount, created).await, removed);
+    }
+}
+
+#[tokio::test]
+async fn the_removal_of_the_data_of_a_directory_spares_new_data() {
+    for (created, removed) in [("/d/directory/@data", &[][..]), ("/d/unrelated", &["@data"])] {
+        let (mount, _) = announcing().await;
+        mount.inode("/d/directory").await;
+        mount.tree.set("/d/directory", "1");
+        mount.inode("/d/directory/@data").await;
+        delay_replays(&mount);
+        mount.tree.clear("/d/directory");
+        report(&mount, "/d/directory", EventType::NodeDataChanged);
+        assert_eq!(removed_while_creating(mount, created).await, removed);
+    }
+}
