@@ -10,6 +10,7 @@ mod fleet;
 mod history;
 mod jobs;
 mod kernel;
+mod lock_files;
 mod locks;
 pub mod mutations;
 mod privacy;
@@ -107,6 +108,7 @@ pub struct World {
     log: Option<Mutex<Log>>,
     /// Whether the mounts have the option `stale`.
     is_stale: bool,
+    filtering: Filtering,
 }
 
 /// The task of a program.
@@ -143,8 +145,8 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
     let all = [&sessions[..], &[privacy::SESSION]].concat();
-    let ensemble =
-        Ensemble::start(clock.clone(), random.clone(), &all, Filtering::of(seed), mutation);
+    let filtering = Filtering::of(seed);
+    let ensemble = Ensemble::start(clock.clone(), random.clone(), &all, filtering, mutation);
     prepare(&ensemble, mutation);
     let world = Arc::new(World {
         clock: clock.clone(),
@@ -156,6 +158,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         holders: Mutex::default(),
         log: (detail != Detail::Nothing).then(|| Mutex::new(Log::new(detail))),
         is_stale: stale::has_option(seed),
+        filtering,
     });
     // Everything is applied before the first mount.
     pass(&clock, &idle, || false).await;
@@ -165,6 +168,9 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         pass(&clock, &idle, || starting.is_finished()).await;
         mounts.push(starting.await.expect("a mount"));
     }
+    let is_busy = random.one_in(2);
+    let set_busy = |is_busy| mounts.iter().for_each(|mount| mount.session.set_busy(is_busy));
+    set_busy(is_busy);
     let stop = Arc::new(Notify::new());
     let mut watchers = Vec::new();
     for (mount, directory) in mounts.iter().flat_map(|mount| DIRECTORIES.map(|path| (mount, path)))
@@ -202,9 +208,13 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         mounts.iter().map(|mount| -> Program { Box::pin(world.clone().inspect(mount.clone())) });
     finish(&world, &idle, looks.collect()).await;
     run_scripts(&world, &idle, &mounts, mutation).await;
+    // A job tells by its own requests that its mount has noticed a broken lock.
+    set_busy(false);
     run_jobs(&world, &idle, &mounts).await;
+    set_busy(is_busy);
     finish(&world, &idle, vec![Box::pin(with_credentials(world.clone(), mutation))]).await;
     fleet::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
+    run_lock_files(&world, &idle, &mounts).await;
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
@@ -236,6 +246,15 @@ async fn run_jobs(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
     )
     .await;
     jobs.check_ledger();
+}
+
+async fn run_lock_files(world: &Arc<World>, idle: &Idle, mounts: &[Arc<Mount>]) {
+    let mut programs: Vec<Program> = Vec::new();
+    for (mount, program) in mounts.iter().flat_map(|mount| [(mount, 0), (mount, 1)]) {
+        let caller = programs::caller(70 + 2 * mount.number + program);
+        programs.push(Box::pin(world.clone().use_lock_file(mount.clone(), caller, CALLS / 10)));
+    }
+    finish(world, idle, programs).await;
 }
 
 fn take_overs(world: &Arc<World>, mounts: &[Arc<Mount>]) -> Vec<Program> {

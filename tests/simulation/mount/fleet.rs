@@ -9,6 +9,7 @@ use znodefs::path;
 use super::clock::Idle;
 use super::history::Node;
 use super::programs::{Mount, caller};
+use super::watches::Filtering;
 use super::{Program, World, finish, pass};
 
 /// The top of the tree.
@@ -92,7 +93,8 @@ impl World {
     /// Watches a directory here. The other mount may move it, and then writes a file in it.
     async fn watch_deep(&self, here: &Mount, there: &Mount) {
         const DELIVERY_US: u64 = 5_000_000;
-        let is_moved = self.random.one_in(2);
+        // Only the zxids of its events tell a rename from a deletion.
+        let is_moved = self.random.one_in(2) && self.filtering != Filtering::NoneWithoutZxids;
         // A watch follows a rename only if the kernel holds no other directory for its path. The
         // model keeps deleted ones until they are evicted.
         (0..if is_moved { 32 } else { 0 }).for_each(|_| here.machine.shrink());

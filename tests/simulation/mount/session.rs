@@ -45,6 +45,7 @@ struct Line {
     expiries: u64,
     /// The least duration of the next outage.
     outage_us: u64,
+    is_busy: bool,
 }
 
 /// The session.
@@ -79,6 +80,7 @@ impl Session {
             outages: 0,
             expiries: 0,
             outage_us: 0,
+            is_busy: false,
         };
         let (submitted, cut) = (Notify::new(), Notify::new());
         let (waiters, line) = (EventHub::new(), Mutex::new(line));
@@ -100,6 +102,11 @@ impl Session {
     /// Drops the requests that a process has not sent before its end.
     pub fn forget_unsent(&self) {
         self.line.lock().unsent.clear();
+    }
+
+    /// On a busy machine, the task of a reply may run only after later replies have been processed.
+    pub fn set_busy(&self, is_busy: bool) {
+        self.line.lock().is_busy = is_busy;
     }
 
     /// Breaks the connection.
@@ -288,9 +295,18 @@ impl Session {
         let path = request.path().unwrap_or_default().to_string();
         let (op_code, body) = (request.op_code(), encode(request));
         line.unsent.push_back(Asked { id, op_code, body, path, follows, complete });
+        let is_late = line.is_busy && self.random.one_in(20);
         drop(line);
         self.submitted.notify_one();
-        (id, async move { reply.await.unwrap_or(Err(Error::Closed)) })
+        let clock = self.clock.clone();
+        let delay_us = is_late.then(|| self.random.around(3000));
+        (id, async move {
+            let reply = reply.await.unwrap_or(Err(Error::Closed));
+            if let Some(delay_us) = delay_us {
+                clock.sleep_us(delay_us).await;
+            }
+            reply
+        })
     }
 }
 

@@ -16,6 +16,8 @@ use super::mutations::Mutation;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Filtering {
     None,
+    /// As ZooKeeper before 3.9, whose events do not name their transaction either.
+    NoneWithoutZxids,
     All,
     /// As during an upgrade. One of the servers with filters has a very low limit.
     Some,
@@ -24,13 +26,15 @@ pub enum Filtering {
 impl Filtering {
     /// Draws no random number.
     pub fn of(seed: u64) -> Filtering {
-        [Filtering::All, Filtering::Some, Filtering::None][(seed % 3) as usize]
+        let none = [Filtering::None, Filtering::NoneWithoutZxids][(seed / 6 % 2) as usize];
+        [Filtering::All, Filtering::Some, none][(seed % 3) as usize]
     }
 }
 
 pub struct Watches {
     table: WatchManager,
     filters: bool,
+    sends_zxids: bool,
     mutation: Option<Mutation>,
 }
 
@@ -45,7 +49,8 @@ impl Watches {
             table.limit_per_address(14);
         }
         let filters = filtering == Filtering::All || filtering == Filtering::Some && server > 0;
-        Watches { table, filters, mutation }
+        let sends_zxids = filtering != Filtering::NoneWithoutZxids;
+        Watches { table, filters, sends_zxids, mutation }
     }
 
     /// Sets the watch of a mount, and returns whether it is filtered.
@@ -84,7 +89,7 @@ impl Watches {
         let applied = tree.apply(txn, &mut |event| {
             self.table.raise(&event, &mut |watcher| {
                 let event = WatchedEvent {
-                    zxid: Some(event.zxid),
+                    zxid: self.sends_zxids.then_some(event.zxid),
                     event_type: event.event_type,
                     state: KeeperState::SYNC_CONNECTED,
                     path: event.path.to_string(),

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::sync::atomic::Ordering;
 
-use fuser::{Errno, FileType};
+use fuser::{Errno, FileAttr, FileType};
 use znodefs::recipe::LockMode;
 use znodefs_mount::harness::{Caller, LockKey, LockRequest, Processes, take_over};
 
@@ -69,6 +69,10 @@ impl Machine {
     pub async fn unlock(&self, caller: Caller, file: &OpenFile<'_>) {
         // The lock is released even if the commit fails.
         let _ = self.filesystem().unlock(caller, file.lock_key(), file.handle, WHOLE_FILE).await;
+    }
+
+    pub async fn fstat(&self, caller: Caller, file: &OpenFile<'_>) -> Result<FileAttr, Errno> {
+        self.attributes(caller, file.inode).await
     }
 
     pub async fn read_all(&self, file: &OpenFile<'_>) -> Result<bytes::Bytes, Errno> {
