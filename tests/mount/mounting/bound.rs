@@ -27,9 +27,12 @@ fn container(directory: &Directory, source: &Path, options: &str) -> Background 
     container
 }
 
+/// Also removes the mountpoint, which detaches the copies in the mount namespaces of other tests.
+/// The replay helper would use those.
 fn unmount(mount: &Mount) {
     let shell = Shell::new(Path::new("/")).variable("MNT", mount.display());
     wait_until("it is unmounted", LIMIT, || shell.sh("umount $MNT").code == 0);
+    shell.sh("rmdir $MNT").ok();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use nix::sys::signal::Signal;
 use znodefs::wire::Request;
-use znodefs_tests::{Directory, Ensemble, Shell, WireClient, binary, wait_until};
+use znodefs_tests::{Directory, Ensemble, Shell, WireClient, binary, wait_for, wait_until};
 
 const SOON: Duration = Duration::from_secs(40);
 
@@ -49,10 +49,11 @@ fn losing_the_quorum_closes_connections_with_pending_writes() {
     assert!(client.try_call(&write).is_err());
     assert!(WireClient::try_connect(&ensemble.address(leader)).is_err(), "none is taken");
     others.iter().for_each(|id| ensemble.process(*id).signal(Signal::SIGCONT));
-    ensemble.ids().into_iter().for_each(|id| ensemble.wait_until_serving(id));
     let mut values = Vec::new();
     for id in ensemble.ids() {
-        let mut client = WireClient::connect(&ensemble.address(id));
+        // A resumed member says that it serves until it misses its leader. A session needs a quorum.
+        let connect = || WireClient::try_connect(&ensemble.address(id)).ok();
+        let mut client = wait_for(SOON, connect).expect("a session in the new epoch");
         client.call(&Request::Sync { path: "/a" }).expect("a sync");
         values.push(client.data("/a").expect("a value"));
     }
