@@ -17,7 +17,7 @@ mod run;
 use std::time::Duration;
 
 use znodefs_core::mutation::Mutation;
-use znodefs_tests::{Feature, Random};
+use znodefs_tests::{Feature, Random, number_in};
 
 use plan::Plan;
 use progress::Progress;
@@ -33,8 +33,7 @@ const SYNC_MAX: Duration = Duration::from_millis(25);
 const MUTATION_TIME: Duration = Duration::from_secs(300);
 
 fn seed() -> u64 {
-    let given = std::env::var("ZNODEFS_SEED").ok().and_then(|seed| seed.parse().ok());
-    given.unwrap_or_else(|| Random::from_system().next_u64())
+    number_in("ZNODEFS_SEED").unwrap_or_else(|| Random::from_system().next_u64())
 }
 
 #[track_caller]

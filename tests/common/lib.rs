@@ -18,6 +18,7 @@ mod servers;
 pub mod shell;
 mod spread;
 pub mod tree;
+mod variables;
 
 pub use clients::{load, wire_client};
 pub use machine::{
@@ -47,5 +48,6 @@ pub use shell::{Ran, Shell};
 pub use slow_disks::SlowDisks;
 pub use small_disk::SmallDisk;
 pub use spread::Spread;
+pub use variables::number_in;
 pub use wire_client::WireClient;
 pub use zookeeper::DebianZooKeeper;

@@ -19,7 +19,7 @@ impl Random {
 
     /// Creates a generator with the seed in `ZNODEFS_SEED`, or a random one, and prints it.
     pub fn announced() -> Random {
-        let given = std::env::var("ZNODEFS_SEED").ok().and_then(|seed| seed.parse().ok());
+        let given = crate::number_in("ZNODEFS_SEED");
         let seed = given.unwrap_or_else(|| RandomState::new().hash_one(0));
         eprintln!("seed: run again with ZNODEFS_SEED={seed}");
         Random::from_seed(seed)

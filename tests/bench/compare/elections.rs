@@ -5,8 +5,8 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use znodefs::{Epoch, Zxid};
-use znodefs_tests::server::four_letter_word_to;
+use znodefs::Epoch;
+use znodefs_tests::server::last_zxid;
 
 use crate::system::System;
 
@@ -23,7 +23,8 @@ pub struct Elections {
 impl Elections {
     pub fn watch(system: &System) -> Elections {
         let (servers, (stop, stopped)) = (system.addresses(), channel());
-        let newest = move || servers.iter().filter_map(|server| epoch(server)).max();
+        let newest =
+            move || servers.iter().filter_map(|server| Some(last_zxid(server)?.epoch())).max();
         let mut epochs = BTreeSet::from_iter(newest());
         let epochs = std::thread::spawn(move || {
             loop {
@@ -42,10 +43,4 @@ impl Elections {
         drop(self.stop);
         self.epochs.join().expect("a thread that does not panic").len().saturating_sub(1)
     }
-}
-
-fn epoch(server: &str) -> Option<Epoch> {
-    let answer = four_letter_word_to(server, "srvr")?;
-    let digits = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x"))?;
-    Some(Zxid(i64::from_str_radix(digits, 16).ok()?).epoch())
 }

@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use znodefs_tests::Spread;
 use znodefs_tests::binaries::source_directory;
 
 use crate::failures::Timeline;
@@ -97,26 +98,23 @@ impl Results {
         self.add(system, &throughput_name(reads), Unit::PerSecond, rate);
     }
 
-    /// Returns the values of all rounds in ascending order.
-    fn values(&self, system: usize, measurement: &str) -> Vec<f64> {
+    fn spread(&self, system: usize, measurement: &str) -> Option<Spread> {
         let of = |sample: &&Sample| sample.system == system && sample.measurement == measurement;
-        let mut values: Vec<f64> =
-            self.samples.iter().filter(of).map(|sample| sample.value).collect();
-        values.sort_by(f64::total_cmp);
-        values
+        let mut values = self.samples.iter().filter(of).map(|sample| sample.value).peekable();
+        values.peek().is_some().then(|| Spread::of(values))
     }
 
     fn median(&self, system: usize, measurement: &str) -> f64 {
-        let values = self.values(system, measurement);
-        values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
+        self.spread(system, measurement).map_or(f64::NAN, |spread| spread.median)
     }
 
-    /// Formats the median, with the range if there are several values.
+    /// Formats the median, with the range if the values differ.
     fn cell(&self, system: usize, measurement: &str) -> String {
-        let median = number(self.median(system, measurement));
-        match self.values(system, measurement).as_slice() {
-            [least, .., most] => format!("{median} ({}–{})", number(*least), number(*most)),
-            _ => median,
+        match self.spread(system, measurement) {
+            Some(Spread { least, median, most }) if least < most => {
+                format!("{} ({}–{})", number(median), number(least), number(most))
+            }
+            _ => number(self.median(system, measurement)),
         }
     }
 

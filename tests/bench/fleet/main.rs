@@ -110,11 +110,6 @@ fn add(column: &mut Column, label: &str, value: f64) {
     column.push((label.into(), text.strip_suffix(".00").unwrap_or(&text).into()));
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or_default()
-}
-
 fn milliseconds(duration: std::time::Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }

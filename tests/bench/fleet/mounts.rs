@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use znodefs::wire::{Request, Response};
 use znodefs_tests::process::die_with_this_thread;
-use znodefs_tests::{WireClient, wait_for};
+use znodefs_tests::{Spread, WireClient, wait_for};
 
 use crate::hosts::{Host, Hosts};
 use crate::system::System;
-use crate::{Column, add, median, milliseconds};
+use crate::{Column, add, milliseconds};
 
 /// How long a repeated operation is measured.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -144,7 +144,7 @@ impl Fleet {
         })?;
         let count = times.len() as f64;
         add(column, "private lock: packets", cost.packets() / count);
-        add(column, "private lock: ms", median(times));
+        add(column, "private lock: ms", Spread::of(times).median);
         add(column, "private lock: servers' CPU, ms", cost.cpu_ms / count);
         Ok(())
     }
@@ -199,7 +199,7 @@ impl Fleet {
         let [mounts, others] = [0, 1].map(|less| (ROUNDS * (self.mounts.len() - less)) as f64);
         add(column, "shared file: events for each mount", cost.events / mounts);
         add(column, "shared file: requests of each other mount", cost.other_requests / others);
-        add(column, "shared file: until the last `inotifywait`, ms", median(times));
+        add(column, "shared file: until the last `inotifywait`, ms", Spread::of(times).median);
         Ok(())
     }
 

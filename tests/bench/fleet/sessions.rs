@@ -10,10 +10,10 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Operations};
 use znodefs::wire::AddWatchMode;
-use znodefs_tests::WireClient;
+use znodefs_tests::{Spread, WireClient};
 
 use crate::system::System;
-use crate::{Column, add, median, milliseconds};
+use crate::{Column, add, milliseconds};
 
 const PERIOD: Duration = Duration::from_secs(4);
 
@@ -72,8 +72,8 @@ pub fn measure(mut system: System, count: usize, column: &mut Column) -> Result<
         delays.push(delay);
     }
     add(column, "shared file: leader's CPU, ms", (cpu()? - before) / times.len() as f64);
-    add(column, "shared file: until the last event, ms", median(times));
-    add(column, "shared file: slowest read of another client, ms", median(delays));
+    add(column, "shared file: until the last event, ms", Spread::of(times).median);
+    add(column, "shared file: slowest read of another client, ms", Spread::of(delays).median);
     let (_, stat) = runtime.block_on(clients[0].get_data("/etc/app", false))?;
     add(column, "elections", ((stat.mzxid.0 >> 32) - (stat.czxid.0 >> 32)) as f64);
     // Closing the sessions one by one would only take time.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use znodefs_tests::deadline::pause;
 use znodefs_tests::replicas::restart_one;
-use znodefs_tests::{Deadline, Ensemble, Random, Replicas, ZooKeeperEnsemble};
+use znodefs_tests::{Deadline, Ensemble, Random, Replicas, ZooKeeperEnsemble, number_in};
 
 use crate::recipes::{Mounted, Serving};
 use crate::world::Background;
@@ -40,8 +40,7 @@ sleep 0.02
 ";
 
 fn rounds(everyday: usize) -> usize {
-    let given = std::env::var("ZNODEFS_RECIPE_ROUNDS").ok();
-    given.and_then(|text| text.parse().ok()).unwrap_or(everyday)
+    number_in("ZNODEFS_RECIPE_ROUNDS").unwrap_or(everyday)
 }
 
 /// An ensemble with its mounts, and the random numbers that choose the members to kill.

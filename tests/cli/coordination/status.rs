@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use znodefs_tests::server::four_letter_word_to;
+use znodefs_tests::server::{four_letter_word_to, last_zxid};
 use znodefs_tests::{Directory, Ensemble, Process, binary, free_port, wait_until};
 
 use crate::world::{SOON, Shells};
@@ -17,12 +17,8 @@ fn line_of<'a>(table: &'a str, address: &str) -> &'a str {
 
 /// A write returns before all members have applied it.
 fn wait_until_level(ensemble: &Ensemble, ids: &[u8]) {
-    let zxid = |id: &u8| {
-        let answer = ensemble.word(*id, "srvr")?;
-        answer.lines().find(|line| line.starts_with("Zxid: ")).map(str::to_string)
-    };
     wait_until("the members have the same zxid", SOON, || {
-        let zxids: Vec<_> = ids.iter().map(zxid).collect();
+        let zxids: Vec<_> = ids.iter().map(|id| last_zxid(&ensemble.address(*id))).collect();
         zxids.iter().all(|one| one.is_some() && *one == zxids[0])
     });
 }

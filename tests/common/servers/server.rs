@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use znodefs::Zxid;
+
 use crate::deadline::wait_for;
 use crate::{Directory, Process, binary, free_port};
 
@@ -154,6 +156,13 @@ pub fn four_letter_word(port: u16, word: &str) -> Option<String> {
 /// Like [`four_letter_word`], for `IP:PORT`.
 pub fn four_letter_word_to(address: &str, word: &str) -> Option<String> {
     ask(address, word, WORD_LIMIT)
+}
+
+/// Returns the last transaction of the server at `IP:PORT`, if it serves.
+pub fn last_zxid(address: &str) -> Option<Zxid> {
+    let answer = four_letter_word_to(address, "srvr")?;
+    let digits = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x"))?;
+    i64::from_str_radix(digits, 16).ok().map(Zxid)
 }
 
 /// Like [`four_letter_word_to`], but gives up soon.

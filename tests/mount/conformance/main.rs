@@ -10,8 +10,7 @@ use std::time::Duration;
 
 /// Returns the number of rounds: one, or `ZNODEFS_CONFORMANCE_ROUNDS`.
 fn rounds() -> u64 {
-    let given = std::env::var("ZNODEFS_CONFORMANCE_ROUNDS").ok();
-    given.map_or(1, |text| text.parse().expect("ZNODEFS_CONFORMANCE_ROUNDS is a number"))
+    znodefs_tests::number_in("ZNODEFS_CONFORMANCE_ROUNDS").unwrap_or(1)
 }
 
 /// The timeout of a program per round.

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{
     Background, Deadline, Directory, Ensemble, Feature, Mount, Proxy, Random, Replicas, WireClient,
-    ZooKeeperEnsemble, wait_until,
+    ZooKeeperEnsemble, number_in, wait_until,
 };
 
 use crate::namespaces::CONTAINER;
@@ -96,7 +96,7 @@ fn start_worker(
 }
 
 fn run(replicas: &mut dyn Replicas, expires: bool) {
-    let seconds = std::env::var("ZNODEFS_CHAOS_SECONDS").map_or(10, |text| text.parse().unwrap());
+    let seconds = number_in("ZNODEFS_CHAOS_SECONDS").unwrap_or(10);
     let (servers, local, mut random) =
         (replicas.connect_string(), Directory::new(), Random::announced());
     let proxies = [(); 3].map(|()| Proxy::of(&servers));

@@ -12,6 +12,5 @@ mod sync_before_reply;
 
 /// Returns the number of rounds.
 fn rounds() -> u64 {
-    let given = std::env::var("ZNODEFS_CRASH_ROUNDS").ok();
-    given.and_then(|rounds| rounds.parse().ok()).unwrap_or(1)
+    znodefs_tests::number_in("ZNODEFS_CRASH_ROUNDS").unwrap_or(1)
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use znodefs_tests::{
     Background, DebianZooKeeper, Directory, Feature, Mount, Server, Shell, WireClient, Znoded,
-    binary, wait_for,
+    binary, number_in, wait_for,
 };
 
 use super::read;
@@ -57,7 +57,7 @@ fn script(round: &str) -> String {
 
 /// Returns the number of take-overs after those with a kill. `ZNODEFS_TAKE_OVERS` sets it.
 fn plain_take_overs() -> usize {
-    std::env::var("ZNODEFS_TAKE_OVERS").map_or(10, |text| text.parse().expect("a number"))
+    number_in("ZNODEFS_TAKE_OVERS").unwrap_or(10)
 }
 
 fn kill_a_successor(mount: &Mount, source: &str, (call, number): (&str, u32)) {

@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use znodefs::Stat;
 use znodefs::client::Operations;
 use znodefs_tests::deadline::{Deadline, pause};
-use znodefs_tests::{Ensemble, Random};
+use znodefs_tests::{Ensemble, Random, number_in};
 
 use crate::load::{Load, ROOT, assert_nothing_is_lost, client_of};
 
@@ -82,7 +82,7 @@ fn etcd_13766_and_13854_item_37_randomly_restarted_members_remain_equal() {
     let runtime = Runtime::new().expect("a runtime");
     let load = Load::start(&runtime, &ensemble, 6);
     let mut conditions = vec![Condition::Runs; 4];
-    let given = std::env::var("ZNODEFS_CHAOS_SECONDS").ok().and_then(|text| text.parse().ok());
+    let given = number_in("ZNODEFS_CHAOS_SECONDS");
     let end = Deadline::after(Duration::from_secs(given.unwrap_or(SECONDS)));
     let mut changes = 0;
     while !end.has_passed() {
