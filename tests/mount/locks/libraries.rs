@@ -23,6 +23,21 @@ const FILE_LOCKS: &str = "
         value = int(file.read()); file.seek(0); file.write(str(value + 1))
 ";
 
+/// `SoftFileLock` without its pauses, so that each file follows another one of the same name at once.
+const LOCK_FILES: &str = "
+    import os, time
+    for turn in range(10):
+        while True:
+            try: lock = os.open('e.lock', os.O_CREAT | os.O_EXCL | os.O_WRONLY); break
+            except FileExistsError: os.path.exists('e.lock')
+        try:
+            if turn == 0: count('e')
+            time.sleep(0.002)
+            assert os.fstat(lock).st_nlink == 1
+            os.write(lock, b'x'); os.close(lock)
+        finally: os.unlink('e.lock')
+";
+
 /// Creates files with the flags in its arguments, and prints all names.
 const CREATOR: &str = "
 import os, sys
@@ -64,6 +79,10 @@ fn a_soft_file_lock_keeps_an_exact_counter_with_sync(server: &mut dyn Server) {
     count(server, &["-o", "sync"], body, &["b"]);
 }
 
+fn a_lock_file_is_never_taken_for_its_deleted_predecessor(server: &mut dyn Server) {
+    count(server, &[], LOCK_FILES, &["e"]);
+}
+
 /// Returns the names while the files are open, and which of them are ephemeral or gone afterwards.
 fn create(world: &World, flags: [&str; 3]) -> (String, usize) {
     world.sh("rm -rf d; mkdir d").ok();
@@ -103,6 +122,7 @@ fn noflags_leaves_only_the_suffixes(server: &mut dyn Server) {
 on_every_server![
     filelock_and_portalocker_keep_an_exact_counter,
     a_soft_file_lock_keeps_an_exact_counter_with_sync,
+    a_lock_file_is_never_taken_for_its_deleted_predecessor,
     incidental_flags_create_ordinary_files_and_others_are_logged,
     noflags_leaves_only_the_suffixes,
 ];

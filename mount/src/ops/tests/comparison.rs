@@ -1,6 +1,9 @@
 //! Missed changes are found by a comparison.
 
+use std::time::Duration;
+
 use znodefs::Zxid;
+use znodefs::wire::filter::{Description, EventDetail};
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
@@ -388,5 +391,23 @@ async fn the_data_of_a_directory_is_followed_although_the_kernel_does_not_hold_i
         change_elsewhere(&mount, &filesystem, "/d", EventType::NodeDataChanged);
         let batch = next_batch(&filesystem).unwrap();
         assert_eq!(replay(&filesystem, &batch).await, [("@data".to_string(), action)]);
+    }
+}
+
+#[tokio::test]
+async fn only_with_stale_a_described_change_is_confirmed_before_its_replay() {
+    for stale in [None, Some(Duration::from_secs(60))] {
+        let mount = Mount::with(|options| options.stale = stale);
+        let filesystem = &mount.filesystem;
+        mount.tree.create("/file", Some("1"));
+        filesystem.cache.lock().start_announcing();
+        mount.inode("/file").await;
+        mount.tree.delete("/file");
+        filesystem.cache.lock().note_detail(&EventDetail::new(true, Description::Absent));
+        change_elsewhere(&mount, filesystem, "/file", EventType::NodeDeleted);
+        mount.tree.take_log();
+        let reported = replay(filesystem, &next_batch(filesystem).unwrap()).await;
+        assert_eq!(reported, [("file".into(), ReplayAction::Unlink)]);
+        assert_eq!(mount.tree.take_log().is_empty(), stale.is_none());
     }
 }
