@@ -10,7 +10,6 @@ mod fleet;
 mod history;
 mod jobs;
 mod kernel;
-mod lock_files;
 mod locks;
 pub mod mutations;
 mod privacy;
@@ -171,42 +170,8 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     let is_busy = random.one_in(2);
     let set_busy = |is_busy| mounts.iter().for_each(|mount| mount.session.set_busy(is_busy));
     set_busy(is_busy);
-    let stop = Arc::new(Notify::new());
-    let mut watchers = Vec::new();
-    for (mount, directory) in mounts.iter().flat_map(|mount| DIRECTORIES.map(|path| (mount, path)))
-    {
-        let following = world.clone().follow(mount.clone(), directory, stop.clone());
-        watchers.push((mount.clone(), directory, tokio::spawn(following)));
-    }
-    let mut programs: Vec<Program> = vec![Box::pin(world.clone().change_directly(CALLS))];
-    for (mount, program) in mounts.iter().flat_map(|mount| (0..PROGRAMS).map(move |p| (mount, p))) {
-        let thread = 10 * mount.number + program;
-        programs.push(Box::pin(world.clone().work(mount.clone(), thread, CALLS)));
-        // Locks delay other requests, so half of the runs have none.
-        if seed % 2 == 1 {
-            programs.push(Box::pin(world.clone().contend(mount.clone(), 50 + thread, CALLS / 8)));
-        }
-    }
-    if random.percent(70) {
-        programs.push(Box::pin(cut_connections(world.clone(), mounts.clone())));
-    }
-    programs.extend(take_overs(&world, &mounts));
-    finish(&world, &idle, programs).await;
-    // Lets pending changes be announced.
-    pass(&clock, &idle, || false).await;
-    stop.notify_waiters();
-    pass(&clock, &idle, || watchers.iter().all(|(_, _, task)| task.is_finished())).await;
-    for (mount, directory, watcher) in watchers {
-        match watcher.is_finished() {
-            true => world.compare(&mount, directory, &watcher.await.unwrap_or_default()),
-            false => {
-                world.violate("no deadlock", format!("a watcher of {directory} waits forever"))
-            }
-        }
-    }
-    let looks =
-        mounts.iter().map(|mount| -> Program { Box::pin(world.clone().inspect(mount.clone())) });
-    finish(&world, &idle, looks.collect()).await;
+    // Locks delay other requests, so half of the runs have none.
+    run_watched_programs(&world, &idle, &mounts, seed % 2 == 1).await;
     run_scripts(&world, &idle, &mounts, mutation).await;
     // A job tells by its own requests that its mount has noticed a broken lock.
     set_busy(false);
@@ -219,6 +184,50 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
     world.outcome(&mounts)
+}
+
+/// Runs random programs beside watchers, and checks what these know at the end.
+async fn run_watched_programs(
+    world: &Arc<World>,
+    idle: &Idle,
+    mounts: &[Arc<Mount>],
+    has_locks: bool,
+) {
+    let stop = Arc::new(Notify::new());
+    let mut watchers = Vec::new();
+    for (mount, directory) in mounts.iter().flat_map(|mount| DIRECTORIES.map(|path| (mount, path)))
+    {
+        let following = world.clone().follow(mount.clone(), directory, stop.clone());
+        watchers.push((mount.clone(), directory, tokio::spawn(following)));
+    }
+    let mut programs: Vec<Program> = vec![Box::pin(world.clone().change_directly(CALLS))];
+    for (mount, program) in mounts.iter().flat_map(|mount| (0..PROGRAMS).map(move |p| (mount, p))) {
+        let thread = 10 * mount.number + program;
+        programs.push(Box::pin(world.clone().work(mount.clone(), thread, CALLS)));
+        if has_locks {
+            programs.push(Box::pin(world.clone().contend(mount.clone(), 50 + thread, CALLS / 8)));
+        }
+    }
+    if world.random.percent(70) {
+        programs.push(Box::pin(cut_connections(world.clone(), mounts.to_vec())));
+    }
+    programs.extend(take_overs(world, mounts));
+    finish(world, idle, programs).await;
+    // Lets pending changes be announced.
+    pass(&world.clock, idle, || false).await;
+    stop.notify_waiters();
+    pass(&world.clock, idle, || watchers.iter().all(|(_, _, task)| task.is_finished())).await;
+    for (mount, directory, watcher) in watchers {
+        match watcher.is_finished() {
+            true => world.compare(&mount, directory, &watcher.await.unwrap_or_default()),
+            false => {
+                world.violate("no deadlock", format!("a watcher of {directory} waits forever"))
+            }
+        }
+    }
+    let looks =
+        mounts.iter().map(|mount| -> Program { Box::pin(world.clone().inspect(mount.clone())) });
+    finish(world, idle, looks.collect()).await;
 }
 
 async fn run_scripts(

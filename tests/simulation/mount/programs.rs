@@ -168,6 +168,8 @@ impl World {
         self.note(mount.number, || {
             format!("read {path}: {:?}", found.as_ref().map(|found| shorten(&found.content)))
         });
+        // The call follows the inode, which a rename here may have given another path meanwhile.
+        let has_path = renamed.is_some() && mount.renames(path) == renamed;
         match found {
             Ok(ReadFile { content, size, is_removed }) => {
                 if let Some(size) = size
@@ -181,15 +183,14 @@ impl World {
                     );
                     self.violate("one descriptor, one value", detail);
                 }
-                // The descriptor follows the file, not the path.
-                let has_path = renamed.is_some() && mount.renames(path) == renamed;
                 if (is_removed || !has_path) && is_whole(&content) {
                     return;
                 }
                 let what = format!("'{}', {} bytes", shorten(&content), content.len());
                 self.judge(mount, began, path, &what, &|node| node.content() == Some(&*content));
             }
-            Err(Errno::EISDIR) if mount.removals.lock().has_any_since(path, removed) => {}
+            Err(Errno::EISDIR)
+                if !has_path || mount.removals.lock().has_any_since(path, removed) => {}
             Err(Errno::EISDIR) => {
                 self.judge(mount, began, path, "a directory", &Node::is_directory);
             }
@@ -250,11 +251,12 @@ impl World {
         let began = mount.begin();
         mount.writes.lock().renamed(from, to);
         let renames = [from, to].map(|path| mount.renames.lock().begin(path));
+        self.note(mount.number, || format!("rename {from} {to}"));
         let renamed = mount.machine.rename(caller, from, to).await;
         // Others may have begun to write it since.
         mount.writes.lock().renamed(from, to);
         renames.into_iter().for_each(|rename| mount.renames.lock().end(rename));
-        self.note(mount.number, || format!("rename {from} {to}: {renamed:?}"));
+        self.note(mount.number, || format!("renamed {from} {to}: {renamed:?}"));
         if renamed.is_ok() && from != to {
             self.count(|counts| counts.renames += 1);
             self.changed(mount, began, from, &|node| *node == Node::Absent);

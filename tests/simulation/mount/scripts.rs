@@ -1,6 +1,8 @@
 //! A script on each mount that creates directories and takes a lock while its connection breaks, and the promises
 //! that it relies on.
 
+mod lock_files;
+
 use std::sync::Arc;
 
 use fuser::Errno;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use fuser::Errno;
 use znodefs_mount::harness::Caller;
 
-use super::World;
-use super::programs::Mount;
+use crate::mount::World;
+use crate::mount::programs::Mount;
 
 const LOCK: &str = "/scripts/lock-file";
 
