@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use znodefs_tests::Spread;
 
 use system::{Kind, System};
 
@@ -21,6 +22,7 @@ usage: scripts/bench fleet [OPTION]...
   --sessions N,...    numbers of sessions that behave like mounts [default: 10,10000]; 0 for none
   --waiters N,...     numbers of waiters for one flock [default: 10,500]
   --systems NAME,...  znoded, zookeeper [default: both]
+  --rounds N          how often to measure everything, in turn [default: 3]
   --programs DIR      the directory of znoded and znode-mount [default: this build]";
 
 struct Options {
@@ -28,10 +30,11 @@ struct Options {
     sessions: Vec<usize>,
     waiters: Vec<usize>,
     systems: Vec<Kind>,
+    rounds: usize,
 }
 
-/// The results of one system and size: the label and the value of each row.
-type Column = Vec<(String, String)>;
+/// The results of one system and size: the label and the value of each row, round after round.
+type Column = Vec<(String, f64)>;
 
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options {
@@ -39,6 +42,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
         sessions: vec![10, 10_000],
         waiters: vec![10, 500],
         systems: vec![Kind::Znoded, Kind::ZooKeeper],
+        rounds: 3,
     };
     while let Some(option) = arguments.next() {
         let Some(value) = arguments.next() else { bail!("{USAGE}") };
@@ -53,6 +57,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
             "--systems" => {
                 options.systems = value.split(',').map(Kind::parse).collect::<Result<_>>()?;
             }
+            "--rounds" => options.rounds = value.parse()?,
             "--programs" => znodefs_tests::binaries::take_from(PathBuf::from(value)),
             _ => bail!("{USAGE}"),
         }
@@ -67,47 +72,74 @@ fn main() -> Result<()> {
     let options = parse(std::env::args().skip(1))?;
     znodefs::program::descriptors::raise_limit();
     let waiters = &options.waiters;
-    print_table("mounts", &options.systems, &options.mounts, |system, count, column| {
+    print_table("mounts", &options, &options.mounts, |system, count, column| {
         mounts::measure(system, count, waiters, column)
     });
-    print_table("sessions", &options.systems, &options.sessions, sessions::measure);
+    print_table("sessions", &options, &options.sessions, sessions::measure);
     Ok(())
 }
 
-/// Measures each size on fresh servers of each kind. After a failure the rest of its column is empty.
+/// Measures each size on fresh servers of each kind. A failure ends the round of its column.
 fn print_table(
     unit: &str,
-    kinds: &[Kind],
+    options: &Options,
     sizes: &[usize],
     measure: impl Fn(System, usize, &mut Column) -> Result<()>,
 ) {
-    let mut columns = Vec::new();
-    for (kind, size) in kinds.iter().flat_map(|kind| sizes.iter().map(move |size| (*kind, *size))) {
-        let heading = format!("{}, {size}", kind.name());
-        eprintln!("{heading} {unit}");
-        let mut column = Column::new();
-        // The harness panics if an overloaded server does not answer.
-        let run = AssertUnwindSafe(|| measure(System::start(kind), size, &mut column));
-        if let Ok(Err(error)) = catch_unwind(run) {
-            eprintln!("  failed: {error:#}");
+    let of_kind = |kind: &Kind| sizes.iter().map(|size| (*kind, *size)).collect::<Vec<_>>();
+    let cases: Vec<_> = options.systems.iter().flat_map(of_kind).collect();
+    let heading = |(kind, size): &(Kind, usize)| format!("{}, {size}", kind.name());
+    let mut columns = vec![Column::new(); cases.len()];
+    for round in 1..=options.rounds {
+        for (case @ (kind, size), column) in cases.iter().zip(&mut columns) {
+            eprintln!("round {round}: {} {unit}", heading(case));
+            let mut rows = Column::new();
+            // The harness panics if an overloaded server does not answer.
+            let run = AssertUnwindSafe(|| measure(System::start(*kind), *size, &mut rows));
+            if let Ok(Err(error)) = catch_unwind(run) {
+                eprintln!("  failed: {error:#}");
+            }
+            rows.iter().for_each(|(label, value)| eprintln!("  {label}: {}", number(*value)));
+            column.append(&mut rows);
         }
-        column.iter().for_each(|(label, value)| eprintln!("  {label}: {value}"));
-        columns.push((heading, column));
     }
-    let Some((_, longest)) = columns.iter().max_by_key(|(_, column)| column.len()) else { return };
-    let headings: Vec<_> = columns.iter().map(|(heading, _)| heading.as_str()).collect();
-    println!("\n| {unit} | {} |\n|---|{}", headings.join(" | "), "---:|".repeat(columns.len()));
-    for (row, (label, _)) in longest.iter().enumerate() {
-        let cells = columns.iter().map(|(_, column)| column.get(row).map_or("", |cell| &cell.1));
-        println!("| {label} | {} |", cells.collect::<Vec<_>>().join(" | "));
+    let mut labels = Vec::new();
+    for (label, _) in columns.iter().flatten() {
+        if !labels.contains(&label) {
+            labels.push(label);
+        }
+    }
+    if !labels.is_empty() {
+        let headings: Vec<_> = cases.iter().map(heading).collect();
+        println!("\n| {unit} | {} |\n|---|{}", headings.join(" | "), "---:|".repeat(cases.len()));
+    }
+    for label in labels {
+        let cells: Vec<_> = columns.iter().map(|column| cell(column, label)).collect();
+        println!("| {label} | {} |", cells.join(" | "));
     }
 }
 
-/// Adds a row, with three significant digits at least.
 fn add(column: &mut Column, label: &str, value: f64) {
+    column.push((label.into(), value.max(0.0)));
+}
+
+/// Formats the median of a row, with the range if the rounds differ.
+fn cell(column: &Column, label: &str) -> String {
+    let values: Vec<f64> =
+        column.iter().filter(|(row, _)| row == label).map(|(_, value)| *value).collect();
+    if values.is_empty() {
+        return String::new();
+    }
+    let Spread { least, median, most } = Spread::of(values);
+    let [least, median, most] = [least, median, most].map(number);
+    if least == most { median } else { format!("{median} ({least}–{most})") }
+}
+
+/// Formats a value with three significant digits at least.
+fn number(value: f64) -> String {
     let decimals = if value >= 100.0 { 0 } else { 1 + usize::from(value < 10.0) };
-    let text = format!("{:.decimals$}", value.max(0.0));
-    column.push((label.into(), text.strip_suffix(".00").unwrap_or(&text).into()));
+    let text = format!("{value:.decimals$}");
+    text.strip_suffix(".00").unwrap_or(&text).into()
 }
 
 fn milliseconds(duration: std::time::Duration) -> f64 {
