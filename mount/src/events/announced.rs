@@ -14,6 +14,9 @@ use crate::tree::Shape;
 /// The maximum number of znodes to remember in all directories.
 pub(crate) const NAMES_MAX: usize = 1 << 18;
 
+/// The maximum number of names in a directory whose types are remembered without a lookup.
+pub(crate) const KINDS_MAX: usize = 1 << 12;
+
 /// The reported type of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum AnnouncedKind {

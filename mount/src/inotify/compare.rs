@@ -16,7 +16,7 @@ use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
 use crate::cache::Moment;
-use crate::events::announced::{AnnouncedKind, Child};
+use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless};
 use crate::tree::filter::probe_all;
 
@@ -31,9 +31,6 @@ const DESCRIBED_WINDOW: usize = 1024;
 
 /// The maximum number of children of a directory that is listed only to remember their names.
 const SURVEY_NAMES_MAX: i32 = 1 << 16;
-
-/// The maximum number of children whose types are requested too.
-const SURVEY_KINDS_MAX: usize = 1 << 12;
 
 /// How long to wait when the replay queue is full.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
@@ -144,7 +141,7 @@ impl Replayer {
             return Ok(None);
         }
         let (names, _) = self.followed.get_children(directory, false).await?;
-        let asks_kinds = names.len() <= SURVEY_KINDS_MAX;
+        let asks_kinds = names.len() <= KINDS_MAX;
         let mut children: Vec<_> = names.into_iter().map(|name| (name, Child::default())).collect();
         for window in children.chunks_mut(self.window()).filter(|_| asks_kinds) {
             if self.cache.answers().has_changed(begun, directory) {

@@ -15,6 +15,7 @@ use znodefs::{ErrorCode, path};
 use crate::cache::listing::{BATCH, DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::{PrefetchEntry, Prefetcher};
 use crate::cache::{Cache, Inode, Moment};
+use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
 use crate::tree::stale::Read;
@@ -128,7 +129,8 @@ impl Listings {
         for index in offset.saturating_sub(2)..listing.items.len() {
             let unknown = listing.unknown_from(index);
             if !unknown.is_empty() {
-                self.find_kinds(&directory, &mut listing.items[unknown]).await?;
+                let is_small = listing.items.len() <= KINDS_MAX;
+                self.find_kinds(&directory, &mut listing.items[unknown], is_small).await?;
             }
             if let Item { kind: EntryKind::Known(shape, number), name, .. } = &listing.items[index]
                 && add(&DirectoryEntry::new(*number, index + 2, shape.file_type(), name))
@@ -176,7 +178,12 @@ impl Listings {
         Ok(DirectoryListing { taken, ..listing })
     }
 
-    async fn find_kinds(&self, directory: &Inode, items: &mut [Item]) -> Result<()> {
+    async fn find_kinds(
+        &self,
+        directory: &Inode,
+        items: &mut [Item],
+        is_small: bool,
+    ) -> Result<()> {
         let known = |item: &Item| match &item.znode_name {
             Some(name) => {
                 let held = self.cache.find(directory.number, &item.name);
@@ -185,16 +192,20 @@ impl Listings {
             None => (directory.path.to_string(), Some(directory.znode.clone())),
         };
         let znodes: Vec<_> = items.iter().map(known).collect();
+        let asked = self.cache.moment();
         let found = self.tree.classify(&znodes, true).await?;
         let mut listed = Vec::new();
-        let view = self.cache.lock();
-        for (item, znode) in items.iter_mut().zip(found) {
+        let mut view = self.cache.lock();
+        for ((item, znode), (path, _)) in items.iter_mut().zip(found).zip(&znodes) {
             let znode = znode.filter(|znode| !znode.is_abandoned());
             item.kind = znode.map_or(EntryKind::Gone, |znode| {
                 let shape = match item.znode_name {
                     Some(_) => view.inodes().shape_of(directory.number, &item.name, &znode),
                     None => Shape::Data,
                 };
+                if is_small && !view.answers().has_changed(asked, path) {
+                    view.note_listed(path, shape, &znode);
+                }
                 let number =
                     view.inodes().number(directory.number, &item.name, shape, znode.stat.czxid);
                 let entry = |name| PrefetchEntry::new(name, &znode, shape, number);

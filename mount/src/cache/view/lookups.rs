@@ -36,6 +36,15 @@ impl KernelView {
         inode.clone()
     }
 
+    /// Records the type with which a listing shows a znode, since the survey of its directory may
+    /// come only after that has changed.
+    pub(crate) fn note_listed(&mut self, path: &str, shape: Shape, znode: &Znode) {
+        if self.is_announcing && shape.is_name() {
+            let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
+            self.announcer.announced_mut().observe(path, child);
+        }
+    }
+
     /// Records that a program can reach an inode, and therefore the directories above it.
     pub(super) fn note_accessed(&mut self, mut number: u64) {
         while let Some(inode) = self.inodes.access(number) {

@@ -411,3 +411,19 @@ async fn only_with_stale_a_described_change_is_confirmed_before_its_replay() {
         assert_eq!(mount.tree.take_log().is_empty(), stale.is_none());
     }
 }
+
+#[tokio::test]
+async fn a_file_that_was_listed_before_the_survey_is_reported_when_it_gets_a_child() {
+    let mount = Mount::new();
+    let filesystem = &mount.filesystem;
+    mount.tree.create("/d", None);
+    mount.tree.create("/d/file", Some("1"));
+    filesystem.cache.lock().start_announcing();
+    assert_eq!(mount.list("/d").await, [("file".into(), FileType::RegularFile)]);
+    mount.tree.create("/d/file/child", None);
+    change_elsewhere(&mount, filesystem, "/d/file/child", EventType::NodeCreated);
+    assert!(filesystem.replayer.survey("/d").await);
+    let reported = replay(filesystem, &next_batch(filesystem).expect("a change")).await;
+    let expected = [ReplayAction::Unlink, ReplayAction::CreateDirectory];
+    assert_eq!(reported, expected.map(|action| ("file".to_string(), action)));
+}
