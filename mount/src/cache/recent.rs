@@ -29,9 +29,10 @@ pub(crate) enum Act {
     /// then opens the same inode, it holds that without a name. The kernel always repeats the call,
     /// so this needs no time limit and cannot be wrong.
     FoundStale,
-    /// The kernel repeats its system call after `ESTALE`, and has come to this inode. If that has
-    /// lost its name too, a repetition that takes over a second fails with `ESTALE`, and a new call
-    /// within the second sees the removed inode. No request tells the two apart.
+    /// The kernel repeats its system call after `ESTALE`, and has come to this inode. An open ends
+    /// the repetition; no request shows the end of a stat(2). If the inode has lost its name too, a
+    /// repetition that takes over a second fails with `ESTALE`, and a new call within a second of
+    /// such a stat(2) sees the removed inode.
     Repeats,
     /// It has created something in this directory, so a name that no event has reported counts as
     /// free. If the thread only looks, it misses a znode that the mount may not read, as it would

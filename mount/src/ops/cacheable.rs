@@ -185,7 +185,11 @@ async fn note_open<T>(
 ) -> Result<T> {
     fs.recent.take(caller.thread, Act::LookedUp, inode, fs.tree.now());
     let asked = fs.cache.moment();
-    open.await.inspect(|_| fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now()))
+    let opened = open.await?;
+    // The open ends its system call, so the kernel would repeat the next one.
+    fs.recent.take(caller.thread, Act::Repeats, inode, fs.tree.now());
+    fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now());
+    Ok(opened)
 }
 
 /// `OPEN`. After `ESTALE` the kernel looks up the name again. If it returns with the same inode,

@@ -47,3 +47,17 @@ async fn a_directory_opened_during_an_outage_answers_no_later_getattr() {
         assert_eq!(fs.cache.lock().is_unchanged(asked, inode), is_answered, "{state:?}");
     }
 }
+
+#[tokio::test]
+async fn a_removed_directory_is_opened_only_by_the_repetition_of_a_refused_call() {
+    let mount = Mount::new();
+    let fs = &mount.filesystem;
+    mount.tree.create("/d", None);
+    let inode = mount.inode("/d").await;
+    mount.tree.delete("/d");
+    assert_eq!(fs.getattr(inode).await.unwrap().nlink, 0);
+    for _call in 0..2 {
+        assert_eq!(fs.opendir(ROOT_USER, inode).await.map(drop), Err(Errno::ESTALE));
+        assert_eq!(fs.opendir(ROOT_USER, inode).await.map(drop), Ok(()));
+    }
+}
