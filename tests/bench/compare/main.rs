@@ -109,9 +109,15 @@ fn main() -> Result<()> {
         results.add(system, "elections under load", Unit::Count, elections.count() as f64);
     }
     let mut timelines = Vec::new();
-    for system in &mut systems {
-        eprintln!("failures, {}", system.name);
-        timelines.push(failures::run(&runtime, &settings, system, &mut results)?);
+    for round in 1..=settings.rounds {
+        for system in &mut systems {
+            eprintln!("round {round}/{}: failures, {}", settings.rounds, system.name);
+            let timeline = failures::run(&runtime, &settings, system, &mut results)?;
+            // Later rounds begin with virtual machines that have only just been restarted.
+            if round == 1 {
+                timelines.push(timeline);
+            }
+        }
     }
     for system in &mut systems {
         eprintln!("{} znodes, {}", settings.znodes, system.name);

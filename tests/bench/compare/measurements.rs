@@ -175,12 +175,14 @@ pub fn many_znodes(
     system: &mut System,
     results: &mut Results,
 ) -> Result<()> {
-    let before = system.memory_mib();
+    for mib in system.memory_mib() {
+        results.add(system, "memory of a server before", Unit::Mebibytes, mib);
+    }
     runtime.block_on(create_many(&system.ensemble.connect_string(), settings.znodes))?;
-    let after = system.memory_mib();
-    results.add(system, "memory of a server before", Unit::Mebibytes, before);
     let name = format!("memory of a server with {} znodes", settings.znodes);
-    results.add(system, &name, Unit::Mebibytes, after);
+    for mib in system.memory_mib() {
+        results.add(system, &name, Unit::Mebibytes, mib);
+    }
     for _ in 0..settings.rounds {
         let id = system.follower();
         system.ensemble.kill(id);

@@ -47,8 +47,8 @@ impl System {
         (1..=self.ensemble.count()).find(|id| *id != leader).unwrap_or(1)
     }
 
-    /// Returns the mean resident memory of a server in MiB.
-    pub fn memory_mib(&mut self) -> f64 {
+    /// Returns the resident memory of each server in MiB.
+    pub fn memory_mib(&mut self) -> Vec<f64> {
         let count = self.ensemble.count();
         let of = |id| {
             let pid = self.ensemble.process(id).pid();
@@ -57,7 +57,7 @@ impl System {
             let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<f64>().ok());
             kib.unwrap_or_default() / 1024.0
         };
-        (1..=count).map(of).sum::<f64>() / f64::from(count)
+        (1..=count).map(of).collect()
     }
 }
 
