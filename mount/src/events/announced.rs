@@ -3,7 +3,7 @@
 //! that were not reported, and a deleted znode is reported with its former type. A state machine
 //! without I/O and with bounded memory.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -129,6 +129,9 @@ pub(crate) struct Announced {
     /// program or a listing sees them first. Each with the transaction up to which everything was
     /// reported.
     due: HashMap<Box<str>, Zxid>,
+    /// Znodes that programs have seen although only a comparison will report their creation. If
+    /// another outage hides their deletion, nothing else may name them.
+    seen: HashSet<Arc<str>>,
 }
 
 /// Missed changes as of some time.
@@ -157,6 +160,7 @@ impl Announced {
             misses: 0,
             may_be_restored: false,
             due: HashMap::new(),
+            seen: HashSet::new(),
         }
     }
 
@@ -245,6 +249,7 @@ impl Announced {
     pub(crate) fn observe(&mut self, znode: &str, child: Child) {
         let is_announced = self.reported_up_to.is_none_or(|reported| child.czxid <= reported)
             && !self.due.contains_key(znode);
+        let may_go_unreported = self.missed_of(znode).is_some() && self.seen.len() < self.names_max;
         let Some((directory, name)) = self.place(znode) else { return };
         match directory.children.get_mut(name) {
             Some(known) if known.czxid != child.czxid => {}
@@ -255,9 +260,15 @@ impl Announced {
                 known.kind = child.kind;
             }
             Some(_) => {}
-            None if directory.is_complete || !is_announced => {}
-            None => self.note(znode, child),
+            None if is_announced && !directory.is_complete => self.note(znode, child),
+            None if may_go_unreported => drop(self.seen.insert(znode.into())),
+            None => {}
         }
+    }
+
+    /// Returns the znodes that programs have seen before a comparison could report them.
+    pub(crate) fn seen(&self) -> &HashSet<Arc<str>> {
+        &self.seen
     }
 
     /// Records a difference found by a comparison, which is still to be reported.
@@ -268,6 +279,7 @@ impl Announced {
     /// Records that the differences found by comparisons were replayed.
     pub(super) fn settle(&mut self, znode: &str) {
         self.due.remove(znode);
+        self.seen.remove(znode);
     }
 
     /// Returns the transaction up to which changes of a znode were reported, if some may have been
@@ -302,6 +314,7 @@ impl Announced {
 
     /// Records that the deletion of a znode was reported, but not yet its successor.
     pub(super) fn note_replaced(&mut self, znode: &str) {
+        self.seen.remove(znode);
         if let Some((directory, name)) = self.place(znode)
             && directory.children.remove(name).is_some()
         {

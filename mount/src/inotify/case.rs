@@ -39,6 +39,16 @@ impl Case<'_> {
         inode.is_created_after(self.as_of)
     }
 
+    /// Returns a transaction such that every znode that was created at the path before it is gone.
+    /// In the past there is none: those znodes have their own events in the queue.
+    pub(super) fn gone_before(&self) -> Zxid {
+        match self.now {
+            _ if self.is_past() => Zxid::ZERO,
+            Some(now) => now.stat.czxid,
+            None => Zxid(self.as_of.0.saturating_add(1)),
+        }
+    }
+
     /// Returns whether a znode was created no later than the change.
     pub(super) fn is_old(&self, czxid: Zxid) -> bool {
         match (self.remote.zxid, self.now) {
@@ -97,6 +107,7 @@ impl Case<'_> {
             Some(_) => Known::Yes,
             None if self.remote.was_there => Known::Yes,
             None if self.remote.last == Some(Created) => Known::Maybe,
+            None if announced.seen().contains(self.znode) => Known::Maybe,
             None => announced.child(self.znode).map_or(Known::No, |_| Known::Maybe),
         };
         let deletion = match self.remote.compared.or(announced.missed_of(self.znode)) {

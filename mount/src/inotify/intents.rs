@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 
 use fuser::{Errno, FileType};
+use znodefs::Zxid;
 
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::rename_detector::Rename;
@@ -25,15 +26,28 @@ pub(crate) enum Intent {
     Appear { shape: Shape, path: Box<str>, znode: Znode },
     /// Its data was set.
     Modify { shape: Shape, path: Box<str>, znode: Znode },
-    /// The name disappears. Contains the inode number once it is known. With `lives_on` the znode
-    /// still exists but is shown as something else.
-    Vanish { shape: Shape, inode: Option<u64>, path: Box<str>, lives_on: bool },
+    /// The name disappears.
+    Vanish(Vanishing),
     /// The change concerns a znode that is gone, for which the kernel gets an inode of its own.
     Ghost { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
     /// The name stands for this deleted inode, which has lost its own.
     Displaced(u64),
+}
+
+/// What a name that disappears stands for.
+#[derive(Clone, Debug)]
+pub(crate) struct Vanishing {
+    pub shape: Shape,
+    /// The inode, once it is known.
+    pub inode: Option<u64>,
+    pub path: Box<str>,
+    /// Whether the znode still exists but is shown as something else.
+    pub lives_on: bool,
+    /// Every znode that was created at the path before this transaction is gone. The late answer to
+    /// a program's lookup may bring one while the command runs.
+    pub gone_before: Zxid,
 }
 
 impl Intent {
@@ -125,9 +139,10 @@ impl Intents {
                 view.add_replayed_lookup(dentry, shape, &path, znode)
             }
             // The kernel may have forgotten a name whose watchers must be notified.
-            (Some(Intent::Vanish { shape, path, lives_on, .. }), None) => {
-                let found = view.add_replayed_lookup(dentry, shape, &path, Znode::default());
-                let intent = Intent::Vanish { shape, path, inode: Some(found.number), lives_on };
+            (Some(Intent::Vanish(meant)), None) => {
+                let found =
+                    view.add_replayed_lookup(dentry, meant.shape, &meant.path, Znode::default());
+                let intent = Intent::Vanish(Vanishing { inode: Some(found.number), ..meant });
                 self.0.insert((dentry.parent, dentry.name.into()), intent);
                 found
             }
@@ -160,16 +175,21 @@ impl Intents {
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub(crate) fn remove(&self, view: &mut KernelView, dentry: Dentry) -> Result<(), Errno> {
         let dentry = as_intended(view, dentry);
-        let (meant, lives_on) = match self.get(dentry).filter(|it| !it.is_overtaken(view)) {
-            Some(Intent::Vanish { inode, lives_on, .. }) => (inode, lives_on),
+        let meant = match self.get(dentry).filter(|it| !it.is_overtaken(view)) {
+            Some(Intent::Vanish(meant)) => meant,
             Some(Intent::Ghost { .. } | Intent::Displaced(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
-        match view.inodes().find(dentry.parent, dentry.name).map(|it| it.number) {
-            Some(number) if Some(number) == meant => view.inodes_mut().vanish(number, lives_on),
-            Some(_) => return Err(Errno::EBUSY),
-            // The kernel may still have the name of an inode that the mount has found deleted.
-            None => {}
+        // The kernel may still have the name of an inode that the mount has found deleted.
+        let Some(found) = view.inodes().find(dentry.parent, dentry.name) else { return Ok(()) };
+        let is_gone = found.czxid() < meant.gone_before;
+        let number = found.number;
+        if meant.inode == Some(number) {
+            view.inodes_mut().vanish(number, meant.lives_on);
+        } else if is_gone {
+            view.inodes_mut().vanish(number, false);
+        } else {
+            return Err(Errno::EBUSY);
         }
         Ok(())
     }
@@ -189,8 +209,8 @@ impl Intents {
         let source = source.map(|it| (it.number, it.shape.is_directory()));
         match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
             (Some(Intent::Ghost { .. }), _) => Ok(()),
-            (Some(Intent::Vanish { inode, .. }), Some((number, is_directory)))
-                if inode == Some(number) =>
+            (Some(Intent::Vanish(meant)), Some((number, is_directory)))
+                if meant.inode == Some(number) =>
             {
                 let names = (is_directory && to.parent != OUTSIDE).then_some([from, to]);
                 if names.is_some() && view.inodes().find(to.parent, to.name).is_some() {

@@ -2,10 +2,10 @@
 //! directory that shows the znode. No I/O.
 
 use fuser::FileType;
-use znodefs::path;
+use znodefs::{Zxid, path};
 
 use super::case::Case;
-use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep};
+use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Step, decide};
 use crate::cache::{Inode, KernelView};
 use crate::events::announced::AnnouncedKind;
@@ -49,10 +49,15 @@ impl Place {
         self.step(action, Intent::Modify { shape, path: path.into(), znode: now.clone() })
     }
 
-    fn remove(&self, path: &str, shape: Shape, held: Option<&Inode>, how: Step) -> ReplayStep {
-        let inode = held.map(|held| held.number);
-        let lives_on = how == Step::Hide;
-        self.step(removal(shape), Intent::Vanish { shape, inode, path: path.into(), lives_on })
+    fn remove(&self, case: &Case<'_>, shape: Shape, held: Option<&Inode>, how: Step) -> ReplayStep {
+        let vanishing = Vanishing {
+            shape,
+            inode: held.map(|held| held.number),
+            path: case.znode.into(),
+            lives_on: how == Step::Hide,
+            gone_before: case.gone_before(),
+        };
+        self.step(removal(shape), Intent::Vanish(vanishing))
     }
 }
 
@@ -93,7 +98,7 @@ pub(super) fn change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         steps.extend(decide(state).iter().map(|&step| match step {
             Step::Create => place.create(case.znode, Shape::Data, now),
             Step::Modify => place.modify(case.znode, Shape::Data, now),
-            Step::Remove | Step::Hide => place.remove(case.znode, Shape::Data, held, step),
+            Step::Remove | Step::Hide => place.remove(case, Shape::Data, held, step),
         }));
     }
     steps
@@ -106,7 +111,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     let alias = Place { name: format!("{}@dir", place.name), ..place.clone() };
     let held = view.inodes().find(alias.parent, &alias.name).filter(|it| !case.predates(it));
     if held.is_some_and(|held| now.is_none_or(|now| now.stat.czxid != held.czxid())) {
-        steps.push(alias.remove(znode, Shape::AsDirectory, held, Step::Remove));
+        steps.push(alias.remove(case, Shape::AsDirectory, held, Step::Remove));
     }
     let held = view.inodes().find(place.parent, &place.name);
     if held.is_some_and(|held| case.predates(held)) {
@@ -118,7 +123,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
             Step::Create => now.map(|now| place.create(znode, shape(now), now)),
             Step::Modify => now.map(|now| place.modify(znode, shape(now), now)),
             Step::Remove | Step::Hide => {
-                Some(place.remove(znode, old_shape(view, znode, held), held, step))
+                Some(place.remove(case, old_shape(view, znode, held), held, step))
             }
         });
     }
@@ -135,7 +140,7 @@ fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     let mut steps = Vec::new();
     if remote.was_there {
         steps.push(match held {
-            Some(_) => place.remove(znode, old, held, Step::Remove),
+            Some(_) => place.remove(case, old, held, Step::Remove),
             None => place.step(removal(old), ghost(old, false)),
         });
     }
@@ -202,7 +207,13 @@ pub(super) fn rename(
         && (from.parent != OUTSIDE || to.parent != OUTSIDE);
     let path = (*rename.from).into();
     let leaving = match held {
-        Some(_) => Intent::Vanish { shape, inode: held, path, lives_on: false },
+        Some(_) => Intent::Vanish(Vanishing {
+            shape,
+            inode: held,
+            path,
+            lives_on: false,
+            gone_before: Zxid::ZERO,
+        }),
         None => Intent::Ghost { shape, path, appears: false },
     };
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };

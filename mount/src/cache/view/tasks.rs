@@ -72,6 +72,7 @@ impl KernelView {
     pub(crate) fn unreported(&self) -> BTreeSet<Arc<str>> {
         let held = self.inodes.iter().filter(|inode| inode.is_live() && !inode.is_root());
         let seen = held.map(|inode| inode.path.clone()).chain(self.changes().within("/"));
+        let seen = seen.chain(self.announced().seen().iter().cloned());
         seen.filter(|znode| self.announced().child(znode).is_none()).collect()
     }
 

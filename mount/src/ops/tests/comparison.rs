@@ -427,3 +427,26 @@ async fn a_file_that_was_listed_before_the_survey_is_reported_when_it_gets_a_chi
     let expected = [ReplayAction::Unlink, ReplayAction::CreateDirectory];
     assert_eq!(reported, expected.map(|action| ("file".to_string(), action)));
 }
+
+#[tokio::test]
+async fn a_file_that_was_listed_between_two_outages_is_reported_as_deleted() {
+    for is_listed in [false, true] {
+        let (mount, filesystem) = announcing().await;
+        miss(&mount, &filesystem);
+        mount.tree.create("/d/new", Some("1"));
+        if is_listed {
+            assert!(mount.names("/d").await.contains(&"new".to_string()));
+        }
+        miss(&mount, &filesystem);
+        mount.tree.delete("/d/new");
+        assert_eq!(filesystem.replayer.compare().await, Ok(true));
+        let mut reported = Vec::new();
+        while let Some(batch) = next_batch(&filesystem) {
+            reported.extend(replay(&filesystem, &batch).await);
+        }
+        let deletion = is_listed.then(|| ("new".to_string(), ReplayAction::Unlink));
+        assert_eq!(reported, Vec::from_iter(deletion));
+        miss(&mount, &filesystem);
+        assert_eq!(found(&filesystem).await, [""; 0], "it is reported once");
+    }
+}

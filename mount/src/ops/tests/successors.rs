@@ -1,12 +1,14 @@
-//! A program creates a file between the moment when a replay reads its name and the replay's steps.
+//! A program creates or finds a file between the moment when a replay reads its name and the
+//! replay's steps.
 
 use parking_lot::Mutex;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::comparison::{announcing, miss, next_batch};
 use super::*;
+use crate::cache::Dentry;
 use crate::cache::view::ViewInput;
-use crate::tree::Service;
+use crate::tree::{Service, Shape};
 
 /// A kernel in which a program acts during the first replay.
 struct Interleaved {
@@ -102,5 +104,32 @@ async fn the_removal_of_the_data_of_a_directory_spares_new_data() {
         mount.tree.clear("/d/directory");
         report(&mount, "/d/directory", EventType::NodeDataChanged);
         assert_eq!(removed_while_creating(mount, created).await, removed);
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_successor() {
+    for (is_successor, expected) in [(false, Ok(())), (true, Err(Errno::EBUSY))] {
+        let (mount, filesystem) = announcing().await;
+        let parent = mount.inode("/d").await;
+        let answer = filesystem.tree.fetch("/d/file", None).await.unwrap().unwrap();
+        mount.tree.delete("/d/file");
+        report(&mount, "/d/file", EventType::NodeDeleted);
+        let program = async move {
+            let fs = &mount.filesystem;
+            let dentry = Dentry::new(parent, "file");
+            if is_successor {
+                mount.create("/d/file", libc::O_WRONLY | libc::O_EXCL).await.unwrap();
+            } else {
+                fs.cache.lock().add_lookup(dentry, Shape::File, "/d/file", answer);
+            }
+            let mut view = fs.cache.lock();
+            assert_eq!(fs.replayer.intents().remove(&mut view, dentry), expected);
+            assert_eq!(view.inodes().find(parent, "file").is_some(), is_successor);
+        };
+        let program = Mutex::new(Some(Box::pin(program) as Waiting<()>));
+        let kernel = Interleaved { program, removed: Mutex::default() };
+        assert!(filesystem.replayer.replay(&kernel, &next_batch(&filesystem).unwrap()).await);
+        assert_eq!(kernel.removed.into_inner(), ["file"]);
     }
 }
