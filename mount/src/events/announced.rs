@@ -95,7 +95,7 @@ struct AnnouncedDirectory {
 
 /// The first time that a program lists a directory, with when that began or ended.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
-enum FirstListing {
+pub(crate) enum FirstListing {
     #[default]
     NotYet,
     Open(Duration),

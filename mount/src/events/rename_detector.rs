@@ -31,7 +31,7 @@ pub(crate) enum Finding {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum Stage {
+pub(crate) enum Stage {
     /// At most a replaced target was deleted.
     #[default]
     Start,

@@ -105,7 +105,7 @@ pub(crate) struct TooLarge;
 
 /// How much of its value a program has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-enum Progress {
+pub(crate) enum Progress {
     #[default]
     Nothing,
     Part,
@@ -114,7 +114,7 @@ enum Progress {
 
 /// Where reads and writes take place.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-enum Position {
+pub(crate) enum Position {
     /// At the kernel's offset.
     #[default]
     Kernel,
@@ -137,7 +137,7 @@ enum Position {
     serde::Serialize,
     serde::Deserialize,
 )]
-enum Origin {
+pub(crate) enum Origin {
     #[default]
     Existing,
     /// This open created the file, or came before a chmod on this mount.

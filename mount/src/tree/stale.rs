@@ -18,6 +18,8 @@ use znodefs::{ErrorCode, OpCode};
 use super::{PendingReply, Service, Tree};
 use crate::kernel::Timer;
 use crate::metadata::permission::ProvedIdentities;
+#[cfg(test)]
+pub(crate) use last_known::Found;
 use last_known::LastKnown;
 pub(crate) use last_known::Read;
 

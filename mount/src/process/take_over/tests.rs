@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
-use serde_reflection::{Error, Samples, Tracer, TracerConfig};
+use serde_reflection::{Tracer, TracerConfig};
 use znodefs::Zxid;
 use znodefs::client::{Delivery, SessionState};
+use znodefs::recipe::LockMode;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::gap::Recording;
@@ -13,23 +14,23 @@ use crate::fuse::session::EventPosition;
 
 /// Lists the encoding of every type in the messages, one per line.
 fn format() -> String {
-    /// One value shows one variant of each enum.
-    const ROUNDS: usize = 40;
-    let mut enums: Vec<String> = Vec::new();
-    let registry = loop {
-        let mut tracer = Tracer::new(TracerConfig::default());
-        for round in 0..ROUNDS {
-            tracer.trace_type_once::<(Offer, Handover)>(&Samples::new()).unwrap();
-            for name in &enums {
-                let is_incomplete = tracer.check_incomplete_enum(name).is_some();
-                assert!(!is_incomplete || round + 1 < ROUNDS, "variants of {name} are missing");
-            }
-        }
-        match tracer.registry() {
-            Err(Error::MissingVariants(more)) => enums.extend(more),
-            registry => break registry.unwrap(),
-        }
-    };
+    use crate::cache::{inode_table, listing, recent};
+    use crate::events::{announced, echo, rename_detector};
+    use crate::files::open_file;
+    use crate::locks::{claims, holder};
+    use crate::tree::{Shape, stale};
+
+    let mut tracer = Tracer::new(TracerConfig::default());
+    macro_rules! trace {
+        ($($traced:ty),*) => { $(tracer.trace_simple_type::<$traced>().unwrap();)* };
+    }
+    // Inside another type, the tracer sees only the first variant of an enum.
+    trace!(Shape, LockMode, crate::process::cli::Access, stale::Found, stale::Link);
+    trace!(inode_table::Presence, listing::EntryKind, recent::Act, echo::ZnodeChangeKind);
+    trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
+    trace!(open_file::Origin, open_file::Position, open_file::Progress);
+    trace!(claims::LockKind, holder::Holder, Offer, Handover);
+    let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {
         writeln!(text, "{name}: {format:?}").unwrap();

@@ -18,8 +18,9 @@ use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
 
 use crate::metadata::permission::ProvedIdentities;
+pub(crate) use znode::Found;
 pub(super) use znode::stat_of;
-use znode::{Entry, Found, Parts};
+use znode::{Entry, Parts};
 
 /// The number of absent znodes to remember. Temporary names must not displace files.
 const ABSENT_MAX: usize = 4096;

@@ -54,7 +54,7 @@ impl Parts {
 }
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-pub(super) enum Found {
+pub(crate) enum Found {
     #[default]
     Unknown,
     Absent,
@@ -64,7 +64,7 @@ pub(super) enum Found {
 }
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-pub(super) struct Present {
+pub(crate) struct Present {
     stat: Stat,
     acl: Option<Vec<Acl>>,
     data: Option<Option<Bytes>>,
