@@ -130,7 +130,7 @@ pub(crate) struct Announced {
     /// reported.
     due: HashMap<Box<str>, Zxid>,
     /// Znodes that programs have seen although only a comparison will report their creation. If
-    /// another outage hides their deletion, nothing else may name them.
+    /// another outage hides their deletion, this may be the only record of them.
     seen: HashSet<Arc<str>>,
 }
 

@@ -40,7 +40,7 @@ impl Case<'_> {
     }
 
     /// Returns a transaction such that every znode that was created at the path before it is gone.
-    /// In the past there is none: those znodes have their own events in the queue.
+    /// For a past change it is zero, since the queue still has the events of those znodes.
     pub(super) fn gone_before(&self) -> Zxid {
         match self.now {
             _ if self.is_past() => Zxid::ZERO,

@@ -186,7 +186,7 @@ async fn note_open<T>(
     fs.recent.take(caller.thread, Act::LookedUp, inode, fs.tree.now());
     let asked = fs.cache.moment();
     let opened = open.await?;
-    // The open ends its system call, so the kernel would repeat the next one.
+    // An open ends its system call, so the thread's next request is not a repetition.
     fs.recent.take(caller.thread, Act::Repeats, inode, fs.tree.now());
     fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now());
     Ok(opened)

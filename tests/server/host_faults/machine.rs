@@ -97,7 +97,7 @@ fn faketime_library() -> PathBuf {
 
 /// Removes the files with which the library shares its clock with children. A killed process leaves
 /// them, and the program `faketime` fails if it later gets the same PID.
-fn unshare_clock(pid: impl std::fmt::Display) {
+fn unshare_clock(pid: u32) {
     for name in ["faketime_shm", "sem.faketime_sem"] {
         // Some versions of the library create neither.
         let _ = std::fs::remove_file(format!("/dev/shm/{name}_{pid}"));
@@ -153,7 +153,7 @@ fn sessions_and_znodes_with_a_ttl_survive_clocks_that_jump() {
         faketime_library().display()
     );
     start_through_shell(&mut ensemble, &clock, "");
-    (1..=3).for_each(|id| unshare_clock(ensemble.process(id).pid()));
+    ensemble.ids().into_iter().for_each(|id| unshare_clock(ensemble.process(id).pid()));
     let writers = Writers::start(&ensemble);
     let mut observer = Observer(WireClient::connect(&ensemble.address(1)));
     observer.create_with_ttl("/hour", 3_600_000);
