@@ -46,7 +46,7 @@ pub mod take_over {
     use super::{Caller, Filesystem, LockRequest, Result, errno};
     use crate::cache::view::saved::SavedView;
     use crate::ops::locking;
-    use crate::ops::saved::SavedFilesystem;
+    use crate::ops::saved::{Additions, SavedFilesystem};
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -55,14 +55,15 @@ pub mod take_over {
     /// Returns the state if a successor can continue this number of pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
         let saved = SavedFilesystem::is_possible(fs, calls).then(|| SavedFilesystem::of(fs))?;
+        let saved = (saved, Additions::of(fs));
         Some(bincode::serde::encode_to_vec(saved, standard()).expect("an encodable state"))
     }
 
     /// Loads a state. `missed_after` is the start of a gap in the events.
     pub fn load(fs: &Filesystem, saved: &[u8], missed_after: Option<Zxid>) {
         let decoded = bincode::serde::decode_from_slice(saved, standard());
-        let (saved, _): (SavedFilesystem, _) = decoded.expect("a saved state");
-        saved.load(fs).resume(fs);
+        let ((saved, additions), _): ((SavedFilesystem, _), _) = decoded.expect("a saved state");
+        saved.load(additions, fs).resume(fs);
         if let Some(zxid) = missed_after {
             SavedView::miss(&mut fs.cache.lock(), zxid);
         }

@@ -22,7 +22,7 @@ use crate::files::handles::SavedHandles;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::naming::flags::OpenFlags;
 use crate::ops::Filesystem;
-use crate::ops::saved::{Inheritance, SavedFilesystem};
+use crate::ops::saved::{Additions, Inheritance, SavedFilesystem};
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
 use crate::tree::Service;
@@ -57,12 +57,13 @@ impl Served {
 
     /// Replay must be paused, the gate closed and the tree quiet. No task may run from now on,
     /// unless the result is discarded.
-    pub(crate) fn save(&self) -> SavedMount {
-        SavedMount {
+    pub(crate) fn save(&self) -> (SavedMount, Additions) {
+        let mount = SavedMount {
             now: self.filesystem.tree.now(),
             filesystem: SavedFilesystem::of(&self.filesystem),
             status_files: self.router.status.open.save(Bytes::clone),
-        }
+        };
+        (mount, Additions::of(&self.filesystem))
     }
 }
 
@@ -82,6 +83,7 @@ impl Successor {
         device: File,
         helper: Option<ReplayHelper>,
         saved: SavedMount,
+        additions: Additions,
     ) -> io::Result<Successor> {
         let clock = Arc::new(SystemTimer::continuing(saved.now));
         let mut filesystem = Filesystem::with_clock(service, &options, clock);
@@ -89,7 +91,7 @@ impl Successor {
         let served = Served::new(Arc::new(filesystem), device, helper);
         let session = continue_session(&served, &options)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
-        let inheritance = saved.filesystem.load(&served.filesystem);
+        let inheritance = saved.filesystem.load(additions, &served.filesystem);
         Ok(Successor { served, session, options, inheritance })
     }
 

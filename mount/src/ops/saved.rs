@@ -15,6 +15,7 @@ use crate::locks::holdings::saved::SavedHoldings;
 use crate::locks::succession::Waiter;
 use crate::tree::saved::SavedTree;
 
+/// The state of format 1, whose encoding is fixed. It must be usable without the [`Additions`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedFilesystem {
     tree: SavedTree,
@@ -23,6 +24,16 @@ pub(crate) struct SavedFilesystem {
     files: SavedHandles<SavedFile>,
     directories: SavedHandles<SavedDirectory>,
     holdings: SavedHoldings,
+}
+
+/// The state that format 2 appends. The default stands for a predecessor with format 1.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Additions {}
+
+impl Additions {
+    pub(crate) fn of(_fs: &Filesystem) -> Additions {
+        Additions {}
+    }
 }
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
@@ -87,7 +98,8 @@ impl SavedFilesystem {
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
-    pub(crate) fn load(mut self, fs: &Filesystem) -> Inheritance {
+    pub(crate) fn load(mut self, additions: Additions, fs: &Filesystem) -> Inheritance {
+        let Additions {} = additions;
         self.tree.load(&fs.tree);
         self.view.load(&mut fs.cache.lock());
         fs.recent.load(self.recent);

@@ -30,8 +30,10 @@ use crate::fuse::session::EventPosition;
 use crate::fuse::succession::SavedMount;
 pub(super) use channel::{Channel, is_offered};
 
-/// The version of everything that follows the first message. A release must also read the version
-/// of the release before it.
+/// The format that a successor must know. Format 2 appends [`Additions`] to the [`Handover`]. A
+/// release with format 1 ignores them, so it can take the mount back in a rollback.
+///
+/// [`Additions`]: crate::ops::saved::Additions
 const VERSION: u32 = 1;
 
 /// What a successor must know before it disturbs the mount.

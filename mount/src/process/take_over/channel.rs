@@ -90,7 +90,24 @@ impl Channel {
         (&self.0).write_all(&bytes[sent.saturating_sub(length.len())..])
     }
 
+    /// Receives a message, and ignores what a later release has appended to it.
     pub(super) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
+        Ok(decode(&self.receive_bytes()?)?.0)
+    }
+
+    /// Receives a message and its extension, which an earlier release does not send.
+    pub(super) fn receive_extended<T, E>(&self) -> io::Result<(T, E)>
+    where
+        T: DeserializeOwned,
+        E: DeserializeOwned + Default,
+    {
+        match decode(&self.receive_bytes()?)? {
+            (message, []) => Ok((message, E::default())),
+            (message, rest) => Ok((message, decode(rest)?.0)),
+        }
+    }
+
+    fn receive_bytes(&self) -> io::Result<Vec<u8>> {
         let mut length = [0; 8];
         (&self.0).read_exact(&mut length).map_err(explain)?;
         let length = u64::from_le_bytes(length);
@@ -98,9 +115,7 @@ impl Channel {
         if (&self.0).take(length).read_to_end(&mut bytes).map_err(explain)? as u64 != length {
             return Err(explain(io::ErrorKind::UnexpectedEof.into()));
         }
-        let config = bincode::config::standard().with_limit::<{ isize::MAX as usize }>();
-        let decoded = bincode::serde::decode_from_slice(&bytes, config);
-        Ok(decoded.map_err(|error| io::Error::other(format!("malformed message: {error}")))?.0)
+        Ok(bytes)
     }
 
     pub(super) fn send_device(&self, device: BorrowedFd<'_>) -> io::Result<()> {
@@ -114,6 +129,14 @@ impl Channel {
         let device = receive_descriptor(&self.0).map_err(explain)?;
         device.map(File::from).ok_or_else(|| explain(io::ErrorKind::UnexpectedEof.into()))
     }
+}
+
+/// Returns the first value, and the bytes after it.
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
+    let config = bincode::config::standard().with_limit::<{ isize::MAX as usize }>();
+    let (value, length) = bincode::serde::decode_from_slice(bytes, config)
+        .map_err(|error| io::Error::other(format!("malformed message: {error}")))?;
+    Ok((value, &bytes[length..]))
 }
 
 fn explain(error: io::Error) -> io::Error {

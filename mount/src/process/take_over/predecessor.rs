@@ -194,7 +194,8 @@ fn transfer(channel: &Channel, mount: &Incumbent) -> io::Result<()> {
     let position = reported.max(EventPosition::end_of(ticket.last_zxid()));
     channel.send(Ok::<_, String>(()))?;
     channel.send_device(mount.served.device())?;
-    channel.send(Handover { ticket, position, mount: mount.served.save() })?;
+    let (mount, additions) = mount.served.save();
+    channel.send((Handover { ticket, position, mount }, additions))?;
     channel.receive::<()>()?;
     channel.send(())
 }

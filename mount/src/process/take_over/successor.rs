@@ -246,10 +246,10 @@ impl Attempt<'_> {
         channel.send(rest_limit)?;
         let (channel, (device, handover)) = receive(channel, |channel| {
             channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-            Ok((channel.receive_device()?, channel.receive::<Handover>()?))
+            Ok((channel.receive_device()?, channel.receive_extended()?))
         })
         .await?;
-        let Handover { ticket, position, mount } = handover;
+        let (Handover { ticket, position, mount }, additions) = handover;
 
         let events = Arc::new(EventStream::default());
         let chroot = servers.chroot.as_deref();
@@ -270,6 +270,7 @@ impl Attempt<'_> {
             device,
             helper,
             mount,
+            additions,
         )?;
         let filesystem = successor.filesystem().clone();
         filesystem.holdings.device.get_or_init(|| identity.device_number());

@@ -1,6 +1,7 @@
 //! The format of the state, and the events of the gap.
 
 use std::fmt::Write;
+use std::os::unix::net::UnixStream;
 
 use serde_reflection::{Tracer, TracerConfig};
 use znodefs::Zxid;
@@ -9,7 +10,7 @@ use znodefs::recipe::LockMode;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::gap::Recording;
-use super::{Handover, Offer, VERSION};
+use super::{Channel, Handover, Offer, VERSION};
 use crate::fuse::session::EventPosition;
 
 /// Lists the encoding of every type in the messages, one per line.
@@ -30,6 +31,7 @@ fn format() -> String {
     trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
     trace!(open_file::Origin, open_file::Position, open_file::Progress);
     trace!(claims::LockKind, holder::Holder, Offer, Handover);
+    trace!(crate::ops::saved::Additions);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {
@@ -38,17 +40,48 @@ fn format() -> String {
     text
 }
 
+const FORMAT_1: &str = include_str!("format.txt");
+
+/// Returns the lines of `text` that `other` lacks.
+fn difference(text: &str, other: &str) -> String {
+    let is_missing = |line: &&str| !other.split_inclusive('\n').any(|known| known == *line);
+    text.split_inclusive('\n').filter(is_missing).collect()
+}
+
 #[test]
-fn the_state_of_a_take_over_changes_only_with_its_version() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/process/take_over/format.txt");
+fn format_1_of_a_take_over_never_changes() {
+    let changed = difference(FORMAT_1, &format());
+    assert!(
+        changed.is_empty(),
+        "released types have changed. Mark a new field #[serde(skip)], and pass it in `Additions`. \
+         If only names differ, edit format.txt:\n{changed}"
+    );
+}
+
+#[test]
+fn the_additions_to_a_take_over_are_as_described() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/process/take_over/additions.txt");
+    let additions = difference(&format(), FORMAT_1);
     if std::env::var_os("ZNODEFS_UPDATE").is_some() {
-        std::fs::write(path, format()).unwrap();
+        std::fs::write(path, &additions).unwrap();
     }
     assert!(
-        std::fs::read_to_string(path).unwrap() == format(),
-        "the state of a take-over has changed. If its version was released, increase VERSION and \
-         keep reading the old one, unless only names differ. Then run this test with ZNODEFS_UPDATE=1"
+        std::fs::read_to_string(path).unwrap() == additions,
+        "the additions have changed. If they were released, keep them and append another part to \
+         the message. Then run this test with ZNODEFS_UPDATE=1"
     );
+}
+
+#[test]
+fn releases_with_and_without_an_extension_understand_each_other() {
+    let ends: [_; 2] = UnixStream::pair().unwrap().into();
+    let [sender, receiver] = ends.map(|end| Channel::new(end).unwrap());
+    sender.send((7, "more")).unwrap();
+    assert_eq!(receiver.receive::<i32>().unwrap(), 7);
+    sender.send(8).unwrap();
+    assert_eq!(receiver.receive_extended().unwrap(), (8, String::new()));
+    sender.send((9, "more")).unwrap();
+    assert_eq!(receiver.receive_extended().unwrap(), (9, String::from("more")));
 }
 
 fn recording(since: i64, events: &[(&str, Option<i64>)]) -> Recording {
