@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::feature::note;
+
 /// Returns the path of one of the project's binaries.
 ///
 /// # Panics
@@ -24,6 +26,36 @@ pub fn take_from(directory: PathBuf) {
 }
 
 static PROGRAMS: std::sync::OnceLock<PathBuf> = std::sync::OnceLock::new();
+
+/// The programs of the last release, which `scripts/test` builds from the git history.
+#[derive(Debug)]
+pub struct LastRelease {
+    directory: PathBuf,
+}
+
+impl LastRelease {
+    /// Finds the programs in `ZNODEFS_TEST_LAST_RELEASE`. Without that variable, reports the
+    /// running test as skipped: the test must then return.
+    #[must_use = "a test without the release must return"]
+    pub fn find() -> Option<LastRelease> {
+        let Some(directory) = std::env::var_os("ZNODEFS_TEST_LAST_RELEASE") else {
+            note("skipped, no programs of the last release: run scripts/test in a whole clone");
+            return None;
+        };
+        Some(LastRelease { directory: source_directory().join(directory) })
+    }
+
+    /// Returns the path of one of its programs.
+    ///
+    /// # Panics
+    ///
+    /// If it is missing.
+    pub fn binary(&self, name: &str) -> PathBuf {
+        let path = self.directory.join(name);
+        assert!(path.exists(), "{} is missing: check ZNODEFS_TEST_LAST_RELEASE", path.display());
+        path
+    }
+}
 
 /// Returns the path of an example of this package, which is built only for tests.
 ///

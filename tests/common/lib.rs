@@ -28,7 +28,7 @@ pub use servers::{backend, ensemble, replicas, secure_replica, server, zookeeper
 
 pub use backend::{Backend, World};
 pub use background::Background;
-pub use binaries::binary;
+pub use binaries::{LastRelease, binary};
 pub use certificates::Authority;
 pub use deadline::{Deadline, wait_for, wait_until};
 pub use directory::Directory;

@@ -13,7 +13,7 @@ use crate::mount_table::{self, MountTableEntry};
 use crate::reaper::Reaper;
 use crate::restarts::settle;
 use crate::server::STOP_LIMIT;
-use crate::{Directory, Process, Ran, Shell, binary, free_port};
+use crate::{Directory, LastRelease, Process, Ran, Shell, binary, free_port};
 
 /// The timeout for mounting.
 const MOUNT_LIMIT: Duration = Duration::from_secs(30);
@@ -33,7 +33,12 @@ pub struct Mount {
 impl Mount {
     /// Mounts `HOST:PORT[/CHROOT]` with more arguments such as `["-o", "ro"]`.
     pub fn of(source: &str, arguments: &[&str]) -> Mount {
-        let mut mount = Mount::start(&binary("znode-mount"), |command| {
+        Mount::of_build(&binary("znode-mount"), source, arguments)
+    }
+
+    /// Like [`Mount::of`], with another build of `znode-mount`.
+    pub fn of_build(program: &Path, source: &str, arguments: &[&str]) -> Mount {
+        let mut mount = Mount::start(program, |command| {
             command.args(arguments).arg(source);
         });
         mount.servers = source.split('/').next().unwrap_or_default().to_string();
@@ -94,13 +99,24 @@ impl Mount {
     /// If one of them fails.
     #[track_caller]
     pub fn take_over(&mut self, arguments: &[&str]) {
-        assert!(self.try_take_over(arguments), "the successor has exited");
+        self.take_over_by(&binary("znode-mount"), arguments);
+    }
+
+    /// Like [`Mount::take_over`], with another build of `znode-mount`.
+    #[track_caller]
+    pub fn take_over_by(&mut self, program: &Path, arguments: &[&str]) {
+        assert!(self.try_take_over_by(program, arguments), "the successor has exited");
     }
 
     /// Like [`Mount::take_over`]. Returns false if the successor fails and the old process goes on.
     #[track_caller]
     pub fn try_take_over(&mut self, arguments: &[&str]) -> bool {
-        let mut command = Command::new(binary("znode-mount"));
+        self.try_take_over_by(&binary("znode-mount"), arguments)
+    }
+
+    #[track_caller]
+    fn try_take_over_by(&mut self, program: &Path, arguments: &[&str]) -> bool {
+        let mut command = Command::new(program);
         command.args(["-f", "--take-over"]).args(arguments).arg(&self.mountpoint);
         let mut successor = Process::spawn(&mut command, &self.directory.join("znode-mount.log"));
         wait_for(2 * MOUNT_LIMIT, || self.process.exit_status().or(successor.exit_status()));
@@ -165,6 +181,13 @@ impl Mount {
         let status = ended.unwrap_or_else(|| panic!("still running after {signal}"));
         assert!(self.table_entry().is_none(), "a mount is left behind after {signal}");
         status
+    }
+}
+
+impl LastRelease {
+    /// Like [`Mount::of`], with the program of this release.
+    pub fn mount(&self, source: &str, arguments: &[&str]) -> Mount {
+        Mount::of_build(&self.binary("znode-mount"), source, arguments)
     }
 }
 

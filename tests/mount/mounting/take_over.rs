@@ -2,6 +2,7 @@
 
 mod failures;
 mod load;
+mod releases;
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};

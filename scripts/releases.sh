@@ -1,0 +1,44 @@
+# Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
+
+last_release=ea76859
+
+# has_commit COMMIT
+has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }
+
+# extract_release COMMIT DIRECTORY: writes the sources of a release into an empty directory.
+extract_release() {
+    has_commit "$1" || fail "commit $1 not found: fetch the whole history"
+    mkdir -p "$2"
+    git archive "$1" | tar --extract --directory "$2"
+}
+
+# build_release COMMIT PROFILE: sets release_programs to a directory with the three programs, and builds them once.
+build_release() {
+    local directory=$PWD/target/releases/$1 shared crate options=(--bin znode --bin znoded --bin znode-mount)
+    release_programs=$directory/${2/#dev/debug}
+    if ls "$release_programs"/{znode,znoded,znode-mount} >/dev/null 2>&1; then return; fi
+    say "building $1 into target/releases (takes a few minutes)"
+    extract_release "$1" "$directory/sources"
+    if [ "$2" = dev ]; then
+        for crate in znodefs{,-client,-server,-mount}; do
+            options+=(--config "profile.dev.package.$crate."{opt-level=0,debug=false})
+        done
+    else
+        options+=(--exclude znodefs-tests --exclude znodefs-fuzz)
+    fi
+    # The dependencies are those that this version has compiled. Cargo keeps the workspace's own crates apart by the
+    # path of their wrapper.
+    shared=$(realpath "${CARGO_TARGET_DIR:-target}")
+    ln -sf /usr/bin/env "$directory/env"
+    env --chdir "$directory/sources" CARGO_BUILD_BUILD_DIR="$shared" RUSTC_WORKSPACE_WRAPPER="$directory/env" \
+        cargo build --quiet --locked --workspace --profile "$2" --target-dir "$directory" "${options[@]}"
+    rm -r "$directory/sources"
+}
+
+# Exports ZNODEFS_TEST_LAST_RELEASE, the directory with the last release's programs, unless the history lacks it.
+find_last_release() {
+    if [ -z "${ZNODEFS_TEST_LAST_RELEASE:-}" ] && has_commit $last_release; then
+        build_release $last_release dev
+        export ZNODEFS_TEST_LAST_RELEASE=$release_programs
+    fi
+}
