@@ -27,7 +27,7 @@ use super::delivery::{Delivery, FilterNews, SessionState, Sink};
 use super::error::Error;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler};
-use super::{ClientOptions, ClientState, ConnectString, format_address};
+use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
 use crate::tls::{ClientTls, SocketReady, Transport};
 use crate::zxid::SessionId;
 
@@ -37,15 +37,15 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Replaces a missing deadline.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Starts the task with a session that `prepare` may change. The future waits until the first
-/// session is established or fails.
-pub(super) fn start<P: FnOnce(&mut ClientSession<Completion>)>(
+/// Starts the task with a new session, or with a ticket and the paths to watch. The future waits
+/// until the first session is established or fails.
+pub(super) fn start(
     servers: &ConnectString,
     options: ClientOptions,
     shared: Arc<ClientState>,
     sink: Box<dyn Sink>,
-    prepare: P,
-) -> Result<impl Future<Output = Result<(), Error>> + use<P>, Error> {
+    resumed: Option<(&SessionTicket, &[&str])>,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     if servers.servers.is_empty() {
         let (text, reason) = (servers.to_string(), "no server given".to_string());
         return Err(Error::InvalidConnectString { text, reason });
@@ -57,7 +57,7 @@ pub(super) fn start<P: FnOnce(&mut ClientSession<Completion>)>(
     let (established, establishment) = oneshot::channel();
     let wait = options.connect_timeout.unwrap_or(FAR_FUTURE);
     let hosts = HostList::new(servers.servers.clone(), seed);
-    let dialer =
+    let mut dialer =
         Dialer::new(hosts, attempts.clone(), options.tls.clone(), session_timeout.min(wait));
     let mut driver = ConnectionDriver {
         session: ClientSession::new(config, options.auth),
@@ -71,7 +71,12 @@ pub(super) fn start<P: FnOnce(&mut ClientSession<Completion>)>(
         shared,
         start: Instant::now(),
     };
-    prepare(&mut driver.session);
+    if let Some((ticket, watched)) = resumed {
+        driver.session.resume(ticket, watched);
+        if let Some((server, address)) = &ticket.first_server {
+            dialer.start_with(server, *address);
+        }
+    }
     tokio::spawn(driver.run(dialer));
     Ok(async move {
         match tokio::time::timeout(wait, establishment).await {
@@ -225,6 +230,8 @@ impl ConnectionDriver {
         self.handler.server = None;
         match self.serve_until(dialer.next()).await? {
             Dialed::Connected(server, stream) => {
+                let name = &self.shared.status.server_name;
+                name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&server);
                 self.name = server;
                 // Requests are already batched, so Nagle's algorithm would only delay them.
                 let _ = stream.tcp().set_nodelay(true);

@@ -108,6 +108,8 @@ struct SessionStatus {
     is_read_only: AtomicBool,
     is_filtered: AtomicBool,
     server: Mutex<Option<SocketAddr>>,
+    /// The last server that has accepted a connection, as written in the connect string.
+    server_name: Mutex<String>,
 }
 
 /// Closes the session when the last clone of the client is dropped.
@@ -134,7 +136,7 @@ impl Client {
         sink: impl Sink,
     ) -> Result<Client, Error> {
         let client = Client::new(servers, &options);
-        connection::start(servers, options, client.shared.clone(), Box::new(sink), |_| {})?.await?;
+        connection::start(servers, options, client.shared.clone(), Box::new(sink), None)?.await?;
         Ok(client)
     }
 
@@ -149,7 +151,15 @@ impl Client {
             timeout: self.negotiated_timeout(),
             last_zxid: self.last_zxid(),
             last_event_zxid: Zxid(status.last_event_zxid.load(Ordering::Relaxed)),
+            first_server: None,
         }
+    }
+
+    /// Makes [`resume`](Self::resume) with this ticket try this client's server first, if its
+    /// connect string has that server. It then waits for no name server and no server that hangs.
+    pub fn recommend_server(&self, ticket: &mut SessionTicket) {
+        let name = self.shared.status.server_name.lock().unwrap_or_else(PoisonError::into_inner);
+        ticket.first_server = self.server_address().map(|address| (name.clone(), address));
     }
 
     /// Continues a session as after a lost connection: returns at once with a client that is
@@ -175,9 +185,7 @@ impl Client {
         *status.password.lock().unwrap_or_else(PoisonError::into_inner) = ticket.password.clone();
         let shared = client.shared.clone();
         // The task starts at once; the future only waits for the connection.
-        drop(connection::start(servers, options, shared, Box::new(sink), |session| {
-            session.resume(ticket, watched);
-        })?);
+        drop(connection::start(servers, options, shared, Box::new(sink), Some((ticket, watched)))?);
         Ok(client)
     }
 
@@ -192,6 +200,7 @@ impl Client {
             is_read_only: AtomicBool::new(false),
             is_filtered: AtomicBool::new(false),
             server: Mutex::new(None),
+            server_name: Mutex::default(),
         };
         let request_queue = RequestQueue::new(servers.chroot.clone(), options.frame_length_max);
         let has_certificate = options.tls.as_ref().is_some_and(|tls| tls.subject().is_some());

@@ -1,6 +1,7 @@
 //! The ticket with which another client, usually in another process, continues a session.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +18,9 @@ pub struct SessionTicket {
     pub(super) timeout: Duration,
     pub(super) last_zxid: Zxid,
     pub(super) last_event_zxid: Zxid,
+    /// The server to try first: as written in the connect string, and its address.
+    #[serde(skip)]
+    pub(super) first_server: Option<(String, SocketAddr)>,
 }
 
 impl SessionTicket {

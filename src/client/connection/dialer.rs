@@ -109,6 +109,16 @@ impl Dialer {
         self.candidates.push_front(candidate);
     }
 
+    /// Tries this address first, if `server` is in the connect string.
+    pub(super) fn start_with(&mut self, server: &str, address: SocketAddr) {
+        let mut servers = self.hosts.servers().iter().cloned().enumerate();
+        let found = servers.find(|(_, (host, port))| format_address(host, *port) == server);
+        if let Some((index, (host, _))) = found {
+            self.address_count = self.hosts.servers().len();
+            self.prefer(CandidateAddress { index, server: server.into(), host, address });
+        }
+    }
+
     /// Returns how long a server may take to accept a connection, and again to answer the connect
     /// request. The time of a round is split among all addresses, so that unresponsive servers
     /// leave time for the others.

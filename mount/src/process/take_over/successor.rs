@@ -249,7 +249,8 @@ impl Attempt<'_> {
             Ok((channel.receive_device()?, channel.receive_extended()?))
         })
         .await?;
-        let (Handover { ticket, position, mount }, additions) = handover;
+        let (Handover { mut ticket, position, mount }, additions) = handover;
+        self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
 
         let events = Arc::new(EventStream::default());
         let chroot = servers.chroot.as_deref();
