@@ -25,10 +25,10 @@ mod tests;
 
 #[cfg(feature = "harness")]
 pub use driver::Driver;
-pub use start::recover;
 pub(crate) use start::start;
+pub use start::{RecoveredMember, recover};
 #[cfg(feature = "harness")]
-pub use start::{RecoveredMember, assemble, show_server_lines};
+pub use start::{assemble, show_server_lines};
 
 /// The result of the core thread: a clean shutdown or a fatal error.
 pub(crate) type CoreResult = Result<(), crate::error::FatalError>;

@@ -36,6 +36,7 @@ pub(crate) use listening::Listening;
 use peer_connection::{Received, SendQueue};
 pub(crate) use resolver::Resolver;
 
+use crate::security::revoked::RevokedKeys;
 use crate::security::tls::QuorumTls;
 
 /// Initial pause between connection attempts; doubled up to [`RETRY_PAUSE_MAX`].
@@ -83,6 +84,8 @@ pub(crate) struct LinkOptions {
     pub accepts_unknown: bool,
     /// Without TLS, connections are neither encrypted nor authenticated.
     pub tls: Option<Arc<QuorumTls>>,
+    /// With `ssl.roles`: peers need the role of a replica, and a key that is not among these.
+    pub revoked: Option<RevokedKeys>,
     /// This replica's addresses, `HOST:PORT`, from its server line.
     pub own_addresses: Vec<String>,
     pub resolver: Resolver,
@@ -301,7 +304,9 @@ impl SharedLinks {
             }
         };
         let limit = self.endpoint.options.frame_length_max;
-        let reason = peer_connection::run(stream, &queue, limit, take).await;
+        let key = self.endpoint.revocable_key(&stream);
+        let running = peer_connection::run(stream, &queue, limit, take);
+        let reason = self.endpoint.close_if_revoked(key, &queue, running).await;
         let mut state = self.state.lock();
         if let Some(peer) = state.peers.get_mut(&peer_id) {
             if peer.link.as_ref().is_some_and(|link| link.number == number) {

@@ -18,6 +18,7 @@ mod notification;
 mod operator_requests;
 mod read_only;
 mod requests;
+mod revocation;
 mod role_state;
 mod session_addresses;
 mod sessions;
@@ -53,6 +54,7 @@ use audit_trail::AuditTrail;
 pub(crate) use forwarded_request::ForwardedRequest;
 use local_sessions::LocalSessions;
 use operator_requests::Digests;
+use revocation::Revocation;
 use role_state::RoleState;
 use session_addresses::SessionAddresses;
 use snapshot_pace::SnapshotPace;
@@ -142,6 +144,7 @@ pub struct Replica {
     local: LocalSessions,
     session_ids: SessionIdAllocator,
     session_addresses: SessionAddresses,
+    revocation: Revocation,
     password_key: PasswordKey,
     imported_sessions: Option<ImportedSessions>,
     by_session: HashMap<SessionId, Arc<Connection>>,
@@ -190,6 +193,7 @@ impl Replica {
             local: LocalSessions::new(tick_ms),
             session_ids: SessionIdAllocator::new(parts.config.server_id, now.wall_ms),
             session_addresses: SessionAddresses::default(),
+            revocation: Revocation::default(),
             by_session: HashMap::new(),
             by_connection: HashMap::new(),
             delivered: Vec::new(),
@@ -254,6 +258,7 @@ impl Replica {
     pub fn tick(&mut self, now: Now, effects: &mut Effects) {
         self.set_now(now);
         self.digests.advance(&self.database, now.monotonic_ms);
+        self.end_revoked_sessions(effects);
         self.expire_local_sessions(effects);
         if self.makes_transactions() {
             self.expire_sessions(effects);

@@ -2,5 +2,6 @@
 //! their files. `net` and `link` own the connections, and `znodefs_core` checks ACLs.
 
 mod reload;
+pub(crate) mod revoked;
 pub(crate) mod sasl;
 pub(crate) mod tls;

@@ -17,12 +17,13 @@ use crate::base::address;
 use crate::base::environment::Environment;
 use crate::config::ServerConfig;
 use crate::config::client_tls::PortSecurity;
-use crate::ensemble::{self, CoreResult};
+use crate::ensemble::{self, CoreResult, RecoveredMember};
 use crate::error::StartError;
 use crate::monitoring::admin::{self, Offer};
 use crate::monitoring::certificates;
 use crate::net;
 use crate::persistence::{Disks, directories};
+use crate::security::revoked::RevokedKeys;
 use crate::security::sasl::ReloadedUsers;
 use crate::security::tls::QuorumTls;
 use crate::security::tls::clients::ClientPortTls;
@@ -86,7 +87,9 @@ impl Server {
             Some(settings) => Some(ReloadedUsers::load(settings, environment.random_bytes()?)?),
             None => None,
         };
-        let client_tls = config.client_tls.as_ref().map(ClientPortTls::load).transpose()?;
+        let revoked = config.authentication.has_roles().then(RevokedKeys::default);
+        let load = |tls| ClientPortTls::load(tls, revoked.clone());
+        let client_tls = config.client_tls.as_ref().map(load).transpose()?;
         let secure_socket = bind_secure_port(&config).await?;
         if let Some(host) = config.client_host.take()
             && let Some(found) = address::resolve(&host, config.client_address.port()).await.first()
@@ -99,12 +102,7 @@ impl Server {
         // afterwards.
         let socket = address::bind(wanted).map_err(listen_error)?;
         let http_ports = bind_http(&config)?;
-        let recovering = (config.clone(), environment.clone());
-        let recovered = blocking(move || {
-            let (config, environment) = &recovering;
-            ensemble::recover(config, disks, environment)
-        })
-        .await??;
+        let recovered = recover(config.clone(), disks, environment.clone(), revoked).await?;
         // Every port listens before any answers: one answer tells a probe that all are ready.
         let secure_port = secure_socket.map(|(address, socket)| {
             let listener = socket.listen(config.listen_backlog);
@@ -246,6 +244,20 @@ impl Drop for Server {
         }
         self.shared.mailbox.push(CoreEvent::Stop);
     }
+}
+
+async fn recover(
+    config: ServerConfig,
+    disks: Disks,
+    environment: Environment,
+    revoked: Option<RevokedKeys>,
+) -> Result<RecoveredMember, StartError> {
+    let recovered = blocking(move || ensemble::recover(&config, disks, &environment)).await??;
+    if let Some(revoked) = revoked {
+        recovered.database.revoked.get_or_init(|| revoked);
+        recovered.database.copy_revoked_keys(None);
+    }
+    Ok(recovered)
 }
 
 async fn blocking<T: Send + 'static>(

@@ -4,6 +4,7 @@
 
 pub mod certificate;
 pub mod errors;
+mod holder;
 mod restrictions;
 mod signature;
 pub mod store;
@@ -24,6 +25,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 
+pub use holder::{key_id, role_of};
 pub use signature::certified_key;
 pub use store::{KeyPassword, StoreFile, TlsError};
 pub use subject::subject_of;

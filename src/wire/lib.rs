@@ -18,6 +18,7 @@ mod op_code;
 pub mod path;
 pub mod request;
 pub mod response;
+pub mod role;
 pub mod stat;
 pub mod watch;
 pub mod zxid;

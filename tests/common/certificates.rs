@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 
 /// A certificate authority.
 #[derive(Debug)]
@@ -38,6 +38,12 @@ impl Authority {
         let now = UNIX_EPOCH.elapsed().expect("a time after 1970");
         let end = rcgen::date_time_ymd(1970, 1, 1) + now + lifetime;
         self.key_store_with(host, host, |params| params.not_after = end)
+    }
+
+    /// Like [`key_store`](Self::key_store), with a role for `ssl.roles`.
+    pub fn key_store_of_role(&self, name: &str, host: &str, role: &str) -> String {
+        let uri = format!("znodefs:role:{role}").try_into().expect("ASCII");
+        self.key_store_with(name, host, |params| params.subject_alt_names.push(SanType::URI(uri)))
     }
 
     fn key_store_with(

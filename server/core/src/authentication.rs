@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use parking_lot::Mutex;
+use znodefs_wire::role::{self, Role};
 use znodefs_wire::{DigestAlgorithm, ErrorCode};
 
 use crate::scheme::{SchemeSet, is_same_secret};
@@ -15,6 +16,13 @@ use crate::txn::Identity;
 /// Returns the identity for an address, which every connection has.
 pub fn ip_identity(address: IpAddr) -> Identity {
     Identity { scheme: "ip".into(), id: address.to_canonical().to_string() }
+}
+
+/// Returns the identities of a client whose certificate has this role.
+pub fn role_identities(role: Role) -> Vec<Identity> {
+    let mut identities = vec![Identity { scheme: role::SCHEME.into(), id: role.name().into() }];
+    identities.extend(role.is_superuser().then(Identity::superuser));
+    identities
 }
 
 /// How clients prove who they are.
@@ -115,6 +123,11 @@ impl AuthenticationSettings {
         let mut identities = vec![Identity { scheme: "x509".into(), id: subject }];
         identities.extend(is_superuser.then(Identity::superuser));
         identities
+    }
+
+    /// Returns whether the roles in certificates apply, and keys can be revoked (`ssl.roles`).
+    pub fn has_roles(&self) -> bool {
+        self.schemes.contains(role::SCHEME)
     }
 
     /// Returns whether clients must log in with SASL.

@@ -8,6 +8,7 @@ mod change;
 mod expiry;
 mod outstanding;
 mod reconfig;
+mod roles;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,7 @@ use crate::txn::{Identity, Txn, TxnBody, TxnChange, TxnOrigin};
 use outstanding::OutstandingChanges;
 pub use reconfig::EnsembleView;
 use reconfig::Reconfiguration;
+pub use roles::role_may_change;
 pub use sessions::SessionOwner;
 use sessions::Sessions;
 pub use write_times::{SavedWriteTimes, WriteTimes};

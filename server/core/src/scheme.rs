@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use subtle::ConstantTimeEq;
+use znodefs_wire::role::{self, Role};
 
 /// Compares two secrets in constant time.
 pub fn is_same_secret(one: &str, other: &str) -> bool {
@@ -71,6 +72,14 @@ static SCHEMES: &[Scheme] = &[
         name: "ensemble",
         is_valid_id: |_| false,
         matches: |_, _| false,
+        user: |id| id,
+        names_user: false,
+    },
+    // Many hosts share a role, so `auth` entries leave it out.
+    Scheme {
+        name: role::SCHEME,
+        is_valid_id: |id| Role::from_name(id).is_some(),
+        matches: |entry, id| entry == id,
         user: |id| id,
         names_user: false,
     },

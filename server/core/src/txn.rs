@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use znodefs_wire::role::{self, Role};
 use znodefs_wire::{Acl, SessionId, Zxid};
 
 use crate::codec;
@@ -158,6 +159,11 @@ impl Identity {
     /// Returns whether this is the superuser.
     pub fn is_superuser(&self) -> bool {
         self.scheme == SUPER_SCHEME
+    }
+
+    /// Returns the role, if this identity is one.
+    pub fn role(&self) -> Option<Role> {
+        if self.scheme == role::SCHEME { Role::from_name(&self.id) } else { None }
     }
 }
 

@@ -54,6 +54,7 @@ pub(super) struct ClientTlsDraft {
     /// Whether the client port accepts TLS too.
     pub unified: bool,
     pub reload: bool,
+    pub roles: bool,
     stores: TlsDraft,
     client_auth: &'static str,
 }
@@ -65,6 +66,7 @@ impl Default for ClientTlsDraft {
             host: None,
             unified: false,
             reload: false,
+            roles: false,
             stores: TlsDraft::new("ssl."),
             client_auth: "need",
         }

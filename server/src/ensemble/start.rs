@@ -126,7 +126,9 @@ pub fn recover(
         Some(restored) => restored,
         None => (Zxid::ZERO, DataTree::new(hash_seed)),
     };
-    let (delivered, tree_is_consistent) = match config.read_only_mode {
+    // Reads without a quorum and the list of revoked keys need the tree before an election.
+    let needs_tree = config.read_only_mode || config.authentication.has_roles();
+    let (delivered, tree_is_consistent) = match needs_tree {
         true if !incomplete => apply_committed(&storage, delivered, &mut tree)?,
         _ => (delivered, false),
     };
@@ -422,6 +424,7 @@ async fn open_ports(
         instance,
         accepts_unknown: shared.config.reconfig_enabled,
         tls: tls.clone(),
+        revoked: shared.database.revoked.get().cloned(),
         own_addresses: own_addresses.clone(),
         resolver: resolver.clone(),
     };

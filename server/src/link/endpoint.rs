@@ -18,9 +18,11 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use znodefs::program::log::Limiter;
-use znodefs::tls::Transport;
+use znodefs::tls::{Transport, key_id, role_of};
+use znodefs::wire::role::Role;
 
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
+use super::peer_connection::SendQueue;
 use super::{LinkOptions, Resolver};
 use crate::base::newcomers::{InUse, Newcomers};
 use crate::security::tls::{QuorumTls, verify};
@@ -38,6 +40,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 /// sent to the peer.
 const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: u64 = 64 << 10;
+
+const REVOKED: &str = "the certificate was revoked";
 
 /// The state of a port for peers.
 pub(super) struct Endpoint {
@@ -145,12 +149,51 @@ impl Endpoint {
         let hello = Hello { meant: Some(peer), ..self.hello() };
         let resolver = &self.options.resolver;
         let tls = self.options.tls.as_deref().filter(|tls| tls.dials);
-        match connect(resolver, address, tls, &hello).await {
+        let stream = match connect(resolver, address, tls, &hello).await {
             Err(HandshakeError::Tls(_)) if tls.is_some_and(QuorumTls::falls_back_to_plaintext) => {
                 connect(resolver, address, None, &hello).await
             }
             dialled => dialled,
+        }?;
+        match self.role_defect(&stream) {
+            Some(reason) => Err(HandshakeError::Rejected(reason.into())),
+            None => Ok(stream),
         }
+    }
+
+    /// Returns the reason for which `ssl.roles` rejects the peer's certificate, if any.
+    fn role_defect(&self, stream: &Transport) -> Option<&'static str> {
+        let revoked = self.options.revoked.as_ref()?;
+        match stream.peer_certificates().first() {
+            Some(one) if role_of(one) == Some(Role::Replica) => {
+                revoked.bars(one).then_some(REVOKED)
+            }
+            _ => Some("the certificate lacks the role 'replica' (ssl.roles)"),
+        }
+    }
+
+    /// Returns the ID of the peer's key, if keys can be revoked.
+    pub(super) fn revocable_key(&self, stream: &Transport) -> Option<String> {
+        self.options.revoked.as_ref()?;
+        key_id(stream.peer_certificates().first()?)
+    }
+
+    /// Waits for the end of a connection, and closes its queue if `key` is revoked before that.
+    pub(super) async fn close_if_revoked<T>(
+        &self,
+        key: Option<String>,
+        queue: &SendQueue,
+        running: impl Future<Output = T>,
+    ) -> T {
+        let mut running = std::pin::pin!(running);
+        if let Some((revoked, key)) = self.options.revoked.as_ref().zip(key) {
+            tokio::select! {
+                biased;
+                () = revoked.wait_for(&key) => queue.close(REVOKED),
+                ended = &mut running => return ended,
+            }
+        }
+        running.await
     }
 
     /// Performs the handshake on an incoming connection.
@@ -196,9 +239,10 @@ impl Endpoint {
         stream.start_tls(session.map_err(io::Error::other)?.into()).await?;
         let certificate =
             stream.peer_certificates().first().filter(|_| tls.verifies_dialler()).cloned();
+        let role_defect = self.role_defect(stream);
         let reject_if = |hello: &Hello| {
             let mismatch = certificate.as_ref().and_then(|one| self.mismatch(one, hello, members));
-            mismatch.or_else(|| reject_if(hello))
+            role_defect.map(String::from).or(mismatch).or_else(|| reject_if(hello))
         };
         handshake::accept(stream, &self.hello(), reject_if).await
     }
@@ -215,6 +259,10 @@ impl Endpoint {
         let id = hello.own_id;
         let claimed = members.get(&id).filter(|addresses| !addresses.is_empty());
         let Some(addresses) = claimed else {
+            if self.options.revoked.is_some() {
+                // Its role shows that the authority meant it to be a replica.
+                return None;
+            }
             let own = &self.options.own_addresses;
             let all: Vec<String> = members.values().flatten().chain(own).cloned().collect();
             let names = verify::is_for_any(certificate, &all).err()?;

@@ -236,12 +236,14 @@ impl SharedPort {
             });
         };
         let limit = self.endpoint.options.frame_length_max;
+        let key = self.endpoint.revocable_key(&stream);
         let sending = Arc::clone(&queue);
         let running = self.core.spawn(self.tasks.track_future(async move {
             peer_connection::run(stream, &sending, limit, take).await
         }));
+        let ended = self.endpoint.close_if_revoked(key, &queue, running).await;
         // Fails if the core thread has ended.
-        let reason = running.await.unwrap_or_else(|error| error.to_string());
+        let reason = ended.unwrap_or_else(|error| error.to_string());
         queue.close(&reason);
         self.state.lock().connections.remove(&connection);
         tracing::debug!(peer = %peer, connection, %reason, "quorum connection ended");
@@ -276,6 +278,7 @@ mod tests {
             tls: None,
             own_addresses: Vec::new(),
             resolver: Default::default(),
+            revoked: None,
         };
         let sink: PortSink = Arc::new(move |event| {
             // Fails after the end of the test.

@@ -42,6 +42,7 @@ async fn replica_with(
         tls,
         own_addresses: Vec::new(),
         resolver: Default::default(),
+        revoked: None,
     };
     let sink: LinkSink = Arc::new(move |event| {
         // Fails after the end of the test.
@@ -180,6 +181,7 @@ async fn errors_name_the_protocol_of_foreign_connections() {
             tls: None,
             own_addresses: Vec::new(),
             resolver: Default::default(),
+            revoked: None,
         },
         ENSEMBLE,
     );
@@ -303,6 +305,7 @@ async fn tls_errors(
             tls,
             own_addresses: Vec::new(),
             resolver: Default::default(),
+            revoked: None,
         };
         Endpoint::new(options, ENSEMBLE)
     };

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::MutexGuard;
+use rustls::pki_types::CertificateDer;
 use znodefs::wire::{ConnectRequest, RequestHeader, WireError, take_frame};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX};
@@ -63,6 +64,8 @@ pub enum CloseReason {
     /// The TLS handshake failed.
     #[error("TLS handshake failed: {0}")]
     Tls(String),
+    #[error("a session requires a certificate (ssl.roles)")]
+    NoCertificate,
     /// The client sent an undecodable request.
     #[error("malformed request: {0}")]
     NotARequest(WireError),
@@ -160,6 +163,9 @@ impl ClientConnection {
         self.note_received(1, 4 + frame.len());
         self.connection.outbox().stats.received += 1;
         let request = ConnectRequest::decode(&mut znodefs::wire::Decoder::new(&frame))?;
+        if self.shared.config.authentication.has_roles() && self.connection.outbox().key.is_none() {
+            return Err(CloseReason::NoCertificate);
+        }
         if !self.shared.connections.mark_connect_request(&self.connection) {
             return Err(CloseReason::Replaced);
         }
@@ -168,14 +174,12 @@ impl ClientConnection {
         Ok(true)
     }
 
-    /// Notes that the client uses TLS, and the subject of its certificate.
-    pub(super) fn uses_tls(&mut self, subject: Option<String>) {
+    /// Notes that the client uses TLS, and the identities in its verified certificate.
+    pub(super) fn uses_tls(&mut self, certificate: Option<&CertificateDer<'_>>) {
         let mut outbox = self.connection.outbox();
         outbox.uses_tls = true;
-        if let Some(subject) = subject {
-            let proved = self.shared.config.authentication.certificate_identities(subject);
-            // A new connection has few identities.
-            let _ = self.login.add(&self.shared, &self.connection, proved, &mut outbox);
+        if let Some(certificate) = certificate {
+            self.login.add_certificate(&self.shared, &self.connection, certificate, &mut outbox);
         }
     }
 

@@ -4,8 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustls::pki_types::CertificateDer;
 use tracing::{info, warn};
+use znodefs::tls::{key_id, role_of};
 use znodefs::wire::jute::put_buffer;
+use znodefs::wire::role::Role;
 use znodefs::wire::{Decoder, Encode, ReplyHeader, Request, RequestHeader};
 use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::authentication::{self, Rejection};
@@ -13,6 +16,7 @@ use znodefs_core::txn::Identity;
 
 use crate::config::ServerConfig;
 use crate::security::sasl::SaslExchange;
+use crate::security::tls::clients;
 use crate::shared::SharedState;
 use crate::shared::clients::ClientRecord;
 use crate::shared::connection::{Connection, Identities, Outbox, RawRequest};
@@ -220,8 +224,28 @@ impl Login {
         }
     }
 
+    /// Adds the subject of a verified certificate, and its role if roles apply.
+    pub(crate) fn add_certificate(
+        &mut self,
+        shared: &SharedState,
+        connection: &Connection,
+        certificate: &CertificateDer<'_>,
+        outbox: &mut Outbox,
+    ) {
+        let settings = &shared.config.authentication;
+        let subject = clients::identity(certificate);
+        let mut proved = subject.map_or(Vec::new(), |one| settings.certificate_identities(one));
+        if settings.has_roles() {
+            let role = role_of(certificate).unwrap_or(Role::Reader);
+            proved.extend(authentication::role_identities(role));
+            outbox.key = key_id(certificate);
+        }
+        // A new connection has few identities.
+        let _ = self.add(shared, connection, proved, outbox);
+    }
+
     /// Adds identities, which apply to all later requests.
-    pub(crate) fn add(
+    fn add(
         &mut self,
         shared: &SharedState,
         connection: &Connection,

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use tracing::info;
 use znodefs::wire::{Decoder, Encode, Request, Response, TreeDigest};
 use znodefs::{ErrorCode, OpCode, Permissions, SessionId};
+use znodefs_core::request_processor::role_may_change;
 use znodefs_core::tree::{CONFIG_PATH, DataTree, DigestScan, access};
 use znodefs_core::txn::{Txn, TxnBody};
 use znodefs_core::zab::{self, ServerId};
@@ -125,6 +126,9 @@ impl Replica {
     ) -> Result<Response, ErrorCode> {
         let acl = tree.node(CONFIG_PATH).ok_or(ErrorCode::NoNode)?.acl();
         access::check(acl, Permissions::WRITE, &request.identities)?;
+        if !role_may_change(&request.identities, CONFIG_PATH) {
+            return Err(ErrorCode::NoAuth);
+        }
         match Request::decode(*op_code, &mut Decoder::new(&request.body)) {
             Ok(Request::TransferLeader { successor }) => {
                 self.check_transfer(successor)?;

@@ -49,6 +49,18 @@ impl Replica {
         self.proposed.push_back(txn);
     }
 
+    /// Leader: closes a new tree to all but writers (`ssl.roles`), before the first request.
+    pub(crate) fn propose_role_acls(&mut self, effects: &mut Effects) {
+        if !self.config.authentication.has_roles() {
+            return;
+        }
+        let prepared =
+            self.processor.prepare_role_acls(&self.database.tree.read(), self.now.wall_ms);
+        if let Ok(Some(txn)) = prepared {
+            self.propose(txn, effects);
+        }
+    }
+
     /// Proposes the deletion of empty containers and of expired znodes, with a transaction for
     /// each, in a slice of the tree that begins at `first`. Returns where the next one begins.
     pub(super) fn delete_expired_znodes(

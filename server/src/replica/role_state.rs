@@ -79,6 +79,9 @@ struct Rejecting {
 /// The reason for rejecting a session with a valid password.
 const NO_SESSION: &str = "session expired or unknown";
 
+/// The connection of a request that a replica makes itself. Those of clients begin at 1.
+const NO_CONNECTION: u64 = 0;
+
 impl RoleState {
     pub(crate) fn new() -> RoleState {
         RoleState {
@@ -188,9 +191,9 @@ impl Replica {
         effects.append.clear();
         effects.zab.clear();
         let (tree, local) = (self.database.tree.read(), &self.local);
-        self.session_addresses.retain(|session_id| {
-            tree.session_timeout_ms(session_id).is_some() || local.contains(session_id)
-        });
+        let is_open = |id| tree.session_timeout_ms(id).is_some() || local.contains(id);
+        self.session_addresses.retain(is_open);
+        self.revocation.keys.retain(|id, _| is_open(*id));
     }
 
     /// Rejects all pending and new writes until [`start_serving`](Self::start_serving), because the
@@ -250,6 +253,7 @@ impl Replica {
             delivered.push(txn);
         }
         self.apply_delivered(delivered, effects);
+        self.end_revoked_sessions(effects);
         self.process_held(effects);
     }
 
@@ -431,6 +435,12 @@ impl Replica {
                 false => SessionOwner(u64::from(server)),
             },
         };
+        // The session may have moved to another replica, with a key that is still valid.
+        if request.connection == NO_CONNECTION
+            && self.processor.check_session(tree, request.session_id, pending.owner).is_err()
+        {
+            return;
+        }
         let wall_ms = self.now.wall_ms;
         let prepared = self.prepare(|processor| processor.prepare(tree, &pending, wall_ms));
         let Some(mut txn) = prepared else { return };
@@ -468,6 +478,25 @@ impl Replica {
             body: (timeout_ms as i32).to_be_bytes().to_vec().into(),
         };
         self.role_state.submitted.push(connection, Submission::Write(waiting));
+        self.submit(tree, &request, effects);
+    }
+
+    /// Asks the leader to end a session that was last connected to this replica.
+    pub(super) fn submit_end_of_session(
+        &mut self,
+        tree: &DataTree,
+        session_id: SessionId,
+        effects: &mut Effects,
+    ) {
+        let request = ForwardedRequest {
+            session_id,
+            xid: 0,
+            op_code: OpCode::CloseSession as i32,
+            connection: NO_CONNECTION,
+            is_local: false,
+            identities: None,
+            body: Bytes::new(),
+        };
         self.submit(tree, &request, effects);
     }
 

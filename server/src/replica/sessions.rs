@@ -218,6 +218,7 @@ impl Replica {
             former.close();
         }
         self.by_connection.insert(connection.id, Arc::clone(connection));
+        self.note_key(session_id, connection);
         let is_read_only = self.is_read_only();
         let mut outbox = connection.outbox();
         if outbox.phase != Phase::Connecting {
@@ -332,6 +333,7 @@ impl Replica {
         self.sessions.remove(session_id);
         self.local.remove(session_id);
         self.session_addresses.remove(session_id);
+        self.revocation.keys.remove(&session_id);
         self.role_state.identities.remove(session_id);
         if let Some(connection) = self.by_session.remove(&session_id) {
             connection.outbox().close();

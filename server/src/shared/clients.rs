@@ -37,7 +37,9 @@ pub(crate) struct ClientRecord {
 
 impl ClientRecord {
     pub(crate) fn users(identities: &[Identity]) -> Vec<String> {
-        let named = identities.iter().filter(|one| one.scheme != "ip" && !one.is_superuser());
+        let named = identities
+            .iter()
+            .filter(|one| one.scheme != "ip" && !one.is_superuser() && one.role().is_none());
         let user = |one: &Identity| super::audit::user(&one.scheme, &one.id);
         named.take(USERS_MAX).map(|one| znodefs::escape::foreign(user(one)).to_string()).collect()
     }

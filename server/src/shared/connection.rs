@@ -146,6 +146,8 @@ pub struct Outbox {
     pub read_only: bool,
     /// Whether the client uses TLS.
     pub uses_tls: bool,
+    /// With `ssl.roles`, the ID of the client's key, until its session takes it.
+    pub(crate) key: Option<String>,
     pub identities: Identities,
     /// Whether the connection is being closed because the client reads too slowly.
     pub overflowed: bool,
@@ -213,6 +215,7 @@ impl Connection {
                 timeout_ms: 0,
                 read_only: false,
                 uses_tls: false,
+                key: None,
                 identities: Arc::new([]),
                 overflowed: false,
                 stats: ConnectionStats::default(),

@@ -1,12 +1,16 @@
 //! The replicated tree of a running replica with the watches of its clients, and their locks.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
+use znodefs::Zxid;
+use znodefs::wire::role::REVOKED_PATH;
 use znodefs_core::WatchManager;
 use znodefs_core::tree::DataTree;
 
 use super::fan_out::FanOut;
+use crate::security::revoked::RevokedKeys;
 
 /// The replicated tree and its watches. Lock order: tree, watches, then one outbox.
 #[derive(Debug)]
@@ -20,6 +24,8 @@ pub struct Database {
     /// between reading parts of the tree.
     pub replacements: AtomicU64,
     pub(crate) fan_out: FanOut,
+    /// A copy of the tree's list of revoked keys; set only with `ssl.roles`.
+    pub(crate) revoked: OnceLock<RevokedKeys>,
 }
 
 impl Database {
@@ -31,6 +37,22 @@ impl Database {
             watches: Mutex::new(WatchManager::new(hash_seed)),
             replacements: AtomicU64::new(0),
             fan_out: FanOut::default(),
+            revoked: OnceLock::new(),
         }
+    }
+
+    /// Copies the list of revoked keys from the tree, unless it still has the version `copied`.
+    /// Returns the version of a new copy.
+    pub(crate) fn copy_revoked_keys(&self, copied: Option<Zxid>) -> Option<Zxid> {
+        let revoked = self.revoked.get()?;
+        let tree = self.tree.read();
+        let list = tree.node(REVOKED_PATH);
+        let version = list.map_or(Zxid::ZERO, |list| list.stat().pzxid);
+        if copied == Some(version) {
+            return None;
+        }
+        let keys = list.into_iter().flat_map(|list| list.children());
+        revoked.replace(keys.map(String::from).collect());
+        Some(version)
     }
 }

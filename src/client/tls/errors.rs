@@ -60,6 +60,7 @@ pub fn predicate(error: &CertificateError) -> String {
              digitalSignature"
                 .into()
         }
+        CertificateError::Revoked => "was revoked".into(),
         CertificateError::BadEncoding => "is malformed".into(),
         CertificateError::Other(other) if other.0.is::<Rejection>() => other.0.to_string(),
         other => format!("is invalid: {}", words(other)),
@@ -122,6 +123,9 @@ pub fn describe_to_client(error: &io::Error) -> Option<String> {
         }
         AlertDescription::CertificateExpired => {
             "the server rejected the client's certificate (tls-cert) as expired or not valid yet".into()
+        }
+        AlertDescription::CertificateRevoked => {
+            "the server rejected the client's certificate (tls-cert) as revoked".into()
         }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown

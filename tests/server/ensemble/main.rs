@@ -10,6 +10,7 @@ mod membership;
 mod network_backup;
 mod operator;
 mod restrictions;
+mod roles;
 mod secret;
 mod sessions;
 mod tls;

@@ -9,7 +9,7 @@ use znodefs_wire::{Acl, ErrorCode, OpCode, Permissions, path};
 use znodefs_wire::{CreateMode, Request};
 
 use super::outstanding::NodeState;
-use super::{Checked, RequestContext, RequestProcessor, SessionOwner};
+use super::{Checked, RequestContext, RequestProcessor, SessionOwner, role_may_change};
 use crate::tree::{OwnerKind, TTL_MS_MAX, access, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
 
@@ -49,6 +49,14 @@ impl RequestProcessor {
     /// Checks a change and records its result.
     pub(super) fn change(&mut self, context: &RequestContext<'_>, request: Request<'_>) -> Checked {
         match request {
+            Request::Create(CreateRequest { path, .. })
+            | Request::Delete { path, .. }
+            | Request::SetData { path, .. }
+            | Request::SetAcl { path, .. }
+                if !role_may_change(context.identities, path) =>
+            {
+                self.check_owner(context).and(Err(ErrorCode::NoAuth))
+            }
             Request::Create(create) => self.create(context, create),
             Request::Delete { path, version } => self.delete(context, path, version),
             Request::SetData { path, data, version } => self.set_data(context, path, data, version),

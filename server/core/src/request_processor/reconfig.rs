@@ -72,6 +72,9 @@ impl RequestProcessor {
         if expected != -1 && Zxid(expected) != view.version {
             return Err(ErrorCode::BadVersion);
         }
+        if !super::role_may_change(context.identities, CONFIG_PATH) {
+            return Err(ErrorCode::NoAuth);
+        }
         let node = self.node(context, CONFIG_PATH)?;
         let permitted = access::check(&node.acl, Permissions::WRITE, context.identities);
         // ZooKeeper accepts such IDs and then checks the permission.

@@ -11,7 +11,7 @@ use znodefs::wire::membership::{
 
 use super::authentication_draft::AuthenticationDraft;
 use crate::config::audit::AuditTarget;
-use crate::config::client_tls::{ClientTlsDraft, PortSecurity};
+use crate::config::client_tls::{ClientAuth, ClientTlsDraft, PortSecurity};
 use crate::config::properties::Property;
 use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile, TlsDraft};
 use crate::config::{
@@ -120,6 +120,9 @@ impl ConfigDraft {
         if self.client_tls.unified || self.client_tls.port.is_some() {
             authentication.enable("x509");
         }
+        if self.client_tls.roles {
+            authentication.enable(znodefs::wire::role::SCHEME);
+        }
         authentication
             .finish(&mut self.config)
             .map_err(|(key, reason)| contradiction(file, format!("{key}: {reason}")))?;
@@ -129,7 +132,25 @@ impl ConfigDraft {
         self.config.local_session_upgrades |= !self.config.is_member();
         let client_port = self.finish_addresses(file)?;
         self.finish_client_tls(file, client_port)?;
+        self.check_roles(file)?;
         Ok(LoadedConfig { config: self.config, warnings: self.warnings })
+    }
+
+    /// Rejects settings that would let a client or a replica bypass `ssl.roles`.
+    fn check_roles(&self, file: &str) -> Result<(), ConfigError> {
+        let config = &self.config;
+        if !config.authentication.has_roles() {
+            return Ok(());
+        }
+        let client_auth = config.client_tls.as_ref().map(|tls| &tls.client_auth);
+        let needed = if !matches!(client_auth, Some(ClientAuth::Required(_))) {
+            "secureClientPort and ssl.clientAuth=need"
+        } else if config.is_member() && (!self.ssl_quorum || self.port_unification) {
+            "sslQuorum=true and portUnification=false"
+        } else {
+            return Ok(());
+        };
+        Err(contradiction(file, format!("ssl.roles=true requires {needed}")))
     }
 
     fn finish_limits(&mut self, file: &str) -> Result<(), ConfigError> {

@@ -102,6 +102,11 @@ pub(super) static TLS: &[Setting] = &[
         |d, on| d.client_tls.reload = on,
         "Whether to reload changed certificate files for clients. Default: false",
     ),
+    boolean(
+        "ssl.roles",
+        |d, on| d.client_tls.roles = on,
+        "Whether the roles in certificates apply, and keys can be revoked. Default: false",
+    ),
     // TLS between replicas.
     boolean(
         "sslQuorum",

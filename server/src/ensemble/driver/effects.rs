@@ -140,6 +140,7 @@ impl Driver {
                 self.read_only.service_started();
                 self.save_initial_configuration()?;
                 if leads {
+                    self.replica.propose_role_acls(&mut self.effects);
                     self.propose_initial_configuration();
                 }
             }

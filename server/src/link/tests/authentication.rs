@@ -18,6 +18,7 @@ fn endpoint(id: u32, tls: &Arc<QuorumTls>) -> Endpoint {
         tls: Some(Arc::clone(tls)),
         own_addresses: vec!["zoo1.example:2888".into()],
         resolver: Default::default(),
+        revoked: None,
     };
     Endpoint::new(options, ENSEMBLE)
 }

@@ -95,8 +95,7 @@ async fn start_tls(task: &mut ConnectionTask) -> Result<(), CloseReason> {
         });
     }
     drop(permit);
-    let subject = task.stream.peer_certificates().first().and_then(clients::identity);
-    task.client.uses_tls(subject);
+    task.client.uses_tls(task.stream.peer_certificates().first());
     Ok(())
 }
 

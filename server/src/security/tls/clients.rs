@@ -16,6 +16,7 @@ use znodefs::tls::{StoreFile, Verifier, certified_key, describe_own, errors, sub
 use super::health::CertificateState;
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
 use crate::security::reload::{Reloaded, Watched};
+use crate::security::revoked::{RevokedKeys, UnlessRevoked};
 
 pub struct ClientPortTls(Arc<Reloaded<Loaded>>);
 
@@ -27,7 +28,10 @@ struct Loaded {
 
 impl ClientPortTls {
     /// Loads the files, and watches them if configured. Must be called inside a tokio runtime.
-    pub fn load(config: &ClientTlsConfig) -> Result<ClientPortTls, TlsError> {
+    pub(crate) fn load(
+        config: &ClientTlsConfig,
+        revoked: Option<RevokedKeys>,
+    ) -> Result<ClientPortTls, TlsError> {
         let trust_store = trust_store(config);
         let watched = config.reload.then(|| Watched {
             paths: [Some(&config.key_store), trust_store]
@@ -39,7 +43,7 @@ impl ClientPortTls {
             setting: "client.certReload",
         });
         let config = config.clone();
-        Reloaded::new(watched, move || load(&config)).map(ClientPortTls)
+        Reloaded::new(watched, move || load(&config, revoked.clone())).map(ClientPortTls)
     }
 
     /// Creates the state of a new connection.
@@ -61,7 +65,7 @@ fn trust_store(config: &ClientTlsConfig) -> Option<&StoreFile> {
     }
 }
 
-fn load(config: &ClientTlsConfig) -> Result<Loaded, TlsError> {
+fn load(config: &ClientTlsConfig, revoked: Option<RevokedKeys>) -> Result<Loaded, TlsError> {
     let provider = config.protocols.provider();
     let failed = |error: Error| TlsError::new(&config.key_store, describe_own(&error));
     let verifier: Arc<dyn ClientCertVerifier> = match trust_store(config) {
@@ -69,7 +73,10 @@ fn load(config: &ClientTlsConfig) -> Result<Loaded, TlsError> {
         Some(file) => {
             let mut verifier = Verifier::load(file)?;
             verifier.requires_certificate = matches!(config.client_auth, ClientAuth::Required(_));
-            Arc::new(verifier)
+            match revoked {
+                Some(revoked) => Arc::new(UnlessRevoked { verifier, revoked }),
+                None => Arc::new(verifier),
+            }
         }
     };
     let credentials = store::credentials(&config.key_store)?;

@@ -1,0 +1,53 @@
+//! What the roles of hosts (`ssl.roles`) forbid whatever ACLs say, and the ACLs with which their
+//! tree begins. No I/O.
+
+use znodefs_wire::role::{REVOKED_PATH, Role};
+use znodefs_wire::{Acl, Permissions, Request, SessionId};
+
+use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
+use crate::tree::{DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
+use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
+
+/// Returns whether the role of a client, if it has one, lets it change a znode.
+pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
+    match identities.iter().find_map(Identity::role) {
+        None => true,
+        Some(Role::Writer) => !path.starts_with(REVOKED_PATH),
+        Some(role) => role.is_superuser(),
+    }
+}
+
+impl RequestProcessor {
+    /// Prepares a transaction that restricts the built-in znodes whose ACLs were never set, if the
+    /// tree has any.
+    pub fn prepare_role_acls(
+        &mut self,
+        tree: &DataTree,
+        time_ms: i64,
+    ) -> Result<Option<Txn>, EpochUsedUp> {
+        let read = || Acl::world(Permissions::READ);
+        let for_markers = Permissions::CREATE.union(Permissions::READ);
+        let lists = [
+            ("/", vec![Role::Writer.acl(Permissions::ALL), read()]),
+            (ZOOKEEPER_PATH, vec![Role::Writer.acl(for_markers), read()]),
+            (QUOTA_PATH, vec![read()]),
+        ];
+        let requests: Vec<_> = lists
+            .into_iter()
+            .filter(|(path, _)| tree.node(path).is_some_and(|node| node.stat().aversion == 0))
+            .map(|(path, acl)| Request::SetAcl { path, acl: acl.into(), version: 0 })
+            .collect();
+        if requests.is_empty() {
+            return Ok(None);
+        }
+        let zxid = self.next_zxid()?;
+        let session_id = SessionId(0);
+        let identities = &[Identity::superuser()];
+        let owner = SessionOwner::LOCAL;
+        let context = RequestContext { tree, zxid, time_ms, session_id, identities, owner };
+        self.checked.begin_request();
+        let body = self.multi(&context, requests);
+        let body = body.unwrap_or_else(|error| TxnBody::Error(error.code()));
+        Ok(Some(Txn { zxid, session_id, xid: 0, origin: TxnOrigin::default(), time_ms, body }))
+    }
+}

@@ -1,0 +1,79 @@
+//! The role and the key of a certificate's holder. Servers need them in every handshake, so this
+//! reads the two fields directly, without OpenSSL's costly decoding of the key. No I/O.
+
+use der::asn1::{AnyRef, ObjectIdentifier};
+use der::{Decode, Encode, Tag, Tagged};
+use rustls::pki_types::CertificateDer;
+use znodefs_wire::role::Role;
+
+use super::subject::elements;
+
+const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
+/// The tag numbers of `extensions` and `uniformResourceIdentifier` in RFC 5280.
+const EXTENSIONS: u32 = 3;
+const URI: u32 = 6;
+
+/// Returns the first role that a certificate names.
+pub fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
+    let extensions = fields(certificate)?.into_iter().find(|field| has_tag(field, EXTENSIONS))?;
+    let names = sequence(extensions.value())?.into_iter().find_map(|extension| {
+        let parts = elements(extension.value()).ok()?;
+        let kind: ObjectIdentifier = parts.first()?.decode_as().ok()?;
+        parts.last().copied().filter(|_| kind == SUBJECT_ALT_NAME)
+    })?;
+    let mut uris = sequence(names.value())?.into_iter().filter(|name| has_tag(name, URI));
+    uris.find_map(|uri| Role::from_uri(str::from_utf8(uri.value()).ok()?))
+}
+
+/// Returns the SHA-256 of a certificate's `subjectPublicKeyInfo` in hexadecimal; `None` if the
+/// certificate is malformed.
+pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
+    // The sequences before it are the signature's algorithm, the issuer, the dates and the subject.
+    let key = fields(certificate)?.into_iter().filter(|one| one.tag() == Tag::Sequence).nth(4)?;
+    let hash = openssl::sha::sha256(&key.to_der().ok()?);
+    Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Returns the signed fields of a certificate.
+fn fields(certificate: &[u8]) -> Option<Vec<AnyRef<'_>>> {
+    elements(sequence(certificate)?.first()?.value()).ok()
+}
+
+fn sequence(encoded: &[u8]) -> Option<Vec<AnyRef<'_>>> {
+    Vec::from_der(encoded).ok()
+}
+
+fn has_tag(field: &AnyRef<'_>, number: u32) -> bool {
+    field.tag().is_context_specific() && field.tag().number().value() == number
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, SanType};
+
+    use super::*;
+
+    fn certificate(key: &KeyPair, host: &str, uri: &str) -> CertificateDer<'static> {
+        let mut params = CertificateParams::new([host.to_string()]).unwrap();
+        params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
+        params.self_signed(key).unwrap().into()
+    }
+
+    #[test]
+    fn only_a_uri_names_a_role() {
+        let key = KeyPair::generate().unwrap();
+        let role = |host, uri| role_of(&certificate(&key, host, uri));
+        assert_eq!(role("web1", "znodefs:role:writer"), Some(Role::Writer));
+        assert_eq!(role("web1", "znodefs:role:admins"), None);
+        assert_eq!(role("znodefs:role:admin", "urn:other"), None);
+        assert_eq!(role_of(&CertificateDer::from(&[0x30; 40][..])), None);
+    }
+
+    #[test]
+    fn the_id_depends_on_the_key_alone() {
+        let [one, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let id = |key, host| key_id(&certificate(key, host, "urn:other")).unwrap();
+        assert_eq!(id(&one, "web1"), id(&one, "web2"));
+        assert_ne!(id(&one, "web1"), id(&other, "web1"));
+    }
+}

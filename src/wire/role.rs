@@ -1,0 +1,64 @@
+//! The roles of hosts, an extension of `znoded` (`ssl.roles`). A certificate names its role in a
+//! `subjectAltName`, and ACLs name it with the scheme `role`.
+
+use crate::{Acl, Permissions};
+
+/// The ACL scheme whose IDs are the names of roles.
+pub const SCHEME: &str = "role";
+
+/// The znode whose children are named after the IDs of revoked keys.
+pub const REVOKED_PATH: &str = "/zookeeper/revoked";
+
+const URI_PREFIX: &str = "znodefs:role:";
+
+/// What the holder of a certificate may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// Reads what ACLs allow, and changes nothing.
+    Reader,
+    /// Reads and changes what ACLs allow.
+    Writer,
+    /// Is the superuser.
+    Admin,
+    /// Connects to other replicas. As a client it is the superuser, since it has all data.
+    Replica,
+}
+
+impl Role {
+    /// Returns the name in certificates and ACLs.
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Reader => "reader",
+            Role::Writer => "writer",
+            Role::Admin => "admin",
+            Role::Replica => "replica",
+        }
+    }
+
+    /// Returns the role with this [`name`](Self::name).
+    pub fn from_name(name: &str) -> Option<Role> {
+        let all = [Role::Reader, Role::Writer, Role::Admin, Role::Replica];
+        all.into_iter().find(|role| role.name() == name)
+    }
+
+    /// Returns the URI for the `subjectAltName` of a certificate.
+    pub fn uri(self) -> String {
+        format!("{URI_PREFIX}{}", self.name())
+    }
+
+    /// Returns the role with this [`uri`](Self::uri).
+    pub fn from_uri(uri: &str) -> Option<Role> {
+        Role::from_name(uri.strip_prefix(URI_PREFIX)?)
+    }
+
+    /// Returns whether no ACL binds this role.
+    pub fn is_superuser(self) -> bool {
+        matches!(self, Role::Admin | Role::Replica)
+    }
+
+    /// Returns an ACL entry for all hosts with this role.
+    pub fn acl(self, permissions: Permissions) -> Acl {
+        Acl { permissions, scheme: SCHEME.into(), id: self.name().into() }
+    }
+}
