@@ -94,6 +94,7 @@ struct ClientState {
     /// See [`Client::abandon_writes_on_slow_servers`].
     abandons_writes: AtomicBool,
     has_identity: bool,
+    auth: Vec<(String, bytes::Bytes)>,
 }
 
 /// Written by the connection task.
@@ -210,8 +211,20 @@ impl Client {
             status,
             abandons_writes: false.into(),
             has_identity,
+            auth: options.auth.clone(),
         });
         Client { shared: shared.clone(), _guard: Arc::new(CloseOnDrop(shared)) }
+    }
+
+    /// Returns the IDs that the `digest` credentials of the options may have in an ACL: one for each
+    /// algorithm.
+    pub fn digest_ids(&self) -> Vec<String> {
+        let mut ids = Vec::new();
+        for (_, credential) in self.shared.auth.iter().filter(|(scheme, _)| scheme == "digest") {
+            let text = String::from_utf8_lossy(credential);
+            ids.extend(wire::DigestAlgorithm::all().map(|algorithm| algorithm.id(&text)));
+        }
+        ids
     }
 
     /// Sends a request, whether or not the result is awaited. Paths are relative to the chroot.

@@ -43,6 +43,11 @@ impl DigestAlgorithm {
         let hash = (self.hash)(user_and_password.as_bytes());
         format!("{user}:{}", BASE64.encode(hash))
     }
+
+    /// Returns every algorithm that servers may use.
+    pub fn all() -> impl Iterator<Item = DigestAlgorithm> {
+        ALGORITHMS.iter().copied()
+    }
 }
 
 /// Returns whether `id` is `USER:HASH` with the hash of some algorithm, including Java's MD5.
