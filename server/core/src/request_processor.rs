@@ -17,7 +17,7 @@ mod write_times;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use znodefs_wire::{Acl, ErrorCode, OpCode, SessionId, Zxid};
+use znodefs_wire::{Acl, ErrorCode, OpCode, SessionId, Zxid, path};
 use znodefs_wire::{Decoder, Request};
 
 use crate::scheme::SchemeSet;
@@ -105,6 +105,8 @@ struct RequestContext<'a> {
     session_id: SessionId,
     identities: &'a [Identity],
     owner: SessionOwner,
+    /// A creation first raises its parent's counter to this value; see [`path::COUNTER_NAME`].
+    counter_min: i32,
 }
 
 impl RequestProcessor {
@@ -191,6 +193,7 @@ impl RequestProcessor {
             session_id: request.session_id,
             identities: request.identities,
             owner: request.owner,
+            counter_min: 0,
         };
         self.checked.begin_request();
         let body = self.body(&context, request);
@@ -281,8 +284,20 @@ impl RequestProcessor {
         let count = operations.len();
         let mut changes = Vec::with_capacity(count);
         self.outstanding.begin();
+        let mut counter_min = 0;
         for operation in operations {
-            match self.change(context, operation) {
+            let context =
+                RequestContext { counter_min: std::mem::take(&mut counter_min), ..*context };
+            let checked = match operation {
+                Request::Check { path, version: version @ 0..=path::RAISED_COUNTER_MAX }
+                    if path.rsplit('/').next() == Some(path::COUNTER_NAME) =>
+                {
+                    counter_min = version;
+                    Ok(TxnChange::Check)
+                }
+                other => self.change(&context, other),
+            };
+            match checked {
                 Ok(change) => changes.push(change),
                 Err(error) => {
                     self.outstanding.roll_back();
@@ -320,7 +335,7 @@ impl RequestProcessor {
 
     /// Records the deletion of a znode.
     fn record_deletion(&mut self, tree: &DataTree, zxid: Zxid, path: &str) {
-        let parent_path = znodefs_wire::path::parent(path).unwrap_or("/");
+        let parent_path = path::parent(path).unwrap_or("/");
         if let Some(mut parent) = self.outstanding.node(tree, parent_path) {
             parent.num_children -= 1;
             self.outstanding.set(zxid, parent_path, Some(parent));

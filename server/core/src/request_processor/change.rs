@@ -108,6 +108,7 @@ impl RequestProcessor {
         let mut parent = self.node(context, parent_path)?;
         self.checked.check(&parent.acl, Permissions::CREATE, context.identities)?;
 
+        parent.child_counter = parent.child_counter.max(context.counter_min);
         let mut path = create.path.to_string();
         if mode.is_sequential() {
             // The counter saturates, so further names would repeat.
