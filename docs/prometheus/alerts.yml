@@ -14,6 +14,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
+      - alert: ZnodefsVoterUnreachable
+        expr: unreachable_voters{job="znodefs"} > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a voter: znode ensemble status says which"
       - alert: ZnodefsDiskFull
         expr: disk_full{job="znodefs"} == 1
         labels: { severity: critical }

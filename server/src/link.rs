@@ -211,6 +211,12 @@ impl LinkSet {
         }
     }
 
+    /// Returns a function that tells whether a peer has a link, from any thread.
+    pub(crate) fn link_check(&self) -> impl Fn(ServerId) -> bool + Send + use<> {
+        let shared = Arc::clone(&self.shared);
+        move |peer| shared.state.lock().peers.get(&peer).is_some_and(|peer| peer.link.is_some())
+    }
+
     /// Closes the link to a peer; reconnects immediately.
     pub(crate) fn disconnect(&self, peer: ServerId, reason: &str) {
         let state = self.shared.state.lock();

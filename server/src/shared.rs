@@ -42,7 +42,7 @@ use limits::Limits;
 use listeners::Listeners;
 use metrics::Metrics;
 use registry::ConnectionRegistry;
-use status::ReplicaStatus;
+use status::{Reachability, ReplicaStatus};
 
 /// ZooKeeper's initial trace mask: client requests, server packets, sessions and warnings.
 const DEFAULT_TRACE_MASK: i64 = 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8;
@@ -66,6 +66,8 @@ pub struct SharedState {
     pub client_tls: Option<ClientPortTls>,
     /// What the last check of this replica's certificates has found.
     pub(crate) certificates: Mutex<CertificateHealth>,
+    /// What the last check of the other voters has found.
+    pub(crate) reachability: Mutex<Reachability>,
     /// The limits that all clients share.
     pub limits: Arc<Limits>,
     pub metrics: Arc<Metrics>,
@@ -111,6 +113,7 @@ impl SharedState {
             listeners: Listeners::default(),
             client_tls: None,
             certificates: Mutex::default(),
+            reachability: Mutex::default(),
             database,
             status: watch::Sender::new(ReplicaStatus::default()),
             warnings: Mutex::new(Limiter::once_per_minute()),

@@ -60,9 +60,11 @@ impl ServerStatus {
         self.get("Mode")
     }
 
-    /// Returns what a serving `znoded` reports about its certificates.
-    pub fn warning(&self) -> Option<&str> {
-        self.values.get("Certificates").map(String::as_str)
+    /// Returns what a serving `znoded` reports about its certificates, network and disk.
+    pub fn warning(&self) -> Option<String> {
+        let parts = ["Certificates", "Network", "Disk"].into_iter();
+        let all: Vec<_> = parts.filter_map(|part| self.values.get(part).cloned()).collect();
+        (!all.is_empty()).then(|| all.join("; "))
     }
 
     pub fn zxid(&self) -> Option<Zxid> {

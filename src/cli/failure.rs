@@ -47,7 +47,7 @@ impl Failure {
             // These reasons contain the fix.
             Error::NoServer { attempts, .. }
                 if attempts.iter().all(|(_, reason)| {
-                    ["TLS", "certificate"].iter().any(|word| reason.contains(word))
+                    ["TLS", "certificate", "disk"].iter().any(|word| reason.contains(word))
                 }) =>
             {
                 ""
@@ -139,6 +139,7 @@ fn general_hint(code: ErrorCode) -> Option<String> {
         ErrorCode::InvalidAcl => {
             "expected SCHEME:ID:PERMISSIONS; the scheme 'auth' requires --credentials or --auth"
         }
+        ErrorCode::SystemError => "the server's disk may be full: see 'znode ensemble status'",
         ErrorCode::NotReadOnly => "the server has no quorum; try again later",
         ErrorCode::QuotaExceeded => "see 'znode quota', or the limits below /zookeeper/quota",
         _ => return None,

@@ -64,7 +64,7 @@ pub(super) fn start(
         name: String::new(),
         search: None,
         session_timeout,
-        tls: options.tls,
+        tls: options.tls.clone(),
         attempts: attempts.clone(),
         established: Some(established),
         handler: DeliveryHandler::new(shared.clone(), sink),
@@ -81,9 +81,33 @@ pub(super) fn start(
     Ok(async move {
         match tokio::time::timeout(wait, establishment).await {
             Ok(result) => result.unwrap_or(Err(Error::Closed)),
-            Err(_) => Err(Error::NoServer { waited: wait, attempts: attempts.list() }),
+            Err(_) => {
+                let mut attempts = attempts.list();
+                name_full_disks(&mut attempts, options.tls.as_ref()).await;
+                Err(Error::NoServer { waited: wait, attempts })
+            }
         }
     })
+}
+
+/// Replaces the reasons of failed attempts at servers whose disks are full. The protocol lets them
+/// only close the connection, so this asks with `srvr`.
+async fn name_full_disks(attempts: &mut [(String, String)], tls: Option<&ClientTls>) {
+    const LIMIT: Duration = Duration::from_secs(1);
+    let closed = attempts.iter_mut().filter(|(_, reason)| reason.contains("closed the connection"));
+    let asking = async {
+        for (address, reason) in closed {
+            let Ok(server) = address.parse::<ConnectString>() else { continue };
+            let (host, port) = &server.servers[0];
+            let answer =
+                crate::four_letter_word::four_letter_word((host, *port), "srvr", tls).await;
+            if answer.is_ok_and(|answer| answer.contains("the disk is full")) {
+                *reason = "the server's disk is full: free some space there".into();
+            }
+        }
+    };
+    // The other servers keep their reasons.
+    let _ = tokio::time::timeout(LIMIT, asking).await;
 }
 
 struct ConnectionDriver {

@@ -1,7 +1,7 @@
 //! Resolves host names and opens ports for IPv4 and IPv6.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -12,6 +12,8 @@ use tracing::{info, warn};
 const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 10 } else { 1000 });
 /// The number of failed attempts between two warnings about a host name.
 const ATTEMPTS_PER_LINE: u32 = 10;
+/// The address that Debian's `/etc/hosts` gives to the name of the machine.
+const DEBIAN_OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Binds a socket with TCP keepalive. `0.0.0.0` and `::` both mean all IPv4 and IPv6 addresses, as
 /// in Java, or only IPv4 on a system without IPv6. Must be called inside a tokio runtime.
@@ -64,6 +66,13 @@ pub(crate) async fn resolve(host: &str, port: u16) -> Vec<SocketAddr> {
             Ok(found) => {
                 if attempt > 0 {
                     info!(%host, address = %found[0].ip(), "resolved host name");
+                }
+                if found[0].ip() == DEBIAN_OWN_NAME && host.parse::<IpAddr>().is_err() {
+                    warn!(
+                        %host, port,
+                        "own host name resolves to the loopback address {DEBIAN_OWN_NAME}, so other \
+                         machines cannot connect to this port (correct /etc/hosts)"
+                    );
                 }
                 return found;
             }

@@ -41,6 +41,7 @@ use crate::ensemble::{CoreResult, recovery};
 use crate::error::StartError;
 use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
+use crate::monitoring::reachability;
 use crate::persistence::files::{imported_sessions, write_times};
 use crate::persistence::{Disks, EnsembleId, Storage, StorageError};
 use crate::replica::snapshot_task::trim_history;
@@ -467,6 +468,9 @@ async fn open_ports(
     let port =
         QuorumPort::start(first, options(Plane::Quorum, UNSENT_BYTES_MAX), ensemble_id, core, sink)
             .map_err(|source| error((first, source)))?;
+    let is_loopback = others.iter().chain([&first]).all(|one| one.ip().is_loopback());
+    let loopback = is_loopback.then(|| first.ip());
+    election.spawn(reachability::run(shared.clone(), port.probe(), links.link_check(), loopback));
     for other in others {
         port.listening().add(other).map_err(|source| error((other, source)))?;
     }

@@ -281,7 +281,10 @@ impl Endpoint {
 }
 
 /// Connects to the first address of `HOST:PORT` that answers.
-async fn connect_tcp(resolver: &Resolver, address: &str) -> Result<TcpStream, HandshakeError> {
+pub(super) async fn connect_tcp(
+    resolver: &Resolver,
+    address: &str,
+) -> Result<TcpStream, HandshakeError> {
     let (host, port) = split(address)?;
     let mut failure = HandshakeError::NoAddress;
     for address in resolver.resolve(host, port).await? {
@@ -324,7 +327,7 @@ async fn linger(mut stream: Transport) {
 
 /// Splits `HOST:PORT`. Removes the brackets of an IPv6 address, since the resolver rejects them
 /// together with a zone (`[fe80::1%eth0]`).
-fn split(address: &str) -> Result<(&str, u16), io::Error> {
+pub(super) fn split(address: &str) -> Result<(&str, u16), io::Error> {
     let parts = address.rsplit_once(':');
     let parts =
         parts.and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse().ok()?)));
@@ -392,6 +395,8 @@ async fn accept_peer<H: Host>(
             established.store(true, Relaxed);
             Arc::clone(&host).run_accepted(peer, stream).await;
         }
+        // A peer or a health check has probed the port.
+        Err(HandshakeError::NoData) => {}
         // Omit the port, which differs every time, so that repetitions are recognized.
         Err(error) => {
             let address = address.ip().to_canonical();

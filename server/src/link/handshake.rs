@@ -85,6 +85,8 @@ pub(crate) enum HandshakeError {
     Tls(String),
     #[error("{}", describe(.0))]
     Io(io::Error),
+    #[error("closed before its first byte")]
+    NoData,
     #[error("timed out")]
     TimedOut,
     #[error("unknown address")]
@@ -146,7 +148,7 @@ impl IncomingProtocol {
         let mut first = [0; 4];
         let length = stream.peek(&mut first).await?;
         if length == 0 {
-            return Err(HandshakeError::Io(io::ErrorKind::UnexpectedEof.into()));
+            return Err(HandshakeError::NoData);
         }
         // One byte suffices to distinguish TLS from a frame; the rest may arrive later.
         Ok(match (first[0], Protocol::of(&first[..length])) {

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 use znodefs::tls::Transport;
 
-use super::endpoint::{Endpoint, Host, Members};
+use super::endpoint::{Endpoint, Host, Members, connect_tcp, split};
 use super::handshake::{self, EnsembleId, Hello, ServerId};
 use super::peer_connection::{self, Received, SendQueue};
 use super::{LinkOptions, Listening};
@@ -87,6 +87,10 @@ impl QuorumPort {
         &self.listening
     }
 
+    pub(crate) fn probe(&self) -> PortProbe {
+        PortProbe(Arc::clone(&self.shared))
+    }
+
     /// Sets the other replicas, each with its addresses `HOST:PORT`.
     pub(crate) fn set_peers(&self, peers: HashMap<ServerId, Vec<String>>) {
         self.shared.state.lock().peers = peers;
@@ -101,8 +105,7 @@ impl QuorumPort {
     pub(crate) fn connect(&self, peer: ServerId) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn(async move {
-            let addresses = shared.state.lock().peers.get(&peer).cloned().unwrap_or_default();
-            match shared.endpoint.dial(peer, &addresses).await {
+            match shared.endpoint.dial(peer, &shared.addresses(peer)).await {
                 Ok(stream) => shared.run(peer, stream, true).await,
                 Err(error) => {
                     let reason = error.reason;
@@ -155,6 +158,37 @@ impl QuorumPort {
         let queue = self.shared.state.lock().connections.get(&connection).cloned()?;
         queue.start_stream();
         Some(FrameStream { queue, limit: self.shared.endpoint.options.unsent_bytes_max })
+    }
+}
+
+/// Examines the quorum ports of peers without a handshake, so that Zab sees nothing of it.
+#[derive(Clone)]
+pub(crate) struct PortProbe(Arc<SharedPort>);
+
+impl PortProbe {
+    /// Opens and closes a TCP connection. The error lists each address with its reason.
+    pub(crate) async fn connect(&self, peer: ServerId) -> Result<(), String> {
+        let mut reasons = Vec::new();
+        for address in self.0.addresses(peer) {
+            match connect_tcp(&self.0.endpoint.options.resolver, &address).await {
+                Ok(_) => return Ok(()),
+                Err(error) => reasons.push(format!("{address}: {error}")),
+            }
+        }
+        Err(reasons.join(", "))
+    }
+
+    /// Returns whether a peer has an address other than loopback.
+    pub(crate) async fn is_remote(&self, peer: ServerId) -> bool {
+        for address in self.0.addresses(peer) {
+            let Ok((host, port)) = split(&address) else { continue };
+            let found = self.0.endpoint.options.resolver.resolve(host, port).await;
+            let is_local = |one: &SocketAddr| one.ip().is_loopback() || one.ip().is_unspecified();
+            if !found.iter().flatten().all(is_local) {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -214,6 +248,10 @@ impl Host for SharedPort {
 }
 
 impl SharedPort {
+    fn addresses(&self, peer: ServerId) -> Vec<String> {
+        self.state.lock().peers.get(&peer).cloned().unwrap_or_default()
+    }
+
     /// Runs a connection after the handshake until it ends.
     async fn run(&self, peer: ServerId, stream: Transport, outgoing: bool) {
         let queue = Arc::new(SendQueue::new());

@@ -7,8 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use znodefs::client::format_address;
-use znodefs::wire::membership::{is_any_address, parse_members};
-use znodefs_core::tree::CONFIG_PATH;
+use znodefs::wire::membership::is_any_address;
 
 use crate::security::tls::QuorumTls;
 use crate::security::tls::clients::ClientPortTls;
@@ -56,11 +55,7 @@ fn check(shared: &SharedState, quorum: Option<&QuorumTls>) -> CertificateHealth 
 
 /// Returns the addresses at which peers dial this replica, as far as it knows them.
 fn own_addresses(shared: &SharedState) -> Vec<String> {
-    let current = {
-        let tree = shared.database.tree.read();
-        let text = tree.node(CONFIG_PATH).and_then(|node| node.data()).unwrap_or_default();
-        parse_members(&String::from_utf8_lossy(text)).unwrap_or_default()
-    };
+    let current = shared.database.members();
     let mut members = current.iter().chain(&shared.config.members);
     let own = members.find(|member| member.server_id == shared.config.server_id);
     let addresses = own.iter().flat_map(|own| &own.addresses);

@@ -13,7 +13,7 @@ use znodefs_core::tree::CONFIG_PATH;
 use crate::config::FourLetterWords;
 use crate::shared::SharedState;
 use crate::shared::connection::{Connection, ConnectionStats, Outbox};
-use crate::shared::status::ReplicaRole;
+use crate::shared::status::{ReplicaRole, ReplicaStatus};
 
 /// The implemented words.
 /// The only word with an argument: the new trace mask.
@@ -87,8 +87,9 @@ async fn answer_uncounted(
         "srvr" | "stat" | "cons" | "crst" | "srst" | "mntr" | "dump" | "wchs" | "wchp" | "wchc"
             if !status.serves_any_client() =>
         {
-            let reason = status.waiting.map_or_else(String::new, |waiting| format!("{waiting}\n"));
-            format!("{NOT_SERVING}{reason}{}", certificate_line(shared))
+            let reason =
+                status.waiting.as_ref().map_or_else(String::new, |waiting| format!("{waiting}\n"));
+            format!("{NOT_SERVING}{reason}{}", warning_lines(shared, &status))
         }
         "srvr" => format!("{}{}", server_version(shared), server_state(shared)),
         "stat" => {
@@ -171,13 +172,17 @@ fn server_state(shared: &SharedState) -> String {
     if let Some(waiting) = &status.waiting {
         line!(out, "{waiting}");
     }
-    out + &certificate_line(shared)
+    out + &warning_lines(shared, &status)
 }
 
-/// Returns nothing while the certificates need no attention.
-fn certificate_line(shared: &SharedState) -> String {
-    let warning = shared.certificates.lock().warning(shared.clock.wall_ms());
-    warning.map_or_else(String::new, |warning| format!("Certificates: {warning}\n"))
+/// Returns a line for each part that needs attention.
+fn warning_lines(shared: &SharedState, status: &ReplicaStatus) -> String {
+    let is_full = status.disk_full && status.waiting.is_none();
+    let certificates = shared.certificates.lock().warning(shared.clock.wall_ms());
+    let network = shared.reachability.lock().warning();
+    let disk = is_full.then(|| "the disk is full; writes and new sessions need free space".into());
+    let warnings = [("Certificates", certificates), ("Network", network), ("Disk", disk)];
+    warnings.into_iter().filter_map(|(part, text)| Some(format!("{part}: {}\n", text?))).collect()
 }
 
 /// ` /127.0.0.1:4711[1](queued=0,recved=1,sent=0)`; the number in brackets is the interest in

@@ -5,9 +5,10 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
 use znodefs::Zxid;
+use znodefs::wire::membership::{Member, parse_members};
 use znodefs::wire::role::REVOKED_PATH;
 use znodefs_core::WatchManager;
-use znodefs_core::tree::DataTree;
+use znodefs_core::tree::{CONFIG_PATH, DataTree};
 
 use super::fan_out::FanOut;
 use crate::security::revoked::RevokedKeys;
@@ -39,6 +40,13 @@ impl Database {
             fan_out: FanOut::default(),
             revoked: OnceLock::new(),
         }
+    }
+
+    /// Returns the members that `/zookeeper/config` lists.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        let tree = self.tree.read();
+        let text = tree.node(CONFIG_PATH).and_then(|node| node.data()).unwrap_or_default();
+        parse_members(&String::from_utf8_lossy(text)).unwrap_or_default()
     }
 
     /// Copies the list of revoked keys from the tree, unless it still has the version `copied`.

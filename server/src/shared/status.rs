@@ -1,6 +1,7 @@
 //! The state of a replica for monitoring: four-letter words, the admin server, tests and the owner
 //! of an embedded replica. Written by the core thread.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use znodefs::Epoch;
@@ -70,5 +71,28 @@ impl ReplicaStatus {
     /// Whether any client is served.
     pub fn serves_any_client(&self) -> bool {
         self.serving || self.read_only
+    }
+}
+
+/// What could keep this replica and the other voters from finding each other in an election.
+#[derive(Debug, Default)]
+pub(crate) struct Reachability {
+    /// The loopback address on which it listens although a voter is on another machine.
+    pub only_loopback: Option<IpAddr>,
+    /// A sentence for each voter with a port that it cannot reach.
+    pub unreachable: Vec<String>,
+}
+
+impl Reachability {
+    pub(crate) fn warning(&self) -> Option<String> {
+        let loopback = self.only_loopback.map(|address| {
+            format!(
+                "the host in this replica's server line resolves to the loopback address {address}, \
+                 so other machines cannot connect: correct /etc/hosts, or set \
+                 quorumListenOnAllIPs=true"
+            )
+        });
+        let all = [loopback.as_slice(), &self.unreachable].concat();
+        (!all.is_empty()).then(|| all.join("; "))
     }
 }

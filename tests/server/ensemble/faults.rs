@@ -8,6 +8,7 @@ mod garbled_peers;
 mod known_failures;
 mod lost_write;
 mod no_quorum;
+mod reachability;
 mod read_only;
 mod slow_follower;
 mod steadiness;

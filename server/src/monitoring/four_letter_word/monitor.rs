@@ -151,6 +151,8 @@ fn collect(shared: &SharedState) -> MetricList {
     let uptime_ms = shared.clock.monotonic_ms().saturating_sub(since_ms);
     add_load(shared, uptime_ms, &mut all);
     all.gauge("disk_full", u8::from(status.disk_full), "1 while the disk is too full for writes");
+    let unreachable = shared.reachability.lock().unreachable.len();
+    all.gauge("unreachable_voters", unreachable, "Voters with a port that cannot be reached");
     add_traffic(shared, &mut all);
     add_handshakes(shared, &mut all);
     add_certificates(shared, &mut all);

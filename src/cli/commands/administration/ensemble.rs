@@ -139,7 +139,7 @@ struct ServerJson<'a> {
     connections: Option<u64>,
     trouble: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    warning: Option<&'a str>,
+    warning: Option<String>,
 }
 
 /// Formats one object on one line.

@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Runtime;
 use znodefs::wire::{ConnectRequest, Request};
-use znodefs_tests::{Ensemble, Feature, SmallDisk, WireClient, wait_until};
+use znodefs_tests::{
+    Directory, Ensemble, Feature, Shell, SmallDisk, WireClient, binary, wait_until,
+};
 
 use crate::load::{Load, assert_nothing_is_lost};
 
@@ -118,4 +120,28 @@ fn with_all_disks_full_reads_continue_and_writes_resume_when_space_is_free() {
     let mut client = WireClient::connect(&ensemble.address(2));
     assert_eq!(client.call(&write).map(drop), Ok(()));
     assert_eq!(client.data("/a").as_deref(), Some(&b"kept"[..]));
+}
+
+#[test]
+fn the_programs_name_the_full_disk_of_a_standalone_replica() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let mut ensemble = Ensemble::configure(1, 0, "");
+    let disk = SmallDisk::mount(&ensemble.data_directory(1), MEGABYTES);
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    disk.fill();
+    let data = Some(Bytes::from(vec![b'x'; 500_000]));
+    let write = Request::SetData { path: "/", data, version: -1 };
+    while client.call(&write).is_ok() {}
+    let directory = Directory::new();
+    let shell = Shell::new(&directory)
+        .variable("ZNODE_SERVERS", ensemble.address(1))
+        .variable("ZNODE", binary("znode").display())
+        .variable("ZNODE_MOUNT", binary("znode-mount").display());
+    shell.sh("$ZNODE ls /").fails("disk is full");
+    shell.sh("$ZNODE_MOUNT -o connect_timeout=3s $ZNODE_SERVERS .").fails("disk is full");
+    assert!(shell.sh("$ZNODE ensemble status").output().contains("disk is full"));
 }

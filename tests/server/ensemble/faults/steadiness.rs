@@ -36,7 +36,7 @@ fn write(ensemble: &Ensemble, id: u8) -> Epoch {
     zxid.epoch()
 }
 
-fn start_in_namespaces(ids: &[u8]) -> Ensemble {
+pub(super) fn start_in_namespaces(ids: &[u8]) -> Ensemble {
     let network = Network::new(ids);
     network.become_client();
     let mut ensemble = Ensemble::configure_on(Some(network), ids.len() as u8, 0, &settings());
