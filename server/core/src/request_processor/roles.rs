@@ -44,7 +44,8 @@ impl RequestProcessor {
         let session_id = SessionId(0);
         let identities = &[Identity::superuser()];
         let owner = SessionOwner::LOCAL;
-        let context = RequestContext { tree, zxid, time_ms, session_id, identities, owner };
+        let context =
+            RequestContext { tree, zxid, time_ms, session_id, identities, owner, counter_min: 0 };
         self.checked.begin_request();
         let body = self.multi(&context, requests);
         let body = body.unwrap_or_else(|error| TxnBody::Error(error.code()));
