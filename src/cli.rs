@@ -21,19 +21,18 @@ mod web;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
-use znodefs::Credential;
-use znodefs::client::{ClientOptions, ConnectString, JUTE_MAXBUFFER};
+use znodefs::client::ConnectString;
+use znodefs::connection::{ClientConfig, ConnectionArguments};
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::output::print_usage;
 use znodefs::program::packaging::{self, Manual};
 
-use arguments::{parse_duration, parse_request_length, parse_servers_after_command};
+use arguments::parse_servers_after_command;
 use commands::Command;
 use completion::with_znode_paths;
-use connector::{Connector, TlsOptions};
+use connector::Settings;
 use failure::Failure;
 
 /// Read and modify the znodes of a ZooKeeper ensemble
@@ -137,38 +136,13 @@ fn with_servers_after_commands(command: clap::Command) -> clap::Command {
 /// Options accepted before and after any command.
 #[derive(Debug, clap::Args)]
 struct GlobalOptions {
-    /// Servers to connect to, and optionally a znode to use as root
+    /// Servers to connect to, and optionally a znode to use as root [default: those of the file
+    /// ZNODE_CONFIG or /etc/znodefs/client.conf, or else 127.0.0.1:2181]
     #[arg(long, global = true, value_name = "HOST[:PORT],…[/CHROOT]")]
-    #[arg(env = "ZNODE_SERVERS", default_value = "127.0.0.1:2181", help_heading = "Connection")]
-    servers: ConnectString,
-    /// Session timeout; also limits how long an operation waits for a server
-    #[arg(long, global = true, value_name = "DURATION", default_value = "10s")]
-    #[arg(value_parser = parse_duration, help_heading = "Connection")]
-    timeout: Duration,
-    /// How long to wait for the first server to answer
-    #[arg(long, global = true, value_name = "DURATION", default_value = "3s")]
-    #[arg(value_parser = parse_duration, help_heading = "Connection")]
-    connect_timeout: Duration,
-    /// Maximum request length in bytes; must match the servers' jute.maxbuffer
-    #[arg(long, global = true, value_name = "BYTES", env = JUTE_MAXBUFFER, hide_env_values = true)]
-    #[arg(value_parser = parse_request_length, help_heading = "Connection")]
-    jute_maxbuffer: Option<usize>,
-    /// Accept a read-only server (no quorum)
-    #[arg(long, global = true, help_heading = "Connection")]
-    read_only: bool,
-    /// Authenticate with a credential such as digest:user:password (repeatable; visible to other
-    /// local users, unlike --credentials)
-    #[arg(long, global = true, value_name = "SCHEME:CREDENTIAL")]
-    #[arg(help_heading = "Connection")]
-    auth: Vec<Credential>,
-    /// Read credentials from a file, one SCHEME:CREDENTIAL per line; other users must not have
-    /// access
-    #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
-    credentials: Option<std::path::PathBuf>,
-    #[arg(skip)]
-    all_credentials: std::sync::OnceLock<Vec<Credential>>,
+    #[arg(env = "ZNODE_SERVERS", help_heading = "Connection")]
+    servers: Option<ConnectString>,
     #[command(flatten)]
-    tls: TlsOptions,
+    connection: ConnectionArguments,
     /// Increase log verbosity (-vv for more)
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     verbose: u8,
@@ -205,37 +179,9 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
-    let servers = cli.short_servers.as_ref().unwrap_or(&cli.options.servers);
-    let tls = cli.options.tls.load()?;
-    let connector = Connector { options: &cli.options, servers, tls: tls.as_ref() };
-    cli.command.run(&connector).await
-}
-
-impl GlobalOptions {
-    /// Reads the file of credentials once, since it may be a pipe.
-    fn credentials(&self) -> Result<&[Credential], Failure> {
-        if let Some(credentials) = self.all_credentials.get() {
-            return Ok(credentials);
-        }
-        let mut credentials = self.auth.clone();
-        if let Some(file) = &self.credentials {
-            let read = Credential::read_file(file);
-            credentials.extend(read.map_err(|error| Failure::usage(error.to_string()))?);
-        }
-        Ok(self.all_credentials.get_or_init(|| credentials))
-    }
-
-    fn client_options(&self) -> Result<ClientOptions, Failure> {
-        let defaults = ClientOptions::default();
-        Ok(ClientOptions {
-            session_timeout: self.timeout,
-            connect_timeout: Some(self.connect_timeout),
-            auth: self.credentials()?.iter().map(Credential::to_auth).collect(),
-            read_only: self.read_only,
-            frame_length_max: self.jute_maxbuffer.unwrap_or(defaults.frame_length_max),
-            ..defaults
-        })
-    }
+    let servers = cli.short_servers.or(cli.options.servers);
+    let settings = Settings::load(servers, cli.options.connection, ClientConfig::find()?)?;
+    cli.command.run(&settings.connector()).await
 }
 
 /// Starts the log on standard error. RUST_LOG overrides `-v`.

@@ -18,6 +18,13 @@ pub fn parse(text: &str, max: Duration) -> Option<Duration> {
     (Duration::from_millis(1)..=max).contains(&duration).then_some(duration)
 }
 
+/// Parses the value of an option like [`parse`]. The error is for the user.
+pub fn parse_argument(text: &str) -> Result<Duration, String> {
+    // The protocol limits TTLs to 40 bits of milliseconds.
+    parse(text, Duration::from_secs(1_000_000_000))
+        .ok_or_else(|| "expected a duration such as 500ms, 10s, 2m or 1h".into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

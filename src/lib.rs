@@ -13,6 +13,7 @@
 #![warn(unreachable_pub)]
 
 pub mod calendar;
+pub mod connection;
 pub mod credential;
 pub mod difference;
 pub mod duration;

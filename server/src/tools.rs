@@ -43,7 +43,7 @@ pub(crate) enum Tool {
     /// Write a backup of a replica, running or not, to a file; also over the network
     Backup(backup::BackupArguments),
     /// Create a new ensemble from a backup, or restore it or one subtree into a running one
-    Restore(restore::RestoreArguments),
+    Restore(Box<restore::RestoreArguments>),
     /// Create a new ensemble from one replica after a permanent loss of quorum
     Recover(recover::RecoverArguments),
     /// Create a replica from the files of an Apache ZooKeeper server

@@ -14,6 +14,8 @@ use znodefs::{Acl, path};
 
 use super::failure::Failure;
 
+pub use znodefs::duration::parse_argument as parse_duration;
+
 /// Parses a znode path. Ignores redundant slashes, as in file paths.
 pub fn parse_path(text: &str) -> Result<String, String> {
     let path = path::clean(text);
@@ -42,20 +44,6 @@ pub fn parse_servers_after_command(text: &str) -> Result<ConnectString, String> 
         );
     }
     text.parse().map_err(|error: Error| error.to_string())
-}
-
-/// Parses a duration such as `500ms`, `10s`, `2m`, `1h` or `1d`. The default unit is seconds.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    // The protocol limits TTLs to 40 bits of milliseconds.
-    znodefs::duration::parse(text, Duration::from_secs(1_000_000_000))
-        .ok_or_else(|| "expected a duration such as 500ms, 10s, 2m or 1h".into())
-}
-
-pub fn parse_request_length(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(length) if (1024..=i32::MAX as usize).contains(&length) => Ok(length),
-        _ => Err(format!("expected a number of bytes between 1024 and {}", i32::MAX)),
-    }
 }
 
 /// Parses a duration that may be 0.

@@ -7,11 +7,12 @@ use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use znodefs::client::{Client, Delivery, Operations};
+use znodefs::connection::ClientConfig;
 use znodefs::path;
 use znodefs::program::packaging;
 
 use super::GlobalOptions;
-use super::connector::{self, Connector};
+use super::connector::{self, Settings};
 
 /// The names of arguments that are paths of existing znodes.
 const PATH_ARGUMENTS: [&str; 2] = ["path", "paths"];
@@ -64,13 +65,11 @@ async fn children(
     let matches = super::definition().ignore_errors(true).try_get_matches_from(words).ok()?;
     let mut options = GlobalOptions::from_arg_matches(&matches).ok()?;
     if matches.value_source("connect_timeout") != Some(ValueSource::CommandLine) {
-        options.connect_timeout = CONNECT_TIMEOUT;
+        options.connection.connect_timeout = CONNECT_TIMEOUT;
     }
-    let short = super::short_servers(&matches);
-    let servers = short.as_ref().unwrap_or(&options.servers);
-    let tls = options.tls.load().ok()?;
-    let connector = Connector { options: &options, servers, tls: tls.as_ref() };
-    let client = connector.open(|_: Delivery<'_>| {}, false).await.ok()?;
+    let servers = super::short_servers(&matches).or(options.servers);
+    let settings = Settings::load(servers, options.connection, ClientConfig::find().ok()?).ok()?;
+    let client = settings.connector().open(|_: Delivery<'_>| {}, false).await.ok()?;
     let found = matching_children(&client, &parent, prefix).await;
     connector::close(&client).await;
     found

@@ -3,21 +3,43 @@
 
 mod four_letter_word;
 mod no_quorum;
-mod tls;
 
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
+use znodefs::connection::{ClientConfig, ConnectionArguments};
 use znodefs::path;
 use znodefs::tls::ClientTls;
 
-use super::GlobalOptions;
 use super::failure::Failure;
 
 pub use four_letter_word::four_letter_word;
-pub use tls::TlsOptions;
+
+/// The options of the command line, completed by a `client.conf`.
+pub struct Settings {
+    options: ConnectionArguments,
+    servers: ConnectString,
+    tls: Option<ClientTls>,
+}
+
+impl Settings {
+    pub fn load(
+        servers: Option<ConnectString>,
+        mut options: ConnectionArguments,
+        config: ClientConfig,
+    ) -> Result<Settings, Failure> {
+        let local = || ConnectString { servers: vec![("127.0.0.1".into(), 2181)], chroot: None };
+        let servers = config.apply(servers, &mut options.files).unwrap_or_else(local);
+        let tls = options.files.load_tls()?;
+        Ok(Settings { options, servers, tls })
+    }
+
+    pub fn connector(&self) -> Connector<'_> {
+        Connector { options: &self.options, servers: &self.servers, tls: self.tls.as_ref() }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub struct Connector<'a> {
-    pub options: &'a GlobalOptions,
+    pub options: &'a ConnectionArguments,
     pub servers: &'a ConnectString,
     /// `None` without TLS.
     pub tls: Option<&'a ClientTls>,
@@ -92,13 +114,13 @@ impl Connector<'_> {
     }
 
     pub fn client_options(&self) -> Result<ClientOptions, Failure> {
-        Ok(ClientOptions { tls: self.tls.cloned(), ..self.options.client_options()? })
+        Ok(self.options.client_options(self.tls.cloned())?)
     }
 
     /// Returns the environment variables that direct a child `znode` to the same servers.
     pub fn environment(&self) -> Vec<(&'static str, String)> {
         let servers = ("ZNODE_SERVERS", self.servers.to_string());
-        std::iter::once(servers).chain(self.options.tls.environment()).collect()
+        std::iter::once(servers).chain(self.options.files.environment()).collect()
     }
 }
 

@@ -122,6 +122,7 @@ impl Demo {
         let program = self.programs.join(program);
         let mut command = Command::new(&program);
         command.args(arguments).current_dir(self.directory.path());
+        command.env_remove(znodefs::connection::CONFIG_VARIABLE);
         let child = spawn_tied(command, &self.log(name)).map_err(|error| {
             Failure::failed(format!("cannot start {}: {error}", program.display()))
         })?;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use znodefs::ErrorCode;
 use znodefs::client::Error;
+use znodefs::connection::SettingError;
 
 use super::output::{printable, shell_word};
 
@@ -145,6 +146,12 @@ fn general_hint(code: ErrorCode) -> Option<String> {
         _ => return None,
     };
     Some(hint.into())
+}
+
+impl From<SettingError> for Failure {
+    fn from(error: SettingError) -> Failure {
+        Failure::usage(error.to_string())
+    }
 }
 
 impl From<std::io::Error> for Failure {

@@ -1,5 +1,5 @@
-//! Parses the command line of `znode-mount`, and of `mount.znodefs` when mount(8) calls it. Does
-//! not access the disk or the network; the plan does that next.
+//! Parses the command line of `znode-mount`, and of `mount.znodefs` when mount(8) calls it, and
+//! completes it from `client.conf`. The plan then checks it against the system.
 
 mod options;
 
@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{ArgAction, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
+use znodefs::connection::ClientConfig;
 use znodefs::program::packaging::{self, Manual};
 
 use options::Accounts;
@@ -63,8 +64,12 @@ pub(crate) enum EarlyExit {
 
 const USAGE: &str = "\
 znode-mount [OPTIONS] HOST:PORT[,HOST:PORT...][/CHROOT] MOUNTPOINT
+       znode-mount [OPTIONS] [/PATH/client.conf] MOUNTPOINT
        znode-mount [OPTIONS] --embedded DIR [--listen ADDR:PORT] MOUNTPOINT
        mount -t znodefs [-o OPTIONS] HOST:PORT[,HOST:PORT...][/CHROOT] MOUNTPOINT";
+
+const OPERANDS: &str =
+    "expected two arguments, HOST:PORT and MOUNTPOINT (or --embedded DIR MOUNTPOINT); see --help";
 
 const AFTER_HELP: &str = "\
 Mount options (-o, comma-separated, defaults in parentheses; - and _ are equivalent):
@@ -102,6 +107,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
 Examples:
   znode-mount --embedded ~/.local/share/znodefs ~/tree    a tree of your own
   znode-mount zk1:2181,zk2:2181,zk3:2181 /mnt/zk          the tree of an ensemble
+  znode-mount /mnt/zk                                     that of /etc/znodefs/client.conf
   znode-mount -o ro zk1:2181/services /mnt/services       a subtree, read-only
   znode-mount --take-over zk4:2181,zk5:2181 /mnt/zk       other servers for a mount in use
   zk1:2181,zk2:2181 /mnt/zk znodefs _netdev,allow_other 0 0       a line in /etc/fstab
@@ -120,7 +126,8 @@ Exit status: 0 on success, 1 on failure, 2 on usage errors.";
 #[derive(Debug, Parser)]
 #[command(name = "znode-mount", version, override_usage = USAGE, after_help = AFTER_HELP)]
 struct MountArguments {
-    /// SOURCE and MOUNTPOINT, or only MOUNTPOINT with --embedded
+    /// SOURCE and MOUNTPOINT, or only MOUNTPOINT with --embedded, ZNODE_CONFIG or
+    /// /etc/znodefs/client.conf
     #[arg(value_name = "SOURCE MOUNTPOINT", required = true, num_args = 1..=2)]
     operands: Vec<OsString>,
 
@@ -174,7 +181,7 @@ struct MountArguments {
                   znode-mount --help."
 )]
 struct HelperArguments {
-    /// Servers, HOST:PORT separated by commas, and optionally /CHROOT
+    /// Servers, HOST:PORT separated by commas, and optionally /CHROOT; or /PATH/client.conf
     source: OsString,
     /// Empty directory
     mountpoint: OsString,
@@ -246,14 +253,10 @@ fn parse_mount(
             )));
         }
         (None, [source, mountpoint]) => {
-            (MountSource::Servers(servers(source).map_err(usage)?), mountpoint)
+            (ensemble(Some(source), &mut options).map_err(usage)?, mountpoint)
         }
-        (None, _) => {
-            return Err(usage(String::from(
-                "expected two arguments, HOST:PORT and MOUNTPOINT (or --embedded DIR MOUNTPOINT); \
-                 see --help",
-            )));
-        }
+        (None, [mountpoint]) => (ensemble(None, &mut options).map_err(usage)?, mountpoint),
+        (None, _) => return Err(usage(OPERANDS.into())),
     };
     let mountpoint = PathBuf::from(mountpoint);
     Ok(Invocation {
@@ -281,7 +284,7 @@ fn parse_helper(
     for list in &read.options {
         options.add(list, read.sloppy, accounts).map_err(|error| usage(error.to_string()))?;
     }
-    let source = MountSource::Servers(servers(&read.source).map_err(usage)?);
+    let source = ensemble(Some(&read.source), &mut options).map_err(usage)?;
     Ok(Invocation {
         source,
         mountpoint: PathBuf::from(read.mountpoint),
@@ -311,6 +314,18 @@ fn read_arguments<A: CommandFactory + FromArgMatches>(
             EarlyExit::Usage(format!("{program}: {}", text.trim_end()))
         }
     })
+}
+
+/// Returns the servers that `source` or a `client.conf` lists, and adds the file's identity to the
+/// options.
+fn ensemble(source: Option<&OsStr>, options: &mut Options) -> Result<MountSource, String> {
+    let is_config = |path: &Path| path.is_absolute() && path.extension() == Some("conf".as_ref());
+    let (given, config) = match source.map(Path::new) {
+        Some(file) if is_config(file) => (None, ClientConfig::read(file)),
+        _ => (source.map(servers).transpose()?, ClientConfig::find()),
+    };
+    let servers = config.map_err(|error| error.to_string())?.apply(given, &mut options.identity);
+    servers.map(MountSource::Servers).ok_or_else(|| OPERANDS.into())
 }
 
 fn servers(source: &OsStr) -> Result<ConnectString, String> {

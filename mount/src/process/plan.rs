@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
+use znodefs::Credential;
+use znodefs::connection::SettingError;
 use znodefs::program::log::{LogTarget, open_log_file};
-use znodefs::tls::{ClientFiles, ClientTls, KeyPassword, TlsError};
-use znodefs::{Credential, CredentialsError};
+use znodefs::tls::ClientTls;
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::mounts::MountEntry;
@@ -40,12 +41,9 @@ pub(crate) enum PlanError {
     #[error(transparent)]
     Mountpoint(#[from] MountpointError),
     #[error(transparent)]
-    Credentials(#[from] CredentialsError),
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// An option for TLS is missing.
-    #[error("{0}")]
-    TlsOption(&'static str),
+    Identity(#[from] SettingError),
+    #[error("tls_ca cannot be used with --embedded: remove it")]
+    EmbeddedTls,
     #[error("{what} {}: {error}", path.display())]
     Unwritable { what: &'static str, path: PathBuf, error: io::Error },
     /// The mount process would hide its own file, and block when it accesses it.
@@ -107,20 +105,12 @@ impl MountPlan {
             None if invocation.foreground => LogTarget::StandardError,
             None => LogTarget::Syslog,
         };
-        let credentials = match &invocation.options.credentials {
-            Some(path) => Credential::read_file(path)?,
-            None => Vec::new(),
-        };
-        let tls = &invocation.options.tls;
-        // Certificates are loaded again later, from another working directory.
-        let [ca, cert, key, password] = [&tls.ca, &tls.cert, &tls.key, &tls.password_file]
-            .map(|path| path.as_deref().map(absolute));
-        let files = ClientFiles::new(&ca, &cert, &key).map_err(PlanError::TlsOption)?;
-        if files.is_some() && matches!(invocation.source, MountSource::Embedded { .. }) {
-            return Err(PlanError::TlsOption("tls_ca cannot be used with --embedded: remove it"));
+        let identity = &invocation.options.identity;
+        let credentials = identity.read_credentials()?;
+        if identity.tls_ca.is_some() && matches!(invocation.source, MountSource::Embedded { .. }) {
+            return Err(PlanError::EmbeddedTls);
         }
-        let password = password.map(KeyPassword::File);
-        let tls = files.map(|files| ClientTls::load_with_password(files, password)).transpose()?;
+        let tls = identity.load_tls()?;
         Ok(MountPlan { invocation, credentials, tls, log, live_mount })
     }
 

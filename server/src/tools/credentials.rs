@@ -1,4 +1,4 @@
-//! Credentials with which a tool authenticates to a running replica.
+//! Credentials with which `znoded backup` authenticates to an admin server.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use znodefs::Credential;
 
 use super::error::ToolError;
 
-/// Arguments for credentials, shared by the tools.
+/// Arguments for credentials.
 #[derive(Debug, Default, Args)]
 pub(crate) struct CredentialArguments {
     /// Authenticate to a running ensemble, for example with digest:user:password (visible to other
@@ -23,7 +23,7 @@ pub(crate) struct CredentialArguments {
 
 impl CredentialArguments {
     /// Returns all credentials, those of the file last.
-    pub(crate) fn all(&self) -> Result<Vec<(String, Bytes)>, ToolError> {
+    fn all(&self) -> Result<Vec<(String, Bytes)>, ToolError> {
         let mut all = self.auth.clone();
         if let Some(path) = &self.credentials {
             let read = Credential::read_file(path);

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use znodefs::Zxid;
+use znodefs::connection::ConnectionArguments;
 use znodefs_core::tree::DataTree;
 
 use super::backup::{ensemble_of, load};
-use super::credentials::CredentialArguments;
 use super::data_dir::location::Location;
 use super::data_dir::origin;
 use super::data_dir::state::{self, NewDirectory};
@@ -31,26 +31,31 @@ use subtree::Subtree;
 
 /// Arguments of `znoded restore`.
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("online").args(["servers", "subtree"]).multiple(true))]
+#[command(mut_arg("timeout", |timeout| timeout.default_value("30s")))]
+#[command(mut_arg("connect_timeout", |timeout| timeout.default_value("10s")))]
 pub(crate) struct RestoreArguments {
     /// A backup, or a snapshot file
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
     /// A dataDir without data, created if missing, or the zoo.cfg that names it
-    #[arg(value_name = "DIR", required_unless_present = "servers")]
+    #[arg(value_name = "DIR", required_unless_present = "online")]
     path: Option<PathBuf>,
 
     /// Restore into this running ensemble instead, by creating every znode of FILE
     #[arg(long, value_name = "HOST[:PORT],…", conflicts_with_all = ["path", "id", "ensemble_id"])]
     servers: Option<String>,
 
-    /// Restore only this znode and its descendants: create those that are missing
-    #[arg(long = "path", value_name = "PATH", requires = "servers", conflicts_with = "path", value_parser = parse_path)]
+    /// Restore only this znode and its descendants: create those that are missing. The default
+    /// servers are those of ZNODE_SERVERS or client.conf
+    #[arg(long = "path", value_name = "PATH", value_parser = parse_path)]
+    #[arg(conflicts_with_all = ["path", "id", "ensemble_id"])]
     subtree: Option<String>,
 
     /// With --path, also reset values and ACLs, and delete later znodes. Otherwise delete all znodes
     /// of the running ensemble first
-    #[arg(long, requires = "servers")]
+    #[arg(long, requires = "online")]
     replace: bool,
 
     /// Show what --path would change, and change nothing
@@ -58,7 +63,7 @@ pub(crate) struct RestoreArguments {
     dry_run: bool,
 
     #[command(flatten)]
-    credentials: CredentialArguments,
+    connection: ConnectionArguments,
 
     /// ID of the replica (myid), if it is a member of an ensemble
     #[arg(long, value_name = "N")]
@@ -157,11 +162,7 @@ fn restore_online(
     zxid: Zxid,
     tree: &DataTree,
 ) -> Result<(), ToolError> {
-    let target = RestoreTarget {
-        servers: arguments.servers.clone().unwrap_or_default(),
-        auth: arguments.credentials.all()?,
-        replace: arguments.replace,
-    };
+    let target = RestoreTarget::new(arguments)?;
     if let Some(top) = &arguments.subtree {
         return Subtree { backup: tree, top, target: &target, dry_run: arguments.dry_run }
             .restore();

@@ -66,7 +66,7 @@ pub fn configuration(id: u16, ports: Ports) -> String {
 /// Returns the script that prepares a shell for the demo.
 pub fn environment(directory: &Path, programs: &Path, ports: Ports) -> String {
     format!(
-        "cd {}\nexport ZNODE_SERVERS={}\nexport PATH={}:\"$PATH\"\n",
+        "cd {}\nunset ZNODE_CONFIG\nexport ZNODE_SERVERS={}\nexport PATH={}:\"$PATH\"\n",
         shell_word(&directory.to_string_lossy()),
         ports.servers(),
         shell_word(&programs.to_string_lossy())

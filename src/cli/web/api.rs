@@ -110,7 +110,11 @@ impl Console<'_> {
             Call::Delete(deletion) => changes::delete(&client()?, deletion).await?.into(),
             Call::Copy(transfer) => changes::copy(&client()?, transfer).await?.into(),
             Call::Acl(edit) => {
-                let credentials = self.connector.options.credentials()?;
+                let credentials = self
+                    .connector
+                    .options
+                    .credentials()
+                    .map_err(crate::cli::failure::Failure::from)?;
                 changes::set_acl(&client()?, credentials, edit).await?.into()
             }
         }))

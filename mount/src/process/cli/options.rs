@@ -4,6 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use znodefs::connection::IdentityFiles;
+
 use crate::options::MountOptions;
 
 /// The default of `timeout` and `connect_timeout`.
@@ -25,19 +27,6 @@ pub(crate) enum Access {
     Everyone,
 }
 
-/// The files of the `tls_` options.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct TlsFiles {
-    /// The authorities that sign the servers' certificates.
-    pub ca: Option<PathBuf>,
-    /// The certificate of the mount.
-    pub cert: Option<PathBuf>,
-    /// Its private key, if it is not in the same file.
-    pub key: Option<PathBuf>,
-    /// The file with the password of the private key.
-    pub password_file: Option<PathBuf>,
-}
-
 /// The options that have an effect. The help text describes them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Options {
@@ -51,8 +40,7 @@ pub(crate) struct Options {
     pub no_flags: bool,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
-    pub credentials: Option<PathBuf>,
-    pub tls: TlsFiles,
+    pub identity: IdentityFiles,
     pub log_file: Option<PathBuf>,
     /// `jute_maxbuffer=`.
     pub request_length_max: Option<usize>,
@@ -191,6 +179,10 @@ impl Options {
         accounts: &dyn Accounts,
     ) -> Result<(), &'static str> {
         let (mount, path) = (&mut self.mount, Some(PathBuf::from(value)));
+        if let Some(file) = self.identity.named(name) {
+            *file = path;
+            return Ok(());
+        }
         match name {
             "ro" | "rw" => mount.read_only = name == "ro",
             "sync" | "async" => mount.sync = name == "sync",
@@ -230,11 +222,6 @@ impl Options {
                 mount.stale =
                     Some(limit.ok_or("expected a time from 1ms to 365d, such as 10m or 1d")?);
             }
-            "credentials" => self.credentials = path,
-            "tls_ca" => self.tls.ca = path,
-            "tls_cert" => self.tls.cert = path,
-            "tls_key" => self.tls.key = path,
-            "tls_password_file" => self.tls.password_file = path,
             "log" => self.log_file = path,
             "cache_size" => mount.cached_bytes_max = bytes(value)?,
             "jute_maxbuffer" => match bytes(value)? {
@@ -427,9 +414,10 @@ mod tests {
 
     #[test]
     fn the_tls_options_name_files() {
-        let tls = parse("tls-ca=/ca.pem,tls_cert=/me.pem").unwrap().tls;
-        assert_eq!((tls.ca, tls.cert), (Some("/ca.pem".into()), Some("/me.pem".into())));
-        assert_eq!(tls.key, None);
+        let files = parse("tls-ca=/ca.pem,tls_cert=/me.pem").unwrap().identity;
+        assert_eq!(files.tls_ca, Some("/ca.pem".into()));
+        assert_eq!(files.tls_cert, Some("/me.pem".into()));
+        assert_eq!(files.tls_key, None);
         assert_eq!(
             message("tls_ca"),
             "mount option tls_ca requires a value, such as tls_ca=/etc/znodefs/ca.pem"

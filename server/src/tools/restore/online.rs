@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use znodefs::client::{Client, ClientOptions, ConnectString, Error, Operations};
+use znodefs::connection::ClientConfig;
 use znodefs::wire::MultiOp;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, ErrorCode, path};
 use znodefs_core::tree::{DataTree, QUOTA_PATH};
 
+use super::RestoreArguments;
 use super::plan::{self, RestorePlan, RestoredZnode, ZnodeRange};
 use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
@@ -19,17 +21,33 @@ use crate::tools::report::progress::Progress;
 const WINDOW: usize = 8;
 /// Attempts after a lost connection, or while others change the tree.
 pub(super) const ATTEMPTS: usize = 8;
-const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum deletions in one transaction.
 const DELETIONS_MAX: usize = 500;
 
 /// The ensemble to restore into.
 pub(crate) struct RestoreTarget {
-    pub servers: String,
-    pub auth: Vec<(String, Bytes)>,
+    pub servers: ConnectString,
+    options: ClientOptions,
     /// Whether to delete all existing znodes first.
     pub replace: bool,
+}
+
+impl RestoreTarget {
+    /// Finds the servers and the identity as `znode` does, except that no server is the default.
+    pub(super) fn new(arguments: &RestoreArguments) -> Result<RestoreTarget, ToolError> {
+        fn usage(reason: impl ToString) -> ToolError {
+            ToolError::Usage(reason.to_string())
+        }
+        let given = arguments.servers.clone().or_else(|| std::env::var("ZNODE_SERVERS").ok());
+        let given = given.map(|text| text.parse::<ConnectString>()).transpose().map_err(usage)?;
+        let mut connection = arguments.connection.clone();
+        let servers = ClientConfig::find().map_err(usage)?.apply(given, &mut connection.files);
+        let servers = servers.ok_or_else(|| usage("--path needs --servers, or a client.conf"))?;
+        let tls = connection.files.load_tls().map_err(usage)?;
+        let options = connection.client_options(tls).map_err(usage)?;
+        Ok(RestoreTarget { servers, options, replace: arguments.replace })
+    }
 }
 
 /// Summary of a restore.
@@ -63,16 +81,8 @@ pub(super) fn with_client<T>(
         .build()
         .map_err(|error| ToolError::Failed(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(async {
-        let servers: ConnectString = target
-            .servers
-            .parse()
-            .map_err(|error| ToolError::Usage(format!("--servers {}: {error}", target.servers)))?;
-        let options = ClientOptions {
-            session_timeout: SESSION_TIMEOUT,
-            auth: target.auth.clone(),
-            ..ClientOptions::default()
-        };
-        let client = Client::connect(&servers, options).await.map_err(|error| failed(&error))?;
+        let connected = Client::connect(&target.servers, target.options.clone()).await;
+        let client = connected.map_err(|error| failed(&error))?;
         let restored = work(&client).await;
         let closed = client.close().await;
         let summary = restored?;

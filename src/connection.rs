@@ -1,0 +1,166 @@
+//! How the programs reach the servers: the options that their command lines share, and the file
+//! `client.conf`, which supplies what the command line leaves out.
+
+mod config;
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use crate::Credential;
+use crate::client::{ClientOptions, JUTE_MAXBUFFER};
+use crate::tls::{ClientFiles, ClientTls, KeyPassword};
+
+pub use config::{CONFIG_DEFAULT, CONFIG_VARIABLE, ClientConfig};
+
+/// An invalid option or file. The message names it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct SettingError(String);
+
+impl SettingError {
+    fn new(reason: impl ToString) -> SettingError {
+        SettingError(reason.to_string())
+    }
+}
+
+/// The options of every command that opens a session, except for the list of servers.
+#[derive(Clone, Debug, clap::Args)]
+#[non_exhaustive]
+pub struct ConnectionArguments {
+    /// Session timeout; also limits how long an operation waits for a server
+    #[arg(long, global = true, value_name = "DURATION", default_value = "10s")]
+    #[arg(value_parser = crate::duration::parse_argument, help_heading = "Connection")]
+    pub timeout: Duration,
+    /// How long to wait for the first server to answer
+    #[arg(long, global = true, value_name = "DURATION", default_value = "3s")]
+    #[arg(value_parser = crate::duration::parse_argument, help_heading = "Connection")]
+    pub connect_timeout: Duration,
+    /// Maximum request length in bytes; must match the servers' jute.maxbuffer
+    #[arg(long, global = true, value_name = "BYTES", env = JUTE_MAXBUFFER, hide_env_values = true)]
+    #[arg(value_parser = parse_request_length, help_heading = "Connection")]
+    pub jute_maxbuffer: Option<usize>,
+    /// Accept a read-only server (no quorum)
+    #[arg(long, global = true, help_heading = "Connection")]
+    read_only: bool,
+    /// Authenticate with a credential such as digest:user:password (repeatable; visible to other
+    /// local users, unlike --credentials)
+    #[arg(long, global = true, value_name = "SCHEME:CREDENTIAL", help_heading = "Connection")]
+    auth: Vec<Credential>,
+    /// The files with the client's identity.
+    #[command(flatten)]
+    pub files: IdentityFiles,
+    #[arg(skip)]
+    all_credentials: OnceLock<Vec<Credential>>,
+}
+
+impl ConnectionArguments {
+    /// Returns the credentials. Reads their file once, since it may be a pipe.
+    pub fn credentials(&self) -> Result<&[Credential], SettingError> {
+        if let Some(credentials) = self.all_credentials.get() {
+            return Ok(credentials);
+        }
+        let credentials = [self.auth.clone(), self.files.read_credentials()?].concat();
+        Ok(self.all_credentials.get_or_init(|| credentials))
+    }
+
+    /// Returns the options of a session. `tls` comes from [`IdentityFiles::load_tls`].
+    pub fn client_options(&self, tls: Option<ClientTls>) -> Result<ClientOptions, SettingError> {
+        let defaults = ClientOptions::default();
+        Ok(ClientOptions {
+            session_timeout: self.timeout,
+            connect_timeout: Some(self.connect_timeout),
+            auth: self.credentials()?.iter().map(Credential::to_auth).collect(),
+            read_only: self.read_only,
+            frame_length_max: self.jute_maxbuffer.unwrap_or(defaults.frame_length_max),
+            tls,
+            ..defaults
+        })
+    }
+}
+
+fn parse_request_length(text: &str) -> Result<usize, String> {
+    match text.parse() {
+        Ok(length) if (1024..=i32::MAX as usize).contains(&length) => Ok(length),
+        _ => Err(format!("expected a number of bytes between 1024 and {}", i32::MAX)),
+    }
+}
+
+/// The files with which a client proves its identity and verifies that of the servers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+#[non_exhaustive]
+pub struct IdentityFiles {
+    /// Read credentials from a file, one SCHEME:CREDENTIAL per line; other users must not have
+    /// access
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
+    pub credentials: Option<PathBuf>,
+    /// Connect with TLS and trust the authorities whose certificates are in this PEM file
+    #[arg(long, global = true, value_name = "FILE", env = "ZNODE_TLS_CA")]
+    #[arg(help_heading = "Connection")]
+    pub tls_ca: Option<PathBuf>,
+    /// Authenticate with the certificate in this PEM file
+    #[arg(long, global = true, value_name = "FILE", env = "ZNODE_TLS_CERT")]
+    #[arg(help_heading = "Connection")]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of the certificate, if it is not in the same file
+    #[arg(long, global = true, value_name = "FILE", env = "ZNODE_TLS_KEY")]
+    #[arg(help_heading = "Connection")]
+    pub tls_key: Option<PathBuf>,
+    /// Decrypt the private key with the password in the first line of this file
+    #[arg(long, global = true, value_name = "FILE", env = "ZNODE_TLS_PASSWORD_FILE")]
+    #[arg(help_heading = "Connection")]
+    pub tls_password_file: Option<PathBuf>,
+}
+
+impl IdentityFiles {
+    /// Returns the file that a mount option or a key of `client.conf` sets.
+    pub fn named(&mut self, name: &str) -> Option<&mut Option<PathBuf>> {
+        match name {
+            "credentials" => Some(&mut self.credentials),
+            "tls_ca" => Some(&mut self.tls_ca),
+            "tls_cert" => Some(&mut self.tls_cert),
+            "tls_key" => Some(&mut self.tls_key),
+            "tls_password_file" => Some(&mut self.tls_password_file),
+            _ => None,
+        }
+    }
+
+    /// Takes the missing files from `defaults`.
+    fn fill(&mut self, defaults: IdentityFiles) {
+        self.credentials = self.credentials.take().or(defaults.credentials);
+        self.tls_ca = self.tls_ca.take().or(defaults.tls_ca);
+        // A key and its password belong to one certificate.
+        if self.tls_cert.is_none() {
+            self.tls_cert = defaults.tls_cert;
+            self.tls_key = self.tls_key.take().or(defaults.tls_key);
+            self.tls_password_file = self.tls_password_file.take().or(defaults.tls_password_file);
+        }
+    }
+
+    /// Reads the file of credentials, if there is one.
+    pub fn read_credentials(&self) -> Result<Vec<Credential>, SettingError> {
+        let Some(file) = &self.credentials else { return Ok(Vec::new()) };
+        Credential::read_file(file).map_err(SettingError::new)
+    }
+
+    /// Loads the certificates; `None` without TLS.
+    pub fn load_tls(&self) -> Result<Option<ClientTls>, SettingError> {
+        // Renewed certificates are loaded later, perhaps from another working directory.
+        let [ca, cert, key, password] = self.absolute_tls_files();
+        let files = ClientFiles::new(&ca, &cert, &key).map_err(SettingError::new)?;
+        let load = |files| ClientTls::load_with_password(files, password.map(KeyPassword::File));
+        files.map(load).transpose().map_err(SettingError::new)
+    }
+
+    /// Returns the environment variables that pass the certificates on to a child `znode`.
+    pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let names = ["ZNODE_TLS_CA", "ZNODE_TLS_CERT", "ZNODE_TLS_KEY", "ZNODE_TLS_PASSWORD_FILE"];
+        let variables = names.into_iter().zip(self.absolute_tls_files());
+        variables.filter_map(|(name, file)| Some((name, file?.display().to_string())))
+    }
+
+    fn absolute_tls_files(&self) -> [Option<PathBuf>; 4] {
+        [&self.tls_ca, &self.tls_cert, &self.tls_key, &self.tls_password_file]
+            .map(|file| file.clone().map(|path| std::path::absolute(&path).unwrap_or(path)))
+    }
+}
