@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{Directory, Process, wait_for};
+use crate::{Directory, Process, Shell, wait_for};
 
 /// The timeout for events that should happen immediately.
 const SOON: Duration = Duration::from_secs(20);
@@ -19,10 +19,17 @@ impl Background {
     /// Starts a script with the working directory `place`. If its last command starts with `exec`,
     /// that becomes the process.
     pub fn start(place: &Path, script: &str) -> Background {
+        Background::spawn(Command::new("bash").current_dir(place), script)
+    }
+
+    /// Like [`Background::start`], with the directory, environment and user of a shell.
+    pub fn in_shell(shell: &Shell, script: &str) -> Background {
+        Background::spawn(shell.prepare(&mut Command::new("bash")), script)
+    }
+
+    fn spawn(bash: &mut Command, script: &str) -> Background {
         let directory = Directory::new();
-        let mut command = Command::new("bash");
-        command.arg("-c").arg(script).current_dir(place);
-        let process = Process::spawn(&mut command, &directory.join("output"));
+        let process = Process::spawn(bash.arg("-c").arg(script), &directory.join("output"));
         Background { process, _directory: directory }
     }
 

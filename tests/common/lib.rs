@@ -24,7 +24,7 @@ pub use clients::{load, wire_client};
 pub use machine::{
     directory, feature, mount_table, network, ports, proxy, reaper, slow_disks, small_disk,
 };
-pub use servers::{backend, ensemble, replicas, secure_replica, server, zookeeper};
+pub use servers::{backend, ensemble, production, replicas, secure_replica, server, zookeeper};
 
 pub use backend::{Backend, World};
 pub use background::Background;
@@ -39,6 +39,7 @@ pub use mount::Mount;
 pub use network::Network;
 pub use ports::free_port;
 pub use process::Process;
+pub use production::{Host, Production};
 pub use proxy::Proxy;
 pub use random::Random;
 pub use replicas::{Replicas, ZooKeeperEnsemble};

@@ -25,6 +25,7 @@ pub struct Mount {
     mountpoint: PathBuf,
     /// The servers, unless the replica is embedded.
     servers: String,
+    shell: Shell,
     reaper: Reaper,
     // Declared last, so that it is deleted after the mount.
     directory: Directory,
@@ -72,7 +73,8 @@ impl Mount {
         command.arg(&mountpoint);
         let process = Process::spawn(&mut command, &directory.join("znode-mount.log"));
         let servers = String::new();
-        let mut mount = Mount { process, mountpoint, servers, reaper, directory };
+        let shell = Shell::new(&mountpoint);
+        let mut mount = Mount { process, mountpoint, servers, shell, reaper, directory };
         mount.wait_until_mounted();
         mount
     }
@@ -142,7 +144,19 @@ impl Mount {
 
     /// Returns a shell in the root of the mount.
     pub fn shell(&self) -> Shell {
-        Shell::new(&self.mountpoint)
+        self.shell.clone()
+    }
+
+    /// Changes the shell in which scripts run.
+    pub fn with_shell(mut self, change: impl FnOnce(Shell) -> Shell) -> Mount {
+        self.shell = change(self.shell());
+        self
+    }
+
+    /// Lets each script wait until these servers have applied all earlier changes.
+    pub(crate) fn settling(mut self, servers: &str) -> Mount {
+        self.servers = servers.to_string();
+        self
     }
 
     /// Runs a bash script in the root of the mount.

@@ -16,6 +16,9 @@ use crate::process::die_with_this_thread;
 /// The default timeout of commands.
 const TIME_LIMIT_DEFAULT: Duration = Duration::from_secs(60);
 
+/// The user and group of programs that do not run as root: `nobody`.
+pub const SERVICE_USER: u32 = 65534;
+
 /// The result of a command.
 #[derive(Clone, Debug)]
 pub struct Ran {
@@ -77,6 +80,7 @@ pub struct Shell {
     directory: PathBuf,
     variables: BTreeMap<String, String>,
     time_limit: Duration,
+    user: Option<u32>,
 }
 
 impl Shell {
@@ -87,6 +91,7 @@ impl Shell {
             directory: directory.to_path_buf(),
             variables: variables.map(|(name, value)| (name.into(), value.into())).into(),
             time_limit: TIME_LIMIT_DEFAULT,
+            user: None,
         }
     }
 
@@ -100,6 +105,20 @@ impl Shell {
     pub fn time_limit(mut self, limit: Duration) -> Shell {
         self.time_limit = limit;
         self
+    }
+
+    /// Sets the ID of the user and the group.
+    pub fn user(mut self, id: u32) -> Shell {
+        self.user = Some(id);
+        self
+    }
+
+    /// Gives a command the working directory, environment and user.
+    pub fn prepare<'a>(&self, command: &'a mut Command) -> &'a mut Command {
+        if let Some(id) = self.user {
+            command.uid(id).gid(id);
+        }
+        command.current_dir(&self.directory).envs(&self.variables)
     }
 
     /// Runs a bash script.
@@ -119,7 +138,7 @@ impl Shell {
         let mut stdout = tempfile::tempfile().expect("a temporary file");
         let mut stderr = tempfile::tempfile().expect("a temporary file");
         let cloned = |file: &File| file.try_clone().expect("a second descriptor");
-        command.current_dir(&self.directory).envs(&self.variables).process_group(0);
+        self.prepare(command).process_group(0);
         command.stdin(Stdio::null()).stdout(cloned(&stdout)).stderr(cloned(&stderr));
         die_with_this_thread(command);
         let mut child =

@@ -6,12 +6,18 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use znodefs::wire::filter;
 
+use crate::Deadline;
+
 /// The maximum time between two checks of the flags.
 const READ_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// How many reads may wait for their delay at once.
+const PIECES_IN_FLIGHT_MAX: usize = 1024;
 
 /// Forwards connections to servers.
 pub struct Proxy {
@@ -53,6 +59,12 @@ impl Proxy {
         Proxy::with(servers, OnAddWatch::Pass)
     }
 
+    /// Listens on a new port of the server's own address, for which its certificate is valid.
+    pub fn beside(server: &str) -> Proxy {
+        let (host, _) = server.rsplit_once(':').expect("HOST:PORT");
+        Proxy::on(host, server, OnAddWatch::Pass)
+    }
+
     /// Simulates servers without persistent watches.
     pub fn of_older(servers: &str) -> Proxy {
         Proxy::with(servers, OnAddWatch::Refuse)
@@ -76,7 +88,11 @@ impl Proxy {
     }
 
     fn with(servers: &str, on_add_watch: OnAddWatch) -> Proxy {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port of loopback");
+        Proxy::on("127.0.0.1", servers, on_add_watch)
+    }
+
+    fn on(host: &str, servers: &str, on_add_watch: OnAddWatch) -> Proxy {
+        let listener = TcpListener::bind((host, 0)).expect("a port of loopback");
         let address = listener.local_addr().expect("the port just bound").to_string();
         let flags = Arc::new(Flags { on_add_watch, ..Flags::default() });
         let of_thread = flags.clone();
@@ -157,10 +173,13 @@ impl Drop for Proxy {
     }
 }
 
-/// Forwards one direction on a separate thread.
+/// Forwards one direction on separate threads. A delay does not hold up the data that follows.
 fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server: bool) {
     let clone = |stream: &TcpStream| stream.try_clone().expect("a second descriptor of a socket");
-    let (mut from, mut to, flags) = (clone(from), clone(to), flags.clone());
+    let (sender, in_flight) = sync_channel(PIECES_IN_FLIGHT_MAX);
+    deliver(in_flight, [from, to].map(clone), flags.clone(), is_from_server);
+    let mut from = clone(from);
+    let flags = flags.clone();
     from.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout that is not zero");
     std::thread::spawn(move || {
         let mut buffer = [0; 64 * 1024];
@@ -173,18 +192,37 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server:
                 Ok(0) => break,
                 Ok(length) => {
                     let delay = flags.delay_us.load(Ordering::Relaxed);
-                    std::thread::sleep(Duration::from_micros(delay));
-                    while flags.is_silent.load(Ordering::Relaxed) {
-                        std::thread::sleep(READ_TIMEOUT);
-                    }
-                    if to.write_all(&buffer[..length]).is_err() {
+                    let arrival = Deadline::after(Duration::from_micros(delay));
+                    if sender.send((arrival, buffer[..length].to_vec())).is_err() {
                         break;
                     }
-                    flags.has_answered.fetch_or(is_from_server, Ordering::Relaxed);
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 Err(_) => break,
             }
+        }
+    });
+}
+
+/// Writes each piece at its time, and closes both connections after the last one.
+fn deliver(
+    in_flight: Receiver<(Deadline, Vec<u8>)>,
+    [from, mut to]: [TcpStream; 2],
+    flags: Arc<Flags>,
+    is_from_server: bool,
+) {
+    // Fails only for a connection that has ended.
+    let _ = to.set_nodelay(true);
+    std::thread::spawn(move || {
+        for (arrival, piece) in in_flight {
+            std::thread::sleep(arrival.remaining());
+            while flags.is_silent.load(Ordering::Relaxed) {
+                std::thread::sleep(READ_TIMEOUT);
+            }
+            if to.write_all(&piece).is_err() {
+                break;
+            }
+            flags.has_answered.fetch_or(is_from_server, Ordering::Relaxed);
         }
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);

@@ -6,7 +6,7 @@ use crate::mount::Mount;
 use crate::restarts::settle;
 use crate::server::{Server, Znoded};
 use crate::zookeeper::DebianZooKeeper;
-use crate::{Directory, Ran, WireClient};
+use crate::{Directory, Production, Ran, WireClient};
 
 /// The server of a test's tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub enum Backend {
     Embedded,
     /// Debian's ZooKeeper.
     ZooKeeper,
+    /// A [`Production`].
+    Production,
 }
 
 /// A server with a mounted tree.
@@ -25,7 +27,7 @@ pub struct World {
     pub mount: Mount,
     /// `HOST:PORT` of the server, or a comma-separated list for an ensemble.
     pub address: String,
-    _server: Option<Box<dyn Server>>,
+    server: Option<Box<dyn Server>>,
     _data: Option<Directory>,
 }
 
@@ -40,26 +42,30 @@ impl World {
         let server: Box<dyn Server> = match backend {
             Backend::Znoded => Box::new(Znoded::start()),
             Backend::ZooKeeper => Box::new(DebianZooKeeper::start()),
+            Backend::Production => Box::new(Production::start()),
             Backend::Embedded => {
                 let data = Directory::new();
                 let (mount, address) = Mount::embedded(&data, arguments);
-                return World { mount, address, _server: None, _data: Some(data) };
+                return World { mount, address, server: None, _data: Some(data) };
             }
         };
         let world = World::of(&*server, arguments);
-        World { _server: Some(server), ..world }
+        World { server: Some(server), ..world }
     }
 
     /// Mounts the tree of an existing server.
     pub fn of(server: &dyn Server, arguments: &[&str]) -> World {
         let address = server.address();
-        let mount = Mount::of(&address, arguments);
-        World { mount, address, _server: None, _data: None }
+        let mount = server.mount(arguments);
+        World { mount, address, server: None, _data: None }
     }
 
     /// Mounts the same tree again, as another machine would.
     pub fn mount_again(&self, arguments: &[&str]) -> Mount {
-        Mount::of(&self.address, arguments)
+        match &self.server {
+            Some(server) => server.mount(arguments),
+            None => Mount::of(&self.address, arguments),
+        }
     }
 
     /// Runs a bash script in the root of the mount.
@@ -128,6 +134,24 @@ macro_rules! on_znoded {
             })*
         }
         $crate::on_restarts![|$server| $world; $($name),*];
+    };
+}
+
+/// Turns these functions of a [`World`], or of a type created from a [`Production`], into tests.
+#[macro_export]
+macro_rules! in_production {
+    ($($name:ident),* $(,)?) => {
+        mod production {
+            $(#[test] fn $name() { super::$name(&$crate::World::new($crate::Backend::Production)); })*
+        }
+    };
+    (|$server:ident| $world:expr; $($name:ident),* $(,)?) => {
+        mod production {
+            $(#[test] fn $name() {
+                let $server = &mut $crate::Production::start();
+                super::$name($world);
+            })*
+        }
     };
 }
 

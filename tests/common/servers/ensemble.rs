@@ -96,6 +96,12 @@ impl Ensemble {
         member.line = line.to_string();
     }
 
+    /// Changes a member's server line, and keeps the [address](Ensemble::address) at which tests
+    /// reach it.
+    pub fn set_line_without_client_address(&mut self, id: u8, line: &str) {
+        self.members[usize::from(id) - 1].line = line.to_string();
+    }
+
     /// Moves the client ports from the server lines to `clientPort`, as in most configuration
     /// files. Takes effect when a member starts.
     pub fn name_client_ports_outside_of_lines(&mut self) {

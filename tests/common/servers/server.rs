@@ -10,7 +10,7 @@ use std::time::Duration;
 use znodefs::Zxid;
 
 use crate::deadline::wait_for;
-use crate::{Directory, Process, binary, free_port};
+use crate::{Directory, Mount, Process, binary, free_port};
 
 /// The timeout for starting a server.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -32,6 +32,11 @@ pub trait Server: Send + Sync {
 
     /// Kills the server with SIGKILL if it is running, and restarts it with the same port and data.
     fn start_again(&mut self);
+
+    /// Mounts the tree as one more machine would, with more arguments for `znode-mount`.
+    fn mount(&self, arguments: &[&str]) -> Mount {
+        Mount::of(&self.address(), arguments)
+    }
 }
 
 /// `znoded --standalone`.

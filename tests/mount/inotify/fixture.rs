@@ -45,7 +45,7 @@ pub struct TwoMounts<'a> {
 
 impl TwoMounts<'_> {
     pub fn on(server: &dyn Server) -> TwoMounts<'_> {
-        let (here, there) = (Mount::of(&server.address(), &[]), Mount::of(&server.address(), &[]));
+        let (here, there) = (server.mount(&[]), server.mount(&[]));
         TwoMounts { here, there, server }
     }
 

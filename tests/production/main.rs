@@ -1,0 +1,4 @@
+//! The product as it is deployed: TLS only, a closed root, an identity for each host, and programs
+//! that run as a service user.
+
+mod access;
