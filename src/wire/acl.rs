@@ -112,10 +112,24 @@ impl Acl {
         Acl { permissions, scheme: "world".into(), id: "anyone".into() }
     }
 
-    /// Parses zkCli's format: `SCHEME:ID:PERMISSIONS` entries separated by commas. The ID may
-    /// contain colons (`digest:user:HASH:rw`).
+    /// Parses `SCHEME:ID:PERMISSIONS` entries separated by commas, as in zkCli, or by newlines. The
+    /// ID may contain colons (`digest:user:HASH:rw`) and commas (`x509:CN=a,O=b:r`).
     pub fn parse_list(text: &str) -> Result<Vec<Acl>, AclTextError> {
-        text.split(',').map(|entry| Acl::parse(entry.trim())).collect()
+        let mut list = Vec::new();
+        // A line may also be broken at a comma.
+        let text = text.split(',').map(|part| part.trim_matches(['\r', '\n'])).collect::<Vec<_>>();
+        for line in text.join(",").trim().split('\n').map(str::trim_end) {
+            let mut start = 0;
+            for (comma, _) in line.match_indices(',') {
+                let before = line[start..comma].trim_start();
+                if !is_comma_of_id(before, line[comma + 1..].trim_start()) {
+                    list.push(Acl::parse(before.trim_end())?);
+                    start = comma + 1;
+                }
+            }
+            list.push(Acl::parse(line[start..].trim_start())?);
+        }
+        Ok(list)
     }
 
     /// Parses one entry, whose ID may also contain commas (`x509:CN=a,O=b:r`).
@@ -164,6 +178,22 @@ impl Acl {
     /// Decodes a vector of records.
     pub(crate) fn decode_list(decoder: &mut Decoder<'_>) -> Result<Vec<Acl>, WireError> {
         decoder.read_vector(12, Acl::decode)
+    }
+}
+
+/// Returns whether the comma between the start of an entry and the rest of a list belongs to the
+/// ID. An entry without permissions must not swallow the next one.
+fn is_comma_of_id(before: &str, after: &str) -> bool {
+    let is_of_word = |c: char| c.is_ascii_alphanumeric() || c == '.';
+    let (word, rest) = after.split_at(after.find(|c| !is_of_word(c)).unwrap_or(after.len()));
+    match before.split_once(':') {
+        // RFC 2253: the comma is escaped, or an attribute follows.
+        Some(("x509", subject)) => subject.ends_with('\\') || rest.starts_with('='),
+        Some(("digest" | "sasl", user)) => {
+            let schemes = ["world", "auth", "digest", "ip", "x509", "sasl", "role"];
+            !user.contains(':') && !schemes.contains(&word)
+        }
+        _ => false,
     }
 }
 
@@ -229,6 +259,24 @@ mod tests {
     fn masked_lists_keep_the_user_names() {
         let list = Acl::parse_list("digest:bob:hash=:rw,ip:::1:r").unwrap();
         assert_eq!(Acl::format_list(&Acl::without_hashes(&list)), "digest:bob:x:rw,ip:::1:r");
+    }
+
+    #[test]
+    fn ids_may_contain_commas_and_entries_may_be_lines() {
+        let entries = [
+            "x509:CN=alice,O=Example:cdrwa",
+            r"x509:CN=a:r,O=Example\, Inc.,OU=a\,ip:b,1.2.840.113549.1.9.1=#1601:r",
+            "digest:Doe, Jane:hash=:rw",
+            "digest:znodefs;mode=100600:x:",
+            "world:anyone:r",
+        ];
+        let expected = entries.map(|entry| Acl::parse(entry).unwrap());
+        for separator in [",", " , ", "\n", "\r\n", ",\n"] {
+            assert_eq!(Acl::parse_list(&(entries.join(separator) + "\n")).unwrap(), expected);
+        }
+        for text in ["x509:CN=a,world:anyone:r", "sasl:a,sasl:b:r", "ip:::1:r,O=b:r", "auth::r,"] {
+            assert!(Acl::parse_list(text).is_err(), "{text}");
+        }
     }
 
     #[test]
