@@ -19,7 +19,8 @@ use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep};
 
-use self::dialer::{Attempts, CandidateAddress, Dialed, Dialer, describe};
+pub(crate) use self::dialer::Attempts;
+use self::dialer::{CandidateAddress, Dialed, Dialer, describe};
 use self::host_list::HostList;
 use self::lag_search::LagSearch;
 use super::client_request::RequestBatch;
@@ -53,7 +54,7 @@ pub(super) fn start(
     let seed = options.random_seed.unwrap_or_else(|| RandomState::new().build_hasher().finish());
     let config = SessionConfig::new(servers, &options, RandomState::new());
     let session_timeout = config.session_timeout;
-    let attempts = Attempts::default();
+    let attempts = shared.status.attempts.clone();
     let (established, establishment) = oneshot::channel();
     let wait = options.connect_timeout.unwrap_or(FAR_FUTURE);
     let hosts = HostList::new(servers.servers.clone(), seed);
@@ -65,7 +66,6 @@ pub(super) fn start(
         search: None,
         session_timeout,
         tls: options.tls.clone(),
-        attempts: attempts.clone(),
         established: Some(established),
         handler: DeliveryHandler::new(shared.clone(), sink),
         shared,
@@ -119,7 +119,6 @@ struct ConnectionDriver {
     /// The requested session timeout.
     session_timeout: Duration,
     tls: Option<ClientTls>,
-    attempts: Attempts,
     /// Notifies [`start`] of the first session.
     established: Option<oneshot::Sender<Result<(), Error>>>,
     handler: DeliveryHandler,
@@ -232,9 +231,11 @@ impl ConnectionDriver {
 
     /// Handles a lost connection or a failed connection attempt.
     fn disconnected(&mut self, reason: &str) {
-        if self.established.is_some() {
-            self.attempts.set_reason(&self.name, reason);
+        let attempts = &self.shared.status.attempts;
+        if self.established.is_none() && self.session.is_attached() {
+            attempts.clear();
         }
+        attempts.set_reason(&self.name, reason);
         if self.session.final_error().is_none() {
             tracing::debug!(server = %self.name, reason, "disconnected");
         }

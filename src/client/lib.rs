@@ -95,6 +95,7 @@ struct ClientState {
     abandons_writes: AtomicBool,
     has_identity: bool,
     auth: Vec<(String, bytes::Bytes)>,
+    tls: Option<tls::ClientTls>,
 }
 
 /// Written by the connection task.
@@ -111,6 +112,7 @@ struct SessionStatus {
     server: Mutex<Option<SocketAddr>>,
     /// The last server that has accepted a connection, as written in the connect string.
     server_name: Mutex<String>,
+    attempts: connection::Attempts,
 }
 
 /// Closes the session when the last clone of the client is dropped.
@@ -202,6 +204,7 @@ impl Client {
             is_filtered: AtomicBool::new(false),
             server: Mutex::new(None),
             server_name: Mutex::default(),
+            attempts: connection::Attempts::default(),
         };
         let request_queue = RequestQueue::new(servers.chroot.clone(), options.frame_length_max);
         let has_certificate = options.tls.as_ref().is_some_and(|tls| tls.subject().is_some());
@@ -212,6 +215,7 @@ impl Client {
             abandons_writes: false.into(),
             has_identity,
             auth: options.auth.clone(),
+            tls: options.tls.clone(),
         });
         Client { shared: shared.clone(), _guard: Arc::new(CloseOnDrop(shared)) }
     }
@@ -277,6 +281,20 @@ impl Client {
     /// Returns whether the recursive watch is filtered; see [`FilterNews::IsFiltered`].
     pub fn is_filtered(&self) -> bool {
         self.shared.status.is_filtered.load(Ordering::Relaxed)
+    }
+
+    /// Returns each server that the client has tried since it lost its connection, with the reason
+    /// of the last failure. Empty while it is connected.
+    pub fn connection_failures(&self) -> Vec<(String, String)> {
+        match self.state() {
+            SessionState::Connected => Vec::new(),
+            _ => self.shared.status.attempts.list(),
+        }
+    }
+
+    /// Returns the TLS settings of its options.
+    pub fn tls(&self) -> Option<&tls::ClientTls> {
+        self.shared.tls.as_ref()
     }
 
     /// Returns the state of the session.

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
@@ -107,8 +107,13 @@ impl ClientTls {
 
     /// Returns the subject of the client's certificate, which is its identity in ACLs.
     pub fn subject(&self) -> Option<String> {
-        let own = self.current().client_auth_cert_resolver.resolve(&[], &[])?;
-        subject_of(own.cert.first()?)
+        subject_of(self.certificates().first()?)
+    }
+
+    /// Returns the certificates that the next connection presents, the client's own first.
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        let own = self.current().client_auth_cert_resolver.resolve(&[], &[]);
+        own.map(|own| own.cert.clone()).unwrap_or_default()
     }
 
     /// Loads the files again if they have changed, since certificates are renewed while a client

@@ -25,9 +25,9 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(250);
 const RESOLVING: &str = "still resolving host name";
 const CONNECTING: &str = "still connecting";
 
-/// All servers tried so far, each with the reason of its last failure.
+/// All servers tried since the last connection, each with the reason of its last failure.
 #[derive(Clone, Default)]
-pub(super) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
+pub(crate) struct Attempts(Arc<Mutex<Vec<(String, String)>>>);
 
 impl Attempts {
     /// Sets the reason of a server. The start of a new attempt does not replace an earlier failure.
@@ -39,6 +39,10 @@ impl Attempts {
             Some((_, known)) => *known = reason.into(),
             None => attempts.push((server.into(), reason.into())),
         }
+    }
+
+    pub(crate) fn clear(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     pub(crate) fn list(&self) -> Vec<(String, String)> {
