@@ -232,7 +232,10 @@ pub fn conflict(members: &[Member]) -> Option<String> {
             if one.server_id == other.server_id {
                 return Some(format!("duplicate server.{}", one.server_id));
             }
-            let shared = ports.iter().find(|port| other.ports().contains(port));
+            // Each machine has its own loopback.
+            let may_collide = |host| !is_loopback(host) || one.shares_host_with(other);
+            let shared =
+                ports.iter().find(|port| may_collide(port.0) && other.ports().contains(port));
             if let Some((host, port)) = shared {
                 let address = format!("{}:{port}", bracketed(host));
                 let (one, other) = (one.server_id, other.server_id);
@@ -244,6 +247,10 @@ pub fn conflict(members: &[Member]) -> Option<String> {
 }
 
 impl Member {
+    fn shares_host_with(&self, other: &Member) -> bool {
+        self.addresses.iter().any(|one| other.addresses.iter().any(|two| one.0 == two.0))
+    }
+
     /// Returns all addresses on which the member listens.
     fn ports(&self) -> Vec<(&str, u16)> {
         let replicas = self.addresses.iter().flat_map(|(host, quorum, election)| {
@@ -260,6 +267,12 @@ impl Member {
 /// Returns whether a host is `0.0.0.0` or `::`.
 pub fn is_any_address(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
+/// Returns whether a host is `localhost` or an address of loopback.
+pub fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost")
+        || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
 fn bracketed(host: &str) -> String {
@@ -347,6 +360,10 @@ mod tests {
             None,
             "any address, two machines"
         );
+        for own in ["127.0.0.1", "[::1]", "localhost"] {
+            assert_eq!(conflict(&format!("server.1=a:1:2;{own}:3,server.2=b:1:2;{own}:3")), None);
+            assert!(conflict(&format!("server.1=a:1:2;{own}:3,server.2=a:4:5;{own}:3")).is_some());
+        }
         let twice = conflict("server.1=a:1:2,server.1=b:1:2").unwrap();
         assert_eq!(twice, "duplicate server.1");
         let shared = conflict("server.1=a:1:2,server.2=a:3:1").unwrap();

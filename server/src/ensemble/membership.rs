@@ -212,6 +212,8 @@ pub(super) fn own_member(config: &ServerConfig, quorum: &QuorumVerifier) -> Opti
     let mut known = members_of(quorum.last_seen());
     known.extend(members_of(quorum.committed()));
     known.extend(config.members.iter().cloned());
+    // A stored wildcard must not open more than the file does.
+    config.members.iter().for_each(|line| fill_in_hosts(&mut known, line));
     known.into_iter().find(is_own)
 }
 

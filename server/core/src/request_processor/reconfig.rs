@@ -157,9 +157,6 @@ impl EnsembleView {
         let mut joined: Vec<ServerId> = Vec::new();
         for text in parts(joining) {
             let member = parse_line(text)?;
-            if member.client_address.is_none() {
-                return Err(format!("missing ;CLIENT_PORT in '{text}'"));
-            }
             if joined.contains(&member.server_id) {
                 return Err(format!("duplicate server.{}", member.server_id));
             }

@@ -270,7 +270,10 @@ impl ConfigDraft {
                 HostPort { host: host.unwrap_or_else(|| "0.0.0.0".into()), port }
             }
             (None, None) => return Err(missing(file, "clientPort", "add clientPort=2181")),
-            (None, Some(in_line)) => in_line,
+            (None, Some(in_line)) => match self.client_host.take() {
+                Some(host) if is_any_address(&in_line.host) => HostPort { host, ..in_line },
+                _ => in_line,
+            },
             (Some(port), in_line) => {
                 // The narrower address wins: it restricts who can connect.
                 let in_line = in_line.filter(|in_line| in_line.port == port);

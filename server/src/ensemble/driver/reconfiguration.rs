@@ -13,6 +13,7 @@ use znodefs_core::request_processor::EnsembleView;
 use znodefs_core::zab::{Ensemble, Notification, QuorumVerifier, RoleKind, ServerId};
 
 use super::Driver;
+use crate::config::client_tls::PortSecurity;
 use crate::ensemble::CoreResult;
 use crate::ensemble::member_io::Peers;
 use crate::ensemble::membership::{fill_in_hosts, members_of, one_line, own_member, peers};
@@ -27,6 +28,12 @@ fn ports(member: &Member, client_port: u16) -> Vec<(Option<Plane>, u16)> {
     });
     let client_port = member.client_address.as_ref().map_or(client_port, |address| address.port);
     of_peers.chain([(None, client_port)]).collect()
+}
+
+/// Returns whether more machines can reach an address than `limit`.
+fn is_wider(address: IpAddr, limit: IpAddr) -> bool {
+    let reach = |ip: IpAddr| (ip.is_unspecified(), !ip.to_canonical().is_loopback());
+    reach(address) > reach(limit)
 }
 
 impl Driver {
@@ -102,7 +109,8 @@ impl Driver {
         let Some(before) = self.own_line.replace(now.clone()) else { return };
         let client_port = self.shared.config.client_address.port();
         for (plane, port) in ports(&before, client_port) {
-            if ports(&now, client_port).iter().any(|(_, current)| *current == port) {
+            let remains = ports(&now, client_port).iter().any(|(_, current)| *current == port);
+            if remains || self.is_secure_port(port) {
                 continue;
             }
             let ended = match plane {
@@ -141,27 +149,74 @@ impl Driver {
             let host = shared.config.quorum_host(host);
             for (plane, port) in [(Plane::Quorum, *quorum), (Plane::Election, *election)] {
                 self.listen_on(host, port, lookup, |addresses| {
-                    addresses.iter().try_for_each(|address| io.listen(plane, *address))
+                    addresses.iter().try_for_each(|address| io.listen(plane, *address))?;
+                    Ok(addresses[0])
                 });
             }
         }
-        if let Some(HostPort { host, port }) = &own.client_address {
-            if !self.listening.contains(&format_address(host, *port)) {
-                // Replaces other addresses with the same port.
-                self.listening.retain(|name| !name.ends_with(&format!(":{port}")));
-            }
-            self.listen_on(host, *port, lookup, |addresses| {
-                io.listen_for_clients(&shared, addresses[0])
-            });
-        }
+        self.listen_for_clients(own, lookup);
     }
 
+    /// Opens the client address of this replica's line, as far as its own file allows.
+    fn listen_for_clients(&mut self, own: &Member, lookup: Option<&Lookup>) {
+        let io = Arc::clone(&self.io);
+        let shared = Arc::clone(&self.shared);
+        let in_file = shared.config.client_address;
+        let HostPort { host, port } = match &own.client_address {
+            Some(address) => address.clone(),
+            None if self.is_listening_on(in_file.port()) => return,
+            None => HostPort { host: in_file.ip().to_string(), port: in_file.port() },
+        };
+        let name = format_address(&host, port);
+        if self.listening.contains(&name) || self.is_secure_port(port) {
+            return;
+        }
+        if shared.config.client_port_security() == PortSecurity::Tls {
+            warn!(
+                address = name,
+                "ignored the client address of this replica's stored server line: its \
+                 configuration file has only secureClientPort (remove the address with `znode \
+                 reconfig --add`)"
+            );
+            return;
+        }
+        // Replaces other addresses with the same port.
+        self.listening.retain(|name| !name.ends_with(&format!(":{port}")));
+        self.listen_on(&host, port, lookup, |addresses| {
+            let stored = addresses[0];
+            let mut address = stored;
+            if is_wider(stored.ip(), in_file.ip()) {
+                address = in_file;
+                address.set_port(port);
+            }
+            if stored.ip() != in_file.ip() && !in_file.ip().is_unspecified() {
+                warn!(
+                    %stored, %in_file, used = %address,
+                    "this replica's stored server line and its configuration file have different \
+                     client addresses (change the line with `znode reconfig --add`, or the file)"
+                );
+            }
+            io.listen_for_clients(&shared, address).map(|()| address)
+        });
+    }
+
+    /// Only the configuration file opens and closes `secureClientPort`.
+    fn is_secure_port(&self, port: u16) -> bool {
+        let (_, secure) = self.shared.config.client_ports();
+        secure == i32::from(port)
+    }
+
+    fn is_listening_on(&self, port: u16) -> bool {
+        self.listening.iter().any(|known| known.ends_with(&format!(":{port}")))
+    }
+
+    /// `listen` returns the address that it has opened.
     fn listen_on(
         &mut self,
         host: &str,
         port: u16,
         lookup: Option<&Lookup>,
-        listen: impl FnOnce(&[SocketAddr]) -> io::Result<()>,
+        listen: impl FnOnce(&[SocketAddr]) -> io::Result<SocketAddr>,
     ) {
         let name = format_address(host, port);
         if self.listening.contains(&name) {
@@ -174,9 +229,9 @@ impl Driver {
             (_, Some(Lookup { found: Ok(addresses), .. })) => listen(addresses),
             (_, Some(Lookup { found: Err(reason), .. })) => Err(io::Error::other(reason.clone())),
         };
-        let is_open = self.listening.iter().any(|known| known.ends_with(&format!(":{port}")));
+        let is_open = self.is_listening_on(port);
         match listened {
-            Ok(()) => info!(address = name, "listening"),
+            Ok(address) => info!(%address, "listening"),
             // Another name for the same address.
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && is_open => {}
             Err(error) => {

@@ -125,7 +125,7 @@ fn members_join_leave_and_change() {
 #[test]
 fn invalid_configurations_are_rejected() {
     for request in [
-        reconfig("server.4=d:1:2", ""),
+        reconfig("server.4=d:1", ""),
         reconfig("4=d:1:2;3", ""),
         reconfig("server.4=d:1:2;3,server.4=e:1:2;3", ""),
         reconfig("server.4=a:1:5;6", ""),
