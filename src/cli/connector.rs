@@ -11,7 +11,7 @@ use znodefs::tls::ClientTls;
 
 use super::failure::Failure;
 
-pub use four_letter_word::four_letter_word;
+pub use four_letter_word::{accepts_tls, four_letter_word};
 
 /// The options of the command line, completed by a `client.conf`.
 pub struct Settings {

@@ -1,18 +1,21 @@
 //! Queries the state of every server of an ensemble with four-letter words, which work without a
 //! quorum. If the leader is unreachable, its followers identify it.
 
+pub mod addresses;
+mod members;
 pub mod rates;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use znodefs::client::{Client, Operations, PORT_DEFAULT, format_address};
+use znodefs::client::{Client, format_address};
 use znodefs::tls::ClientTls;
-use znodefs::wire::membership::parse_line;
-use znodefs::{ErrorCode, SessionId, Zxid};
+use znodefs::wire::membership::ServerId;
+use znodefs::{SessionId, Zxid};
 
-use super::connector::{self, Connector, four_letter_word, without_chroot};
-use super::failure::print_message;
+use super::connector::{Connector, four_letter_word};
+
+pub use members::server_id;
 
 /// The key of a server's ID in `mntr`.
 const SERVER_ID: &str = "zk_server_id";
@@ -24,9 +27,11 @@ pub const CONFIG_PATH: &str = "/zookeeper/config";
 #[derive(Debug, Default)]
 pub struct EnsembleStatus {
     pub servers: BTreeMap<String, ServerStatus>,
+    /// Why the list of members could not be read although a server serves.
+    pub unknown_members: Option<String>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ServerStatus {
     /// The fields of `srvr` and `mntr`.
     pub values: HashMap<String, String>,
@@ -34,13 +39,8 @@ pub struct ServerStatus {
     pub trouble: Option<String>,
     /// Time until the answer to `srvr`, including the connection.
     pub answered_after: Duration,
-}
-
-/// A member listed in `/zookeeper/config`.
-#[derive(Debug)]
-struct ConfiguredMember {
-    id: String,
-    address: String,
+    /// The member could not be asked, and is listed as `server.N`.
+    pub lacks_address: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +54,10 @@ pub enum LeaderAddress<'a> {
 impl ServerStatus {
     pub fn get(&self, key: &str) -> &str {
         self.values.get(key).map_or("-", String::as_str)
+    }
+
+    pub fn id(&self) -> Option<ServerId> {
+        self.values.get(SERVER_ID)?.parse().ok()
     }
 
     pub fn role(&self) -> &str {
@@ -82,26 +86,10 @@ impl EnsembleStatus {
         query_all(given.collect(), connector.tls, &mut ensemble.servers).await;
         let servers = &mut ensemble.servers;
         if servers.values().any(|server| server.trouble.is_none()) {
-            let (mut members, session) = members(connector).await.unwrap_or_default();
-            // Without mntr, only the first byte of a session ID identifies the server.
-            let id = session.to_be_bytes()[0].to_string();
-            if servers.len() == 1
-                && members.iter().any(|member| member.id == id)
-                && let Some(only) = servers.values_mut().next()
-            {
-                only.values.entry(SERVER_ID.into()).or_insert(id);
-            }
-            // Skip members that answered at another address.
-            let answered: Vec<&String> =
-                servers.values().filter_map(|server| server.values.get(SERVER_ID)).collect();
-            members.retain(|member| {
-                servers.contains_key(&member.address) || !answered.contains(&&member.id)
-            });
-            let addresses = members.iter().map(|member| member.address.clone());
-            query_all(addresses.collect(), connector.tls, servers).await;
-            for member in members {
-                let values = servers.get_mut(&member.address).map(|server| &mut server.values);
-                values.map(|values| values.entry(SERVER_ID.into()).or_insert(member.id));
+            match connector.with_root_session(members::read).await {
+                Ok(members) if members.is_empty() => {}
+                Ok(members) => members::complete(connector, &members, servers).await,
+                Err(failure) => ensemble.unknown_members = Some(failure.message().to_string()),
             }
             mark_unreachable_leader(servers);
         }
@@ -111,6 +99,10 @@ impl EnsembleStatus {
     /// Queries the same servers again.
     pub async fn query_again(&self, tls: Option<&ClientTls>) -> EnsembleStatus {
         let mut ensemble = EnsembleStatus::default();
+        for (name, server) in self.servers.iter().filter(|(_, server)| server.lacks_address) {
+            let server = ServerStatus { values: HashMap::new(), ..server.clone() };
+            ensemble.servers.insert(name.clone(), server);
+        }
         query_all(self.servers.keys().cloned().collect(), tls, &mut ensemble.servers).await;
         for (address, server) in &mut ensemble.servers {
             if let Some(id) = self.servers[address].values.get(SERVER_ID) {
@@ -160,6 +152,7 @@ fn find_leader(statuses: &BTreeMap<String, ServerStatus>) -> LeaderAddress<'_> {
     let follows = |server: &ServerStatus| matches!(server.role(), "follower" | "observer");
     let leaders = statuses.iter().filter(|(_, server)| leads(server));
     match leaders.max_by_key(|(_, server)| server.zxid()) {
+        Some((_, server)) if server.lacks_address => LeaderAddress::Unknown,
         Some((address, _)) => LeaderAddress::At(address),
         None if statuses.values().any(follows) => LeaderAddress::Unknown,
         None => LeaderAddress::None,
@@ -176,46 +169,6 @@ pub fn lag(leader: Option<Zxid>, own: Option<Zxid>) -> String {
         (Some(leader), Some(own)) if leader.epoch() > own.epoch() => "epoch".into(),
         _ => "-".into(),
     }
-}
-
-/// Reads the members from the ensemble configuration. Also returns the ID of the session used.
-async fn members(connector: &Connector<'_>) -> Option<(Vec<ConfiguredMember>, i64)> {
-    let servers = without_chroot(connector.servers);
-    let connector = Connector { servers: &servers, ..*connector };
-    let client = connector.open(|_: znodefs::client::Delivery<'_>| {}, false).await.ok()?;
-    let session = client.session_id().0;
-    let config = client.get_data(CONFIG_PATH, false).await;
-    connector::close(&client).await;
-    match config {
-        Ok((data, _)) => {
-            let text = String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned();
-            let port = servers.servers.first().map_or(PORT_DEFAULT, |server| server.1);
-            Some((parse_members(&text, port), session))
-        }
-        Err(error) if error.code() == Some(ErrorCode::NoNode) => None,
-        Err(error) => {
-            print_message(&format!("{CONFIG_PATH}: {error}"));
-            None
-        }
-    }
-}
-
-/// Parses the members of a configuration. Omits members on the same host if they have no client
-/// address, since their ports are unknown.
-fn parse_members(config: &str, port_default: u16) -> Vec<ConfiguredMember> {
-    let mut members: Vec<ConfiguredMember> =
-        config.lines().filter_map(|line| parse_member(line, port_default)).collect();
-    let addresses: Vec<String> = members.iter().map(|member| member.address.clone()).collect();
-    members
-        .retain(|member| addresses.iter().filter(|other| **other == member.address).count() == 1);
-    members
-}
-
-/// Parses a line of the configuration. `port_default` replaces a missing client address.
-fn parse_member(line: &str, port_default: u16) -> Option<ConfiguredMember> {
-    let member = parse_line(line).ok()?;
-    let address = member.connect_address(Some(port_default))?;
-    Some(ConfiguredMember { id: member.server_id.to_string(), address })
 }
 
 async fn query_all(
@@ -277,12 +230,13 @@ pub async fn client_addresses(
     client: &Client,
 ) -> HashMap<SessionId, String> {
     let given = connector.servers.servers.iter().map(|(host, port)| format_address(host, *port));
-    let config = client.get_data(CONFIG_PATH, false).await.ok().and_then(|(data, _)| data);
-    let config = String::from_utf8_lossy(config.as_deref().unwrap_or_default());
-    let port = client.server_address().map(|server| server.port());
-    let members = config.lines().filter_map(|line| parse_line(line).ok()?.connect_address(port));
+    let mut servers: BTreeSet<String> = given.collect();
+    let members = members::read(client).await.unwrap_or_default();
+    for member in &members {
+        servers.extend(addresses::candidates(connector, member, &members).await);
+    }
     let mut asking = tokio::task::JoinSet::new();
-    for server in given.chain(members).collect::<std::collections::BTreeSet<_>>() {
+    for server in servers {
         let tls = connector.tls.cloned();
         asking.spawn(async move { four_letter_word(&server, "cons", tls.as_ref()).await });
     }
@@ -313,13 +267,6 @@ mod tests {
         let values = [("Mode", role), ("Zxid", zxid), (SERVER_ID, "2")];
         let values = values.map(|(key, value)| (key.to_string(), value.to_string()));
         ServerStatus { values: values.into(), ..ServerStatus::default() }
-    }
-
-    #[test]
-    fn members_on_one_host_without_client_addresses_are_omitted() {
-        let members = parse_members("server.1=h:1:2\nserver.2=h:3:4\nserver.3=i:1:2\n", 2181);
-        let found: Vec<_> = members.iter().map(|member| (&*member.id, &*member.address)).collect();
-        assert_eq!(found, [("3", "i:2181")]);
     }
 
     #[test]
@@ -354,15 +301,6 @@ mod tests {
         assert_eq!(find_leader(&all), LeaderAddress::Unknown);
         let down = BTreeMap::from([("a:1".to_string(), unreachable("1"))]);
         assert_eq!(find_leader(&down), LeaderAddress::None);
-    }
-
-    #[test]
-    fn members_without_a_client_address_get_the_default_port() {
-        let address = |line| parse_member(line, 2181).map(|member| member.address);
-        assert_eq!(address("server.1=zoo1:2888:3888:participant").as_deref(), Some("zoo1:2181"));
-        assert_eq!(address("server.1=zoo1:1:2:participant;[::]:5").as_deref(), Some("zoo1:5"));
-        assert_eq!(address("server.1=0.0.0.0:1:2:participant;5"), None);
-        assert_eq!(address("version=0"), None);
     }
 
     #[test]

@@ -32,3 +32,11 @@ pub async fn four_letter_word(
         Err(_) => Err(io::Error::other("no answer within 2 s")),
     }
 }
+
+/// Returns whether the server at `address` answers with TLS.
+pub async fn accepts_tls(address: &str, tls: &ClientTls) -> bool {
+    let Ok(server) = address.parse::<ConnectString>() else { return false };
+    let (host, port) = &server.servers[0];
+    let answer = client::four_letter_word((host, *port), "srvr", Some(tls));
+    matches!(tokio::time::timeout(TIMEOUT, answer).await, Ok(Ok(_)))
+}

@@ -1,11 +1,11 @@
 //! `znode config`: prints the ensemble configuration in `/zookeeper/config`.
 
-use znodefs::client::{Client, Delivery, Operations};
-use znodefs::wire::membership::{ServerId, parse_line};
+use znodefs::client::{Client, Operations};
+use znodefs::wire::membership::{Member, parse_line};
 
-use crate::cli::connector::{self, Connector, without_chroot};
-use crate::cli::ensemble_status::CONFIG_PATH;
-use crate::cli::failure::Failure;
+use crate::cli::connector::{Connector, accepts_tls};
+use crate::cli::ensemble_status::{CONFIG_PATH, EnsembleStatus, addresses};
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{print_line, print_lines};
 
 /// Print the members of the ensemble and the configuration version
@@ -19,46 +19,56 @@ Examples:
 Ignores a chroot in --servers. The version is the zxid that committed these members, or 0 if they
 come from zoo.cfg (reconfigEnabled=false).")]
 pub struct ConfigCommand {
-    /// Print the client addresses in the format of --servers
+    /// Print the client addresses in the format of --servers; with TLS, those that accept it
     #[arg(short, long)]
     connect: bool,
 }
 
 impl ConfigCommand {
     pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
-        let servers = without_chroot(connector.servers);
-        let connector = Connector { servers: &servers, ..*connector };
-        let client = connector.open(|_: Delivery<'_>| {}, false).await?;
-        let config = read(&client).await;
-        let (asked, asked_at) = (server_id(&client), client.server_address());
-        connector::close(&client).await;
-        let text = config?;
-        let mut out = std::io::stdout().lock();
-        if self.connect {
-            let address = |line| {
-                let member = parse_line(line).ok()?;
-                // A server that shows the lines of its file may have a wildcard for itself.
-                let is_asked = member.server_id == asked && member.client_address.is_some();
-                let own = asked_at.filter(|_| is_asked).map(|address| address.to_string());
-                member.connect_address(None).or(own)
-            };
-            let addresses: Vec<String> = text.lines().filter_map(address).collect();
-            if addresses.is_empty() {
-                return Err(Failure::failed(format!(
-                    "{CONFIG_PATH}: no member has a client address"
-                )));
-            }
-            print_line(&mut out, addresses.join(","))?;
-        } else {
-            print_lines(&mut out, &text)?;
+        let text = connector.with_root_session(read).await?;
+        if !self.connect {
+            return Ok(print_lines(&mut std::io::stdout().lock(), &text)?);
         }
-        Ok(())
+        let mut status = None;
+        let mut found = Vec::new();
+        for member in text.lines().flat_map(parse_line) {
+            match address_of(connector, &member, &mut status).await {
+                Some(address) => found.push(address),
+                None => print_message(&format!(
+                    "left out server.{}: its line has no address for this client",
+                    member.server_id
+                )),
+            }
+        }
+        if found.is_empty() {
+            return Err(Failure::failed(format!("{CONFIG_PATH}: no member has a client address")));
+        }
+        Ok(print_line(&mut std::io::stdout().lock(), found.join(","))?)
     }
 }
 
-/// Returns the ID of the server that has opened the client's session.
-pub fn server_id(client: &Client) -> ServerId {
-    ServerId(client.session_id().0.to_be_bytes()[0].into())
+/// Returns a member's address for a client with these options. Asks the servers for their `status`
+/// only if the line does not tell.
+async fn address_of(
+    connector: &Connector<'_>,
+    member: &Member,
+    status: &mut Option<EnsembleStatus>,
+) -> Option<String> {
+    let in_line = addresses::in_line(member).await;
+    if connector.tls.is_none() && in_line.is_some() {
+        return in_line;
+    }
+    if status.is_none() {
+        *status = Some(EnsembleStatus::query(connector).await);
+    }
+    let mut rows = status.as_ref()?.servers.iter().filter(|(_, row)| !row.lacks_address);
+    let (address, _) = rows.find(|(_, row)| row.id() == Some(member.server_id))?;
+    // The status may come from the port without TLS.
+    let mut ports = connector.servers.servers.iter().map(|(_, port)| format!(":{port}"));
+    let is_usable =
+        ports.any(|port| address.ends_with(&port)) || accepts_tls(address, connector.tls?).await;
+    is_usable.then(|| address.clone())
 }
 
 /// Returns the text of the configuration; empty for a standalone server.

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{format_json, print_line, print_lines};
 
 /// Show the state of the ensemble, compare its replicas, or move its leader
@@ -38,7 +38,8 @@ enum EnsembleSubcommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Queries the servers of --servers and, if one of them is serving, all members listed in
-/zookeeper/config. Members without a client address there are queried on the port of --servers.
+/zookeeper/config. With TLS, or without a client address there, members are queried on the port of
+--servers. Each member has one row; one whose address is unknown is listed as server.N.
 
 Columns: address, ID, role, last transaction applied, transactions behind the leader, sessions,
 connections. A '-' means unknown. IDs and sessions require mntr in the server's
@@ -77,17 +78,32 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
         true => print_line(&mut out, json(&ensemble))?,
         false => print_lines(&mut out, &table(&ensemble))?,
     }
-    let not_serving = ensemble.servers.iter().filter(|(_, server)| server.trouble.is_some());
-    let not_serving: Vec<&str> = not_serving.map(|(address, _)| address.as_str()).collect();
-    match ensemble.leader() {
-        LeaderAddress::None => Err(Failure::failed(
+    if ensemble.leader() == LeaderAddress::None {
+        return Err(Failure::failed(
             "no leader: the ensemble rejects writes (start a majority of the voters)",
-        )),
-        _ if options.all && !not_serving.is_empty() => {
-            Err(Failure::failed(format!("not serving: {}", not_serving.join(", "))))
-        }
-        _ => Ok(()),
+        ));
     }
+    if let Some(reason) = &ensemble.unknown_members {
+        let message = format!("cannot find the other members (name all in --servers): {reason}");
+        match ensemble.servers.values().collect::<Vec<_>>()[..] {
+            [only] if only.role() == "standalone" => {}
+            [_] if options.all => return Err(Failure::failed(message)),
+            _ => print_message(&message),
+        }
+    }
+    if options.all { require_all(&ensemble) } else { Ok(()) }
+}
+
+fn require_all(ensemble: &EnsembleStatus) -> Result<(), Failure> {
+    for (lacks_address, what) in [(false, "not serving"), (true, "state unknown")] {
+        let troubled = ensemble.servers.iter().filter(|(_, server)| server.trouble.is_some());
+        let found = troubled.filter(|(_, server)| server.lacks_address == lacks_address);
+        let names: Vec<&str> = found.map(|(address, _)| address.as_str()).collect();
+        if !names.is_empty() {
+            return Err(Failure::failed(format!("{what}: {}", names.join(", "))));
+        }
+    }
+    Ok(())
 }
 
 fn table(ensemble: &EnsembleStatus) -> String {
@@ -187,7 +203,7 @@ mod tests {
         let down = ServerStatus { trouble: Some("\"refused\"".into()), ..ServerStatus::default() };
         let servers = [("a:1".to_string(), leader), ("b:1".to_string(), down)].into();
         assert_eq!(
-            json(&EnsembleStatus { servers }),
+            json(&EnsembleStatus { servers, unknown_members: None }),
             r#"{"leader":"a:1","servers":[{"address":"a:1","id":2,"role":"leader","zxid":"0x100000009","lag":0,"sessions":null,"connections":null,"trouble":null},{"address":"b:1","id":null,"role":null,"zxid":null,"lag":null,"sessions":null,"connections":null,"trouble":"\"refused\""}]}"#
         );
         assert_eq!(json(&EnsembleStatus::default()), r#"{"leader":null,"servers":[]}"#);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
-use znodefs::client::{Client, Delivery, Error, Operations};
+use znodefs::client::{Client, Delivery, Error, Operations, PORT_DEFAULT};
 use znodefs::tls::ClientTls;
 use znodefs::wire::membership::{Member, MemberRole, parse_line};
 use znodefs::{ErrorCode, Zxid};
@@ -15,6 +15,7 @@ use super::config;
 use crate::cli::arguments::parse_wait;
 use crate::cli::connector::{self, Connector, four_letter_word, without_chroot};
 use crate::cli::ensemble_status::CONFIG_PATH;
+use crate::cli::ensemble_status::addresses::candidates;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::print_lines;
 
@@ -29,6 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 Examples:
   znode reconfig --add 'server.4=zk4:2888:3888;2181'            add a voting member
   znode reconfig --add 'server.4=zk4:2888:3888:observer;2181'   add an observer, or demote a voter
+  znode reconfig --add server.4=zk4:2888:3888                   add one that has only TLS
   znode reconfig --remove 4,5                                   remove servers 4 and 5
   znode reconfig --remove 3 --add 'server.6=zk6:2888:3888;2181' replace server 3 in one step
   znode config > members; vi members
@@ -60,8 +62,8 @@ pub struct ReconfigCommand {
 fn parse_server(text: &str) -> Result<String, String> {
     // clap quotes the value itself.
     let member = parse_line(text).map_err(|error| error.replace(&format!("'{text}': "), ""))?;
-    if member.connect_address(None).is_none() {
-        return Err("missing ;[CLIENT_HOST:]CLIENT_PORT at the end".into());
+    if member.connect_address(Some(PORT_DEFAULT)).is_none() {
+        return Err("expected a host by which others reach the member, not a wildcard".into());
     }
     Ok(text.trim().to_string())
 }
@@ -78,24 +80,22 @@ struct ReconfigRequest {
     leaving: Option<String>,
     members: Option<String>,
     from_version: Option<Zxid>,
-    /// For asking members whether they serve clients.
-    tls: Option<ClientTls>,
 }
 
 impl ReconfigCommand {
     pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
-        let request = self.request(connector.tls)?;
+        let request = self.request()?;
         let servers = without_chroot(connector.servers);
         let connector = Connector { servers: &servers, ..*connector };
         let client = connector.open(|_: Delivery<'_>| {}, false).await?;
-        let result = self.apply(&client, &request).await;
+        let result = self.apply(&connector, &client, &request).await;
         connector::close(&client).await;
         let text = result?;
         print_lines(&mut std::io::stdout().lock(), &text)?;
         Ok(())
     }
 
-    fn request(&self, tls: Option<&ClientTls>) -> Result<ReconfigRequest, Failure> {
+    fn request(&self) -> Result<ReconfigRequest, Failure> {
         let joined = |list: &[String]| (!list.is_empty()).then(|| list.join(","));
         let leaving: Vec<String> = self.remove.iter().map(u8::to_string).collect();
         let members = match &self.members {
@@ -103,12 +103,16 @@ impl ReconfigCommand {
             Some(file) => Some(read_members(file)?),
         };
         let (joining, leaving) = (joined(&self.add), joined(&leaving));
-        let (from_version, tls) = (self.if_version, tls.cloned());
-        Ok(ReconfigRequest { joining, leaving, members, from_version, tls })
+        Ok(ReconfigRequest { joining, leaving, members, from_version: self.if_version })
     }
 
     /// Waits for new members to catch up, then sends the request until the ensemble accepts it.
-    async fn apply(&self, client: &Client, request: &ReconfigRequest) -> Result<String, Failure> {
+    async fn apply(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+        request: &ReconfigRequest,
+    ) -> Result<String, Failure> {
         let deadline = Instant::now() + self.wait;
         let mut last_status = String::new();
         // The leader requires only a quorum of the new configuration to be in sync. Waiting for all
@@ -116,9 +120,8 @@ impl ReconfigCommand {
         while Instant::now() < deadline {
             let current = config::read(client).await?;
             let known = members_by_number(current.lines());
-            let mut new = members_after(&current, request);
-            new.retain(|number, _| !known.contains_key(number));
-            let not_serving = not_serving(&new, request.tls.as_ref()).await;
+            let is_new = |member: &Member| !known.contains_key(&member.server_id.byte());
+            let not_serving = not_serving(connector, &current, request, is_new).await;
             if not_serving.is_empty() {
                 break;
             }
@@ -137,7 +140,9 @@ impl ReconfigCommand {
                 Err(error) => error,
             };
             let reason = match error.code() {
-                Some(ErrorCode::NewConfigNoQuorum) => self.explain_no_quorum(client, request).await,
+                Some(ErrorCode::NewConfigNoQuorum) => {
+                    self.explain_no_quorum(connector, client, request).await
+                }
                 Some(ErrorCode::ReconfigInProgress) => {
                     "waiting for another reconfiguration to finish".into()
                 }
@@ -155,13 +160,16 @@ impl ReconfigCommand {
 
     /// Returns which voters of the new configuration are not in sync, as far as this client can
     /// tell.
-    async fn explain_no_quorum(&self, client: &Client, request: &ReconfigRequest) -> String {
+    async fn explain_no_quorum(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+        request: &ReconfigRequest,
+    ) -> String {
         let current = config::read(client).await.unwrap_or_default();
-        let mut voters = members_after(&current, request);
-        voters.retain(|_, member| member.votes());
-        let not_serving = not_serving(&voters, request.tls.as_ref()).await;
+        let not_serving = not_serving(connector, &current, request, Member::votes).await;
         if not_serving.is_empty() {
-            return "waiting for a quorum of the new members to catch up: all are serving, but some \
+            return "waiting for a quorum of the new members to catch up: some \
                     do not follow this ensemble's leader (see their logs)"
                 .into();
         }
@@ -206,21 +214,35 @@ fn print_status(last: &mut String, status: String) {
     }
 }
 
-/// Returns the members that are not serving clients, each with the reason.
-async fn not_serving(members: &BTreeMap<u8, Member>, tls: Option<&ClientTls>) -> Vec<String> {
+/// Returns those of the `wanted` members after a request that are not serving clients, each with
+/// the reason. Only the leader can judge a member without a known address.
+async fn not_serving(
+    connector: &Connector<'_>,
+    current: &str,
+    request: &ReconfigRequest,
+    wanted: impl Fn(&Member) -> bool,
+) -> Vec<String> {
+    let after = members_after(current, request);
+    let all: Vec<_> = current.lines().flat_map(parse_line).chain(after.values().cloned()).collect();
     let mut found = Vec::new();
-    for (number, member) in members {
-        let Some(address) = member.connect_address(None) else {
-            found.push(format!("server.{number} (no client address)"));
-            continue;
-        };
-        match four_letter_word(&address, "srvr", tls).await {
-            Ok(answer) if answer.contains("Mode: ") => {}
-            Ok(_) => found.push(format!("server.{number} ({address}: not serving)")),
-            Err(error) => found.push(format!("server.{number} ({address}: {error})")),
-        }
+    for (number, member) in after.iter().filter(|(_, member)| wanted(member)) {
+        let trouble = trouble_at(candidates(connector, member, &all).await, connector.tls).await;
+        found.extend(trouble.map(|trouble| format!("server.{number} ({trouble})")));
     }
     found
+}
+
+/// Returns what is wrong at the first address, unless the server serves at any of them.
+async fn trouble_at(addresses: Vec<String>, tls: Option<&ClientTls>) -> Option<String> {
+    let mut first = None;
+    for address in addresses {
+        first.get_or_insert(match four_letter_word(&address, "srvr", tls).await {
+            Ok(answer) if answer.contains("Mode: ") => return None,
+            Ok(_) => format!("{address}: not serving"),
+            Err(error) => format!("{address}: {error}"),
+        });
+    }
+    first
 }
 
 fn hint(code: ErrorCode, current: &str) -> Option<String> {
@@ -233,12 +255,13 @@ fn hint(code: ErrorCode, current: &str) -> Option<String> {
              standaloneEnabled=false and a server.N=… line for itself"
         }
         ErrorCode::NoAuth => {
-            "authenticate as superuser with --auth digest:super:PASSWORD; the servers must have \
+            "authenticate as superuser: with an administrator's certificate, or with --auth \
+             digest:super:PASSWORD if the servers have \
              DigestAuthenticationProvider.superDigest set"
         }
         ErrorCode::BadArguments => {
             "see the leader's log for the reason; members have the form \
-             server.N=HOST:QUORUM_PORT:ELECTION_PORT[:participant|observer];CLIENT_PORT with unique \
+             server.N=HOST:QUORUM_PORT:ELECTION_PORT[:participant|observer][;CLIENT_PORT] with unique \
              numbers and addresses, and at least one participant must remain, two with \
              standaloneEnabled=true; members with groups can only be changed with --members"
         }
@@ -326,7 +349,7 @@ mod tests {
     ) -> ReconfigRequest {
         let owned = |text: Option<&str>| text.map(str::to_string);
         let (joining, leaving, members) = (owned(joining), owned(leaving), owned(members));
-        ReconfigRequest { joining, leaving, members, from_version: None, tls: None }
+        ReconfigRequest { joining, leaving, members, from_version: None }
     }
 
     #[test]
@@ -352,7 +375,7 @@ mod tests {
     #[test]
     fn invalid_members_and_versions_are_usage_errors() {
         assert!(parse_server("server.0=a:1:2;3").is_ok());
-        for (text, named) in [("4=a:1:2;3", "server.N="), ("server.4=a:1:2", "CLIENT_PORT")] {
+        for (text, named) in [("4=a:1:2;3", "server.N="), ("server.4=0.0.0.0:1:2", "wildcard")] {
             assert!(parse_server(text).unwrap_err().contains(named), "{text}");
         }
         assert_eq!(parse_version("0x100000003"), Ok(Zxid(0x1_0000_0003)));

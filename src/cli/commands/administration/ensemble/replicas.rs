@@ -9,7 +9,7 @@ use znodefs::{ErrorCode, Zxid};
 
 use crate::cli::commands::administration::config;
 use crate::cli::connector::{self, Connector};
-use crate::cli::ensemble_status::EnsembleStatus;
+use crate::cli::ensemble_status::{EnsembleStatus, server_id};
 use crate::cli::failure::Failure;
 
 /// A server that serves clients.
@@ -51,6 +51,9 @@ impl Replicas {
     async fn open(connector: &Connector<'_>) -> Replicas {
         let (mut serving, mut troubles) = (BTreeMap::new(), Vec::new());
         for (address, status) in EnsembleStatus::query(connector).await.servers {
+            if status.lacks_address {
+                continue;
+            }
             let opened = match &status.trouble {
                 Some(trouble) => Err(Failure::failed(trouble)),
                 None => open_session(connector, &address).await,
@@ -58,13 +61,11 @@ impl Replicas {
             let client = match opened {
                 Ok(client) => client,
                 Err(failure) => {
-                    let id = status.get("zk_server_id").parse().ok();
-                    troubles.push((id, format!("{address}: {}", failure.message())));
+                    troubles.push((status.id(), format!("{address}: {}", failure.message())));
                     continue;
                 }
             };
-            let (id, role, zxid) =
-                (config::server_id(&client), status.role().into(), status.zxid());
+            let (id, role, zxid) = (server_id(&client), status.role().into(), status.zxid());
             // A server may have several addresses.
             if let Some(same) = serving.insert(id, Replica { id, address, role, zxid, client }) {
                 connector::close(&same.client).await;
@@ -111,8 +112,9 @@ impl Replica {
                 "{self} does not support this command: it is Apache ZooKeeper, or znoded 0.1.0"
             ),
             Some(ErrorCode::NoAuth) => format!(
-                "{self}: not permitted (authenticate as superuser with --credentials FILE; the \
-                 servers must have DigestAuthenticationProvider.superDigest set)"
+                "{self}: not permitted (authenticate as superuser: with an administrator's \
+                 certificate, or with --credentials FILE if the servers have \
+                 DigestAuthenticationProvider.superDigest set)"
             ),
             _ => format!("{self}: {error}"),
         })

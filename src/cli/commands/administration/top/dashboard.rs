@@ -216,7 +216,8 @@ mod tests {
             ("zk_server_id", "2"),
         ]);
         let down = ServerStatus { trouble: Some("connection\nrefused\x1b".into()), ..server(&[]) };
-        EnsembleStatus { servers: [("a:1".into(), leader), ("b:1".into(), down)].into() }
+        let servers = [("a:1".into(), leader), ("b:1".into(), down)].into();
+        EnsembleStatus { servers, unknown_members: None }
     }
 
     fn screen(dashboard: &Dashboard) -> String {
