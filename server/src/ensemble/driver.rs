@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tracing::{debug, info, warn};
 use znodefs::Zxid;
-use znodefs::wire::membership::Member;
+use znodefs::wire::membership::{HostPort, Member};
 use znodefs_core::Zab;
 use znodefs_core::codec;
 use znodefs_core::request_processor::EnsembleView;
@@ -81,6 +81,8 @@ pub struct Driver {
     pub(super) listening: HashSet<String>,
     /// This replica's line in the committed configuration.
     pub(super) own_line: Option<Member>,
+    /// The client address that a reconfiguration has given this replica while it served.
+    requested_address: Option<HostPort>,
     /// The line that a leader has last announced for itself.
     leader_line: Option<Member>,
     /// This replica's line as another one has it, without a wildcard.
@@ -133,6 +135,7 @@ impl Driver {
             is_member: parts.is_member,
             listening: parts.listening,
             own_line: None,
+            requested_address: None,
             leader_line: None,
             own_line_elsewhere: None,
             ensemble_view: EnsembleView::default(),

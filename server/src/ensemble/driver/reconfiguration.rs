@@ -45,6 +45,7 @@ impl Driver {
     pub(super) fn configure(&mut self, quorum: &QuorumVerifier) -> CoreResult {
         self.set_peers(quorum);
         if let Some(own) = own_member(&self.shared.config, quorum) {
+            self.note_requested_address(&own, quorum.committed());
             self.listen(&own, None);
         }
         let committed = quorum.committed();
@@ -157,7 +158,17 @@ impl Driver {
         self.listen_for_clients(own, lookup);
     }
 
-    /// Opens the client address of this replica's line, as far as its own file allows.
+    /// Records a change of the client address that is newer than the configuration file.
+    fn note_requested_address(&mut self, own: &Member, committed: &Ensemble) {
+        let before = members_of(committed).into_iter().find(|it| it.server_id == own.server_id);
+        let has_changed = before.is_some_and(|it| it.client_address != own.client_address);
+        if has_changed && committed.version > Zxid::ZERO && self.shared.status.borrow().serving {
+            self.requested_address.clone_from(&own.client_address);
+        }
+    }
+
+    /// Opens the client address of this replica's line. A line that may be older than the
+    /// configuration file opens no more than the file does.
     fn listen_for_clients(&mut self, own: &Member, lookup: Option<&Lookup>) {
         let io = Arc::clone(&self.io);
         let shared = Arc::clone(&self.shared);
@@ -182,10 +193,11 @@ impl Driver {
         }
         // Replaces other addresses with the same port.
         self.listening.retain(|name| !name.ends_with(&format!(":{port}")));
+        let is_requested = self.requested_address == own.client_address;
         self.listen_on(&host, port, lookup, |addresses| {
             let stored = addresses[0];
             let mut address = stored;
-            if is_wider(stored.ip(), in_file.ip()) {
+            if !is_requested && is_wider(stored.ip(), in_file.ip()) {
                 address = in_file;
                 address.set_port(port);
             }
