@@ -1,26 +1,6 @@
 # Sourced by the other scripts. Installs missing programs and prints their names.
 
-say() { printf '%s\n' "$*" >&2; }
-fail() { say "${0##*/}: $*"; exit 1; }
-
-as_root() {
-    if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo "$@"; fi
-}
-
-# debian_packages PACKAGE…
-debian_packages() {
-    local package missing=()
-    for package in "$@"; do
-        dpkg-query --show --showformat '${db:Status-Status}' "$package" 2>/dev/null |
-            grep --quiet --line-regexp installed || missing+=("$package")
-    done
-    [ "${#missing[@]}" -eq 0 ] && return
-    command -v apt-get >/dev/null || fail "missing packages: ${missing[*]} (install them with your package manager)"
-    say "installing Debian packages: ${missing[*]}"
-    as_root apt-get update --quiet --quiet
-    as_root env DEBIAN_FRONTEND=noninteractive \
-        apt-get install --quiet --quiet --yes --no-install-recommends "${missing[@]}" >&2
-}
+. "${BASH_SOURCE[0]%/*}/prerequisites.sh"
 
 # python_packages NAME==VERSION…: installs packages from PyPI into target/python.
 python_packages() {
@@ -28,7 +8,7 @@ python_packages() {
     for package in "$@"; do
         name=${package%%==*}
         find target/python/lib/ -maxdepth 3 -iname "${name//-/_}-${package##*==}.*-info" 2>/dev/null |
-            grep --quiet . || missing+=("$package")
+            grep -q . || missing+=("$package")
     done
     [ "${#missing[@]}" -eq 0 ] && return
     say "installing from PyPI into target/python: ${missing[*]}"
@@ -136,21 +116,4 @@ debian_system() {
     mkdir -p target/package
     tar --create --file "$debian_archive.new" --directory "$2/new" --exclude './var/lib/apt/lists/*' --exclude '*.deb' .
     mv "$debian_archive.new" "$debian_archive"
-}
-
-# Installs a linker and the headers of OpenSSL, but leaves Rust to the user.
-need_rust() {
-    # Non-login shells may not have rustup's directory in PATH.
-    command -v cargo >/dev/null || PATH=$PATH:$HOME/.cargo/bin
-    command -v cargo >/dev/null || fail "cargo not found: install Rust 1.95 or newer with rustup"
-    command -v cc >/dev/null || debian_packages gcc libc6-dev
-    pkg-config --atleast-version 3 openssl 2>/dev/null || debian_packages libssl-dev pkg-config
-}
-
-need_fuse() {
-    [ -e /dev/fuse ] ||
-        fail "/dev/fuse not found: run 'modprobe fuse', or start the container with --device /dev/fuse --cap-add SYS_ADMIN"
-    # Containers and other users may lack access to an existing device.
-    (exec 3<>/dev/fuse) 2>/dev/null ||
-        fail "cannot open /dev/fuse as $(id -un): run as root, or give this user or container access to the device"
 }

@@ -25,6 +25,21 @@ impl Newcomer {
         Newcomer { directory, shell, reaper }
     }
 
+    /// Has only bash, BusyBox, and scripts with these names and bodies.
+    fn with_busybox(programs: &[(&str, &str)]) -> Newcomer {
+        let mut newcomer = Newcomer::new();
+        let bin = newcomer.directory.subdirectory("bin");
+        let built_with = [("cargo", "echo cargo 1.100.0"), ("cc", ""), ("pkg-config", "")];
+        for (name, body) in built_with.iter().chain(programs) {
+            std::fs::write(bin.join(name), format!("#!/bin/sh\n{body}\n")).expect("a file");
+        }
+        let links =
+            r#"chmod +x bin/* && ln -s "$BASH" bin && "$(type -P busybox)" --install -s bin"#;
+        newcomer.shell.sh(links).ok();
+        newcomer.shell = newcomer.shell.clone().variable("PATH", bin.display());
+        newcomer
+    }
+
     #[track_caller]
     fn quickstart(&self, arguments: &[&str]) -> Ran {
         let script = source_directory().join("scripts/quickstart");
@@ -74,4 +89,27 @@ fn quickstart_mounts_again_after_its_mount_was_killed() {
     let again = newcomer.quickstart(&[]).ok();
     assert!(again.contains("$ cat mnt/app/greeting\nhello, tree\n"), "{again}");
     newcomer.quickstart(&["--stop"]).ok();
+}
+
+#[test]
+fn quickstart_works_with_busybox_and_without_dpkg() {
+    let newcomer = Newcomer::with_busybox(&[("fusermount3", r#"exec /bin/fusermount3 "$@""#)]);
+    assert!(newcomer.quickstart(&[]).ok().contains("hello, tree\n"));
+    newcomer.quickstart(&["--stop"]).ok();
+    assert!(!mount_table::is_anything_mounted_below(&newcomer.directory));
+}
+
+#[test]
+fn quickstart_says_in_one_sentence_what_the_machine_lacks() {
+    for (programs, sentence) in [
+        (&[("uname", "echo Darwin")][..], "only on Linux, and this is Darwin"),
+        (&[("cargo", "echo cargo 1.65.0")], "Rust 1.65.0 is too old"),
+        (&[("sed", "echo 00000000a80425fb")], "without the capability CAP_SYS_ADMIN"),
+        (&[("dnf", ""), ("cc", "false")], "dnf install glibc-devel fuse3\n"),
+        (&[("apk", "")], "apk add fuse3\n"),
+        (&[("apt-get", ""), ("id", "echo 1000")], "sudo was not found"),
+    ] {
+        let said = Newcomer::with_busybox(programs).quickstart(&[]).fails(sentence);
+        assert_eq!(said.lines().count(), 1, "{said}");
+    }
 }

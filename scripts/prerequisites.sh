@@ -1,0 +1,110 @@
+# shellcheck shell=bash
+# Sourced by install.sh. Checks the machine, and installs the system's packages. Works with the tools of BusyBox.
+
+say() { printf '%s\n' "$*" >&2; }
+fail() { say "${0##*/}: $*"; exit 1; }
+has() { command -v "$1" >/dev/null; }
+is_root() { [ "$(id -u)" -eq 0 ]; }
+
+as_root() {
+    if is_root; then
+        "$@"
+    else
+        has sudo || fail "sudo not found: run this as root: $*"
+        sudo "$@"
+    fi
+}
+
+# is_present PACKAGE: looks for the program, header or library that a Debian package would install.
+is_present() {
+    [ "$(dpkg-query --show --showformat '${db:Status-Status}' "$1" 2>/dev/null)" != installed ] || return 0
+    case $1 in
+        attr) has getfattr ;;
+        busybox | fish | git | logrotate | make | nano | openssl | pkg-config | python3 | rsync) has "$1" ;;
+        chromium | entr | faketime | shellcheck | sqlite3 | strace | stress-ng | tmux | vim | zsh) has "$1" ;;
+        default-jdk-headless) has javac ;;
+        default-jre-headless) has java ;;
+        fuse3) has fusermount3 ;;
+        gcc) has cc ;;
+        inotify-tools) has inotifywait ;;
+        libc6-dev) cc -E - <<<'#include <stdio.h>' ;;
+        libssl-dev) pkg-config --atleast-version 3 openssl || [ -e /usr/include/openssl/provider.h ] ;;
+        nodejs) has node ;;
+        python3-venv) /usr/bin/python3 -c 'import ensurepip' ;;
+        *) false ;;
+    esac >/dev/null 2>&1
+}
+
+# package_name MANAGER PACKAGE: prints what another distribution calls a Debian package.
+package_name() {
+    case $1:$2 in
+        dnf:libc6-dev | zypper:libc6-dev) echo glibc-devel ;;
+        pacman:libc6-dev) echo glibc ;;
+        apk:libc6-dev) echo musl-dev ;;
+        dnf:libssl-dev) echo openssl-devel ;;
+        zypper:libssl-dev) echo libopenssl-devel ;;
+        pacman:libssl-dev) echo openssl ;;
+        apk:libssl-dev) echo openssl-dev ;;
+        dnf:pkg-config) echo pkgconf-pkg-config ;;
+        pacman:pkg-config | apk:pkg-config) echo pkgconf ;;
+        *) echo "$2" ;;
+    esac
+}
+
+# Fails with the command that installs these packages here.
+ask_to_install() {
+    local command manager package
+    for command in 'dnf install' 'pacman -S' 'apk add' 'zypper install' 'apt-get install'; do
+        manager=${command% *}
+        has "$manager" || continue
+        for package in "$@"; do command+=" $(package_name "$manager" "$package")"; done
+        is_root || has sudo || fail "packages are missing, and sudo was not found: run this as root: $command"
+        fail "packages are missing: run this as root: $command"
+    done
+    fail "packages are missing: install what Debian calls $*"
+}
+
+# debian_packages PACKAGE…
+debian_packages() {
+    local package missing=()
+    for package in "$@"; do
+        is_present "$package" || missing+=("$package")
+    done
+    [ "${#missing[@]}" -eq 0 ] && return
+    if ! has apt-get || ! has dpkg || ! { is_root || has sudo; }; then ask_to_install "${missing[@]}"; fi
+    say "installing Debian packages: ${missing[*]}"
+    as_root apt-get update --quiet --quiet
+    as_root env DEBIAN_FRONTEND=noninteractive \
+        apt-get install --quiet --quiet --yes --no-install-recommends "${missing[@]}" >&2
+}
+
+need_linux() {
+    [ "$(uname -s)" = Linux ] || fail "znodefs runs only on Linux, and this is $(uname -s): use a virtual machine"
+}
+
+# need_rust [PACKAGE…]: installs a linker, the headers of OpenSSL and these packages, but leaves Rust to the user.
+need_rust() {
+    local minor_min=95 version minor
+    need_linux
+    # Non-login shells may not have rustup's directory in PATH.
+    has cargo || PATH=$PATH:$HOME/.cargo/bin
+    has cargo || fail "cargo not found: install Rust 1.$minor_min or newer with rustup"
+    read -r _ version _ < <(cargo --version) || fail "cargo does not run: install Rust 1.$minor_min or newer with rustup"
+    IFS=. read -r _ minor _ <<<"$version"
+    [ "$minor" -ge $minor_min ] || fail "Rust $version is too old: install 1.$minor_min or newer with rustup"
+    debian_packages gcc libc6-dev libssl-dev pkg-config "$@"
+}
+
+need_fuse() {
+    local cap_sys_admin=21 capabilities
+    need_linux
+    [ -e /dev/fuse ] ||
+        fail "/dev/fuse not found: run 'modprobe fuse', or start the container with --device /dev/fuse --cap-add SYS_ADMIN"
+    # Containers and other users may lack access to an existing device.
+    (exec 3<>/dev/fuse) 2>/dev/null ||
+        fail "cannot open /dev/fuse as $(id -un): run as root, or give this user or container access to the device"
+    # The bounding set also limits the setuid program fusermount3.
+    capabilities=$(sed -n 's/^CapBnd:[[:space:]]*//p' /proc/self/status)
+    ((16#$capabilities >> cap_sys_admin & 1)) ||
+        fail "cannot mount without the capability CAP_SYS_ADMIN: start the container with --cap-add SYS_ADMIN"
+}
