@@ -12,8 +12,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use znodefs::Acl;
 use znodefs::wire::Request;
-use znodefs::{Acl, Permissions};
 
 use crate::shell::SERVICE_USER;
 use crate::{Directory, Ensemble, Mount, Server, WireClient, binary};
@@ -65,7 +65,7 @@ impl Production {
         let turn = AtomicUsize::new(0);
         let mut production = Production { ensemble, hosts, turn, _gateways: gateways, files };
         production.start_replicas();
-        production.close_root();
+        production.give_root_to_service_user();
         production
     }
 
@@ -75,11 +75,10 @@ impl Production {
         ids.iter().for_each(|id| self.ensemble.wait_until_serving(*id));
     }
 
-    fn close_root(&self) {
-        let entry = |text: String| Acl::parse(&text).expect("an entry");
-        let mut acl = vec![Acl::world(Permissions::READ)];
-        acl.extend(WRITERS.map(|name| entry(format!("x509:CN={name}:cdrwa"))));
-        acl.push(entry(format!("digest:znodefs;uid={SERVICE_USER};gid={SERVICE_USER}:x:")));
+    fn give_root_to_service_user(&self) {
+        let owner = format!("digest:znodefs;uid={SERVICE_USER};gid={SERVICE_USER}:x:");
+        let acl = Acl::parse_list(&format!("role:writer:cdrwa,world:anyone:r,{owner}"));
+        let acl = acl.expect("an ACL");
         self.client().call(&Request::SetAcl { path: "/", acl, version: -1 }).expect("a new ACL");
     }
 

@@ -29,11 +29,13 @@ impl Files {
     pub(super) fn generate(directory: Directory) -> Files {
         let files = Files { directory, ports: [(); 3].map(|()| free_port()) };
         let authority = Authority::new("production");
-        let clients = WRITERS.into_iter().chain([ADMIN, READER]).map(String::from);
-        for name in (1..=3).map(host_of).chain(clients) {
+        let mut hosts = vec![(ADMIN.to_string(), "admin"), (READER.to_string(), "reader")];
+        hosts.extend(WRITERS.map(|name| (name.to_string(), "writer")));
+        hosts.extend((1..=3).map(|id| (host_of(id), "replica")));
+        for (name, role) in hosts {
             let identity = files.identity(&name);
             std::fs::write(identity.authority, authority.pem()).expect("a file");
-            write_private(&identity.certificate, &authority.key_store(&name, &name));
+            write_private(&identity.certificate, &authority.key_store_of_role(&name, &name, role));
             write_private(&identity.credentials, &format!("x509:CN={name}\n"));
         }
         files
@@ -73,7 +75,7 @@ impl Files {
             "secureClientPort={port}\nsecureClientPortAddress={host}\nclient.certReload=true\n\
              ssl.keyStore.location={key}\nssl.trustStore.location={trust}\nsslQuorum=true\n\
              ssl.quorum.keyStore.location={key}\nssl.quorum.trustStore.location={trust}\n\
-             X509AuthenticationProvider.superUser=CN={ADMIN}\n\
+             ssl.roles=true\n\
              reconfigEnabled=true\nstandaloneEnabled=false\n",
             port = self.ports[0],
             key = identity.certificate.display(),
