@@ -1,4 +1,8 @@
-//! The ACLs of subtrees: replaces them, and recognizes those that a server has masked.
+//! The ACLs of subtrees: changes them, and recognizes those that a server has masked.
+
+pub mod edit;
+
+use std::collections::BTreeMap;
 
 use znodefs::client::{Client, Error, Operations};
 use znodefs::{Acl, ErrorCode, Stat, metadata};
@@ -32,62 +36,101 @@ pub async fn set(
     }
 }
 
-/// Replaces the ACL of `top` and all its descendants, except the servers' own. Keeps the metadata
-/// of mounts. Continues after znodes that the servers refuse, and returns them.
-pub async fn set_subtree(
-    client: &Client,
-    top: &str,
-    acl: &[Acl],
-    mut progress: impl FnMut(),
-) -> Result<Vec<(String, Error)>, (String, Error)> {
-    let mut refused = Vec::new();
-    let mut note = |path: String, error: Error| match error.code() {
-        Some(ErrorCode::NoAuth | ErrorCode::BadVersion) => {
-            refused.push((path, error));
-            Ok(())
+/// A znode with the error of a request for it.
+pub type PathError = (String, Error);
+
+/// The ACL and stat of a znode.
+pub struct Found {
+    pub path: String,
+    pub acl: Vec<Acl>,
+    pub stat: Stat,
+}
+
+/// Reads and changes many ACLs. Continues after znodes that the servers refuse.
+pub struct AclBatch<'a> {
+    client: &'a Client,
+    pub refused: BTreeMap<String, Error>,
+}
+
+impl AclBatch<'_> {
+    pub fn new(client: &Client) -> AclBatch<'_> {
+        AclBatch { client, refused: BTreeMap::new() }
+    }
+
+    fn note(&mut self, path: String, error: Error) -> Result<(), PathError> {
+        if error.code() != Some(ErrorCode::NoAuth) {
+            return Err((path, error));
         }
-        _ => Err((path, error)),
-    };
-    // All znodes are listed first, since the new ACL may forbid that.
-    drop(client.sync(top));
-    let mut walk = TreeWalk::new(client, top).only(|path| !is_reserved(client, top, path));
-    let mut paths = Vec::new();
-    loop {
-        match walk.next().await {
-            Ok(Some(visit)) => paths.push(visit.path),
-            Ok(None) => break,
-            Err((path, error)) => {
-                // The permission ADMIN does not need READ.
-                paths.push(path.clone());
-                note(path, error)?;
+        self.refused.insert(path, error);
+        Ok(())
+    }
+
+    /// Reads `top` and all its descendants except the servers' own, in depth-first order.
+    pub async fn read_subtree(&mut self, top: &str) -> Result<Vec<Found>, PathError> {
+        let client = self.client;
+        drop(client.sync(top));
+        let mut walk = TreeWalk::new(client, top).only(|path| !is_reserved(client, top, path));
+        let mut paths = Vec::new();
+        loop {
+            match walk.next().await {
+                Ok(Some(visit)) => paths.push(visit.path),
+                Ok(None) => return self.read(paths).await,
+                Err((path, error)) => {
+                    // The permission ADMIN does not need READ.
+                    paths.push(path.clone());
+                    self.note(path, error)?;
+                }
             }
         }
     }
-    let mut changes = Vec::new();
-    let read = |path: &String| client.get_acl(path);
-    pipeline(paths, read, |path, reply| match if_exists(reply) {
-        Ok(found) => {
-            if let Some((mut old, stat)) = found {
-                old.retain(metadata::is_entry);
-                changes.push((path, old, stat));
+
+    async fn read(&mut self, paths: Vec<String>) -> Result<Vec<Found>, PathError> {
+        let client = self.client;
+        let mut all = Vec::new();
+        let read = |path: &String| client.get_acl(path);
+        pipeline(paths, read, |path, reply| match if_exists(reply) {
+            Ok(found) => {
+                all.extend(found.map(|(acl, stat)| Found { path, acl, stat }));
+                Ok(())
             }
-            Ok(())
+            Err(error) => self.note(path, error),
+        })
+        .await?;
+        Ok(all)
+    }
+
+    /// Sets the ACLs that `change` returns, with the metadata of mounts. Asks again for a znode whose
+    /// ACL another client has changed meanwhile.
+    pub async fn write(
+        &mut self,
+        mut znodes: Vec<Found>,
+        mut change: impl FnMut(&Found) -> Option<Vec<Acl>>,
+        mut progress: impl FnMut(),
+    ) -> Result<(), PathError> {
+        let client = self.client;
+        let set = |(new, old): &(Vec<Acl>, Found)| {
+            let acl = metadata::keeping(new, &old.acl, &old.stat);
+            client.set_acl(&old.path, acl, Some(old.stat.aversion))
+        };
+        while !znodes.is_empty() {
+            // Children come first, so that an interrupted run still finds them.
+            let changes = znodes.into_iter().rev().filter_map(|old| Some((change(&old)?, old)));
+            let mut outdated = Vec::new();
+            pipeline(changes, set, |(_, Found { path, .. }), reply| {
+                match if_exists(reply) {
+                    Ok(_) => progress(),
+                    Err(error) if error.code() == Some(ErrorCode::BadVersion) => {
+                        outdated.push(path)
+                    }
+                    Err(error) => self.note(path, error)?,
+                }
+                Ok(())
+            })
+            .await?;
+            znodes = self.read(outdated).await?;
         }
-        Err(error) => note(path, error),
-    })
-    .await?;
-    // Children come first, so that an interrupted run still finds them.
-    let set = |(path, old, stat): &(String, Vec<Acl>, Stat)| {
-        client.set_acl(path, metadata::keeping(acl, old, stat), Some(stat.aversion))
-    };
-    pipeline(changes.into_iter().rev(), set, |(path, ..), reply| {
-        progress();
-        if_exists(reply).map(drop).or_else(|error| note(path, error))
-    })
-    .await?;
-    refused.sort_by(|(one, _), (other, _)| one.cmp(other));
-    refused.dedup_by(|(one, _), (other, _)| one == other);
-    Ok(refused)
+        Ok(())
+    }
 }
 
 #[cfg(test)]

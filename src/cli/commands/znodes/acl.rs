@@ -1,16 +1,17 @@
-//! `znode acl`: prints or replaces a znode's access control list.
+//! `znode acl`: prints or changes a znode's access control list.
 
 use std::io::Write;
 
-use znodefs::ErrorCode;
 use znodefs::client::{Client, Operations};
+use znodefs::{ErrorCode, metadata, path};
 
 use crate::cli::arguments::{AclList, parse_acl, parse_path};
-use crate::cli::failure::{Failure, no_node_hint};
+use crate::cli::failure::{Failure, no_node_hint, print_message};
 use crate::cli::output::{Progress, print_line, shell_word};
-use crate::cli::tree::acl::{set, set_subtree};
+use crate::cli::tree::acl::edit::{AclEdit, is_more_private, parse_grant, parse_revoke};
+use crate::cli::tree::acl::{AclBatch, Found, PathError, is_masked, set};
 
-/// Print or replace a znode's access control list
+/// Print or change a znode's access control list
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 An entry has the form SCHEME:ID:PERMISSIONS. Permissions: c (create children), d (delete children),
@@ -21,7 +22,8 @@ their parent. The ID of the scheme digest is USER:HASH, never the password:
 Examples:
   znode acl /app                            same as znode acl get /app
   znode acl set /app world:anyone:r
-  znode acl set -R /app world:anyone:r      the whole subtree
+  znode acl set -R /app world:anyone:r      the whole subtree, private znodes too
+  znode acl grant -R /app x509:CN=web3:r    add one identity, and keep the others
   znode --auth digest:me:secret acl set /app world:anyone:r,auth::cdrwa")]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct AclCommand {
@@ -47,7 +49,7 @@ enum AclAction {
         /// Path of the znode
         #[arg(value_parser = parse_path)]
         path: String,
-        /// The new ACL
+        /// The new ACL: entries separated by commas or newlines
         #[arg(value_name = "SCHEME:ID:PERMISSIONS,…", value_parser = parse_acl)]
         acl: AclList,
         /// Fail unless the ACL has this version (aversion)
@@ -55,6 +57,47 @@ enum AclAction {
         version: Option<i32>,
         /// Replace the ACLs of all descendants too (not atomic); leaves out /zookeeper
         #[arg(short = 'R', short_alias = 'r', long, conflicts_with = "version")]
+        recursive: bool,
+    },
+    /// Give one identity more permissions; keeps all other entries
+    #[command(after_help = "\
+Example:
+  znode acl grant -R /app x509:CN=backup,O=Example:r
+
+With -R, a znode is private if an identity that may read PATH may not read it. It is reported and
+left out, with its descendants.")]
+    Grant {
+        /// Path of the znode
+        #[arg(value_parser = parse_path)]
+        path: String,
+        /// The identity and the permissions to add
+        #[arg(value_name = "SCHEME:ID:PERMISSIONS", value_parser = parse_grant)]
+        entry: AclEdit,
+        /// Change descendants too (not atomic); leaves out private ones and /zookeeper
+        #[arg(short = 'R', short_alias = 'r', long)]
+        recursive: bool,
+        /// Change private descendants too
+        #[arg(long, requires = "recursive")]
+        all: bool,
+    },
+    /// Take permissions from one identity; keeps all other entries
+    #[command(after_help = "\
+Examples:
+  znode acl revoke -R /app x509:CN=backup,O=Example    remove its entries
+  znode acl revoke /app world:anyone:cdwa              keep only r
+  znode acl revoke /app digest:bob                     whatever the password
+
+The identity keeps what other entries allow, such as world:anyone. Fails for a znode whose last
+identity it is.")]
+    Revoke {
+        /// Path of the znode
+        #[arg(value_parser = parse_path)]
+        path: String,
+        /// The identity, and the permissions to remove [default: all]
+        #[arg(value_name = "SCHEME:ID[:PERMISSIONS]", value_parser = parse_revoke)]
+        identity: AclEdit,
+        /// Change all descendants too (not atomic); leaves out /zookeeper
+        #[arg(short = 'R', short_alias = 'r', long)]
         recursive: bool,
     },
 }
@@ -77,10 +120,19 @@ impl AclCommand {
             }
             AclAction::Set { path, acl, recursive: true, .. } => {
                 let mut progress = Progress::new("changed");
-                let failure =
-                    |(path, error): (String, _)| Failure::operation(&path, error, |_| None);
-                let refused = set_subtree(client, &path, &acl.0, move || progress.advance()).await;
-                Failure::last_of(refused.map_err(failure)?.into_iter().map(failure))
+                let mut batch = AclBatch::new(client);
+                // All znodes are read first, since the new ACL may forbid that.
+                let znodes = batch.read_subtree(&path).await.map_err(failure)?;
+                let written =
+                    batch.write(znodes, |_| Some(acl.0.clone()), move || progress.advance());
+                written.await.map_err(failure)?;
+                Failure::last_of(batch.refused.into_iter().map(failure))
+            }
+            AclAction::Grant { path, entry, recursive, all } => {
+                edit(client, &path, &entry, recursive, all).await
+            }
+            AclAction::Revoke { path, identity, recursive } => {
+                edit(client, &path, &identity, recursive, true).await
             }
             AclAction::Set { path, acl, version, .. } => {
                 let result = set(client, &path, &acl.0, version).await;
@@ -95,4 +147,68 @@ impl AclCommand {
             }
         }
     }
+}
+
+fn failure((path, error): PathError) -> Failure {
+    Failure::operation(&path, error, |code| no_node_hint(&path, code))
+}
+
+async fn edit(
+    client: &Client,
+    top: &str,
+    edit: &AclEdit,
+    is_recursive: bool,
+    includes_private: bool,
+) -> Result<(), Failure> {
+    drop(client.sync(top));
+    let (acl, stat) = client.get_acl(top).await.map_err(|error| failure((top.into(), error)))?;
+    let mut batch = AclBatch::new(client);
+    let mut znodes = match is_recursive {
+        true => batch.read_subtree(top).await.map_err(failure)?,
+        false => vec![Found { path: top.into(), acl: acl.clone(), stat }],
+    };
+    let is_left_out = |znode: &Found| !includes_private && is_more_private(&znode.acl, &acl);
+    prune(&mut znodes, is_left_out);
+    let mut failures = Vec::new();
+    let mut has_changed = false;
+    let change = |old: &Found| {
+        // It may have become private since it was first read.
+        if old.path != top && is_left_out(old) {
+            return None;
+        }
+        let mut new = edit.apply(&old.acl);
+        // Servers mask hashes for a client that may not change the ACL, and then refuse it.
+        if new == old.acl && !is_masked(&new) {
+            return None;
+        }
+        has_changed = true;
+        new.retain(|entry| !metadata::is_entry(entry));
+        if new.iter().all(|entry| entry.permissions.0 == 0) {
+            let reason = "cannot revoke its last identity (first grant it to another one)";
+            failures.push(Failure::failed(format!("{}: {reason}", old.path)));
+            return None;
+        }
+        Some(new)
+    };
+    let mut progress = Progress::new("changed");
+    batch.write(znodes, change, move || progress.advance()).await.map_err(failure)?;
+    if !has_changed && matches!(edit, AclEdit::Revoke(_)) {
+        print_message(&format!("{top}: nothing to revoke: no entry matches"));
+    }
+    Failure::last_of(failures.into_iter().chain(batch.refused.into_iter().map(failure)))
+}
+
+/// Reports and removes private subtrees of znodes in depth-first order.
+fn prune(znodes: &mut Vec<Found>, is_private: impl Fn(&Found) -> bool) {
+    let mut private: Option<String> = None;
+    znodes.retain(|znode| {
+        if private.as_ref().is_some_and(|private| path::is_within(&znode.path, private)) {
+            return false;
+        }
+        private = is_private(znode).then(|| znode.path.clone());
+        if let Some(path) = &private {
+            print_message(&format!("left out {path}: it is private (include it with --all)"));
+        }
+        private.is_none()
+    });
 }
