@@ -7,6 +7,7 @@ mod adapter;
 pub(crate) mod call;
 mod gate;
 mod notify;
+pub(crate) mod problems;
 pub(crate) mod replay;
 mod reply;
 pub(crate) mod route;

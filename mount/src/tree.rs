@@ -84,6 +84,11 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the connected server.
     fn server(&self) -> Option<SocketAddr>;
 
+    /// Describes what keeps the session from its servers, or soon will.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the last zxid in any reply.
     fn last_zxid(&self) -> Zxid;
 

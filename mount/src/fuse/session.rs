@@ -120,6 +120,10 @@ impl Service for ClientService {
         self.client.server_address()
     }
 
+    fn problems(&self) -> Vec<String> {
+        super::problems::of(&self.client)
+    }
+
     fn last_zxid(&self) -> Zxid {
         self.client.last_zxid()
     }

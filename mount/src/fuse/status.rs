@@ -27,8 +27,9 @@ use crate::tree::stale::{Link, Staleness};
 /// The inode of the directory. Its files have the following numbers.
 const DIRECTORY: u64 = ROOT + 1;
 
-/// The last one exists only with `-o stale`.
-const FILES: [&str; 7] = ["state", "session", "server", "stats", "events", "watch", "stale"];
+/// `stale` exists only with `-o stale`. A take-over keeps the numbers, so new files go last.
+const FILES: [&str; 8] =
+    ["state", "session", "server", "stats", "events", "watch", "stale", "problems"];
 
 pub(super) fn concerns(inode: u64, call: &Call) -> bool {
     let is_status = |number| (DIRECTORY..=DIRECTORY + FILES.len() as u64).contains(&number);
@@ -57,8 +58,8 @@ impl Status {
     }
 
     pub(super) fn answer(&self, fs: &Filesystem, inode: u64, call: &Call) -> Result<Answer> {
-        let count = FILES.len() - usize::from(fs.tree.stale().is_none());
-        let files = || FILES.into_iter().zip(DIRECTORY + 1..).take(count);
+        let exists = |(name, _): &(&str, u64)| *name != "stale" || fs.tree.stale().is_some();
+        let files = || FILES.into_iter().zip(DIRECTORY + 1..).filter(exists);
         Ok(match call {
             Call::Lookup(name) => {
                 fs.cache.lock().note_status_seen();
@@ -140,6 +141,7 @@ impl Status {
             Some("server") => service.server().map_or_else(String::new, |server| {
                 format!("{}\n", format_address(&server.ip().to_string(), server.port()))
             }),
+            Some("problems") => service.problems().into_iter().map(|line| line + "\n").collect(),
             Some("stale") => staleness.map_or_else(String::new, describe_staleness),
             Some("watch") => String::from(match service.state() {
                 SessionState::Connected if service.is_filtered() => "filtered\n",

@@ -724,7 +724,7 @@ async fn status_files_describe_the_session() {
         .unwrap();
     assert_eq!(
         names.try_iter().collect::<Vec<_>>(),
-        ["state", "session", "server", "stats", "events", "watch"]
+        ["state", "session", "server", "stats", "events", "watch", "problems"]
     );
     assert_eq!(
         mount.call(directory, Call::Create { name: "x".into(), mode: 0, flags: 0 }).await.err(),

@@ -167,6 +167,7 @@ impl<'a> RunningMount<'a> {
                     }
                 }
                 never = self.keep_guarded(guard) => match never {},
+                never = crate::fuse::problems::log(&self.kernel.mount.client) => match never {},
                 never = idle::stay_while_owning(self.mountpoint(), &self.kernel.mount.served) => match never {},
                 () = self.kernel.mount.served.finished() => {
                     if self.is_left_behind() {

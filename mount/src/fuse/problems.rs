@@ -1,0 +1,67 @@
+//! What keeps the mount from its servers, or soon will: for `@status/problems` and the log.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::time::{Duration, UNIX_EPOCH};
+
+use znodefs::calendar::format_time;
+use znodefs::client::{Client, SessionState};
+use znodefs::escape;
+use znodefs::tls::certificate;
+
+/// How long before its expiry a certificate is reported, as by replicas.
+const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Shorter outages, such as elections, are not logged.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Returns one line for each problem.
+pub(super) fn of(client: &Client) -> Vec<String> {
+    expiry(client).into_iter().chain(failures(client)).collect()
+}
+
+fn failures(client: &Client) -> impl Iterator<Item = String> {
+    let describe =
+        |(server, reason)| format!("cannot connect to {server}: {}", escape::whole(reason));
+    client.connection_failures().into_iter().map(describe)
+}
+
+/// An established connection outlasts the certificate, so nothing else shows that.
+fn expiry(client: &Client) -> Option<String> {
+    let seconds = certificate::expiry(&client.tls()?.certificates())?;
+    let left = seconds - UNIX_EPOCH.elapsed().ok()?.as_secs().cast_signed();
+    let verb = if left < 0 { "has expired" } else { "expires" };
+    let time = format_time(seconds.saturating_mul(1000));
+    (left < NOTICE.as_secs().cast_signed())
+        .then(|| format!("the mount's certificate {verb} at {time} (renew the file of tls_cert)"))
+}
+
+/// Logs the problems while the mount runs.
+pub(crate) async fn log(client: &Client) -> Infallible {
+    let mut states = client.state_changes();
+    let mut reminder = tokio::time::interval(REMINDER_INTERVAL);
+    reminder.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let outage = async { drop(states.wait_for(|it| *it != SessionState::Connected).await) };
+        tokio::select! {
+            _ = reminder.tick() => if let Some(problem) = expiry(client) {
+                tracing::warn!("{problem}");
+            },
+            () = outage => log_outage(client).await,
+        }
+    }
+}
+
+/// Logs each reason once, until the client is connected again.
+async fn log_outage(client: &Client) {
+    let mut logged = HashSet::new();
+    while client.state() != SessionState::Connected {
+        tokio::time::sleep(OUTAGE_INTERVAL).await;
+        for problem in failures(client).filter(|problem| logged.insert(problem.clone())) {
+            tracing::warn!("{problem}");
+        }
+    }
+    if !logged.is_empty() {
+        tracing::info!("connected again");
+    }
+}
