@@ -3,7 +3,11 @@
 //!
 //! The servers enforce the ACL. This module determines what the mount shows, and what its users may
 //! do.
+//!
+//! If the mount's certificate has a role, a znode is either shared or private to the host. A mode
+//! that admits only the owner removes all other identities.
 
+use znodefs::wire::role::{self, Role};
 use znodefs::{Acl, Permissions};
 
 /// The permissions of the `w` bit, except the owner's right to change the ACL.
@@ -26,12 +30,16 @@ pub(crate) struct ProvedIdentities {
     proved: Vec<(String, String)>,
     /// The subject of the mount's certificate. Hosts have different ones, so it owns no new znodes.
     certified: Option<String>,
+    /// The role in the certificate, which other hosts have too.
+    role: Option<Role>,
 }
 
 impl ProvedIdentities {
     /// Creates a list of identities with scheme and ID.
-    pub(crate) fn new(proved: Vec<(String, String)>) -> ProvedIdentities {
-        ProvedIdentities { proved, certified: None }
+    pub(crate) fn new(mut proved: Vec<(String, String)>) -> ProvedIdentities {
+        let named = proved.extract_if(.., |(scheme, _)| scheme == role::SCHEME).last();
+        let role = named.and_then(|(_, name)| Role::from_name(&name));
+        ProvedIdentities { proved, certified: None, role }
     }
 
     pub(crate) fn with_certificate(self, subject: Option<String>) -> ProvedIdentities {
@@ -44,7 +52,15 @@ impl ProvedIdentities {
     }
 
     fn is_super(&self) -> bool {
-        self.proved.iter().any(|(scheme, _)| scheme == "super")
+        self.role.is_some_and(Role::is_superuser)
+            || self.proved.iter().any(|(scheme, _)| scheme == "super")
+    }
+
+    /// Returns whether the mount has a role, and an ACL admits only its host.
+    pub(crate) fn is_private(&self, acl: &[Acl]) -> bool {
+        self.role.is_some()
+            && !acl.is_empty()
+            && acl.iter().all(|entry| entry.permissions.0 == 0 || self.is_ours(entry))
     }
 
     /// Returns whether an entry may apply to the mount. This includes schemes without
@@ -52,6 +68,7 @@ impl ProvedIdentities {
     fn may_match(&self, acl: &Acl) -> bool {
         match acl.scheme.as_str() {
             "world" => true,
+            role::SCHEME => self.role.unwrap_or(Role::Reader).name() == acl.id,
             "x509" if self.certified.as_ref() == Some(&acl.id) => true,
             "digest" | "sasl" | "x509" => self.is_ours(acl),
             _ => true,
@@ -67,22 +84,67 @@ impl ProvedIdentities {
             true => Permissions::ALL,
             false => all_of(&mut acl.iter().filter(|acl| self.may_match(acl))),
         };
-        Rights { owner, other: all_of(&mut acl.iter().filter(|acl| acl.scheme == "world")) }
+        let other = all_of(&mut acl.iter().filter(|acl| acl.scheme == "world"));
+        let limit =
+            if self.role == Some(Role::Reader) { Permissions::READ } else { Permissions::ALL };
+        Rights { owner: Permissions(owner.0 & limit.0), other: Permissions(other.0 & limit.0) }
     }
 
     /// Returns the ACL for a new znode with these permission bits in a directory, whose other
     /// identities it inherits. Without identities it is open to everyone, as with other clients,
     /// unless the directory is closed to them. Neither ACL contains metadata.
     pub(crate) fn acl_of_new(&self, directory: &[Acl], mode: u32) -> Vec<Acl> {
-        let is_inherited = |acl: &&Acl| acl.scheme != "world" && !is_masked(acl);
-        let inherited: Vec<Acl> = directory.iter().filter(is_inherited).cloned().collect();
-        let is_closed = !inherited.is_empty() && self.rights(directory).other.0 == 0;
-        let others: Vec<Acl> = inherited.iter().filter(|acl| !self.is_ours(acl)).cloned().collect();
-        match self.with_mode(&others, mode) {
-            Some(acl) => self.confined(&acl, directory),
-            None if is_closed => inherited,
-            None => Acl::open(),
+        let mut inherited = self.inherited(directory);
+        if self.is_open_to_writers(directory) {
+            inherited.extend(Acl::open());
         }
+        let is_closed = !inherited.is_empty() && self.rights(directory).other.0 == 0;
+        if !self.is_empty() {
+            self.confined(&self.with_mode(&inherited, mode).unwrap_or(inherited), directory)
+        } else if is_closed {
+            inherited
+        } else {
+            Acl::open()
+        }
+    }
+
+    /// Returns whether writers have their access as `world:anyone`, the default of other clients.
+    fn is_open_to_writers(&self, acl: &[Acl]) -> bool {
+        self.role.is_some() && acl.contains(&Acl::world(Permissions::ALL))
+    }
+
+    /// Returns the entries that a directory hands down: not those whose hashes are unknown.
+    fn inherited(&self, directory: &[Acl]) -> Vec<Acl> {
+        let unmasked = |entry: &Acl| {
+            if !is_masked(entry) {
+                return Some(entry.clone());
+            }
+            let (_, id) = self.proved.iter().find(|(scheme, id)| names(entry, scheme, id))?;
+            Some(Acl { id: id.clone(), ..entry.clone() })
+        };
+        directory.iter().filter(|entry| entry.scheme != "world").filter_map(unmasked).collect()
+    }
+
+    /// Returns the ACL of a znode that moves into a directory which not everyone may read: without
+    /// the identities that may not. The directory's ACL is empty if it is unknown.
+    pub(crate) fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
+        let is_public = |acl| self.rights(acl).other.intersects(Permissions::READ);
+        let may_read = |one: &Acl| {
+            let mut same = directory.iter().filter(|entry| names(entry, &one.scheme, &one.id));
+            directory.is_empty()
+                || same.any(|entry| entry.permissions.intersects(Permissions::READ))
+        };
+        let stays = |one: &&Acl| one.scheme != "world" && (one.permissions.0 == 0 || may_read(one));
+        let mut kept: Vec<Acl> = acl.iter().filter(stays).cloned().collect();
+        let is_owner =
+            |one: &Acl| self.proved.first().is_some_and(|own| names(one, &own.0, &own.1));
+        if is_public(directory) || acl.iter().all(|one| kept.contains(one) || is_owner(one)) {
+            return None;
+        }
+        let mut private = self.acl_of_new(directory, self.rights(acl).mode(false).into());
+        kept.retain(|one| !private.iter().any(|new| names(new, &one.scheme, &one.id)));
+        private.extend(kept);
+        (!is_public(&private)).then_some(private)
     }
 
     /// Returns an ACL without the permissions for everyone that a directory withholds.
@@ -108,7 +170,7 @@ impl ProvedIdentities {
         Some(acl)
     }
 
-    /// Returns the ACL after a chmod, which changes the entries of the mount's identity and of
+    /// Returns the ACL after a chmod, which changes the entries of the mount's identities and of
     /// everyone. Returns `None` without identities or changes.
     pub(crate) fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
         let (scheme, id) = self.proved.iter().find(|(scheme, _)| scheme != "super")?;
@@ -119,14 +181,43 @@ impl ProvedIdentities {
         if !with_bits(Permissions::default(), mode).intersects(Permissions::WRITE) {
             other = Permissions(other.0 & !Permissions::ADMIN.0);
         }
-        let is_ours = |acl: &Acl| acl.scheme == "world" || self.is_ours(acl);
-        let mut changed = vec![Acl { permissions: owner, scheme: scheme.clone(), id: id.clone() }];
+        let is_first = |entry: &Acl| entry.scheme == *scheme && entry.id == *id;
+        let mut rest = acl.to_vec();
+        rest.retain(|entry| entry.scheme != "world" && !is_first(entry));
+        let writers = Role::Writer.acl(Permissions::ALL);
+        if self.is_open_to_writers(acl) && !rest.contains(&writers) {
+            if other.intersects(Permissions::READ) {
+                // Servers keep readers from changing it.
+                return None;
+            }
+            rest.push(writers.clone());
+        }
+        if self.role.is_some() && mode & 0o066 == 0 {
+            rest.retain(|entry| self.is_ours(entry));
+        }
+        // Other identities of the mount are owners too, unless they were given less.
+        for entry in &mut rest {
+            if self.is_ours(entry) && entry.permissions.intersects(Permissions::ADMIN) {
+                entry.permissions = owner;
+            }
+        }
+        let mut changed = Vec::new();
+        // A shared znode names no host, so that none keeps access beyond its role.
+        if self.role.is_none() || !rest.contains(&writers) {
+            changed.push(Acl { permissions: owner, scheme: scheme.clone(), id: id.clone() });
+        }
         if other != Permissions::default() {
             changed.push(Acl::world(other));
         }
-        changed.extend(acl.iter().filter(|acl| !is_ours(acl)).cloned());
+        changed.extend(rest);
         (changed != acl).then_some(changed)
     }
+}
+
+/// Returns whether an entry is for an identity. A masked one is known only by its user.
+fn names(entry: &Acl, scheme: &str, id: &str) -> bool {
+    let is_same_user = is_masked(entry) && entry.id.split(':').next() == id.split(':').next();
+    entry.scheme == scheme && (entry.id == id || is_same_user)
 }
 
 /// Returns whether a server has hidden the hash of an entry, as from clients that may not change the
@@ -211,6 +302,36 @@ mod tests {
         let open = acl("digest:bob:x=:cdrwa,world:anyone:cdrwa");
         assert_eq!(bob().with_mode(&open, 0o666), None, "no change");
         assert_eq!(ProvedIdentities::default().with_mode(&open, 0o600), None);
+    }
+
+    #[test]
+    fn every_own_identity_of_the_directory_keeps_its_access() {
+        let both = ["old:h", "new:h"].map(|id| ("digest".into(), id.into()));
+        let both = ProvedIdentities::new(both.into());
+        for (directory, expected) in [
+            ("digest:old:h:cdrwa,digest:new:h:cdrwa", "digest:old:h:cdrwa,digest:new:h:cdrwa"),
+            ("digest:new:h:cdrwa", "digest:old:h:cdrwa,digest:new:h:cdrwa"),
+            ("digest:old:x:cdrw,digest:new:x:cdrw", "digest:old:h:cdrwa,digest:new:h:cdrw"),
+            ("digest:old:h:cdrwa,digest:new:h:r", "digest:old:h:cdrwa,digest:new:h:r"),
+            ("digest:old:h:cdrwa", "digest:old:h:cdrwa"),
+        ] {
+            assert_eq!(both.acl_of_new(&acl(directory), 0o600), acl(expected), "{directory}");
+        }
+        let read_only = both.with_mode(&acl("digest:old:h:cdrwa,digest:new:h:cdrwa"), 0o400);
+        assert_eq!(read_only, Some(acl("digest:old:h:ra,digest:new:h:ra")));
+    }
+
+    #[test]
+    fn a_move_removes_the_identities_that_may_not_read_the_directory() {
+        let moved = |directory, file| bob().moved_into(&acl(directory), &acl(file));
+        let own = "digest:bob:x=:cdrwa";
+        let shared = "digest:bob:x=:cdrwa,x509:CN=web2:cdrwa";
+        for file in [shared, "world:anyone:cdrwa,x509:CN=web2:r", "ip:10.0.0.0/8:cdrwa"] {
+            assert_eq!(moved(own, file), Some(acl(own)), "{file}");
+        }
+        for (directory, file) in [(shared, own), (shared, shared), ("world:anyone:cr", shared)] {
+            assert_eq!(moved(directory, file), None, "{directory} {file}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
+use znodefs::wire::role::Role;
 use znodefs::{Acl, Permissions};
 
 use crate::cache::Inode;
@@ -164,7 +165,11 @@ impl Access {
     /// in it.
     pub(super) fn with_mode(&self, acl: &[Acl], directory: &[Acl], mode: u32) -> Vec<Acl> {
         let mut metadata = Metadata::of(acl);
-        let plain = Metadata::without(acl);
+        let mut plain = Metadata::without(acl);
+        if self.is_private(&plain) && !directory.is_empty() {
+            // A mode that admits others brings the identities of the directory back.
+            plain = self.identities.acl_of_new(&Metadata::without(directory), mode);
+        }
         // What everyone may do already is not taken away.
         let allowed = [directory, &plain].concat();
         let changed = self.identities.with_mode(&plain, mode);
@@ -205,20 +210,39 @@ impl Access {
         Ok(self.storable(metadata.stored_in(&acl), &[]))
     }
 
-    /// Returns the ACL for a znode that is moved into a directory, if that is private.
-    pub(super) fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
-        let is_public = |acl| self.identities.rights(acl).other.intersects(Permissions::READ);
-        if is_public(directory) || self.identities.rights(acl).other == Permissions::default() {
-            return None;
-        }
-        let mode = self.identities.rights(acl).mode(false).into();
-        let mut private = self.identities.acl_of_new(&Metadata::without(directory), mode);
-        let is_kept = |one: &&Acl| {
-            one.scheme != "world"
-                && !private.iter().any(|new| (&new.scheme, &new.id) == (&one.scheme, &one.id))
+    /// Returns whether the mount has a role, and an ACL admits only its host.
+    pub(super) fn is_private(&self, acl: &[Acl]) -> bool {
+        self.identities.is_private(acl)
+    }
+
+    /// Returns the ACL for a znode whose directory had the ACL `before`, and has `directory` after a
+    /// rename or chmod; `None` if it stays. With a role, the znode keeps its mode while it is
+    /// private, and is shared again as far as that mode says.
+    pub(super) fn rehomed(
+        &self,
+        [before, directory]: [&[Acl]; 2],
+        acl: &[Acl],
+        is_directory: bool,
+    ) -> Option<Vec<Acl>> {
+        let metadata = Metadata::of(acl);
+        let mode = metadata.mode.map(|mode| mode & !CONFINED);
+        let mode = match [before, directory, acl].map(|acl| self.is_private(acl)) {
+            [true, false, true] => mode?,
+            [_, true, false] => {
+                let kind = if is_directory { libc::S_IFDIR } else { libc::S_IFREG };
+                let kind = if metadata.is_link() { libc::S_IFLNK } else { kind };
+                kind | u32::from(self.ownership(acl, is_directory).permissions)
+            }
+            _ => return self.identities.moved_into(&Metadata::without(directory), acl),
         };
-        private.extend(acl.iter().filter(is_kept).cloned().collect::<Vec<_>>());
-        (!is_public(&private)).then_some(private)
+        let new = self.identities.acl_of_new(&Metadata::without(directory), mode);
+        let new = self.storable(self.with_mode(&metadata.stored_in(&new), directory, mode), acl);
+        (new != acl).then_some(new)
+    }
+
+    /// Returns the ACL that stands for the directory of the mount's root.
+    pub(super) fn above_root(&self) -> Vec<Acl> {
+        vec![Acl::world(Permissions::ALL), Role::Writer.acl(Permissions::ALL)]
     }
 
     pub(super) fn stores_metadata(&self) -> bool {

@@ -9,7 +9,7 @@ use znodefs::client::Operations;
 use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
-use super::{Filesystem, lookup};
+use super::{Filesystem, lookup, privacy};
 use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::failure::{Result, require};
@@ -167,8 +167,17 @@ async fn set_ownership(
     let owner = if inode.shape == Shape::Data { fs.cache.inode(inode.parent)? } else { inode };
     let directory = match fs.cache.inode(owner.parent) {
         Ok(parent) if !owner.is_root() && owner.is_live() => current_acl(fs, &parent).await?,
-        _ => Acl::open().into(),
+        _ => fs.access.above_root().into(),
     };
+    // The real root holds the locks and markers of all hosts.
+    let is_real_root = owner.is_root() && fs.tree.service().chroot().is_empty();
+    let has_contents = owner.shape.is_directory() && owner.is_live() && !is_real_root;
+    let before = owner.znode.acl.clone();
+    let after: Arc<[Acl]> = fs.access.with_ownership(&before, &directory, type_bits, change).into();
+    // The contents come first, so that an interrupted call can be repeated.
+    if has_contents && fs.access.is_private(&before) != fs.access.is_private(&after) {
+        Box::pin(privacy::follow_chmod(fs, &owner.path, [before, after])).await?;
+    }
     let change =
         |znode: &Znode| fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
     let stored = store(fs, number, change);

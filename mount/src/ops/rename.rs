@@ -4,17 +4,17 @@ mod data;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::sync::Arc;
 
 use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::recipe::lock_directory::is_lock_directory;
-use znodefs::{Acl, ErrorCode, Stat, path};
+use znodefs::{ErrorCode, Stat, path};
 
 use super::Filesystem;
 use super::attributes::store;
 use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
+use super::privacy::{AclChange, follow_rename};
 use super::remove::{Removal, save_content};
 use crate::cache::{Dentry, Inode, Moment};
 use crate::caller::Caller;
@@ -47,8 +47,8 @@ struct Place {
     parent: u64,
     shown: String,
     path: String,
-    /// The ACL of the directory, if the rename enters it from another.
-    entered: Option<Arc<[Acl]>>,
+    /// The ACLs of the old directory and of this one, if they are two.
+    entered: Option<AclChange>,
 }
 
 impl Place {
@@ -85,14 +85,14 @@ impl Place {
 
     /// Keeps what moves into a private directory private.
     async fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
-        for source in sources {
+        for source in &*sources {
             // Its copy would not end with its holder.
             let is_lock =
                 is_lock_directory(&fs.tree, &source.path, &source.stat, Some(&source.acl));
             require(!is_lock.await?, Errno::EXDEV)?;
-            let private =
-                self.entered.as_ref().and_then(|to| fs.access.moved_into(to, &source.acl));
-            source.acl = private.unwrap_or(std::mem::take(&mut source.acl));
+        }
+        if let Some(directories) = &self.entered {
+            follow_rename(fs, directories, sources);
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ pub(crate) async fn rename(
         // mv can copy other shapes of a znode, and creates what a suffix requests when it does.
         _ => Err(Errno::EXDEV),
     };
-    let from = place(&old, name, &source)?;
+    let mut from = place(&old, name, &source)?;
     require(!matches!(target, FileName::AsDirectory(_)), Errno::EINVAL)?;
     let mut to = place(&new, new_name, &target)?;
     if from.dentry() == to.dentry() {
@@ -159,7 +159,8 @@ pub(crate) async fn rename(
     Removal::check(fs, caller, &old, name, source).await?.commit_writes(fs, false).await?;
     Removal::check(fs, caller, &new, new_name, target).await.unless(ErrorCode::NoNode)?;
     if parent != new_parent {
-        to.entered = Some(current_acl(fs, &new).await?);
+        to.entered = Some([old.znode.acl.clone(), current_acl(fs, &new).await?]);
+        from.entered = to.entered.clone().map(|[old, new]| [new, old]);
     }
     let moves = |inode: Inode| {
         let is_within = |place: &Place| path::is_within(&inode.path, &place.path);
@@ -302,7 +303,9 @@ fn check_kinds(source: Shape, target: Shape, stat: &Stat) -> Result<()> {
 async fn restrict_target(fs: &Filesystem, path: &str, target: &mut Znode, source: &MovedZnode) {
     let [before, wanted] = [&*target.acl, &source.acl]
         .map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
-    if before & !wanted & 0o044 != 0 && !target.acl.is_empty() {
+    let is_secret = fs.access.is_private(&source.acl) && !fs.access.is_private(&target.acl);
+    let wanted = if is_secret { 0o600 } else { wanted };
+    if (is_secret || before & !wanted & 0o044 != 0) && !target.acl.is_empty() {
         let acl = fs.access.with_mode(&target.acl, &[], libc::S_IFREG | before & (wanted | 0o700));
         let acl = fs.access.storable(acl, &target.acl);
         // If the mode cannot be stored, `store_moved` logs that.
@@ -350,7 +353,9 @@ async fn store_moved(fs: &Filesystem, to: &Place, source: &MovedZnode) {
     let Some(inode) = fs.cache.find(to.parent, &to.shown) else { return };
     let stored = store(fs, inode.number, |znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
-        source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(&znode.acl)
+        let is_opened = fs.access.is_private(&znode.acl) && !source.acl.iter().any(is_masked);
+        let acl = if is_opened { &source.acl } else { &*znode.acl };
+        source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(acl)
     });
     if let Err(error) = stored.await {
         // The rename has succeeded and cannot be rolled back.
@@ -362,17 +367,29 @@ async fn store_moved(fs: &Filesystem, to: &Place, source: &MovedZnode) {
 async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<bool> {
     let mut sources = Vec::new();
     let mut shapes = Vec::new();
+    let mut znodes = Vec::new();
     for place in [one, other] {
-        shapes.push(place.fetch(fs).await?.ok_or(Errno::ENOENT)?.1);
+        let (znode, shape) = place.fetch(fs).await?.ok_or(Errno::ENOENT)?;
+        znodes.push(znode);
+        shapes.push(shape);
         sources.extend(place.read(fs, Shape::File).await?.unwrap_or_default());
     }
     require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
+    for (place, source) in [other, one].into_iter().zip(sources.chunks_mut(1)) {
+        place.entered.iter().for_each(|directories| follow_rename(fs, directories, source));
+    }
     let [first, second] = sources.as_slice() else { return Ok(false) };
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
     let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
+    for ((place, moved), target) in [(one, second), (other, first)].into_iter().zip(&mut znodes) {
+        if shapes[0] == Shape::File {
+            restrict_target(fs, &place.path, target, moved).await;
+        }
+    }
     let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
     fs.cache.inodes().exchange(one.dentry(), other.dentry());
-    for (place, moved) in [(one, second), (other, first)] {
+    for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
+        fs.cache.inodes().set_acl(&place.path, &znode.acl);
         move_files(fs, &place.path, moved, &stats);
         store_moved(fs, place, moved).await;
     }

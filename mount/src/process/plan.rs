@@ -125,12 +125,24 @@ impl MountPlan {
         if self.invocation.options.no_flags { OpenFlags::disabled() } else { OpenFlags::default() }
     }
 
+    /// A certificate with a role makes its subject the owner of new znodes, as a credential does.
+    fn identities(&self) -> Vec<(String, String)> {
+        let mut identities: Vec<_> = self.credentials.iter().map(Credential::identity).collect();
+        if let Some(tls) = &self.tls
+            && let Some(role) = tls.certificates().first().and_then(znodefs::tls::role_of)
+        {
+            identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
+            identities.push((znodefs::wire::role::SCHEME.into(), role.name().into()));
+        }
+        identities
+    }
+
     pub(crate) fn mount_options(&self) -> MountOptions {
         let options = &self.invocation.options;
         MountOptions {
             allow_other: options.access == Access::Everyone,
             allow_root: options.access == Access::OwnerAndRoot,
-            identities: self.credentials.iter().map(Credential::identity).collect(),
+            identities: self.identities(),
             certificate_subject: self.tls.as_ref().and_then(ClientTls::subject),
             ..options.mount.clone()
         }

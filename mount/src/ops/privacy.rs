@@ -1,0 +1,91 @@
+//! Lets the contents of a directory follow when it becomes private to the host, or shared again.
+//! Servers check only the ACL of a znode itself, and `cp -a` and tar fill a directory while it has
+//! the mode 700.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::client::Operations;
+use znodefs::{Acl, path};
+
+use super::Filesystem;
+use crate::failure::{Result, Unless};
+use crate::metadata::Metadata;
+use crate::tree::rename::MovedZnode;
+
+/// The number of znodes with requests in flight.
+const WINDOW: usize = 256;
+
+/// The ACL of a directory before and after a change.
+pub(super) type AclChange = [Arc<[Acl]>; 2];
+
+/// Adapts a subtree, parents first, that moves from one directory to another.
+pub(super) fn follow_rename(fs: &Filesystem, directories: &AclChange, sources: &mut [MovedZnode]) {
+    let is_opened = fs.access.is_private(&directories[0]);
+    let mut parents: HashMap<String, AclChange> = HashMap::new();
+    for source in sources {
+        let parent = path::parent(&source.path).and_then(|parent| parents.get(parent));
+        let [before, after] = parent.unwrap_or(directories);
+        let new = fs.access.rehomed([before, after], &source.acl, source.is_directory());
+        let old = source.acl.as_slice().into();
+        source.acl = new.unwrap_or(std::mem::take(&mut source.acl));
+        // A subdirectory that stays private keeps its contents private.
+        if is_opened {
+            parents.insert(source.path.clone(), [old, source.acl.as_slice().into()]);
+        }
+    }
+}
+
+/// Adapts everything below a directory whose ACL changes. Skips the znodes of other hosts.
+pub(super) async fn follow_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
+    let mut pending = entries(fs, top, change).await?;
+    while !pending.is_empty() {
+        let batch = pending.split_off(pending.len().saturating_sub(WINDOW));
+        for below in join_all(batch.iter().map(|(path, change)| adapt(fs, path, change))).await {
+            pending.extend(below.unless(NoAuth).unless(NoNode)?.flatten().unwrap_or_default());
+        }
+    }
+    Ok(())
+}
+
+/// Adapts one znode, and returns its entries.
+async fn adapt(
+    fs: &Filesystem,
+    path: &str,
+    [before, after]: &AclChange,
+) -> Result<Vec<(String, AclChange)>> {
+    while let Some(znode) = fs.tree.fetch(path, None).await? {
+        let is_directory = znode.shape(None).is_directory();
+        let mut acl = znode.acl.clone();
+        if let Some(new) = fs.access.rehomed([before, after], &acl, is_directory) {
+            // The first change of the ACL would make copied times count.
+            let mut metadata = Metadata::of(&new);
+            metadata.times.take_if(|times| times.are_copied(&znode.stat));
+            acl = metadata.stored_in(&new).into();
+            if fs.tree.update_acl(path, &acl, Some(znode.stat.aversion)).await?.is_none() {
+                continue;
+            }
+            let mut view = fs.cache.lock();
+            view.inodes_mut().set_acl(path, &acl);
+            view.forget_attributes(path);
+        }
+        if !is_directory {
+            break;
+        }
+        // An interrupted chmod may have adapted this directory, but not its entries.
+        return entries(fs, path, [before.clone(), acl]).await;
+    }
+    Ok(Vec::new())
+}
+
+async fn entries(
+    fs: &Filesystem,
+    path: &str,
+    change: AclChange,
+) -> Result<Vec<(String, AclChange)>> {
+    let listed = fs.tree.get_children(path, false).await.unless(NoAuth)?;
+    let paths = listed.into_iter().flat_map(|(names, _)| names).map(|name| path::join(path, &name));
+    Ok(paths.map(|path| (path, change.clone())).collect())
+}
