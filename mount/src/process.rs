@@ -1,6 +1,7 @@
 //! The program `znode-mount`: checks the system ([`plan`]), starts the replica, session, guard and
 //! mount, waits, and stops them in reverse order or leaves them to a successor ([`take_over`]).
 
+mod channel;
 mod cli;
 mod daemon;
 mod embedded;
@@ -16,24 +17,20 @@ mod stop_signals;
 mod take_over;
 
 use std::ffi::OsString;
+use std::fs;
 use std::process::ExitCode;
-use std::time::Duration;
-use std::{fs, io};
 
-use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs::program::log;
 use znodefs::program::{descriptors, memory, output, service_manager};
 
 use crate::inotify::helper;
 use cli::{EarlyExit, MountSource};
-use daemon::{ForkedProcess, Readiness};
+use daemon::{ForkedProcess, Readiness, start_logging};
 use guard::Guard;
 use plan::MountPlan;
 use running::RunningMount;
 use stop_signals::StopSignals;
 use take_over::successor;
-
-/// The timeout of each shutdown step.
-const STOP_STEP_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the program and returns its exit status. It also runs as `mount.znodefs` for mount(8), and
 /// starts itself as guard and as replay helper.
@@ -66,13 +63,6 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
             Err(error) => readiness.failed(&format!("cannot start in the background: {error}")),
         },
     }
-}
-
-fn start_logging(target: &LogTarget, verbosity: u8) -> io::Result<LogEnd> {
-    let level = ["info", "debug", "trace"][usize::from(verbosity.min(2))];
-    // fuser logs every unmount as a warning.
-    let filter = &format!("{level},fuser=error");
-    log::start(&LogOptions { program: c"znode-mount", target, filter, shows_module: verbosity > 0 })
 }
 
 /// Mounts, serves and unmounts according to `plan`, and returns the exit status. The process must
@@ -178,12 +168,6 @@ fn in_one_line(error: &anyhow::Error) -> String {
         }
     }
     text.replace('\n', "; ")
-}
-
-async fn within_limit<T>(what: &str, step: impl Future<Output = T>) {
-    if tokio::time::timeout(STOP_STEP_LIMIT, step).await.is_err() {
-        tracing::warn!(step = what, timeout = ?STOP_STEP_LIMIT, "shutdown step timed out");
-    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, dup2_stderr, dup2_stdin, dup2_stdout, fork, pipe2, setsid};
-use znodefs::program::{log, output};
+use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
+use znodefs::program::output;
 
 /// The result of [`into_background`].
 pub(crate) enum ForkedProcess {
@@ -66,6 +67,13 @@ impl Readiness {
         }
         ExitCode::from(1)
     }
+}
+
+pub(super) fn start_logging(target: &LogTarget, verbosity: u8) -> io::Result<LogEnd> {
+    let level = ["info", "debug", "trace"][usize::from(verbosity.min(2))];
+    // fuser logs every unmount as a warning.
+    let filter = &format!("{level},fuser=error");
+    log::start(&LogOptions { program: c"znode-mount", target, filter, shows_module: verbosity > 0 })
 }
 
 /// Forks. The child works in `/` without standard input and output. Until it has reported that it

@@ -27,6 +27,7 @@ use nix::unistd::{Pid, getppid};
 use znodefs::program::log::LogTarget;
 
 use super::cli::Access;
+use super::daemon::start_logging;
 use super::kernel_mount::{self, MountIdentity, MountRequest};
 use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::system::{Role, pidfd_open, receive, send};
@@ -162,7 +163,7 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         Some(path) => LogTarget::File(PathBuf::from(path)),
     };
     // The guard also works without a log.
-    let _log = super::start_logging(&log, 0);
+    let _log = start_logging(&log, 0);
     let death = pidfd_open(guarded);
     if getppid() != guarded {
         // The mount process died before it could mount anything.

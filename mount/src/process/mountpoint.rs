@@ -16,7 +16,7 @@ use nix::unistd::{AccessFlags, access, geteuid};
 use super::cli::{Access, Options};
 use crate::caller::mounts::{MountEntry, mounts_at};
 use crate::process::kernel_mount::{FUSE_DEVICE, find_fusermount};
-use crate::process::{kernel_mount, take_over};
+use crate::process::{channel, kernel_mount};
 
 /// The configuration of fusermount3. The line `user_allow_other` permits users to share their
 /// mounts.
@@ -122,7 +122,7 @@ pub(crate) fn check_mountpoint(path: &Path, options: &Options) -> Result<PathBuf
 pub(crate) fn live_mount(path: &Path, options: &Options) -> Option<MountEntry> {
     let path = fs::canonicalize(path.components().as_path()).ok()?;
     let entry = mounts_at(&path).next()?;
-    let is_ours = is_own_kind(&entry, options) || take_over::is_offered(entry.device);
+    let is_ours = is_own_kind(&entry, options) || channel::is_offered(entry.device);
     (is_ours && kernel_mount::dead_mount(&path).is_none()).then_some(entry)
 }
 

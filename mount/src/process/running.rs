@@ -12,16 +12,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use znodefs::client::ConnectString;
 use znodefs::program::{log, service_manager};
 
+use super::channel::Channel;
 use super::cli::{Access, MountSource};
 use super::embedded::EmbeddedReplica;
 use super::fence_files::FenceFiles;
 use super::guard::Guard;
 use super::kernel_mount::{self, KernelMountError, MountIdentity, UnmountError};
 use super::plan::MountPlan;
-use super::stop_signals::StopSignals;
+use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
 use super::take_over::predecessor::{self, Applicants, Incumbent};
-use super::take_over::{Channel, successor};
-use super::{STOP_STEP_LIMIT, idle, session, within_limit};
+use super::take_over::successor::{self, TakenOver};
+use super::{idle, session};
 use crate::caller::mounts::{Automount, MountEntry};
 use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
@@ -45,7 +46,7 @@ pub(super) struct RunningMount<'a> {
 }
 
 /// The mount in the kernel and what serves it.
-pub(super) struct KernelSide {
+struct KernelSide {
     identity: MountIdentity,
     mount: Incumbent,
     applicants: Option<Applicants>,
@@ -84,7 +85,9 @@ impl<'a> RunningMount<'a> {
         let MountSource::Servers(servers) = plan.invocation.source.clone() else {
             anyhow::bail!("--embedded does not support that (unmount it and mount it again)");
         };
-        let (kernel, predecessor) = successor::take_over(plan, &servers, live, guard).await?;
+        let TakenOver { identity, mount, predecessor } =
+            successor::take_over(plan, &servers, live, guard).await?;
+        let kernel = KernelSide::new(identity, mount, Applicants::listen(identity.device));
         Ok(RunningMount { plan, servers, replica: None, kernel, predecessor: Some(predecessor) })
     }
 
@@ -343,7 +346,7 @@ impl<'a> RunningMount<'a> {
 }
 
 impl KernelSide {
-    pub(super) fn new(
+    fn new(
         identity: MountIdentity,
         mount: Incumbent,
         applicants: io::Result<Applicants>,

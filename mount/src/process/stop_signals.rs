@@ -1,10 +1,20 @@
-//! The signals that stop a mount.
+//! The signals that stop a mount, and how long the steps of a stop may take.
 
 use std::io;
+use std::time::Duration;
 
 use nix::sys::signal::{SigHandler, Signal};
 use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use znodefs::program::is_ignored;
+
+/// The timeout of each shutdown step.
+pub(super) const STOP_STEP_LIMIT: Duration = Duration::from_secs(5);
+
+pub(super) async fn within_limit<T>(what: &str, step: impl Future<Output = T>) {
+    if tokio::time::timeout(STOP_STEP_LIMIT, step).await.is_err() {
+        tracing::warn!(step = what, timeout = ?STOP_STEP_LIMIT, "shutdown step timed out");
+    }
+}
 
 pub(crate) struct StopSignals {
     terminate: SignalStream,

@@ -12,9 +12,9 @@
 //! Until the predecessor has agreed, the successor answers no request and changes no znode. So the
 //! predecessor goes on after any failure or delay.
 
-mod channel;
 mod gap;
 pub(super) mod predecessor;
+mod scout;
 pub(super) mod successor;
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,6 @@ use super::plan::MountPlan;
 use crate::caller::namespaces::pid_namespace;
 use crate::fuse::session::EventPosition;
 use crate::fuse::succession::SavedMount;
-pub(super) use channel::{Channel, is_offered};
 
 /// The format that a successor must know. Format 2 appends [`Additions`] to the [`Handover`]. A
 /// release with format 1 ignores them, so it can take the mount back in a rollback.
@@ -46,6 +45,13 @@ struct Offer {
     last_zxid: Zxid,
     /// Whether the servers support persistent watches.
     has_watches: bool,
+}
+
+impl Offer {
+    /// Returns whether the mount waits for servers that are certainly of the same ensemble.
+    fn is_outage_of(&self, servers: &ConnectString) -> bool {
+        !self.is_connected && servers.servers.iter().any(|server| self.servers.contains(server))
+    }
 }
 
 /// The state of a mount at rest.

@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use znodefs::client::{Client, ConnectString, Operations, SessionState};
 
-use super::channel::{self, Channel};
 use super::{Fixed, Handover, Offer, VERSION};
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
+use crate::process::channel::{self, Channel};
 use crate::process::plan::MountPlan;
 
 /// How long new calls wait for the pending ones at the first attempt to come to rest, and at most.

@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::unistd::{Gid, Uid, geteuid, setgroups, setresgid, setresuid};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
-use znodefs::wire::{AddWatchMode, Request};
+use znodefs::client::{Client, ConnectString};
 use znodefs::{SessionId, Zxid};
 
-use super::channel::Channel;
 use super::gap::{Backlog, Gap, Recording};
-use super::predecessor::{Applicants, Incumbent};
+use super::predecessor::Incumbent;
+use super::scout::{Scout, last_zxid, other_ensemble};
 use super::{Fixed, Handover, Offer, VERSION};
 use crate::cache::view::saved::SavedView;
 use crate::caller::mounts::MountEntry;
@@ -22,20 +20,18 @@ use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again}
 use crate::fuse::succession::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
+use crate::process::channel::Channel;
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
 use crate::process::guard::Guard;
 use crate::process::kernel_mount::MountIdentity;
 use crate::process::plan::MountPlan;
-use crate::process::running::KernelSide;
-use crate::process::{session, within_limit};
+use crate::process::session;
 
 /// How long to search for the process of a mount, which may be starting or changing.
 const SEARCH_LIMIT: Duration = Duration::from_secs(2);
 const SEARCH_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long to try servers that the mount does not reach either.
-const OUTAGE_LIMIT: Duration = Duration::from_secs(1);
 /// The time for the predecessor's answers, besides that for coming to rest.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
@@ -53,14 +49,21 @@ pub(in crate::process) fn become_owner(mount: &MountEntry) -> Result<()> {
     Ok(())
 }
 
-/// Takes a mount over. The predecessor exits when the channel is dropped. After an error, or if this
-/// is cancelled, the predecessor goes on.
+/// A mount that this process serves.
+pub(in crate::process) struct TakenOver {
+    pub identity: MountIdentity,
+    pub mount: Incumbent,
+    /// The predecessor exits when this is dropped.
+    pub predecessor: Channel,
+}
+
+/// Takes a mount over. After an error, or if this is cancelled, the predecessor goes on.
 pub(in crate::process) async fn take_over(
     plan: &MountPlan,
     servers: &ConnectString,
     mount: &MountEntry,
     guard: &mut Guard,
-) -> Result<(KernelSide, Channel)> {
+) -> Result<TakenOver> {
     let (channel, offer) = get_offer(mount).await?;
     offer.fixed.check(&Fixed::of(plan, servers))?;
     let options = &plan.invocation.options;
@@ -80,7 +83,7 @@ pub(in crate::process) async fn take_over(
     let attempt = Attempt { plan, servers, offer, identity, scout: scout.as_ref() };
     let taken = attempt.run(channel).await;
     if let Some(scout) = scout {
-        let closing = tokio::spawn(within_limit("closing a session", scout.client.close()));
+        let closing = tokio::spawn(scout.close());
         if taken.is_err() {
             let _ = closing.await;
         }
@@ -127,68 +130,6 @@ async fn get_offer(mount: &MountEntry) -> Result<(Channel, Offer)> {
     )
 }
 
-/// A session of the successor's own, which tries its servers and credentials and records events.
-struct Scout {
-    client: Client,
-    recording: Arc<Mutex<Recording>>,
-}
-
-impl Scout {
-    /// Returns `None` during an outage that the mount has too.
-    async fn send(
-        plan: &MountPlan,
-        servers: &ConnectString,
-        offer: &Offer,
-    ) -> Result<Option<Scout>> {
-        let is_outage = offer.is_outage_of(servers);
-        let mut options = ClientOptions { read_only: false, ..session::client_options(plan) };
-        if is_outage {
-            options.connect_timeout = Some(OUTAGE_LIMIT);
-        }
-        let recording = Arc::<Mutex<Recording>>::default();
-        let recorder = recording.clone();
-        let sink = move |delivery: Delivery<'_>| recorder.lock().note(delivery);
-        let client = match Client::connect_with_sink(servers, options, sink).await {
-            Err(Error::NoServer { .. }) if is_outage => return Ok(None),
-            connected => connected?,
-        };
-        let scout = Scout { client, recording };
-        if let Err(error) = scout.check(servers, offer).await {
-            within_limit("closing a session", scout.client.close()).await;
-            return Err(error);
-        }
-        Ok(Some(scout))
-    }
-
-    async fn check(&self, servers: &ConnectString, offer: &Offer) -> Result<()> {
-        ensure!(self.catch_up().await? >= offer.last_zxid, other_ensemble(servers));
-        self.client.check_chroot(servers).await?;
-        if offer.has_watches {
-            // A lost connection from now on takes this back.
-            self.recording.lock().since = Some(Zxid::ZERO);
-            self.client.add_watch("/", AddWatchMode::PersistentRecursive).await?;
-            let since = last_zxid(&self.client).await?;
-            self.recording.lock().since.iter_mut().for_each(|known| *known = since);
-        }
-        Ok(())
-    }
-
-    /// Returns a transaction that is at least the last one committed before the call.
-    async fn catch_up(&self) -> Result<Zxid, Error> {
-        let (synced, zxid) = tokio::join!(self.client.sync("/"), last_zxid(&self.client));
-        synced.and(zxid)
-    }
-}
-
-/// Asks a client's server for its last transaction, whose events precede the reply.
-async fn last_zxid(client: &Client) -> Result<Zxid, Error> {
-    match client.submit(&Request::Exists { path: "/", watch: false }).await {
-        Ok(reply) => Ok(reply.zxid),
-        Err(error) if error.code().is_some() => Ok(client.last_zxid()),
-        Err(error) => Err(error),
-    }
-}
-
 /// The filter follows directories by the paths that programs know, so it misses the changes after
 /// `end` in those that were just renamed.
 fn check_filter(filesystem: &Filesystem, end: Zxid) {
@@ -213,19 +154,6 @@ async fn filter_later(client: Client, filesystem: Arc<Filesystem>) {
     }
 }
 
-fn other_ensemble(servers: &ConnectString) -> anyhow::Error {
-    anyhow!(
-        "the servers {servers} do not know the mount's session: they are of another ensemble, or the session has expired"
-    )
-}
-
-impl Offer {
-    /// Returns whether the mount waits for servers that are certainly of the same ensemble.
-    fn is_outage_of(&self, servers: &ConnectString) -> bool {
-        !self.is_connected && servers.servers.iter().any(|server| self.servers.contains(server))
-    }
-}
-
 struct Attempt<'a> {
     plan: &'a MountPlan,
     servers: &'a ConnectString,
@@ -235,7 +163,7 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn run(self, channel: Channel) -> Result<(KernelSide, Channel)> {
+    async fn run(self, channel: Channel) -> Result<TakenOver> {
         let Attempt { plan, servers, identity, .. } = self;
         let helper =
             self.offer.has_watches.then(|| ReplayHelper::start(&plan.invocation.mountpoint));
@@ -302,9 +230,8 @@ impl Attempt<'_> {
                 Some(end) => check_filter(&filesystem, end),
             }
         })?;
-        let applicants = Applicants::listen(identity.device);
         let mount = Incumbent { served, client, events };
-        Ok((KernelSide::new(identity, mount, applicants), channel))
+        Ok(TakenOver { identity, mount, predecessor: channel })
     }
 
     /// Checks that the servers know the session. Returns a transaction after which its watch reports

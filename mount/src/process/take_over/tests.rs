@@ -10,8 +10,9 @@ use znodefs::recipe::LockMode;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::gap::Recording;
-use super::{Channel, Handover, Offer, VERSION};
+use super::{Handover, Offer, VERSION};
 use crate::fuse::session::EventPosition;
+use crate::process::channel::Channel;
 
 /// Lists the encoding of every type in the messages, one per line.
 fn format() -> String {

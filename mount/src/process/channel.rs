@@ -29,7 +29,7 @@ fn prefix((major, minor): (u32, u32)) -> String {
 }
 
 /// Returns whether a process claims to serve the file system with this device number.
-pub(in crate::process) fn is_offered(device: (u32, u32)) -> bool {
+pub(super) fn is_offered(device: (u32, u32)) -> bool {
     !abstract_sockets(&prefix(device)).is_empty()
 }
 
@@ -42,7 +42,7 @@ pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
 }
 
 /// A connection, whose calls block.
-pub(in crate::process) struct Channel(UnixStream);
+pub(super) struct Channel(UnixStream);
 
 impl Channel {
     pub(super) fn new(stream: UnixStream) -> io::Result<Channel> {

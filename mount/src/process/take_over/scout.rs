@@ -1,0 +1,91 @@
+//! A session of the successor's own, which tries its servers and credentials before the mount is
+//! disturbed, and records events.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use parking_lot::Mutex;
+use znodefs::Zxid;
+use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
+use znodefs::wire::{AddWatchMode, Request};
+
+use super::Offer;
+use super::gap::Recording;
+use crate::process::plan::MountPlan;
+use crate::process::session;
+use crate::process::stop_signals::within_limit;
+
+/// How long to try servers that the mount does not reach either.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(1);
+
+pub(super) struct Scout {
+    pub client: Client,
+    pub recording: Arc<Mutex<Recording>>,
+}
+
+impl Scout {
+    /// Returns `None` during an outage that the mount has too.
+    pub(super) async fn send(
+        plan: &MountPlan,
+        servers: &ConnectString,
+        offer: &Offer,
+    ) -> Result<Option<Scout>> {
+        let is_outage = offer.is_outage_of(servers);
+        let mut options = ClientOptions { read_only: false, ..session::client_options(plan) };
+        if is_outage {
+            options.connect_timeout = Some(OUTAGE_LIMIT);
+        }
+        let recording = Arc::<Mutex<Recording>>::default();
+        let recorder = recording.clone();
+        let sink = move |delivery: Delivery<'_>| recorder.lock().note(delivery);
+        let client = match Client::connect_with_sink(servers, options, sink).await {
+            Err(Error::NoServer { .. }) if is_outage => return Ok(None),
+            connected => connected?,
+        };
+        let scout = Scout { client, recording };
+        if let Err(error) = scout.check(servers, offer).await {
+            scout.close().await;
+            return Err(error);
+        }
+        Ok(Some(scout))
+    }
+
+    async fn check(&self, servers: &ConnectString, offer: &Offer) -> Result<()> {
+        ensure!(self.catch_up().await? >= offer.last_zxid, other_ensemble(servers));
+        self.client.check_chroot(servers).await?;
+        if offer.has_watches {
+            // A lost connection from now on takes this back.
+            self.recording.lock().since = Some(Zxid::ZERO);
+            self.client.add_watch("/", AddWatchMode::PersistentRecursive).await?;
+            let since = last_zxid(&self.client).await?;
+            self.recording.lock().since.iter_mut().for_each(|known| *known = since);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn close(self) {
+        within_limit("closing a session", self.client.close()).await;
+    }
+
+    /// Returns a transaction that is at least the last one committed before the call.
+    pub(super) async fn catch_up(&self) -> Result<Zxid, Error> {
+        let (synced, zxid) = tokio::join!(self.client.sync("/"), last_zxid(&self.client));
+        synced.and(zxid)
+    }
+}
+
+/// Asks a client's server for its last transaction, whose events precede the reply.
+pub(super) async fn last_zxid(client: &Client) -> Result<Zxid, Error> {
+    match client.submit(&Request::Exists { path: "/", watch: false }).await {
+        Ok(reply) => Ok(reply.zxid),
+        Err(error) if error.code().is_some() => Ok(client.last_zxid()),
+        Err(error) => Err(error),
+    }
+}
+
+pub(super) fn other_ensemble(servers: &ConnectString) -> anyhow::Error {
+    anyhow!(
+        "the servers {servers} do not know the mount's session: they are of another ensemble, or the session has expired"
+    )
+}
