@@ -10,6 +10,7 @@ mod guard;
 mod idle;
 mod kernel_mount;
 mod mountpoint;
+mod pid_file;
 mod plan;
 mod running;
 mod session;
@@ -17,9 +18,9 @@ mod stop_signals;
 mod take_over;
 
 use std::ffi::OsString;
-use std::fs;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use znodefs::program::log;
 use znodefs::program::{descriptors, memory, output, service_manager};
 
@@ -76,8 +77,8 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     };
     descriptors::raise_limit();
     memory::keep_returning();
-    if let Some(Err(error)) = plan.live_mount.as_ref().map(successor::become_owner) {
-        return readiness.failed(&format!("cannot become the mount's owner: {error}"));
+    if let Err(error) = prepare_take_over(plan) {
+        return readiness.failed(&in_one_line(&error));
     }
     let mut guard = match Guard::start(&invocation.mountpoint, &plan.log) {
         Ok(guard) => guard,
@@ -101,6 +102,18 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     status
 }
 
+/// Becomes the owner of a live mount, who must be able to write the pid file: a take-over cannot be
+/// undone when that fails.
+fn prepare_take_over(plan: &MountPlan) -> anyhow::Result<()> {
+    let Some(live) = &plan.live_mount else { return Ok(()) };
+    successor::become_owner(live).context("cannot become the mount's owner")?;
+    let Some(path) = &plan.invocation.pid_file else { return Ok(()) };
+    pid_file::check(path).with_context(|| {
+        let user = nix::unistd::geteuid();
+        format!("cannot write pid file {} as the mount's owner (user {user})", path.display())
+    })
+}
+
 async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readiness) -> ExitCode {
     let started = async {
         let mut signals = StopSignals::new(plan.invocation.foreground)?;
@@ -116,9 +129,8 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
     };
     // Programs already rely on a mount that was taken over, so no failure ends it.
     let is_new = plan.live_mount.is_none();
-    let own_pid = format!("{}\n", std::process::id());
     if let Some(path) = &plan.invocation.pid_file
-        && let Err(error) = fs::write(path, &own_pid)
+        && let Err(error) = pid_file::write(path)
     {
         let reason = format!("cannot write pid file {}: {error}", path.display());
         if is_new {
@@ -126,6 +138,9 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
             return readiness.failed(&reason);
         }
         tracing::error!("{reason}");
+        if !plan.invocation.foreground {
+            log::message(format_args!("{}: warning: {reason}", plan.invocation.program));
+        }
     }
     if let Some(predecessor) = running.predecessor.take() {
         service_manager::ready();
@@ -148,11 +163,8 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
         service_manager::ready();
         running.serve_until_the_end(guard, &mut signals).await
     };
-    // A successor may have written its own PID.
-    if let Some(path) = &plan.invocation.pid_file
-        && fs::read_to_string(path).is_ok_and(|written| written == own_pid)
-    {
-        let _ = fs::remove_file(path);
+    if let Some(path) = &plan.invocation.pid_file {
+        pid_file::remove(path);
     }
     status
 }

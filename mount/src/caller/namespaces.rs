@@ -19,3 +19,53 @@ pub(crate) fn abstract_sockets(prefix: &str) -> Vec<String> {
     names.dedup();
     names
 }
+
+/// Returns whether a mount process has announced itself as the main process of a service.
+pub(crate) fn notifies_service_manager(process: u32) -> bool {
+    let variables = std::fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
+    variables.split(|byte| *byte == 0).any(|variable| variable.starts_with(b"NOTIFY_SOCKET="))
+}
+
+/// A service of systemd.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ServiceUnit {
+    pub name: String,
+    /// Whether the manager of a user runs it.
+    pub is_of_user: bool,
+}
+
+impl ServiceUnit {
+    /// Returns the service in whose control group a process is.
+    pub(crate) fn of(process: u32) -> Option<ServiceUnit> {
+        ServiceUnit::parse(&std::fs::read_to_string(format!("/proc/{process}/cgroup")).ok()?)
+    }
+
+    fn parse(groups: &str) -> Option<ServiceUnit> {
+        let is_of_systemd =
+            |line: &&str| line.starts_with("0::") || line.contains(":name=systemd:");
+        let (above, name) = groups.lines().find(is_of_systemd)?.rsplit_once('/')?;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);
+        (name.ends_with(".service") && name.chars().all(is_allowed))
+            .then(|| ServiceUnit { name: name.into(), is_of_user: above.contains("/user@") })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_is_the_innermost_control_group() {
+        let unit = |name: &str, is_of_user| Some(ServiceUnit { name: name.into(), is_of_user });
+        for (groups, expected) in [
+            ("0::/system.slice/a@b\\x2dc.service\n", unit("a@b\\x2dc.service", false)),
+            ("2:cpu:/\n1:name=systemd:/system.slice/a.service\n0::/\n", unit("a.service", false)),
+            ("0::/user.slice/user@7.service/app.slice/a.service\n", unit("a.service", true)),
+            ("0::/user.slice/user@7.service/app.slice/terminal.scope\n", None),
+            ("0::/it's.service\n", None),
+            ("0::/\n", None),
+        ] {
+            assert_eq!(ServiceUnit::parse(groups), expected, "{groups}");
+        }
+    }
+}

@@ -50,9 +50,9 @@ impl Channel {
         Ok(Channel(stream))
     }
 
-    /// Connects to the process that serves a file system of `owner`.
-    pub(super) fn find(device: (u32, u32), owner: u32) -> Option<Channel> {
-        let open = |name: &String| {
+    /// Connects to the processes that serve a file system of `owner`: two at the end of a take-over.
+    pub(super) fn find(device: (u32, u32), owner: u32) -> impl Iterator<Item = Channel> {
+        let open = |name: String| {
             // The listener of another user may never accept.
             let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
             let stream = socket(AddressFamily::Unix, SockType::Stream, flags, None).ok()?;
@@ -60,7 +60,7 @@ impl Channel {
             Channel::new(stream.into()).ok()
         };
         let names = abstract_sockets(&prefix(device));
-        names.iter().filter_map(open).find(|channel| channel.is_with(owner))
+        names.into_iter().filter_map(open).filter(move |channel| channel.is_with(owner))
     }
 
     /// Returns whether the process at the other end belongs to this user or to root.
@@ -69,8 +69,8 @@ impl Channel {
     }
 
     /// Returns the PID of the process at the other end.
-    pub(super) fn peer(&self) -> i32 {
-        getsockopt(&self.0, PeerCredentials).map_or(0, |peer| peer.pid())
+    pub(super) fn peer(&self) -> u32 {
+        getsockopt(&self.0, PeerCredentials).map_or(0, |peer| peer.pid().unsigned_abs())
     }
 
     /// Limits how long each further call waits for the other end.
@@ -81,9 +81,12 @@ impl Channel {
 
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {
         let bytes = bincode::serde::encode_to_vec(message, bincode::config::standard());
-        let bytes = bytes.map_err(io::Error::other)?;
+        self.send_bytes(&bytes.map_err(io::Error::other)?).map_err(explain)
+    }
+
+    fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
         let length = (bytes.len() as u64).to_le_bytes();
-        let parts = [IoSlice::new(&length), IoSlice::new(&bytes)];
+        let parts = [IoSlice::new(&length), IoSlice::new(bytes)];
         // A short message arrives whole or not at all.
         let sent = sendmsg::<()>(self.0.as_raw_fd(), &parts, &[], MsgFlags::MSG_NOSIGNAL, None)?;
         (&self.0).write_all(length.get(sent..).unwrap_or_default())?;
@@ -121,7 +124,8 @@ impl Channel {
     pub(super) fn send_device(&self, device: BorrowedFd<'_>) -> io::Result<()> {
         let rights = [ControlMessage::ScmRights(&[device.as_raw_fd()])];
         let byte = [IoSlice::new(&[0])];
-        sendmsg::<()>(self.0.as_raw_fd(), &byte, &rights, MsgFlags::MSG_NOSIGNAL, None)?;
+        sendmsg::<()>(self.0.as_raw_fd(), &byte, &rights, MsgFlags::MSG_NOSIGNAL, None)
+            .map_err(|errno| explain(errno.into()))?;
         Ok(())
     }
 
@@ -139,9 +143,16 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     Ok((value, &bytes[length..]))
 }
 
+/// Returns whether a call has failed because the other process has closed the connection.
+pub(super) fn is_closed(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::UnexpectedEof)
+}
+
 fn explain(error: io::Error) -> io::Error {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
+        io::ErrorKind::UnexpectedEof
+        | io::ErrorKind::ConnectionReset
+        | io::ErrorKind::BrokenPipe => {
             io::Error::new(io::ErrorKind::UnexpectedEof, "the other process closed the connection")
         }
         io::ErrorKind::WouldBlock => io::Error::other("the other process did not answer in time"),

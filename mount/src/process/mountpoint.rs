@@ -94,14 +94,8 @@ pub(crate) fn check_mountpoint(path: &Path, options: &Options) -> Result<PathBuf
         return Err(MountpointError::NotADirectory(path.to_owned()));
     }
     let path = fs::canonicalize(path).map_err(|error| not_there(path, error))?;
-    let mounted = mounts_at(&path).next();
-    if let Some(entry) = &mounted
-        && is_own_kind(entry, options)
-    {
-        let source_name = entry.source_name.clone();
-        return Err(MountpointError::AlreadyMounted { path, source_name });
-    }
-    if mounted.is_some_and(|entry| entry.kind == "autofs") {
+    check_vacant(&path, options)?;
+    if mounts_at(&path).next().is_some_and(|entry| entry.kind == "autofs") {
         return Ok(path);
     }
     if !geteuid().is_root() && access(&path, AccessFlags::W_OK).is_err() {
@@ -115,6 +109,16 @@ pub(crate) fn check_mountpoint(path: &Path, options: &Options) -> Result<PathBuf
         }
     }
     Ok(path)
+}
+
+/// Fails if a live mount of znodefs is at a canonical path.
+pub(crate) fn check_vacant(path: &Path, options: &Options) -> Result<(), MountpointError> {
+    match mounts_at(path).next().filter(|entry| is_own_kind(entry, options)) {
+        Some(MountEntry { source_name, .. }) if kernel_mount::dead_mount(path).is_none() => {
+            Err(MountpointError::AlreadyMounted { path: path.to_owned(), source_name })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the live mount of znodefs at a mountpoint. Root finds those of other users too, which it

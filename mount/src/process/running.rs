@@ -22,7 +22,7 @@ use super::plan::MountPlan;
 use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
 use super::take_over::predecessor::{self, Applicants, Incumbent};
 use super::take_over::successor::{self, TakenOver};
-use super::{idle, session};
+use super::{idle, mountpoint, session};
 use crate::caller::mounts::{Automount, MountEntry};
 use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
@@ -375,6 +375,8 @@ impl KernelSide {
             None => None,
         };
         let lock = kernel_mount::lock(&request.mountpoint);
+        // Another process may have mounted while this one has waited for a server.
+        mountpoint::check_vacant(&request.mountpoint, &plan.invocation.options)?;
         let device = kernel_mount::mount(&request)?;
         drop(lock);
         let mountpoint = request.mountpoint;

@@ -16,6 +16,8 @@ use crate::process::plan::MountPlan;
 /// The time between attempts when no server answers.
 const PAUSE: Duration = Duration::from_millis(100);
 
+pub(super) const UNREADABLE_ROOT: &str = "cannot read the root znode";
+
 struct MountSink {
     outside: RootEvents,
     events: Arc<EventStream>,
@@ -64,13 +66,18 @@ pub(crate) async fn open(
     let client = Client::connect_with_sink(servers, client_options(plan), sink).await?;
     // Markers tell the outcome of a write whose reply is lost.
     client.abandon_writes_on_slow_servers();
-    client.exists("/", false).await.context("cannot read the root znode")?;
-    if let Err(error) = client.check_chroot(servers).await {
+    if let Err(error) = check_root(&client, servers).await {
         // The error to report is the same if this fails.
         let _ = client.close().await;
-        return Err(error.into());
+        return Err(error);
     }
     Ok(ClientService::new(client, outside, events))
+}
+
+/// Fails if the root of the mount is missing, or closed to the client.
+pub(super) async fn check_root(client: &Client, servers: &ConnectString) -> Result<()> {
+    client.exists("/", false).await.context(UNREADABLE_ROOT)?;
+    Ok(client.check_chroot(servers).await?)
 }
 
 /// Watches the whole tree, with a filter if the server has one, and returns whether the servers

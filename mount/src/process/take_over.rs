@@ -13,11 +13,15 @@
 //! predecessor goes on after any failure or delay.
 
 mod gap;
+mod place;
 pub(super) mod predecessor;
+mod rights;
 mod scout;
 pub(super) mod successor;
 #[cfg(test)]
 mod tests;
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
@@ -45,6 +49,22 @@ struct Offer {
     last_zxid: Zxid,
     /// Whether the servers support persistent watches.
     has_watches: bool,
+}
+
+/// The identities of a mount, as in ACL entries. Format 2 appends them to the [`Offer`].
+#[derive(Default, Serialize, Deserialize)]
+struct Identities(BTreeSet<(String, String)>);
+
+impl Identities {
+    fn of(plan: &MountPlan) -> Identities {
+        let options = plan.mount_options();
+        let certificate = options.certificate_subject.map(|subject| ("x509".into(), subject));
+        Identities(options.identities.into_iter().chain(certificate).collect())
+    }
+
+    fn are_kept_by(&self, plan: &MountPlan) -> bool {
+        self.0.is_subset(&Identities::of(plan).0)
+    }
 }
 
 impl Offer {

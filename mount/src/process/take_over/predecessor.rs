@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use znodefs::client::{Client, ConnectString, Operations, SessionState};
 
-use super::{Fixed, Handover, Offer, VERSION};
+use super::{Fixed, Handover, Identities, Offer, VERSION};
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
 use crate::process::channel::{self, Channel};
@@ -98,11 +98,12 @@ impl Applicants {
                 last_zxid: mount.client.last_zxid(),
                 has_watches: mount.events.is_some(),
             };
+            let identities = Identities::of(plan);
             let applied = self.applied.clone();
             // A successor that refuses the offer reports the reason itself.
             tokio::task::spawn_blocking(move || {
                 channel.send(Ok::<_, String>(VERSION)).ok()?;
-                channel.send(offer).ok()?;
+                channel.send((offer, identities)).ok()?;
                 let limit = channel.receive().ok()?;
                 applied.send(Applicant { channel, limit }).ok()
             });

@@ -53,7 +53,7 @@ impl Scout {
 
     async fn check(&self, servers: &ConnectString, offer: &Offer) -> Result<()> {
         ensure!(self.catch_up().await? >= offer.last_zxid, other_ensemble(servers));
-        self.client.check_chroot(servers).await?;
+        session::check_root(&self.client, servers).await?;
         if offer.has_watches {
             // A lost connection from now on takes this back.
             self.recording.lock().since = Some(Zxid::ZERO);

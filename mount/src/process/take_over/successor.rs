@@ -1,26 +1,27 @@
 //! The side of the process that takes a mount over.
 
-use std::io;
+use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::unistd::{Gid, Uid, geteuid, setgroups, setresgid, setresuid};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use znodefs::client::{Client, ConnectString};
 use znodefs::{SessionId, Zxid};
 
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::Incumbent;
 use super::scout::{Scout, last_zxid, other_ensemble};
-use super::{Fixed, Handover, Offer, VERSION};
+use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
 use crate::cache::view::saved::SavedView;
 use crate::caller::mounts::MountEntry;
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::succession::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
-use crate::process::channel::Channel;
+use crate::ops::saved::Additions;
+use crate::process::channel::{Channel, is_closed};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
 use crate::process::guard::Guard;
@@ -64,7 +65,11 @@ pub(in crate::process) async fn take_over(
     mount: &MountEntry,
     guard: &mut Guard,
 ) -> Result<TakenOver> {
-    let (channel, offer) = get_offer(mount).await?;
+    place::check_mountpoint(mount)?;
+    let (owner, _) = mount.owner().context("the mount has no owner")?;
+    let (channel, (offer, identities)) = get_offer(mount.device, owner).await?;
+    let predecessor = channel.peer();
+    place::check_service(predecessor)?;
     offer.fixed.check(&Fixed::of(plan, servers))?;
     let options = &plan.invocation.options;
     if let Some(wanted) = options.fsname.as_ref().filter(|name| **name != mount.source_name) {
@@ -80,13 +85,20 @@ pub(in crate::process) async fn take_over(
     let identity = MountIdentity::at(&mount.mountpoint)?;
     guard.arm(identity)?;
     let scout = Scout::send(plan, servers, &offer).await?;
-    let attempt = Attempt { plan, servers, offer, identity, scout: scout.as_ref() };
+    let may_lose_rights = !identities.are_kept_by(plan);
+    let attempt =
+        Attempt { plan, servers, offer, identity, may_lose_rights, scout: scout.as_ref() };
     let taken = attempt.run(channel).await;
     if let Some(scout) = scout {
         let closing = tokio::spawn(scout.close());
         if taken.is_err() {
             let _ = closing.await;
         }
+    }
+    if taken.as_ref().is_err_and(is_closed)
+        && let Some(other) = Channel::find(mount.device, owner).find(|it| it.peer() != predecessor)
+    {
+        bail!("another take-over came first: process {} has the mount (try again)", other.peer());
     }
     taken
 }
@@ -99,7 +111,7 @@ async fn receive<T: Send + 'static>(
     tokio::task::spawn_blocking(move || read(&channel).map(|message| (channel, message))).await?
 }
 
-async fn get_offer(mount: &MountEntry) -> Result<(Channel, Offer)> {
+async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, Identities))> {
     let read_offer = |channel: &Channel| {
         channel.set_limit(Some(ANSWER_LIMIT))?;
         let version =
@@ -109,16 +121,14 @@ async fn get_offer(mount: &MountEntry) -> Result<(Channel, Offer)> {
             "its state has version {version}, and this release reads version {VERSION} (upgrade \
              one release at a time)"
         );
-        Ok(channel.receive()?)
+        Ok(channel.receive_extended()?)
     };
-    let (owner, _) = mount.owner().context("the mount has no owner")?;
-    let started = Instant::now();
+    let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
-        if let Some(channel) = Channel::find(mount.device, owner) {
-            let is_closed = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+        if let Some(channel) = Channel::find(device, owner).next() {
             match receive(channel, read_offer).await {
                 // That process has just passed the mount on.
-                Err(error) if error.downcast_ref().is_some_and(is_closed) => {}
+                Err(error) if is_closed(&error) => started = Instant::now(),
                 result => return result,
             }
         }
@@ -128,6 +138,12 @@ async fn get_offer(mount: &MountEntry) -> Result<(Channel, Offer)> {
         "cannot reach its process: it is of a release without --take-over, or in another network \
          namespace (unmount it and mount it again)"
     )
+}
+
+/// Waits until the predecessor has come to rest. Returns its FUSE device and its state.
+fn read_state(channel: &Channel) -> Result<(File, (Handover, Additions))> {
+    channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
+    Ok((channel.receive_device()?, channel.receive_extended()?))
 }
 
 /// The filter follows directories by the paths that programs know, so it misses the changes after
@@ -159,12 +175,17 @@ struct Attempt<'a> {
     servers: &'a ConnectString,
     offer: Offer,
     identity: MountIdentity,
+    /// Whether this process lacks an identity of the predecessor.
+    may_lose_rights: bool,
     scout: Option<&'a Scout>,
 }
 
 impl Attempt<'_> {
     async fn run(self, channel: Channel) -> Result<TakenOver> {
         let Attempt { plan, servers, identity, .. } = self;
+        if self.may_lose_rights {
+            rights::check_root(self.scout).await?;
+        }
         let helper =
             self.offer.has_watches.then(|| ReplayHelper::start(&plan.invocation.mountpoint));
         let helper = helper.transpose().context("cannot start the replay helper process")?;
@@ -172,11 +193,7 @@ impl Attempt<'_> {
         let rest_limit = plan.invocation.options.connect_timeout();
         channel.set_limit(Some(rest_limit + ANSWER_LIMIT))?;
         channel.send(rest_limit)?;
-        let (channel, (device, handover)) = receive(channel, |channel| {
-            channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-            Ok((channel.receive_device()?, channel.receive_extended()?))
-        })
-        .await?;
+        let (channel, (device, handover)) = receive(channel, read_state).await?;
         let (Handover { mut ticket, position, mount }, additions) = handover;
         self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
 
@@ -251,8 +268,14 @@ impl Attempt<'_> {
             let end = last_zxid(client).await?;
             scout.catch_up().await.map(|_| end)
         };
-        let failure = match timeout(client.negotiated_timeout() / 3, resuming).await {
+        let deadline = Instant::now() + client.negotiated_timeout() / 3;
+        let failure = match timeout_at(deadline, resuming).await {
             Ok(Ok(end)) if client.session_id() == session => {
+                // Servers without persistent watches cannot list ephemeral znodes either.
+                if self.may_lose_rights && self.offer.has_watches {
+                    let checked = timeout_at(deadline, rights::check_locks(client)).await;
+                    checked.context("cannot check the new credentials")??;
+                }
                 return Ok(Some((end, std::mem::take(&mut *scout.recording.lock()))));
             }
             Ok(Ok(_)) => other_ensemble(self.servers),

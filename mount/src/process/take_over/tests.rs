@@ -31,7 +31,7 @@ fn format() -> String {
     trace!(inode_table::Presence, listing::EntryKind, recent::Act, echo::ZnodeChangeKind);
     trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
     trace!(open_file::Origin, open_file::Position, open_file::Progress);
-    trace!(claims::LockKind, holder::Holder, Offer, Handover);
+    trace!(claims::LockKind, holder::Holder, Offer, super::Identities, Handover);
     trace!(crate::ops::saved::Additions);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");

@@ -1,0 +1,40 @@
+//! Refuses a take-over from the wrong place, and names the right one: the successor must have the
+//! mountpoint of its predecessor, and belong to the same service.
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+
+use crate::caller::mounts::{MountEntry, mounts_at, mounts_of};
+use crate::caller::namespaces::{ServiceUnit, notifies_service_manager};
+
+/// Fails for a bind mount. Events, stored fences and the unmount depend on the mountpoint.
+pub(super) fn check_mountpoint(mount: &MountEntry) -> Result<()> {
+    let shows_root = |entry: &MountEntry| {
+        entry.root == Path::new("/") && mounts_at(&entry.mountpoint).next().as_ref() == Some(entry)
+    };
+    // The kernel lists a mount before those that are bound to it.
+    match mounts_of(mount.device).find(shows_root) {
+        Some(first) if first.mountpoint == mount.mountpoint => Ok(()),
+        Some(first) => bail!(
+            "it is a bind mount (run znode-mount --take-over with the mountpoint {})",
+            first.mountpoint.display()
+        ),
+        None => bail!(
+            "it is a bind mount of a subdirectory (run znode-mount --take-over where the whole \
+             tree is mounted)"
+        ),
+    }
+}
+
+/// Fails if systemd would take the exit of the predecessor for the end of its service.
+pub(super) fn check_service(predecessor: u32) -> Result<()> {
+    let Some(unit) = ServiceUnit::of(predecessor) else { return Ok(()) };
+    let is_same = ServiceUnit::of(std::process::id()).as_ref() == Some(&unit);
+    // A mount that a job of cron has made is in a service too, but is not its main process.
+    if is_same || !notifies_service_manager(predecessor) {
+        return Ok(());
+    }
+    let manager = if unit.is_of_user { " --user" } else { "" };
+    bail!("it belongs to a service (run systemctl{manager} reload '{}')", unit.name)
+}

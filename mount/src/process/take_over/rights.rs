@@ -1,0 +1,49 @@
+//! What a successor must be allowed to do if it lacks an identity of the mount. Servers accept any
+//! `digest` password, so only ACLs reveal a mistyped one.
+
+use anyhow::{Context, Result, bail};
+use znodefs::ErrorCode;
+use znodefs::client::{Client, Operations};
+use znodefs::wire::{Request, Response};
+
+use super::scout::Scout;
+use crate::naming::MARKER_PREFIX;
+use crate::process::session::UNREADABLE_ROOT;
+
+/// Servers check the ACL of a deletion first, and then reject this version.
+const WRONG_VERSION: i32 = -2;
+
+/// Fails unless a server confirms that the successor may read the root.
+pub(super) async fn check_root(scout: Option<&Scout>) -> Result<()> {
+    let scout = scout.context(
+        "the credentials have changed, and no server can check them (keep the old ones until the \
+         outage has ended)",
+    )?;
+    // ZooKeeper before 3.9 answers `exists` for everyone.
+    scout.client.get_acl("/").await.context(UNREADABLE_ROOT)?;
+    Ok(())
+}
+
+/// Fails if a lock of the resumed session could never be released. Changes no znode.
+pub(super) async fn check_locks(client: &Client) -> Result<()> {
+    let listed = client.submit_unfollowed(&Request::GetEphemerals { prefix_path: "/" }, true);
+    let Response::Names(mut paths) = listed.await?.response else {
+        bail!("malformed response from server");
+    };
+    paths.retain(|path| !path.starts_with(MARKER_PREFIX));
+    let try_deletion = |path: &String| {
+        client.submit_unfollowed(&Request::Delete { path, version: WRONG_VERSION }, true)
+    };
+    let replies: Vec<_> = paths.iter().map(try_deletion).collect();
+    for (path, reply) in paths.iter().zip(replies) {
+        match reply.await {
+            Err(error) if error.code() == Some(ErrorCode::NoAuth) => bail!(
+                "the new credentials may not delete {path:?}, which the mount holds (check them, \
+                 or release it first)"
+            ),
+            Err(error) if error.code().is_none() => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
