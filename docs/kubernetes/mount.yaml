@@ -23,9 +23,9 @@ spec:
       containers:
         - name: znode-mount
           image: znodefs:0.2.0
-          # mkdir fails on a dead mount, which znode-mount replaces. Without nonempty, a file that a pod writes
-          # between two mounts would prevent the second one. A container whose mount was taken over waits for its
-          # end: if it were restarted, it would take the mount back.
+          # mkdir fails on a dead mount, which znode-mount replaces. seal keeps pods from writing to the node's disk
+          # between two mounts. A container whose mount was taken over must not end, since it would take the mount
+          # back at its restart. It mounts again if the other pod goes away, as when a rollout is undone.
           args:
             - sh
             - -c
@@ -33,14 +33,23 @@ spec:
               tree=/mnt/znodefs/tree
               mkdir -p $tree
               trap 'kill $!; wait; exit' TERM
-              znode-mount -f --take-over --pid-file /tmp/mount.pid -o allow_other,nonempty znodefs:2181 $tree &
-              wait $! && grep -q " $tree " /proc/mounts || exit
-              sleep infinity &
-              wait
+              run() { "$@" & wait $!; }
+              serve() { run znode-mount -f "$@" --pid-file /tmp/mount.pid -o allow_other,nonempty,seal znodefs:2181 $tree; }
+              serve --take-over || exit
+              while :; do
+                run sleep 1
+                run cat $tree/@status/state >/dev/null 2>&1 || serve
+              done
+          # A pod whose mount was taken over stays ready, so that an undone rollout can return to it.
           readinessProbe:
             exec:
-              command: [sh, -c, "test -s /tmp/mount.pid && test -d /mnt/znodefs/tree/zookeeper"]
+              command: [test, -d, /mnt/znodefs/tree/zookeeper]
             timeoutSeconds: 5
+          startupProbe:
+            exec:
+              command: [test, -s, /tmp/mount.pid]
+            periodSeconds: 1
+            failureThreshold: 120
           resources:
             requests: { cpu: 50m, memory: 128Mi }
           # Bidirectional propagation requires it.

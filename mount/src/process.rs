@@ -13,6 +13,7 @@ mod mountpoint;
 mod pid_file;
 mod plan;
 mod running;
+mod seal;
 mod session;
 mod stop_signals;
 mod take_over;
@@ -77,6 +78,15 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     };
     descriptors::raise_limit();
     memory::keep_returning();
+    if invocation.options.seal
+        && let Err(error) = seal::seal(&invocation.mountpoint)
+    {
+        plan.warn(&format!(
+            "cannot seal {}: {error}; programs can write there while nothing is mounted (seal \
+             requires CAP_LINUX_IMMUTABLE and a file system with chattr +i)",
+            invocation.mountpoint.display()
+        ));
+    }
     if let Err(error) = prepare_take_over(plan) {
         return readiness.failed(&in_one_line(&error));
     }
@@ -137,10 +147,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
             running.stop(&mut signals).await;
             return readiness.failed(&reason);
         }
-        tracing::error!("{reason}");
-        if !plan.invocation.foreground {
-            log::message(format_args!("{}: warning: {reason}", plan.invocation.program));
-        }
+        plan.warn(&reason);
     }
     if let Some(predecessor) = running.predecessor.take() {
         service_manager::ready();

@@ -86,6 +86,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   timeout=SECS             session timeout: how long ephemerals outlive a lost connection (10)
   connect_timeout=SECS     how long to wait for the first server to answer (10)
   nonempty                 mount over a directory that is not empty
+  seal, noseal             as root, leave the directory below the mount immutable (noseal)
   sync                     commit every write immediately instead of at close
   nofence                  let processes that have lost a lock change the tree
   noflags                  O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use nix::NixPath;
 use nix::errno::Errno;
 use nix::fcntl::AT_FDCWD;
 use nix::mount::{MntFlags, MsFlags};
@@ -160,6 +161,18 @@ pub(crate) fn dead_mount(path: &Path) -> Option<MountIdentity> {
     is_dead.then(|| MountIdentity::at(path).ok()).flatten()
 }
 
+/// Returns a detached bind mount of `path`, without the mounts below it.
+pub(super) fn copy_mount(path: &Path) -> nix::Result<OwnedFd> {
+    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
+    // SAFETY: `path` is a C string that outlives the call, which returns a new descriptor or -1.
+    let copy = path.with_nix_path(|path| unsafe {
+        libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags)
+    })?;
+    let copy = Errno::result(copy)?;
+    // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
+    Ok(unsafe { OwnedFd::from_raw_fd(copy as RawFd) })
+}
+
 /// Moves the top mount below the dead one and removes that, so that the directory below is never
 /// visible to programs that retry on ENOTCONN. Before Linux 6.5, it is visible between two system
 /// calls.
@@ -167,12 +180,7 @@ fn replace(mountpoint: &Path, dead: MountIdentity) -> Result<(), UnmountError> {
     let other = |error: Errno| UnmountError::Other(error.to_string());
     let path = CString::new(mountpoint.as_os_str().as_bytes())
         .map_err(|error| UnmountError::Other(error.to_string()))?;
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
-    // SAFETY: `path` is a C string that outlives the call, which returns a new descriptor or -1.
-    let copy = unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags) };
-    let copy = Errno::result(copy).map_err(other)?;
-    // SAFETY: the kernel has just made this descriptor for us, and nothing else knows it.
-    let copy = unsafe { OwnedFd::from_raw_fd(copy as RawFd) };
+    let copy = copy_mount(mountpoint).map_err(other)?;
     let attach = |flags: libc::c_uint| {
         let flags = flags | libc::MOVE_MOUNT_F_EMPTY_PATH;
         let (from, empty) = (copy.as_raw_fd(), c"".as_ptr());

@@ -10,7 +10,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
 use znodefs::Credential;
 use znodefs::connection::SettingError;
-use znodefs::program::log::{LogTarget, open_log_file};
+use znodefs::program::log::{self, LogTarget, open_log_file};
 use znodefs::tls::ClientTls;
 
 use super::cli::{Access, Invocation, MountSource};
@@ -112,6 +112,14 @@ impl MountPlan {
         }
         let tls = identity.load_tls()?;
         Ok(MountPlan { invocation, credentials, tls, log, live_mount })
+    }
+
+    /// Logs a warning during the start, and shows it to the user who waits for that.
+    pub(crate) fn warn(&self, warning: &str) {
+        tracing::warn!("{warning}");
+        if !self.invocation.foreground {
+            log::message(format_args!("{}: warning: {warning}", self.invocation.program));
+        }
     }
 
     /// Returns the file system with all options of the command line.

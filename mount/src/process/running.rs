@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use znodefs::client::ConnectString;
-use znodefs::program::{log, service_manager};
+use znodefs::program::service_manager;
 
 use super::channel::Channel;
 use super::cli::{Access, MountSource};
@@ -127,11 +127,7 @@ impl<'a> RunningMount<'a> {
         let check = self.kernel.mount.served.check_replay(lacks_fowner);
         let limit = invocation.options.connect_timeout();
         let Ok(Some(defect)) = tokio::time::timeout(limit, check).await else { return };
-        let warning = format!("inotify events for remote changes: {defect}");
-        tracing::warn!("{warning}");
-        if !invocation.foreground {
-            log::message(format_args!("{}: warning: {warning}", invocation.program));
-        }
+        self.plan.warn(&format!("inotify events for remote changes: {defect}"));
     }
 
     /// Returns the text for standard output.

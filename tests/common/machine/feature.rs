@@ -19,6 +19,8 @@ pub enum Feature {
     ExpiringNames,
     /// `fsfreeze` of ext4 on a loop device.
     FrozenDisks,
+    /// `chattr +i` in temporary directories.
+    ImmutableFiles,
     /// IPv6 on the loopback device.
     Ipv6,
     /// Network namespaces joined by virtual devices.
@@ -52,6 +54,7 @@ impl Feature {
             Feature::Autofs => "autofs",
             Feature::ExpiringNames => "kernel that can expire names",
             Feature::FrozenDisks => "file systems that tests can freeze",
+            Feature::ImmutableFiles => "immutable files for tests",
             Feature::Ipv6 => "IPv6 on loopback",
             Feature::NetworkNamespaces => "network namespaces for tests",
             Feature::PidNamespaces => "PID namespaces for tests",
@@ -75,6 +78,7 @@ impl Feature {
             Feature::FrozenDisks => run("mkdir disk && mkfs.ext4 -q image 8m >/dev/null &&
                 exec unshare --mount --propagation private \
                     sh -c 'mount -o loop image disk && fsfreeze -f disk && fsfreeze -u disk'"),
+            Feature::ImmutableFiles => run("chattr +i . && chattr -i ."),
             Feature::Ipv6 => {
                 TcpListener::bind(("::1", 0)).map(drop).map_err(|error| error.to_string())
             }

@@ -10,6 +10,7 @@ mod helper;
 mod lifecycle;
 mod options;
 mod refusals;
+mod seal;
 mod sharing;
 mod take_over;
 mod units;
@@ -73,6 +74,10 @@ impl Drop for Place {
     fn drop(&mut self) {
         if self.is_mounted() {
             self.reaper.reap();
+        }
+        // The unit and the manifest seal the mountpoint.
+        if std::fs::remove_dir(&self.mountpoint).is_err() {
+            let _ = Command::new("chattr").arg("-i").arg(&self.mountpoint).output();
         }
     }
 }

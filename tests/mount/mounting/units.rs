@@ -4,10 +4,13 @@ use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
 
+use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Background, Directory, Mount, Server, Shell, Znoded, binary, wait_until};
+use znodefs_tests::{
+    Background, Directory, Feature, Mount, Server, Shell, WireClient, Znoded, binary, wait_until,
+};
 
-use crate::{LIMIT, Place, process};
+use crate::{LIMIT, Place, process, send};
 
 const SERVICE: &str = "docs/systemd/znode-mount@.service";
 
@@ -108,13 +111,16 @@ fn a_reload_of_the_unit_names_the_successor_as_its_main_process() {
     let mut next = || manager.recv(&mut buffer).ok().map(|length| buffer[..length].to_vec());
     assert_eq!(next(), Some(main.clone().into_bytes()));
     assert!(std::iter::from_fn(next).all(|message| message == main.as_bytes()));
-    unmount(&place);
+
+    place.sh("mkdir $MNT/member@eph").ok();
+    let main = process("znode-mount", &place.mountpoint);
+    place.sh(&format!("export MAINPID={main}; {}", command("ExecStop"))).ok();
+    assert!(!place.is_mounted());
+    assert!(WireClient::connect(&server.address()).stat("/member").is_none());
 }
 
-#[test]
-fn the_pod_of_a_mount_that_was_taken_over_waits_for_its_end() {
-    let server = Znoded::start();
-    let place = Place::new();
+/// Runs the script of the DaemonSet's container until it has mounted.
+fn start_pod(place: &Place, server: &Znoded, name: &str) -> Background {
     let manifest =
         std::fs::read_to_string(source_directory().join("docs/kubernetes/mount.yaml")).unwrap();
     let lines = manifest.lines().skip_while(|line| line.trim() != "- |").skip(1);
@@ -122,25 +128,55 @@ fn the_pod_of_a_mount_that_was_taken_over_waits_for_its_end() {
     let script = script.join("\n").replace("znode-mount", binary("znode-mount").to_str().unwrap());
     let script = script.replace("znodefs:2181", &server.address());
     let script = script.replace("/mnt/znodefs/tree", place.mountpoint.to_str().unwrap());
-    let start = |name: &str| {
-        std::fs::write(
-            place.directory.join(name),
-            script.replace("/tmp/mount.pid", &format!("{name}.pid")),
-        )
-        .unwrap();
-        let pod = Background::start(&place.directory, &format!("exec sh {name}"));
-        wait_until("it is ready", LIMIT, || place.directory.join(format!("{name}.pid")).exists());
-        pod
-    };
-    let mut old = start("old");
+    let script = script.replace("/tmp/mount.pid", &format!("{name}.pid"));
+    std::fs::write(place.directory.join(name), script).unwrap();
+    let pod = Background::start(&place.directory, &format!("exec sh {name}"));
+    wait_until("it is ready", LIMIT, || place.directory.join(format!("{name}.pid")).exists());
+    pod
+}
+
+fn wait_until_standing_by(place: &Place, pod: &mut Background) {
+    let children = format!("pgrep --parent {} sleep", pod.process().pid());
+    wait_until("the old pod waits", LIMIT, || place.sh(&children).code == 0);
+}
+
+#[test]
+fn the_pod_of_a_mount_that_was_taken_over_waits_for_its_end() {
+    let server = Znoded::start();
+    let place = Place::new();
+    let mut old = start_pod(&place, &server, "old");
     place.sh("mkdir $MNT/member@eph").ok();
-    let mut new = start("new");
-    let children = format!("pgrep --parent {} sleep", old.process().pid());
-    wait_until("the old one waits", LIMIT, || place.sh(&children).code == 0);
+    let mut new = start_pod(&place, &server, "new");
+    wait_until_standing_by(&place, &mut old);
     old.process().terminate(LIMIT);
     place.sh("rmdir $MNT/member@eph").ok();
     new.process().terminate(LIMIT);
     assert!(!place.is_mounted());
+}
+
+#[test]
+fn the_old_pod_mounts_again_when_the_new_one_is_deleted_or_crashes() {
+    if !Feature::ImmutableFiles.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let place = Place::new();
+    let mut client = WireClient::connect(&server.address());
+    let mut old = start_pod(&place, &server, "old");
+    for name in ["deleted", "crashed"] {
+        let mut new = start_pod(&place, &server, name);
+        wait_until_standing_by(&place, &mut old);
+        match name {
+            "deleted" => new.process().signal(Signal::SIGTERM),
+            _ => send(process("znode-mount", &place.mountpoint), Signal::SIGKILL),
+        }
+        new.code();
+        let lock = place.mountpoint.join(name);
+        wait_until("the lock is taken", LIMIT, || std::fs::create_dir(&lock).is_ok());
+        assert!(client.stat(&format!("/{name}")).is_some(), "it is on the local disk");
+    }
+    old.process().terminate(LIMIT);
+    place.sh("mkdir $MNT/lock").fails("Operation not permitted");
 }
 
 #[test]

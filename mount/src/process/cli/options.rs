@@ -36,6 +36,7 @@ pub(crate) struct Options {
     pub fsname: Option<String>,
     subtype: Option<String>,
     pub allow_nonempty: bool,
+    pub seal: bool,
     pub no_exec: bool,
     pub no_flags: bool,
     session_timeout: Option<Duration>,
@@ -97,7 +98,7 @@ fn suggestion(nearest: &[&str]) -> String {
 const KNOWN: &str = "\
     ro rw allow_other allow_root default_permissions auto_unmount nonempty strict_chmod sync \
     async noexec nocache debug uid=1000 gid=1000 umask=022 fsname=tree subtype=znodefs \
-    nofence noflags nometadata stale=1h \
+    nofence noflags nometadata seal noseal stale=1h \
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client.key \
     tls_password_file=/etc/znodefs/password \
@@ -191,6 +192,7 @@ impl Options {
             "allow_other" => self.access = Access::Everyone,
             "allow_root" => self.access = Access::OwnerAndRoot,
             "nonempty" => self.allow_nonempty = true,
+            "seal" | "noseal" => self.seal = name == "seal",
             "nofence" => mount.fence = false,
             "noflags" => self.no_flags = true,
             "nometadata" => mount.metadata = false,

@@ -1,0 +1,45 @@
+//! `-o seal`: makes the directory below the mount immutable, as `chattr +i` does. While nothing is
+//! mounted, not even root can then take a lock there that other machines do not see.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::fcntl::{OFlag, open, openat};
+use nix::sys::stat::Mode;
+
+use super::kernel_mount::copy_mount;
+use crate::caller::mounts::{Automount, mounts_at};
+
+/// `FS_IMMUTABLE_FL` of ioctl_iflags(2).
+const IMMUTABLE: libc::c_int = 0x10;
+
+/// Seals the directory at a canonical mountpoint, also below a live or dead mount.
+pub(super) fn seal(mountpoint: &Path) -> io::Result<()> {
+    // Each access mounts again there.
+    if Automount::of(mountpoint).is_some() {
+        return Ok(());
+    }
+    let directory = open_below_mount(mountpoint)?;
+    let exchange = |request, flags: &mut libc::c_int| {
+        // SAFETY: both requests read or write one `int`, which outlives the call.
+        Errno::result(unsafe { libc::ioctl(directory.as_raw_fd(), request, &raw mut *flags) })
+    };
+    let mut flags = 0;
+    exchange(libc::FS_IOC_GETFLAGS, &mut flags)?;
+    flags |= IMMUTABLE;
+    match exchange(libc::FS_IOC_SETFLAGS, &mut flags) {
+        Ok(_) | Err(Errno::EROFS) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+fn open_below_mount(mountpoint: &Path) -> nix::Result<OwnedFd> {
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    let is_covered = mounts_at(mountpoint).any(|entry| entry.kind.starts_with("fuse."));
+    match mountpoint.parent().zip(mountpoint.file_name()).filter(|_| is_covered) {
+        Some((parent, name)) => openat(copy_mount(parent)?, name, flags, Mode::empty()),
+        None => open(mountpoint, flags, Mode::empty()),
+    }
+}
