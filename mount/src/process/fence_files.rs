@@ -1,6 +1,7 @@
 //! Keeps the fenced locks of a mountpoint in files, so that the next mount process fences their
 //! holders. The files need not outlast the machine's processes, and are never synchronized.
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -13,55 +14,97 @@ use crate::system::{receive, send};
 /// The first number in each file.
 const FORMAT: u32 = 1;
 
-/// One file for each lock, named by a prefix and the ID of its claim.
-pub(super) struct FenceFiles {
-    directory: PathBuf,
-    /// The same for all mounts on a mountpoint since the machine has started.
-    prefix: String,
-    is_failure_logged: bool,
-}
+/// The fences of a mountpoint, with a copy in each of the user's [`directories`].
+pub(super) struct FenceFiles(Vec<FenceDirectory>);
 
 impl FenceFiles {
     pub(super) fn of(mountpoint: &Path) -> FenceFiles {
         let mut identity = crate::caller::boot_id().into_bytes();
         identity.extend(mountpoint.as_os_str().as_encoded_bytes());
         let prefix = format!("{:08x}-", crc32c::crc32c(&identity));
-        FenceFiles { directory: directory(), prefix, is_failure_logged: false }
+        let directory = |path| FenceDirectory {
+            path,
+            prefix: prefix.clone(),
+            in_use: None,
+            is_failure_logged: false,
+        };
+        FenceFiles(directories().into_iter().map(directory).collect())
     }
 
     /// Fences the holders of the locks that an earlier mount process has left.
     pub(super) fn restore(&mut self, holdings: &Holdings) {
-        let entries = match self.prepare().and_then(|()| fs::read_dir(&self.directory)) {
-            Ok(entries) => entries,
-            Err(error) => return self.report(&error),
-        };
-        for entry in entries.flatten() {
-            let name = entry.file_name();
-            let id = name.to_str().and_then(|name| name.strip_prefix(&self.prefix)?.parse().ok());
-            let Some(id) = id.map(ClaimId) else { continue };
-            match read(&entry.path()) {
-                Some(lock) => holdings.claims().restore(id, lock),
-                // It has another format.
-                None => self.put(id, None),
-            }
+        for (id, lock) in self.stored() {
+            self.put(id, lock.as_ref());
+            lock.into_iter().for_each(|lock| holdings.claims().restore(id, lock));
         }
     }
 
     /// Stores the fences that were taken over from now on, or forgets them without `is_fencing`.
     pub(super) fn take_over(mut self, holdings: &Holdings, is_fencing: bool) {
         let mut claims = holdings.claims();
-        for claim in claims.fenced() {
-            self.put(claim.tenure.id, is_fencing.then_some(&claim.lock));
+        let mut outdated = self.stored();
+        for claim in claims.fenced().filter(|_| is_fencing) {
+            outdated.remove(&claim.tenure.id);
+            self.put(claim.tenure.id, Some(&claim.lock));
         }
+        outdated.into_keys().for_each(|id| self.put(id, None));
         if is_fencing {
             claims.store = Some(Box::new(self));
         }
     }
 
+    /// Returns the lock of each claim in the first directory that has it; `None` if it has another
+    /// format.
+    fn stored(&mut self) -> BTreeMap<ClaimId, Option<Lock>> {
+        let mut stored = BTreeMap::new();
+        for directory in &mut self.0 {
+            let ids = directory.list().inspect_err(|error| directory.report(error));
+            for id in ids.unwrap_or_default() {
+                stored.entry(id).or_insert_with(|| read(&directory.file(id)));
+            }
+        }
+        stored
+    }
+}
+
+impl FenceStore for FenceFiles {
+    fn put(&mut self, id: ClaimId, lock: Option<&Lock>) {
+        for directory in &mut self.0 {
+            match lock {
+                Some(lock) => directory.write(id, lock).unwrap_or_else(|it| directory.report(&it)),
+                None => drop(fs::remove_file(directory.file(id))),
+            }
+        }
+    }
+}
+
+/// One file for each lock, named by a prefix and the ID of its claim.
+struct FenceDirectory {
+    path: PathBuf,
+    /// The same for all mounts on a mountpoint since the machine has started.
+    prefix: String,
+    /// systemd-tmpfiles deletes no old files in a directory that is locked.
+    in_use: Option<File>,
+    is_failure_logged: bool,
+}
+
+impl FenceDirectory {
+    fn file(&self, id: ClaimId) -> PathBuf {
+        self.path.join(format!("{}{}", self.prefix, id.0))
+    }
+
+    fn list(&mut self) -> io::Result<Vec<ClaimId>> {
+        self.prepare()?;
+        self.in_use = File::open(&self.path).ok().filter(|it| it.try_lock_shared().is_ok());
+        let names = fs::read_dir(&self.path)?.flatten().map(|entry| entry.file_name());
+        let ids = names.filter_map(|name| name.to_str()?.strip_prefix(&self.prefix)?.parse().ok());
+        Ok(ids.map(ClaimId).collect())
+    }
+
     /// Creates the directory, which no other user may control.
     fn prepare(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let found = fs::symlink_metadata(&self.directory)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+        let found = fs::symlink_metadata(&self.path)?;
         let is_own = found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw();
         match is_own && found.mode() & 0o022 == 0 {
             true => Ok(()),
@@ -70,30 +113,20 @@ impl FenceFiles {
     }
 
     /// Replaces a file as a whole, so that a kill leaves the fence from before a rename of its lock.
-    fn write(&self, path: &Path, lock: &Lock) -> io::Result<()> {
+    fn write(&self, id: ClaimId, lock: &Lock) -> io::Result<()> {
         self.prepare()?;
-        let new = self.directory.join(format!("{}new", self.prefix));
+        let new = self.path.join(format!("{}new", self.prefix));
         send(&mut File::create(&new)?, (FORMAT, lock))?;
-        fs::rename(new, path)
+        fs::rename(new, self.file(id))
     }
 
     fn report(&mut self, error: &io::Error) {
         if !std::mem::replace(&mut self.is_failure_logged, true) {
             tracing::warn!(
-                directory = %self.directory.display(), %error,
-                "cannot store fences: after a restart of the mount, the holders of its locks can \
+                directory = %self.path.display(), %error,
+                "cannot store fences: after a restart of the mount, the holders of its locks may \
                  still write (logged once)"
             );
-        }
-    }
-}
-
-impl FenceStore for FenceFiles {
-    fn put(&mut self, id: ClaimId, lock: Option<&Lock>) {
-        let path = self.directory.join(format!("{}{}", self.prefix, id.0));
-        let Some(lock) = lock else { return drop(fs::remove_file(path)) };
-        if let Err(error) = self.write(&path, lock) {
-            self.report(&error);
         }
     }
 }
@@ -103,10 +136,13 @@ fn read(path: &Path) -> Option<Lock> {
     (receive::<u32>(&mut file).ok()? == FORMAT).then(|| receive(&mut file).ok())?
 }
 
-/// It does not depend on the environment, which differs between a shell and a service.
-fn directory() -> PathBuf {
-    match nix::unistd::geteuid() {
-        user if user.is_root() => "/run/znodefs-fences".into(),
-        user => format!("/dev/shm/znodefs-fences-{user}").into(),
+/// They do not depend on the environment, which differs between a shell and a service. logind
+/// removes a user's files in `/dev/shm` at logout, but it is the only place that earlier releases
+/// know, and that a read-only container can write.
+fn directories() -> Vec<PathBuf> {
+    let user = nix::unistd::geteuid();
+    if user.is_root() {
+        return vec!["/run/znodefs-fences".into()];
     }
+    ["/dev/shm", "/tmp"].map(|parent| format!("{parent}/znodefs-fences-{user}").into()).into()
 }

@@ -2,7 +2,7 @@
 //! separate mount namespace, whatever the machine's settings.
 
 use znodefs_tests::ports::free_range;
-use znodefs_tests::{Ran, Server, Znoded, binary};
+use znodefs_tests::{LastRelease, Ran, Server, Znoded, binary};
 
 use crate::Place;
 
@@ -19,6 +19,7 @@ pub(crate) fn as_nobody(place: &Place, script: &str) -> Ran {
             mknod -m 666 dev/fuse c 10 229
             mount --bind dev/fuse /dev/fuse
         fi
+        mount -t tmpfs shm /dev/shm
         chown 65534 "$MNT"
         exec setpriv --reuid=65534 --regid=65534 --clear-groups \
             env PATH="$PWD/bin:/usr/bin:/bin" bash -c "$SCRIPT"
@@ -111,4 +112,45 @@ fn options_forbidden_by_fusermount3_are_rejected_early() {
     }
     let ran = as_nobody(&place, "znode-mount 127.0.0.1:1 /usr/share");
     ran.says_only(1, &["/usr/share", "not writable"]);
+}
+
+/// Takes a lock on a mount of `first`, and checks that its holder is fenced after `steps`.
+fn the_fence_outlasts(place: &Place, first: &str, steps: &str) {
+    let server = Znoded::start();
+    std::os::unix::fs::chown(place.directory.subdirectory("run"), Some(65534), None).unwrap();
+    let script = format!(
+        r#"set -e
+        start() {{ "$@" --pid-file run/pid {} $MNT > /dev/null; }}
+        stop() {{ kill $(< run/pid); while [ -e run/pid ]; do sleep 0.01; done; }}
+        log_out() {{ rm -r /dev/shm/znodefs-fences-65534; }}
+        start {first}
+        trap stop EXIT
+        mkdir $MNT/lock@pid=$$
+        {steps}
+        echo x > $MNT/f || echo fenced
+        mkdir $MNT/lock@pid=$$; rmdir $MNT/lock@pid=$$
+        stop; start znode-mount
+        echo free | tee $MNT/f"#,
+        server.address()
+    );
+    assert_eq!(as_nobody(place, &script).ok(), "fenced\nfree\n", "{first}; {steps}");
+}
+
+#[test]
+fn fences_outlast_a_logout() {
+    the_fence_outlasts(&Place::new(), "znode-mount", "log_out; stop; start znode-mount");
+}
+
+#[test]
+fn fences_are_shared_with_the_last_release() {
+    let Some(release) = LastRelease::find() else { return };
+    let place = Place::new();
+    std::fs::copy(release.binary("znode-mount"), place.directory.join("old")).unwrap();
+    for (first, steps) in [
+        ("./old", "stop; start znode-mount; log_out; stop; start znode-mount"),
+        ("./old", "start znode-mount --take-over; log_out; stop; start znode-mount"),
+        ("znode-mount", "stop; start ./old; start znode-mount --take-over"),
+    ] {
+        the_fence_outlasts(&place, first, steps);
+    }
 }
