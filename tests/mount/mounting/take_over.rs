@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
-use znodefs_tests::{Background, Mount, Proxy, Server, WireClient, Znoded, wait_until};
+use znodefs_tests::{Background, Ensemble, Mount, Proxy, Server, WireClient, Znoded, wait_until};
 
 use crate::{LIMIT, Place, process, processes, wait_until_ended};
 
@@ -238,4 +238,19 @@ fn locks_that_have_ended_during_an_outage_are_released_by_the_successor() {
     proxy.mend();
     wait_until("only the holder is left", LIMIT, || contenders(&mut client, "f") == 1);
     wait_until("the script's lock has ended", LIMIT, || client.stat("/lock").is_none());
+}
+
+#[test]
+fn it_works_while_a_follower_hangs() {
+    let mut ensemble = Ensemble::start(3, 0);
+    let source = ensemble.connect_string();
+    let mut mount = Mount::of(&source, &[]);
+    mount.sh("mkdir member@eph").ok();
+    let follower = ensemble.follower();
+    ensemble.process(follower).signal(Signal::SIGSTOP);
+    for _ in 0..10 {
+        mount.take_over(&[&source]);
+    }
+    ensemble.process(follower).signal(Signal::SIGCONT);
+    mount.sh("rmdir member@eph").ok();
 }

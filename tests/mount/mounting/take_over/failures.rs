@@ -6,8 +6,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use znodefs_tests::{
-    Background, Directory, Feature, Mount, Proxy, Ran, Server, Shell, WireClient, Znoded, binary,
-    free_port, wait_until,
+    Background, DebianZooKeeper, Directory, Feature, LastRelease, Mount, Proxy, Ran, Server, Shell,
+    WireClient, Znoded, binary, free_port, wait_until,
 };
 
 use super::read;
@@ -120,12 +120,132 @@ fn only_the_owner_and_root_can_take_over() {
         "{inside} setpriv --reuid=7 --regid=7 --clear-groups znode-mount --take-over {address} $MNT"
     );
     let refused = place.sh(&stranger);
+    let roots_file =
+        place.sh(&format!("{inside} znode-mount --take-over --pid-file pid {address} $MNT"));
     let by_root = place.sh(&format!(
         "{inside} sh -ec '{take_over}
         setpriv --reuid=65534 --regid=65534 --clear-groups sh -ec \"
             cat $MNT/@status/events; stat --format %u $MNT/member; fusermount3 -u -z $MNT\"'"
     ));
     refused.says_only(1, &["only the mount's owner and root"]);
+    roots_file.says_only(1, &["cannot write pid file", "user 65534", "Permission denied"]);
     assert!(by_root.ok().ends_with("all\n65534\n"));
+    wait_until_ended("znode-mount", &place.mountpoint);
+}
+
+/// Writes a file with Alice's password, and returns the mount option for it.
+fn password(directory: &Directory, password: &str) -> String {
+    Shell::new(directory).sh(&format!("umask 077; echo digest:alice:{password} > {password}")).ok();
+    format!("-ocredentials={}", directory.join(password).display())
+}
+
+fn set_root_acl(mount: &Mount, acl: &str) {
+    mount.sh(&format!("setfattr -n user.znode.acl -v {acl} .")).ok();
+}
+
+fn a_mistyped_password_is_refused(server: &dyn Server) {
+    let source = server.address();
+    let directory = Directory::new();
+    let [right, wrong] = ["right", "wrong"].map(|text| password(&directory, text));
+    let mut mount = Mount::of(&source, &[&right]);
+    set_root_acl(&mount, "auth::cdrwa");
+    mount.sh("mkdir lock@eph").ok();
+    attempt(&mount, &[&wrong, &source]).says_only(1, &["cannot read the root znode"]);
+    attempt(&mount, &[&source]).says_only(1, &["cannot read the root znode"]);
+    set_root_acl(&mount, "auth::cdrwa,world:anyone:r");
+    attempt(&mount, &[&wrong, &source]).says_only(1, &["may not delete \"/lock\""]);
+    // Another identity that may release the lock is welcome.
+    set_root_acl(&mount, "world:anyone:cdrwa");
+    mount.take_over(&[&wrong, &source]);
+    assert!(WireClient::connect(&source).children("/").contains(&"lock".into()));
+}
+
+#[test]
+fn a_mistyped_password_is_refused_on_znoded() {
+    a_mistyped_password_is_refused(&Znoded::start());
+}
+
+#[test]
+fn a_mistyped_password_is_refused_on_zookeeper() {
+    a_mistyped_password_is_refused(&DebianZooKeeper::start());
+}
+
+#[test]
+fn a_mistyped_password_is_refused_in_an_upgrade() {
+    let Some(release) = LastRelease::find() else { return };
+    let server = Znoded::start();
+    let directory = Directory::new();
+    let mount = release.mount(&server.address(), &[&password(&directory, "right")]);
+    set_root_acl(&mount, "auth::cdrwa");
+    let ran = attempt(&mount, &[&password(&directory, "wrong"), &server.address()]);
+    ran.says_only(1, &["cannot read the root znode"]);
+    mount.sh("echo x > f").ok();
+}
+
+#[test]
+fn a_password_cannot_change_during_an_outage() {
+    let server = Znoded::start();
+    let proxy = Proxy::of(&server.address());
+    let directory = Directory::new();
+    let [right, wrong] = ["right", "wrong"].map(|text| password(&directory, text));
+    let mut mount = Mount::of(proxy.address(), &[&right, "-o", "timeout=40"]);
+    proxy.cut();
+    wait_until("the outage is noticed", LIMIT, || read(&mount, "@status/state") == "suspended\n");
+    attempt(&mount, &[&wrong, proxy.address()]).says_only(1, &["no server can check them"]);
+    mount.take_over(&[&right, proxy.address()]);
+    proxy.mend();
+    mount.sh("echo x > f").ok();
+}
+
+#[test]
+fn a_bind_mount_is_refused_with_the_mountpoint() {
+    let server = Znoded::start();
+    let source = server.address();
+    let mut mount = Mount::of(&source, &[]);
+    mount.sh("mkdir d").ok();
+    for bound in ["d", "."] {
+        let place = Place::new();
+        place.sh(&format!("mount --bind {} $MNT", mount.join(bound).display())).ok();
+        let advice = format!("--take-over with the mountpoint {})", mount.display());
+        place.mount(&["--take-over", &source]).says_only(1, &["bind mount", &advice]);
+        mount.take_over(&[&source]);
+        place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
+    }
+}
+
+#[test]
+fn a_pid_file_that_cannot_be_written_is_refused() {
+    let server = Znoded::start();
+    let mut mount = Mount::of(&server.address(), &[]);
+    let directory = Directory::new();
+    let ran = attempt(&mount, &["--pid-file", directory.to_str().unwrap(), &server.address()]);
+    ran.says_only(1, &["cannot write pid file", "Is a directory"]);
+    assert_eq!(mount.process().exit_status(), None);
+}
+
+#[test]
+fn the_slower_of_two_take_overs_says_why_it_fails() {
+    let server = Znoded::start();
+    let place = Place::new();
+    // At first nothing is mounted.
+    for reason in ["is already a znodefs mount", "another take-over came first"] {
+        let proxy = Proxy::of(&server.address());
+        proxy.cut();
+        let script = format!(
+            "exec {} -fv --take-over -o connect_timeout=60 {} {}",
+            binary("znode-mount").display(),
+            proxy.address(),
+            place.mountpoint.display()
+        );
+        let mut slower = Background::start(Path::new("/"), &script);
+        wait_until("it waits", LIMIT, || slower.process().log_text().contains("disconnected"));
+        place.mount(&["--take-over", &server.address()]).ok();
+        proxy.mend();
+        assert_eq!(slower.code(), 1);
+        let said = slower.process().log_text();
+        assert!(said.contains(reason), "{said}");
+    }
+    place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
+    assert!(!place.is_mounted());
     wait_until_ended("znode-mount", &place.mountpoint);
 }
