@@ -12,11 +12,14 @@ extract_release() {
     git archive "$1" | tar --extract --directory "$2"
 }
 
-# build_release COMMIT PROFILE: sets release_programs to a directory with the three programs, and builds them once.
+# build_release COMMIT PROFILE PROGRAM…: sets release_programs to a directory with these programs, and builds them once.
 build_release() {
-    local directory=$PWD/target/releases/$1 shared crate options=(--bin znode --bin znoded --bin znode-mount)
+    local directory=$PWD/target/releases/$1 shared program crate options=()
     release_programs=$directory/${2/#dev/debug}
-    if ls "$release_programs"/{znode,znoded,znode-mount} >/dev/null 2>&1; then return; fi
+    for program in "${@:3}"; do
+        [ -x "$release_programs/$program" ] || options+=(--bin "$program")
+    done
+    [ ${#options[@]} -gt 0 ] || return 0
     say "building $1 into target/releases (takes a few minutes)"
     extract_release "$1" "$directory/sources"
     if [ "$2" = dev ]; then
@@ -38,7 +41,7 @@ build_release() {
 # Exports ZNODEFS_TEST_LAST_RELEASE, the directory with the last release's programs, unless the history lacks it.
 find_last_release() {
     if [ -z "${ZNODEFS_TEST_LAST_RELEASE:-}" ] && has_commit $last_release; then
-        build_release $last_release dev
+        build_release $last_release dev znode znoded znode-mount
         export ZNODEFS_TEST_LAST_RELEASE=$release_programs
     fi
 }

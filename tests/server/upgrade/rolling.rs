@@ -1,5 +1,6 @@
 //! Takes three members from an older `znoded` to this one, one at a time and under load:
-//! `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write.
+//! `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. An older
+//! mount beside that `znoded` holds a lock and a watch meanwhile, and is taken over at the end.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +11,7 @@ use tokio::runtime::Runtime;
 use znodefs::acl::digest_id;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::load::{self, Load};
-use znodefs_tests::{Ensemble, Ran, Replicas, Shell, binary, wait_until};
+use znodefs_tests::{Background, Ensemble, Mount, Ran, Replicas, Shell, binary, wait_until};
 
 const SUPER: &str = "super:secret";
 const WRITERS: usize = 8;
@@ -45,6 +46,7 @@ fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
         }
     }
     ensemble.set_program(binary("znoded"), Vec::new());
+    let mount = OldMount::start(&old.with_file_name("znode-mount"), &ensemble);
     let load = Load::start(runtime, &ensemble, WRITERS);
     let let_writes_flow = || {
         let seen = load.count();
@@ -63,6 +65,9 @@ fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
         ensemble.start_again(id);
     }
     let_writes_flow();
+    if let Some(mount) = mount {
+        mount.upgrade(&ensemble);
+    }
     let verified = znode(&ensemble, &["verify"]);
     let report = load.stop(runtime);
     load::assert_nothing_is_lost(runtime, &ensemble, &report);
@@ -80,6 +85,42 @@ fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
     );
     ensure!(longest <= PAUSE_MAX, "outage: {longest:?} without a write");
     Ok(())
+}
+
+/// A mount of the older release, with a program that holds a lock and watches.
+struct OldMount {
+    program: Background,
+    mount: Mount,
+}
+
+impl OldMount {
+    /// Returns `None` unless the release has a mount that can be taken over.
+    fn start(binary: &Path, ensemble: &Ensemble) -> Option<OldMount> {
+        let help = Command::new(binary).arg("--help").output().ok()?;
+        if !String::from_utf8_lossy(&help.stdout).contains("--take-over") {
+            return None;
+        }
+        let mount = Mount::of_build(binary, &ensemble.connect_string(), &[]);
+        let script = "mkdir d; exec 9> d/f; flock 9; exec inotifywait -m --format '%e %f' d";
+        let program = Background::start(&mount, script);
+        program.wait_for("Watches established.");
+        Some(OldMount { program, mount })
+    }
+
+    fn upgrade(mut self, ensemble: &Ensemble) {
+        let servers = ensemble.connect_string();
+        let other = Mount::of(&servers, &[]);
+        let check = |name: &str| {
+            other.sh(&format!("! flock --nonblock d/f true && touch d/{name}")).ok();
+            self.program.wait_for(&format!("CREATE {name}"));
+        };
+        check("before");
+        self.mount.take_over(&[&servers]);
+        check("after");
+        self.program.process().kill();
+        other.sh("flock d/f true").ok();
+        println!("  the mount has kept its lock and its watch, also in the take-over");
+    }
 }
 
 fn znode(ensemble: &Ensemble, arguments: &[&str]) -> Ran {
