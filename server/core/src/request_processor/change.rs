@@ -9,6 +9,7 @@ use znodefs_wire::{Acl, ErrorCode, OpCode, Permissions, path};
 use znodefs_wire::{CreateMode, Request};
 
 use super::outstanding::NodeState;
+use super::roles::inherited_acl;
 use super::{Checked, RequestContext, RequestProcessor, SessionOwner, role_may_change};
 use crate::tree::{OwnerKind, TTL_MS_MAX, access, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
@@ -89,11 +90,17 @@ impl RequestProcessor {
         }
         let fixed = access::fixup_acl(acl, context.identities, self.options.schemes)?;
         if acl.iter().any(|entry| entry.scheme == "auth") {
-            let left = self.expansion_left.checked_sub(access::encoded_length(&fixed));
-            self.expansion_left = left.ok_or(ErrorCode::InvalidAcl)?;
+            self.count_expansion(&fixed)?;
         }
         self.last_acl = fixed.clone();
         Ok(fixed)
+    }
+
+    /// Limits how much longer than its request a transaction gets through ACLs.
+    fn count_expansion(&mut self, acl: &[Acl]) -> Result<(), ErrorCode> {
+        let left = self.expansion_left.checked_sub(access::encoded_length(acl));
+        self.expansion_left = left.ok_or(ErrorCode::InvalidAcl)?;
+        Ok(())
     }
 
     fn create(&mut self, context: &RequestContext<'_>, create: CreateRequest<'_>) -> Checked {
@@ -104,9 +111,13 @@ impl RequestProcessor {
         }
         self.check_owner(context)?;
         let parent_path = parent_of_any(create.path)?;
-        let acl = self.fixup_acl(context, &create.acl)?;
+        let mut acl = self.fixup_acl(context, &create.acl)?;
         let mut parent = self.node(context, parent_path)?;
         self.checked.check(&parent.acl, Permissions::CREATE, context.identities)?;
+        if let Some(inherited) = inherited_acl(context.identities, &acl, &parent.acl) {
+            self.count_expansion(&inherited)?;
+            acl = inherited.into();
+        }
 
         parent.child_counter = parent.child_counter.max(context.counter_min);
         let mut path = create.path.to_string();

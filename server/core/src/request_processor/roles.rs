@@ -17,6 +17,28 @@ pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
     }
 }
 
+/// Returns the ACL for a new znode, if a client with a role asks for the default ACL in a parent
+/// that is closed to `world:anyone`. Entries without permissions are the metadata of one znode.
+pub(super) fn inherited_acl(
+    identities: &[Identity],
+    asked: &[Acl],
+    parent: &[Acl],
+) -> Option<Vec<Acl>> {
+    identities.iter().find_map(Identity::role)?;
+    let grants = |entry: &&Acl| entry.permissions.0 != 0;
+    let is_private = parent.iter().filter(grants).all(|entry| entry.scheme != "world");
+    if !is_private || asked.iter().filter(grants).ne(&Acl::open()) {
+        return None;
+    }
+    let metadata = asked.iter().filter(|entry| !grants(entry));
+    let mut acl: Vec<Acl> = parent.iter().filter(grants).chain(metadata).cloned().collect();
+    if acl.is_empty() {
+        // Only the superuser has access to the parent.
+        acl.push(Role::Admin.acl(Permissions::ALL));
+    }
+    Some(acl)
+}
+
 impl RequestProcessor {
     /// Prepares a transaction that restricts the built-in znodes whose ACLs were never set, if the
     /// tree has any.
