@@ -3,7 +3,8 @@
 //! [`commands`] has one file for each command. The rest is what they share: the session
 //! ([`connector`]), child processes ([`supervise`]), streams of changes ([`watch`]), work on whole
 //! subtrees ([`tree`]), [`output`] and errors ([`failure`]). `web` is the console in the browser,
-//! and [`demo`] an ensemble with mounts on one machine. Nothing else imports a command.
+//! [`demo`] an ensemble with mounts on one machine, and [`setup`] the files of a closed ensemble.
+//! Nothing else imports a command.
 
 mod arguments;
 mod commands;
@@ -13,6 +14,7 @@ mod demo;
 mod ensemble_status;
 mod failure;
 mod output;
+mod setup;
 mod supervise;
 mod tree;
 mod watch;
@@ -24,7 +26,7 @@ use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 use znodefs::client::ConnectString;
-use znodefs::connection::{ClientConfig, ConnectionArguments};
+use znodefs::connection::ConnectionArguments;
 use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::output::print_usage;
 use znodefs::program::packaging::{self, Manual};
@@ -32,7 +34,7 @@ use znodefs::program::packaging::{self, Manual};
 use arguments::parse_servers_after_command;
 use commands::Command;
 use completion::with_znode_paths;
-use connector::Settings;
+use connector::Given;
 use failure::Failure;
 
 /// Read and modify the znodes of a ZooKeeper ensemble
@@ -180,8 +182,7 @@ pub fn main() -> ExitCode {
 
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let servers = cli.short_servers.or(cli.options.servers);
-    let settings = Settings::load(servers, cli.options.connection, ClientConfig::find()?)?;
-    cli.command.run(&settings.connector()).await
+    cli.command.run(Given { servers, options: cli.options.connection }).await
 }
 
 /// Starts the log on standard error. RUST_LOG overrides `-v`.

@@ -10,7 +10,7 @@ mod znodes;
 
 use std::process::ExitCode;
 
-use super::connector::Connector;
+use super::connector::Given;
 use super::failure::Failure;
 
 #[derive(Debug, clap::Subcommand)]
@@ -28,13 +28,13 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
+    pub async fn run(self, given: Given) -> Result<ExitCode, Failure> {
         match self {
-            Command::Znodes(command) => command.run(connector).await,
-            Command::Bulk(command) => command.run(connector).await,
-            Command::Coordination(command) => command.run(connector).await,
-            Command::Administration(command) => command.run(connector).await,
-            Command::Web(command) => command.run(connector).await,
+            Command::Znodes(command) => command.run(&given.load()?.connector()).await,
+            Command::Bulk(command) => command.run(&given.load()?.connector()).await,
+            Command::Coordination(command) => command.run(&given.load()?.connector()).await,
+            Command::Administration(command) => command.run(given).await,
+            Command::Web(command) => command.run(&given.load()?.connector()).await,
             Command::Demo(command) => command.run().await,
         }
     }

@@ -7,12 +7,11 @@ use clap::parser::ValueSource;
 use clap::{Command, FromArgMatches};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use znodefs::client::{Client, Delivery, Operations};
-use znodefs::connection::ClientConfig;
 use znodefs::path;
 use znodefs::program::packaging;
 
 use super::GlobalOptions;
-use super::connector::{self, Settings};
+use super::connector::{self, Given};
 
 /// The names of arguments that are paths of existing znodes.
 const PATH_ARGUMENTS: [&str; 2] = ["path", "paths"];
@@ -68,7 +67,7 @@ async fn children(
         options.connection.connect_timeout = CONNECT_TIMEOUT;
     }
     let servers = super::short_servers(&matches).or(options.servers);
-    let settings = Settings::load(servers, options.connection, ClientConfig::find().ok()?).ok()?;
+    let settings = Given { servers, options: options.connection }.load().ok()?;
     let client = settings.connector().open(|_: Delivery<'_>| {}, false).await.ok()?;
     let found = matching_children(&client, &parent, prefix).await;
     connector::close(&client).await;

@@ -4,14 +4,45 @@
 mod four_letter_word;
 mod no_quorum;
 
+use std::path::Path;
+
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
-use znodefs::connection::{ClientConfig, ConnectionArguments};
+use znodefs::connection::{ClientConfig, ConnectionArguments, IdentityFiles};
 use znodefs::path;
 use znodefs::tls::ClientTls;
 
 use super::failure::Failure;
 
 pub use four_letter_word::{accepts_tls, four_letter_word};
+
+/// The connection options of the command line and the environment.
+pub struct Given {
+    pub servers: Option<ConnectString>,
+    pub options: ConnectionArguments,
+}
+
+impl Given {
+    /// Takes what is missing from this host's `client.conf`.
+    pub fn load(self) -> Result<Settings, Failure> {
+        self.with(ClientConfig::find()?)
+    }
+
+    /// Takes the servers and the identity only from this `client.conf`, since those in the
+    /// environment may belong to another ensemble.
+    pub fn only(&self, config: &Path) -> Result<Settings, Failure> {
+        let mut options = self.options.clone();
+        options.files = IdentityFiles::default();
+        Given { servers: None, options }.with(ClientConfig::read(config)?)
+    }
+
+    fn with(self, config: ClientConfig) -> Result<Settings, Failure> {
+        let Given { servers, mut options } = self;
+        let local = || ConnectString { servers: vec![("127.0.0.1".into(), 2181)], chroot: None };
+        let servers = config.apply(servers, &mut options.files).unwrap_or_else(local);
+        let tls = options.files.load_tls()?;
+        Ok(Settings { options, servers, tls })
+    }
+}
 
 /// The options of the command line, completed by a `client.conf`.
 pub struct Settings {
@@ -21,17 +52,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn load(
-        servers: Option<ConnectString>,
-        mut options: ConnectionArguments,
-        config: ClientConfig,
-    ) -> Result<Settings, Failure> {
-        let local = || ConnectString { servers: vec![("127.0.0.1".into(), 2181)], chroot: None };
-        let servers = config.apply(servers, &mut options.files).unwrap_or_else(local);
-        let tls = options.files.load_tls()?;
-        Ok(Settings { options, servers, tls })
-    }
-
     pub fn connector(&self) -> Connector<'_> {
         Connector { options: &self.options, servers: &self.servers, tls: self.tls.as_ref() }
     }

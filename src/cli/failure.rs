@@ -132,7 +132,9 @@ pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
 /// Returns how to fix errors that have the same cause in every command.
 fn general_hint(code: ErrorCode) -> Option<String> {
     let hint = match code {
-        ErrorCode::NoAuth => "authenticate with --credentials FILE or --auth SCHEME:CREDENTIAL",
+        ErrorCode::NoAuth => {
+            "authenticate with --credentials FILE, --auth or a certificate with another role"
+        }
         ErrorCode::SessionClosedRequireSaslAuth => {
             "the server requires authentication: use --credentials FILE, for example with a line \
              sasl:USER:PASSWORD"

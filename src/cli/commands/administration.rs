@@ -8,7 +8,7 @@ mod top;
 
 use std::process::ExitCode;
 
-use crate::cli::connector::Connector;
+use crate::cli::connector::Given;
 use crate::cli::failure::Failure;
 
 #[derive(Debug, clap::Subcommand)]
@@ -21,13 +21,13 @@ pub enum Command {
 }
 
 impl Command {
-    pub async fn run(self, connector: &Connector<'_>) -> Result<ExitCode, Failure> {
+    pub async fn run(self, given: Given) -> Result<ExitCode, Failure> {
         match self {
-            Command::Ensemble(ensemble) => ensemble.run(connector).await?,
-            Command::Config(config) => config.run(connector).await?,
-            Command::Reconfig(reconfig) => reconfig.run(connector).await?,
-            Command::Quota(quota) => quota.run(connector).await?,
-            Command::Top(top) => return top.run(connector).await,
+            Command::Ensemble(ensemble) => ensemble.run(given).await?,
+            Command::Config(config) => config.run(&given.load()?.connector()).await?,
+            Command::Reconfig(reconfig) => reconfig.run(&given.load()?.connector()).await?,
+            Command::Quota(quota) => quota.run(&given.load()?.connector()).await?,
+            Command::Top(top) => return top.run(&given.load()?.connector()).await,
         }
         Ok(ExitCode::SUCCESS)
     }

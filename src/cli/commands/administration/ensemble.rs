@@ -1,21 +1,30 @@
 //! `znode ensemble`, and its `status`, which prints the role and progress of each server. The folder
-//! has the other subcommands, and the sessions on single servers that they use.
+//! has the other subcommands, and what they share: `replicas` and `administrator`.
 
+mod add;
+mod administrator;
+mod hosts;
+mod init;
+mod join;
+mod renew;
 mod replicas;
+mod revoke;
 mod transfer_leader;
 mod verify;
 
 use serde::Serialize;
 
-use crate::cli::connector::Connector;
+use crate::cli::connector::{Connector, Given};
 use crate::cli::ensemble_status::{EnsembleStatus, LeaderAddress, lag};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{format_json, print_line, print_lines};
 
-/// Show the state of the ensemble, compare its replicas, or move its leader
+/// Set up an ensemble and its hosts, show its state, or move its leader
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  znode ensemble init prod zk1 zk2 zk3                  create the files of a closed ensemble
+  znode ensemble add prod web1 --write                  and those of a host that may write
   znode ensemble status                                 show the ensemble of ZNODE_SERVERS
   znode -s zk1:2181 ensemble status                     show the ensemble of zk1
   znode ensemble status --all >/dev/null || page-me     alert if a server is down
@@ -29,6 +38,12 @@ pub struct EnsembleCommand {
 
 #[derive(Debug, clap::Subcommand)]
 enum EnsembleSubcommand {
+    Init(init::InitCommand),
+    Add(add::AddCommand),
+    Join(join::JoinCommand),
+    Revoke(revoke::RevokeCommand),
+    Renew(renew::RenewCommand),
+    Hosts(hosts::HostsCommand),
     Status(StatusCommand),
     TransferLeader(transfer_leader::TransferLeaderCommand),
     Verify(verify::VerifyCommand),
@@ -62,11 +77,21 @@ pub struct StatusCommand {
 }
 
 impl EnsembleCommand {
-    pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
+    pub async fn run(self, given: Given) -> Result<(), Failure> {
         match self.command {
-            EnsembleSubcommand::Status(options) => status(connector, &options).await,
-            EnsembleSubcommand::TransferLeader(command) => command.run(connector).await,
-            EnsembleSubcommand::Verify(command) => command.run(connector).await,
+            EnsembleSubcommand::Init(command) => command.run(),
+            EnsembleSubcommand::Add(command) => command.run(given).await,
+            EnsembleSubcommand::Join(command) => command.run(given).await,
+            EnsembleSubcommand::Revoke(command) => command.run(given).await,
+            EnsembleSubcommand::Renew(command) => command.run(),
+            EnsembleSubcommand::Hosts(command) => command.run(),
+            EnsembleSubcommand::Status(options) => {
+                status(&given.load()?.connector(), &options).await
+            }
+            EnsembleSubcommand::TransferLeader(command) => {
+                command.run(&given.load()?.connector()).await
+            }
+            EnsembleSubcommand::Verify(command) => command.run(&given.load()?.connector()).await,
         }
     }
 }

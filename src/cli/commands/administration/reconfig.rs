@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use znodefs::client::{Client, Delivery, Error, Operations, PORT_DEFAULT};
 use znodefs::tls::ClientTls;
-use znodefs::wire::membership::{Member, MemberRole, parse_line};
+use znodefs::wire::membership::{Member, MemberRole, member_lines, parse_line};
 use znodefs::{ErrorCode, Zxid};
 
 use super::config;
@@ -93,6 +93,22 @@ impl ReconfigCommand {
         let text = result?;
         print_lines(&mut std::io::stdout().lock(), &text)?;
         Ok(())
+    }
+
+    /// Returns the command that adds one member, and removes another in the same step.
+    pub fn adding(member: &Member, leaving: Option<u8>, wait: Duration) -> ReconfigCommand {
+        let add = vec![member_lines(std::slice::from_ref(member)).trim().into()];
+        let remove = Vec::from_iter(leaving);
+        ReconfigCommand { add, remove, members: None, if_version: None, wait }
+    }
+
+    /// Makes the change in an open session, and returns the new configuration.
+    pub async fn send(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+    ) -> Result<String, Failure> {
+        self.apply(connector, client, &self.request()?).await
     }
 
     fn request(&self) -> Result<ReconfigRequest, Failure> {

@@ -21,6 +21,8 @@ use crate::cli::output::{print_line, shell_word};
 /// Without DATA, the znode has null data, and a mount shows it as a directory. With DATA, even if
 /// it is the empty string, a mount shows it as a file.
 ///
+/// Servers with ssl.roles give a znode in a private directory that directory's ACL by default.
+///
 /// An ephemeral znode exists as long as the session that created it. With -e, the command keeps
 /// running until it gets SIGINT, SIGTERM or SIGHUP, and then deletes the znode. Append & to
 /// run it in the background.

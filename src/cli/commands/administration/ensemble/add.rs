@@ -1,0 +1,168 @@
+//! `znode ensemble add`: issues the bundle of another host, and gives a new replica its vote.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use znodefs::client::{Client, ConnectString};
+use znodefs::wire::role::Role;
+
+use super::super::reconfig::ReconfigCommand;
+use super::administrator::{Lifetime, read_members, say, say_join};
+use super::revoke::revoke;
+use crate::cli::arguments::parse_duration;
+use crate::cli::connector::{Connector, Given};
+use crate::cli::ensemble_status::server_id;
+use crate::cli::failure::Failure;
+use crate::cli::setup::directory::Directory;
+use crate::cli::setup::host_name::HostName;
+use crate::cli::setup::roster::Host;
+
+/// Create the bundle of another host; without options, it may only read
+///
+/// Works offline, and changes no ACL. A new replica has no vote at first: repeat the command after
+/// the host has joined. So a mistyped or absent host never counts for the quorum.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  znode ensemble add prod web1 --write
+  ssh root@web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle
+
+  znode ensemble add prod zk4 --replica
+  ssh root@zk4 znode ensemble join - < prod/zk4.bundle
+  znode ensemble add prod zk4 --replica --replace zk3       give it the vote of zk3")]
+pub struct AddCommand {
+    /// Directory of 'znode ensemble init'
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Name of the host; its identity in ACLs is x509:CN=HOST
+    host: HostName,
+    /// Let the host change the tree and take locks
+    #[arg(long, group = "role")]
+    write: bool,
+    /// Make the host a superuser
+    #[arg(long, group = "role")]
+    admin: bool,
+    /// Make the host a replica
+    #[arg(long, group = "role")]
+    replica: bool,
+    /// Remove and revoke this replica when the new one gets its vote
+    #[arg(long, value_name = "HOST", requires = "replica", conflicts_with_all = ["write", "admin"])]
+    replace: Option<HostName>,
+    /// How long to wait for the new replica to catch up
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    wait: Duration,
+    #[command(flatten)]
+    lifetime: Lifetime,
+}
+
+impl AddCommand {
+    pub async fn run(self, given: Given) -> Result<(), Failure> {
+        let mut directory = Directory::open(&self.directory)?;
+        let leaving = self.leaving(&mut directory)?;
+        let name = &self.host;
+        let Some(host) = directory.roster.find_admitted(name).cloned() else {
+            return self.issue(&mut directory);
+        };
+        let role = host.identity.role.name();
+        if host.identity.role != self.role() {
+            return Err(Failure::failed(format!(
+                "{name} has the role {role} (to change it, revoke the host and add it again)"
+            )));
+        }
+        directory.save()?;
+        if self.replica && (leaving.is_some() || !directory.roster.votes(&host)) {
+            return self.give_vote(&mut directory, given, &host, leaving).await;
+        }
+        say(format!(
+            "the {role} {name} keeps its key; revoke it first for a new one. To reinstall it:"
+        ))?;
+        say_join(&directory, name)
+    }
+
+    fn role(&self) -> Role {
+        match self {
+            AddCommand { write: true, .. } => Role::Writer,
+            AddCommand { admin: true, .. } => Role::Admin,
+            AddCommand { replica: true, .. } => Role::Replica,
+            _ => Role::Reader,
+        }
+    }
+
+    /// Returns the server ID of `--replace`.
+    fn leaving(&self, directory: &mut Directory) -> Result<Option<u8>, Failure> {
+        let Some(name) = &self.replace else { return Ok(None) };
+        match directory.roster.named(name)?.server_id {
+            None => Err(Failure::failed(format!("cannot replace {name}: it is not a replica"))),
+            _ if *name == self.host => Err(Failure::usage(format!(
+                "cannot replace {name} by itself (a reinstalled replica joins with its bundle again)"
+            ))),
+            id => Ok(id),
+        }
+    }
+
+    fn issue(&self, directory: &mut Directory) -> Result<(), Failure> {
+        let role = self.role();
+        let identity = directory.authority.issue(&self.host, role, self.lifetime.validity())?;
+        directory.roster.add(identity)?;
+        directory.save()?;
+        let then = if self.replica { ", then repeat this command to give it a vote" } else { "" };
+        say(format!("added the {} {}. Install its bundle{then}:", role.name(), self.host))?;
+        say_join(directory, &self.host)
+    }
+
+    async fn give_vote(
+        &self,
+        directory: &mut Directory,
+        mut given: Given,
+        host: &Host,
+        leaving: Option<u8>,
+    ) -> Result<(), Failure> {
+        let name = &self.host;
+        // A session on the new replica proves that it has this name and follows the leader.
+        let servers = vec![(name.to_string(), directory.roster.ports.client)];
+        let servers = ConnectString { servers, chroot: None };
+        given.options.connect_timeout = self.wait;
+        let settings = given.only(&directory.save_client_config()?)?;
+        let connector = Connector { servers: &servers, ..settings.connector() };
+        let change = async |client: &Client| {
+            self.reconfigure(&connector, client, directory, host, leaving).await
+        };
+        connector.with_session(change).await.map_err(|failure| {
+            Failure::failed(format!("cannot give {name} a vote: {}", failure.message()))
+        })?;
+        directory.save()?;
+        say(format!("{name} votes. All bundles list the new members: repeat 'join' on each host"))?;
+        match &self.replace {
+            Some(old) => revoke(directory, &given, old).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Changes the members, unless an interrupted command has done that.
+    async fn reconfigure(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+        directory: &mut Directory,
+        host: &Host,
+        leaving: Option<u8>,
+    ) -> Result<(), Failure> {
+        let roster = &mut directory.roster;
+        roster.members = read_members(client).await?;
+        let voter = roster.as_voter(host).filter(|voter| voter.server_id == server_id(client));
+        let voter =
+            voter.ok_or_else(|| Failure::failed("it runs with another myid than its bundle's"))?;
+        match roster.members.find(host.server_id) {
+            None => {
+                ReconfigCommand::adding(&voter, leaving, self.wait).send(connector, client).await?;
+                roster.members = read_members(client).await?;
+                Ok(())
+            }
+            Some(member) if *member == voter && roster.members.find(leaving).is_none() => Ok(()),
+            Some(member) => Err(Failure::failed(format!(
+                "server.{} is a member already (change members with 'znode reconfig')",
+                member.server_id
+            ))),
+        }
+    }
+}

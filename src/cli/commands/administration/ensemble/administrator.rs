@@ -1,0 +1,55 @@
+//! What the commands on the administrator's directory share: arguments, output, and reading the
+//! members.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use znodefs::client::Client;
+
+use super::super::config;
+use crate::cli::arguments::parse_duration;
+use crate::cli::failure::Failure;
+use crate::cli::output::{print_line, shell_word};
+use crate::cli::setup::bundle::Members;
+use crate::cli::setup::directory::Directory;
+use crate::cli::setup::host_name::HostName;
+use crate::cli::setup::{authority, machine};
+
+#[derive(Debug, clap::Args)]
+pub struct Lifetime {
+    /// How long new certificates are valid, such as 90d
+    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = parse_lifetime)]
+    valid_for: Duration,
+}
+
+impl Lifetime {
+    pub fn validity(&self) -> Range<i64> {
+        authority::validity(machine::now(), self.valid_for)
+    }
+}
+
+/// Requires a unit: other tools take `365` for days, and other options for seconds.
+fn parse_lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = parse_duration(text).ok().filter(|_| text.contains(char::is_alphabetic));
+    lifetime.ok_or("expected a duration with a unit, such as 90d, up to 30y")
+}
+
+/// Formats seconds since 1970.
+pub fn format_time(seconds: i64) -> String {
+    znodefs::calendar::format_time(seconds.saturating_mul(1000)).replace(".000Z", "Z")
+}
+
+pub fn say(text: impl std::fmt::Display) -> Result<(), Failure> {
+    Ok(print_line(&mut std::io::stdout(), text)?)
+}
+
+/// Prints the command that installs a host's bundle.
+pub fn say_join(directory: &Directory, name: &HostName) -> Result<(), Failure> {
+    let bundle = shell_word(&directory.bundle_path(name).to_string_lossy());
+    say(format!("  ssh root@{name} znode ensemble join - < {bundle}"))
+}
+
+pub async fn read_members(client: &Client) -> Result<Members, Failure> {
+    Members::try_from(config::read(client).await?)
+        .map_err(|reason| Failure::failed(format!("invalid members of the ensemble: {reason}")))
+}

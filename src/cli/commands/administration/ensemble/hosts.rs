@@ -1,0 +1,69 @@
+//! `znode ensemble hosts`: lists the hosts in the administrator's directory.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::administrator::{format_time, say};
+use crate::cli::failure::Failure;
+use crate::cli::output::{format_json, print_table};
+use crate::cli::setup::directory::Directory;
+use crate::cli::setup::machine;
+use crate::cli::setup::roster::{Host, Roster};
+
+/// List the hosts with their role, expiry and revocation
+///
+/// Works offline. The expiry is that of a host's newest bundle, whether or not it is installed.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  znode ensemble hosts prod")]
+pub struct HostsCommand {
+    /// Directory of 'znode ensemble init'
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Print a line of JSON for each host, with host, role, expires, state, revoked and key
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    host: &'a str,
+    role: &'a str,
+    expires: String,
+    state: &'a str,
+    revoked: Option<String>,
+    key: &'a str,
+}
+
+impl HostsCommand {
+    pub fn run(self) -> Result<(), Failure> {
+        let roster = Directory::open(&self.directory)?.roster;
+        let mut rows = roster.hosts.iter().map(|host| row(&roster, host, machine::now()));
+        if self.json {
+            return rows.try_for_each(|row| say(format_json(&row)));
+        }
+        let cells = rows.map(|row| {
+            let state = format!("{} {}", row.state, row.revoked.unwrap_or_default());
+            [row.host.into(), row.role.into(), row.expires, state]
+        });
+        Ok(print_table(&mut std::io::stdout(), ["HOST", "ROLE", "EXPIRES", "STATE"], cells)?)
+    }
+}
+
+fn row<'a>(roster: &Roster, host: &'a Host, now: i64) -> Row<'a> {
+    let identity = &host.identity;
+    let state = match host.revoked_at {
+        Some(_) => "revoked",
+        None if identity.validity.end < now => "expired",
+        None if host.server_id.is_some() && !roster.votes(host) => "no vote",
+        None => "valid",
+    };
+    Row {
+        host: identity.name.as_str(),
+        role: identity.role.name(),
+        expires: format_time(identity.validity.end),
+        state,
+        revoked: host.revoked_at.map(format_time),
+        key: &identity.key_id,
+    }
+}

@@ -1,0 +1,56 @@
+//! `znode ensemble init`: creates the administrator's directory of a new ensemble.
+
+use std::path::PathBuf;
+
+use znodefs::wire::role::Role;
+
+use super::administrator::{Lifetime, say, say_join};
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::setup::authority::Authority;
+use crate::cli::setup::directory::Directory;
+use crate::cli::setup::host_name::HostName;
+use crate::cli::setup::machine;
+use crate::cli::setup::roster::{Ports, Roster};
+
+/// Create the certificates and settings of a new, closed ensemble
+///
+/// Works offline. DIR gets the certificate authority, a client.conf for the administrator, and a
+/// bundle for each replica. Keep it private, and back it up.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  znode ensemble init prod zk1 zk2 zk3
+  ssh root@zk1 znode ensemble join - < prod/zk1.bundle      and zk2, zk3
+  ZNODE_CONFIG=prod/client.conf znode ensemble status")]
+pub struct InitCommand {
+    /// Directory to create
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Names or addresses by which all hosts reach the replicas; usually three or five
+    #[arg(value_name = "HOST", required = true)]
+    replicas: Vec<HostName>,
+    #[command(flatten)]
+    ports: Ports,
+    #[command(flatten)]
+    lifetime: Lifetime,
+}
+
+impl InitCommand {
+    pub fn run(self) -> Result<(), Failure> {
+        let authority = Authority::generate(machine::now())?;
+        let issue = |name, role| authority.issue(name, role, self.lifetime.validity());
+        let administrator = "admin".parse().map_err(Failure::failed)?;
+        let mut identities = vec![issue(&administrator, Role::Admin)?];
+        for name in &self.replicas {
+            identities.push(issue(name, Role::Replica)?);
+        }
+        let roster = Roster::new(self.ports, identities)?;
+        let directory = Directory::create(&self.directory, authority, roster)?;
+        if self.replicas.len() < 3 {
+            print_message("warning: an ensemble needs three replicas to survive the loss of one");
+        }
+        let shown = self.directory.display();
+        say(format!("created {shown}: keep it private, and back it up. Start all replicas:"))?;
+        self.replicas.iter().try_for_each(|name| say_join(&directory, name))
+    }
+}

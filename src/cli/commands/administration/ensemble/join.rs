@@ -1,0 +1,212 @@
+//! `znode ensemble join`: installs a bundle on its host, and starts the replica or a mount.
+
+use std::io::{self, IsTerminal, Read};
+use std::net::ToSocketAddrs;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::User;
+
+use super::administrator::{format_time, say};
+use crate::cli::arguments::parse_path;
+use crate::cli::connector::Given;
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::shell_word;
+use crate::cli::setup::bundle::Bundle;
+use crate::cli::setup::install::Installation;
+use crate::cli::setup::machine::{self, systemctl, unit_instance};
+
+/// In bytes; far more than the bundle of the largest ensemble.
+const INPUT_LENGTH_MAX: u64 = 1 << 20;
+
+/// Install a bundle on this host, and start its replica or a mount
+///
+/// Writes ca.pem, host.pem and client.conf to /etc/znodefs, and for a replica zoo.cfg and
+/// /var/lib/znodefs/myid. Starts the units, or prints the commands on a host without systemd.
+///
+/// Repeat it with a newer bundle: that replaces the certificate and the list of servers, keeps
+/// your other settings, and restarts nothing. It never replaces another ensemble's files or data.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  ssh root@zk1 znode ensemble join - < prod/zk1.bundle
+  ssh root@web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle")]
+pub struct JoinCommand {
+    /// This host's bundle, or - to read standard input
+    bundle: PathBuf,
+    /// Mount the tree there for all users, now and at every boot
+    #[arg(long, value_name = "DIR", value_parser = parse_mountpoint)]
+    mount: Option<String>,
+    /// Put all files below this directory, and start nothing
+    #[arg(long, value_name = "DIR", value_parser = parse_root)]
+    root: Option<PathBuf>,
+    /// Accept a bundle whose host is neither this machine's name nor one of its addresses
+    #[arg(long)]
+    any_name: bool,
+}
+
+fn parse_mountpoint(text: &str) -> Result<String, &'static str> {
+    let path = parse_path(text).ok().filter(|path| path != "/");
+    path.ok_or("expected an absolute path without . and .., such as /mnt/zk")
+}
+
+/// The path becomes part of lines in `zoo.cfg`.
+fn parse_root(text: &str) -> Result<PathBuf, &'static str> {
+    let is_text =
+        |path: &PathBuf| path.to_str().is_some_and(|text| !text.contains(char::is_control));
+    let path = std::path::absolute(text).ok().filter(is_text);
+    path.ok_or("expected a path in UTF-8 without control characters")
+}
+
+/// A program to start.
+struct Service {
+    unit: String,
+    /// The same without systemd.
+    command: String,
+}
+
+impl JoinCommand {
+    pub async fn run(self, given: Given) -> Result<(), Failure> {
+        let bundle = self.read_bundle()?;
+        check_clock(&bundle, machine::now())?;
+        self.check_name(&bundle)?;
+        let root = self.root.as_deref().unwrap_or(Path::new("/"));
+        let installation = Installation::check(&bundle, root)?;
+        let mount = self.mount.as_ref().map(|path| (unit_instance(path), root.join(&path[1..])));
+        if let Some((instance, mountpoint)) = &mount {
+            installation.check_mount(instance, mountpoint)?;
+        }
+
+        let owner = bundle.server_id.and_then(|_| machine::replica_user());
+        let outdates_mounts = installation.write(owner.as_ref())?;
+        let mut services = Vec::new();
+        services.extend(bundle.server_id.map(|_| Service::replica(&installation, owner)));
+        if let Some((instance, mountpoint)) = &mount {
+            installation.write_mount(instance, mountpoint)?;
+            services.push(Service::mount(&installation, instance, mountpoint));
+        }
+        let identity = &bundle.identity;
+        let etc = installation.etc.display();
+        say(format!("installed the {} {} in {etc}", identity.role.name(), identity.name))?;
+
+        if self.root.is_none()
+            && let Err(failure) = check_servers(&bundle, &installation, given).await
+        {
+            print_message(&format!("warning: {}", failure.message()));
+        }
+        match self.root.is_none() && machine::has_units() {
+            true => start(&services, outdates_mounts),
+            false => print_commands(&services, outdates_mounts),
+        }
+    }
+
+    fn read_bundle(&self) -> Result<Bundle, Failure> {
+        let mut bytes = Vec::new();
+        let mut read = |input: &mut dyn Read| input.take(INPUT_LENGTH_MAX).read_to_end(&mut bytes);
+        let mut name = self.bundle.display().to_string();
+        let result = if name == "-" {
+            if io::stdin().is_terminal() {
+                print_message("paste the bundle, then press Enter and Ctrl-D");
+            }
+            name = "standard input".into();
+            read(&mut io::stdin())
+        } else {
+            std::fs::File::open(&self.bundle).and_then(|mut file| read(&mut file))
+        };
+        result.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
+        Bundle::decode(&bytes).map_err(|reason| Failure::failed(format!("{name}: {reason}")))
+    }
+
+    fn check_name(&self, bundle: &Bundle) -> Result<(), Failure> {
+        let name = &bundle.identity.name;
+        // The files of a client can be moved, for example into a container.
+        let is_portable = self.root.is_some() && bundle.server_id.is_none();
+        if self.any_name || is_portable || machine::is_named(name) {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "the bundle is for {name}, but this host is {} and has no address of that name (use \
+             this host's bundle, or --any-name)",
+            machine::own_name()
+        )))
+    }
+}
+
+impl Service {
+    fn replica(installation: &Installation<'_>, owner: Option<User>) -> Service {
+        let as_owner = owner.map(|user| format!("runuser -u {} -- ", user.name));
+        let file = word(&installation.replica_file());
+        let command = format!("{}znoded {file}", as_owner.unwrap_or_default());
+        Service { unit: "znoded.service".into(), command }
+    }
+
+    fn mount(installation: &Installation<'_>, instance: &str, mountpoint: &Path) -> Service {
+        let file = word(&installation.client_file());
+        Service {
+            unit: format!("znode-mount@{instance}.service"),
+            command: format!("znode-mount -o allow_other {file} {}", word(mountpoint)),
+        }
+    }
+}
+
+fn word(path: &Path) -> String {
+    shell_word(&path.to_string_lossy())
+}
+
+fn check_clock(bundle: &Bundle, now: i64) -> Result<(), Failure> {
+    let validity = &bundle.identity.validity;
+    if validity.contains(&now) {
+        return Ok(());
+    }
+    let problem = match now < validity.start {
+        true => format!("is not valid before {}", format_time(validity.start)),
+        false => format!("expired at {}", format_time(validity.end)),
+    };
+    Err(Failure::failed(format!(
+        "the bundle {problem}, and this host's clock shows {} (set the clock, or run 'znode \
+         ensemble renew')",
+        format_time(now)
+    )))
+}
+
+/// Finds out early what would otherwise only appear in a unit's log. A replica cannot expect its
+/// ensemble to serve yet.
+async fn check_servers(
+    bundle: &Bundle,
+    installation: &Installation<'_>,
+    mut given: Given,
+) -> Result<(), Failure> {
+    let servers = bundle.members.servers(bundle.client_port).servers;
+    if let Some((host, _)) = servers.iter().find(|server| server.to_socket_addrs().is_err()) {
+        return Err(Failure::failed(format!(
+            "cannot resolve the replica {host} (add it to DNS or /etc/hosts)"
+        )));
+    }
+    if bundle.server_id.is_some() {
+        return Ok(());
+    }
+    // A new ensemble may still be electing its leader, so wait as long as a mount does.
+    given.options.connect_timeout = given.options.timeout;
+    let settings = given.only(&installation.client_file())?;
+    settings.connector().with_session(async |_| Ok(())).await
+}
+
+fn start(services: &[Service], outdates_mounts: bool) -> Result<(), Failure> {
+    if outdates_mounts {
+        systemctl(&["try-reload-or-restart", "znode-mount@*.service"])?;
+    }
+    for Service { unit, .. } in services {
+        systemctl(&["enable", "--quiet", "--now", unit])?;
+        say(format!("{unit} is running"))?;
+    }
+    Ok(())
+}
+
+fn print_commands(services: &[Service], outdates_mounts: bool) -> Result<(), Failure> {
+    if outdates_mounts {
+        say("running mounts get the new settings with 'znode-mount --take-over'")?;
+    }
+    if !services.is_empty() {
+        say("to start it, run:")?;
+    }
+    services.iter().try_for_each(|service| say(format!("  {}", service.command)))
+}

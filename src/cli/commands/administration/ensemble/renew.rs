@@ -1,0 +1,56 @@
+//! `znode ensemble renew`: issues bundles with new certificates.
+
+use std::path::PathBuf;
+
+use znodefs::wire::role::Role;
+
+use super::administrator::{Lifetime, format_time, say, say_join};
+use crate::cli::failure::Failure;
+use crate::cli::setup::directory::Directory;
+use crate::cli::setup::host_name::HostName;
+
+/// Create bundles with new certificates, which 'join' applies without a restart
+///
+/// Works offline, also after certificates have expired. Hosts keep their keys, and their old
+/// certificates stay valid: revoke a host whose key was stolen.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  znode ensemble renew prod web1
+  ssh root@web1 znode ensemble join - < prod/web1.bundle")]
+pub struct RenewCommand {
+    /// Directory of 'znode ensemble init'
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Hosts to renew [default: all that are not revoked]
+    #[arg(value_name = "HOST")]
+    hosts: Vec<HostName>,
+    #[command(flatten)]
+    lifetime: Lifetime,
+}
+
+impl RenewCommand {
+    pub fn run(mut self) -> Result<(), Failure> {
+        let mut directory = Directory::open(&self.directory)?;
+        if self.hosts.is_empty() {
+            self.hosts.extend(directory.roster.admitted().map(|host| host.identity.name.clone()));
+        }
+        let validity = self.lifetime.validity();
+        let mut to_install = Vec::new();
+        for name in &self.hosts {
+            let host = directory.roster.named(name)?;
+            if host.revoked_at.is_some() {
+                return Err(Failure::failed(format!(
+                    "cannot renew {name}: it is revoked (add it again)"
+                )));
+            }
+            host.identity = directory.authority.renew(&host.identity, validity.clone())?;
+            // An administrator's name need not be that of a machine.
+            to_install.extend((host.identity.role != Role::Admin).then_some(name));
+        }
+        directory.save()?;
+        let next = if to_install.is_empty() { "" } else { ". Install the bundles:" };
+        say(format!("renewed until {}{next}", format_time(validity.end)))?;
+        to_install.into_iter().try_for_each(|name| say_join(&directory, name))
+    }
+}

@@ -1,0 +1,208 @@
+//! Creates keys and signs certificates. No I/O; times are seconds since 1970.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use openssl::asn1::{Asn1Time, Asn1TimeRef};
+use openssl::bn::{BigNum, MsbOption};
+use openssl::ec::{EcGroup, EcKey};
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::nid::Nid;
+use openssl::pkey::{PKey, Private};
+use openssl::x509::extension::{
+    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAlternativeName,
+    SubjectKeyIdentifier,
+};
+use openssl::x509::{X509, X509Builder, X509Name};
+use serde::{Deserialize, Serialize};
+use znodefs::tls::{key_id, role_of, subject_of};
+use znodefs::wire::role::Role;
+
+use super::host_name::HostName;
+use crate::cli::failure::Failure;
+
+/// How far the clock of a host may be behind the administrator's, in seconds.
+const BACKDATING: i64 = 3600;
+const AUTHORITY_LIFETIME: Duration = Duration::from_hours(50 * 365 * 24);
+
+/// Returns the period of a certificate that is issued at `now`.
+pub fn validity(now: i64, lifetime: Duration) -> Range<i64> {
+    now - BACKDATING..now.saturating_add_unsigned(lifetime.as_secs())
+}
+
+/// The private key and the certificate of a host, and what the certificate says.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Identity {
+    pub name: HostName,
+    pub role: Role,
+    /// The name by which servers know a revoked key.
+    pub key_id: String,
+    pub validity: Range<i64>,
+    pub pem: String,
+}
+
+impl Identity {
+    fn parse(pem: String) -> Option<Identity> {
+        let certificate = X509::from_pem(pem.as_bytes()).ok()?;
+        let der = certificate.to_der().ok()?.into();
+        Some(Identity {
+            name: subject_of(&der)?.strip_prefix("CN=")?.parse().ok()?,
+            role: role_of(&der)?,
+            key_id: key_id(&der)?,
+            validity: seconds(certificate.not_before())?..seconds(certificate.not_after())?,
+            pem,
+        })
+    }
+}
+
+impl TryFrom<String> for Identity {
+    type Error = &'static str;
+
+    fn try_from(pem: String) -> Result<Identity, &'static str> {
+        Identity::parse(pem).ok_or("expected a certificate with a host and a role")
+    }
+}
+
+impl From<Identity> for String {
+    fn from(identity: Identity) -> String {
+        identity.pem
+    }
+}
+
+/// The certificate authority of one ensemble.
+pub struct Authority {
+    key: PKey<Private>,
+    certificate: X509,
+}
+
+impl Authority {
+    pub fn generate(now: i64) -> Result<Authority, ErrorStack> {
+        let key = new_key()?;
+        // With a name of its own, errors say "unknown authority" rather than "bad signature".
+        let name = common_name(&format!("znodefs {}", random_number()?.to_hex_str()?))?;
+        let mut builder = builder(&name, &key, validity(now, AUTHORITY_LIFETIME))?;
+        builder.set_issuer_name(&name)?;
+        builder.append_extension(BasicConstraints::new().critical().ca().pathlen(0).build()?)?;
+        builder.append_extension(KeyUsage::new().critical().key_cert_sign().build()?)?;
+        builder.sign(&key, MessageDigest::sha256())?;
+        Ok(Authority { key, certificate: builder.build() })
+    }
+
+    /// Returns `None` unless the key is that of the certificate.
+    pub fn from_pem(key: &str, certificate: &str) -> Option<Authority> {
+        let key = PKey::private_key_from_pem(key.as_bytes()).ok()?;
+        let certificate = X509::from_pem(certificate.as_bytes()).ok()?;
+        certificate.public_key().ok()?.public_eq(&key).then_some(Authority { key, certificate })
+    }
+
+    pub fn key_pem(&self) -> Result<String, ErrorStack> {
+        self.key.private_key_to_pem_pkcs8().map(text)
+    }
+
+    pub fn certificate_pem(&self) -> Result<String, ErrorStack> {
+        self.certificate.to_pem().map(text)
+    }
+
+    /// Certifies a new key.
+    pub fn issue(
+        &self,
+        name: &HostName,
+        role: Role,
+        validity: Range<i64>,
+    ) -> Result<Identity, Failure> {
+        self.certify(&new_key()?, name, role, validity)
+    }
+
+    /// Certifies the same key again, so that one revocation covers all certificates of a host.
+    pub fn renew(&self, old: &Identity, validity: Range<i64>) -> Result<Identity, Failure> {
+        let key = PKey::private_key_from_pem(old.pem.as_bytes())?;
+        self.certify(&key, &old.name, old.role, validity)
+    }
+
+    fn certify(
+        &self,
+        key: &PKey<Private>,
+        name: &HostName,
+        role: Role,
+        validity: Range<i64>,
+    ) -> Result<Identity, Failure> {
+        let mut usage = ExtendedKeyUsage::new();
+        usage.client_auth();
+        let mut names = SubjectAlternativeName::new();
+        names.uri(&role.uri());
+        if role == Role::Replica {
+            usage.server_auth();
+            match name.address() {
+                Some(_) => names.ip(name.as_str()),
+                None => names.dns(name.as_str()),
+            };
+        }
+        let mut builder = builder(&common_name(name.as_str())?, key, validity)?;
+        builder.set_issuer_name(self.certificate.subject_name())?;
+        let context = builder.x509v3_context(Some(&self.certificate), None);
+        let extensions = [
+            BasicConstraints::new().critical().build()?,
+            KeyUsage::new().critical().digital_signature().build()?,
+            usage.build()?,
+            names.build(&context)?,
+            AuthorityKeyIdentifier::new().keyid(true).build(&context)?,
+        ];
+        extensions.into_iter().try_for_each(|extension| builder.append_extension(extension))?;
+        builder.sign(&self.key, MessageDigest::sha256())?;
+        let pem = [key.private_key_to_pem_pkcs8()?, builder.build().to_pem()?].concat();
+        Identity::try_from(text(pem)).map_err(Failure::failed)
+    }
+}
+
+impl From<ErrorStack> for Failure {
+    fn from(error: ErrorStack) -> Failure {
+        Failure::failed(format!("cannot create a certificate: {error}"))
+    }
+}
+
+/// Starts a certificate with the fields that those of authorities and hosts share.
+fn builder(
+    subject: &X509Name,
+    key: &PKey<Private>,
+    validity: Range<i64>,
+) -> Result<X509Builder, ErrorStack> {
+    const VERSION_3: i32 = 2;
+    let mut builder = X509::builder()?;
+    builder.set_version(VERSION_3)?;
+    builder.set_serial_number(&*random_number()?.to_asn1_integer()?)?;
+    builder.set_subject_name(subject)?;
+    builder.set_pubkey(key)?;
+    builder.set_not_before(&*Asn1Time::from_unix(validity.start)?)?;
+    builder.set_not_after(&*Asn1Time::from_unix(validity.end)?)?;
+    let identifier = SubjectKeyIdentifier::new().build(&builder.x509v3_context(None, None))?;
+    builder.append_extension(identifier)?;
+    Ok(builder)
+}
+
+fn new_key() -> Result<PKey<Private>, ErrorStack> {
+    let curve = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?;
+    PKey::from_ec_key(EcKey::generate(&curve)?)
+}
+
+fn common_name(name: &str) -> Result<X509Name, ErrorStack> {
+    let mut builder = X509Name::builder()?;
+    builder.append_entry_by_nid(Nid::COMMONNAME, name)?;
+    Ok(builder.build())
+}
+
+fn random_number() -> Result<BigNum, ErrorStack> {
+    let mut number = BigNum::new()?;
+    number.rand(127, MsbOption::ONE, false)?;
+    Ok(number)
+}
+
+fn seconds(time: &Asn1TimeRef) -> Option<i64> {
+    let span = Asn1Time::from_unix(0).ok()?.diff(time).ok()?;
+    Some(i64::from(span.days) * 86_400 + i64::from(span.secs))
+}
+
+fn text(pem: Vec<u8>) -> String {
+    String::from_utf8_lossy(&pem).into_owned()
+}

@@ -1,0 +1,97 @@
+//! The administrator's directory. The authority and the roster are its state; bundles and
+//! `client.conf` follow from them, so the next command completes one that was interrupted.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use super::authority::Authority;
+use super::files::{self, PRIVATE, cannot};
+use super::host_name::HostName;
+use super::roster::Roster;
+use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE};
+use crate::cli::failure::Failure;
+use crate::cli::output::format_json;
+
+const KEY_FILE: &str = "ca.key";
+const ROSTER_FILE: &str = "hosts.json";
+
+/// The open directory. Other commands wait until it is dropped.
+pub struct Directory {
+    path: PathBuf,
+    pub authority: Authority,
+    pub roster: Roster,
+    _lock: File,
+}
+
+impl Directory {
+    /// Fills a missing or empty directory.
+    pub fn create(path: &Path, authority: Authority, roster: Roster) -> Result<Directory, Failure> {
+        files::create_directory(path, 0o700)?;
+        let directory = Directory { path: path.into(), authority, roster, _lock: lock(path)? };
+        if fs::read_dir(path).map_err(cannot("read", path))?.next().is_some() {
+            return Err(Failure::failed(format!(
+                "{} is not empty (choose another directory, or use 'znode ensemble add')",
+                path.display()
+            )));
+        }
+        files::set_mode(path, 0o700)?;
+        directory.write(KEY_FILE, &directory.authority.key_pem()?)?;
+        directory.write(AUTHORITY_FILE, &directory.authority.certificate_pem()?)?;
+        directory.save()?;
+        Ok(directory)
+    }
+
+    pub fn open(path: &Path) -> Result<Directory, Failure> {
+        let lock = lock(path)?;
+        let invalid = |name: &str, reason: &str| {
+            Failure::failed(format!("{}: {reason}", path.join(name).display()))
+        };
+        let read = |name| {
+            let missing = "no such file (name the directory of 'znode ensemble init')";
+            files::read(&path.join(name))?.ok_or_else(|| invalid(name, missing))
+        };
+        let roster =
+            Roster::parse(&read(ROSTER_FILE)?).map_err(|reason| invalid(ROSTER_FILE, &reason))?;
+        let authority = Authority::from_pem(&read(KEY_FILE)?, &read(AUTHORITY_FILE)?)
+            .ok_or_else(|| invalid(KEY_FILE, "not the private key of ca.pem"))?;
+        Ok(Directory { path: path.into(), authority, roster, _lock: lock })
+    }
+
+    /// Writes the roster first, so that no bundle has a key that cannot be revoked.
+    pub fn save(&self) -> Result<(), Failure> {
+        self.write(ROSTER_FILE, &(format_json(&self.roster) + "\n"))?;
+        let authority = self.authority.certificate_pem()?;
+        for host in &self.roster.hosts {
+            let path = self.bundle_path(&host.identity.name);
+            if host.revoked_at.is_none() {
+                files::write(&path, &self.roster.bundle(host, &authority).encode(), PRIVATE, None)?;
+            } else if self.roster.find_admitted(&host.identity.name).is_none() && path.exists() {
+                fs::remove_file(&path).map_err(cannot("remove", &path))?;
+            }
+        }
+        self.save_client_config().map(drop)
+    }
+
+    /// Writes the administrator's `client.conf` and identity, and returns the path of the former.
+    pub fn save_client_config(&self) -> Result<PathBuf, Failure> {
+        self.write(IDENTITY_FILE, &self.roster.administrator()?.identity.pem)?;
+        let path = self.path.join(CLIENT_FILE);
+        let servers = self.roster.members.servers(self.roster.ports.client);
+        self.write(CLIENT_FILE, &settings::client(files::read(&path)?.as_deref(), &servers))?;
+        Ok(path)
+    }
+
+    pub fn bundle_path(&self, name: &HostName) -> PathBuf {
+        self.path.join(format!("{name}.bundle"))
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
+        files::write(&self.path.join(name), text, PRIVATE, None)
+    }
+}
+
+fn lock(path: &Path) -> Result<File, Failure> {
+    let directory = File::open(path).map_err(cannot("open the directory", path))?;
+    directory.lock().map_err(cannot("lock", path))?;
+    Ok(directory)
+}

@@ -1,0 +1,66 @@
+//! Reads and replaces small files, so that a reader or a crash never meets half of one.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown};
+use std::path::Path;
+
+use nix::unistd::User;
+
+use crate::cli::failure::Failure;
+
+pub const PRIVATE: u32 = 0o600;
+pub const PUBLIC: u32 = 0o644;
+
+pub fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+}
+
+/// Returns `None` if the file does not exist.
+pub fn read(path: &Path) -> Result<Option<String>, Failure> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(znodefs::text_file::decode(&bytes))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(cannot("read", path)(error)),
+    }
+}
+
+/// Writes a file durably, unless it has this text. An existing file keeps its group and mode, and
+/// without `owner` its owner: the administrator may have shared a key with a service.
+pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result<(), Failure> {
+    let old = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    let old_owner = old.as_ref().map(MetadataExt::uid);
+    let uid = owner.map(|user| user.uid.as_raw()).or(old_owner);
+    let gid = old.as_ref().map(MetadataExt::gid).or(owner.map(|user| user.gid.as_raw()));
+    if uid == old_owner && read(path)?.as_deref() == Some(text) {
+        return Ok(());
+    }
+    let replace = || {
+        let directory = path.parent().unwrap_or(path);
+        let mut new = tempfile::NamedTempFile::new_in(directory)?;
+        new.write_all(text.as_bytes())?;
+        fchown(&new, uid, gid)?;
+        let mode = old.map_or(mode, |old| old.mode() & 0o777);
+        new.as_file().set_permissions(Permissions::from_mode(mode))?;
+        new.as_file().sync_all()?;
+        new.persist(path)?;
+        File::open(directory)?.sync_all()
+    };
+    replace().map_err(cannot("write", path))
+}
+
+/// Creates a missing directory with this mode, whatever the umask. Its parents are public.
+pub fn create_directory(path: &Path, mode: u32) -> Result<(), Failure> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    if let Some(parent) = path.parent().filter(|parent| *parent != Path::new("")) {
+        create_directory(parent, 0o755)?;
+    }
+    fs::DirBuilder::new().mode(mode).create(path).map_err(cannot("create", path))?;
+    set_mode(path, mode)
+}
+
+pub fn set_mode(path: &Path, mode: u32) -> Result<(), Failure> {
+    fs::set_permissions(path, Permissions::from_mode(mode)).map_err(cannot("set the mode of", path))
+}

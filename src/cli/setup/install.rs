@@ -1,0 +1,187 @@
+//! Writes the files of a bundle on its host, after checking that they replace nothing of another
+//! ensemble or host.
+
+use std::path::{Path, PathBuf};
+
+use nix::unistd::User;
+use znodefs::wire::role::Role;
+
+use super::authority::Identity;
+use super::bundle::Bundle;
+use super::files::{self, PRIVATE, PUBLIC, cannot};
+use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE, REPLICA_FILE};
+use crate::cli::failure::Failure;
+
+const FOREIGN: &str = "belongs to another ensemble";
+
+/// A bundle that may be installed.
+pub struct Installation<'a> {
+    bundle: &'a Bundle,
+    pub etc: PathBuf,
+    data: PathBuf,
+}
+
+impl Installation<'_> {
+    /// Checks the files below `root`, and changes none.
+    pub fn check<'a>(bundle: &'a Bundle, root: &Path) -> Result<Installation<'a>, Failure> {
+        let installation = Installation {
+            bundle,
+            etc: root.join("etc/znodefs"),
+            data: root.join("var/lib/znodefs"),
+        };
+        let has_joined = installation.is_marked(&installation.etc)?;
+        installation.check_identity(has_joined)?;
+        if let Some(id) = bundle.server_id {
+            installation.check_replica(id, has_joined)?;
+        }
+        Ok(installation)
+    }
+
+    pub fn client_file(&self) -> PathBuf {
+        self.etc.join(CLIENT_FILE)
+    }
+
+    pub fn replica_file(&self) -> PathBuf {
+        self.etc.join(REPLICA_FILE)
+    }
+
+    /// Returns whether a directory has the certificate of the bundle's authority. Fails if it has
+    /// only another one.
+    fn is_marked(&self, directory: &Path) -> Result<bool, Failure> {
+        let path = directory.join(AUTHORITY_FILE);
+        match files::read(&path)? {
+            Some(text) if text.replace('\r', "").contains(self.bundle.authority.trim()) => Ok(true),
+            Some(_) => Err(in_the_way(directory, FOREIGN)),
+            None => Ok(false),
+        }
+    }
+
+    /// Comes before the other files, so that an interrupted installation can be repeated.
+    fn mark(&self, directory: &Path, owner: Option<&User>) -> Result<(), Failure> {
+        if self.is_marked(directory)? {
+            return Ok(());
+        }
+        files::write(&directory.join(AUTHORITY_FILE), &self.bundle.authority, PUBLIC, owner)
+    }
+
+    fn old_identity(&self) -> Result<Option<Identity>, Failure> {
+        Ok(files::read(&self.etc.join(IDENTITY_FILE))?.and_then(|pem| pem.try_into().ok()))
+    }
+
+    fn old_replica_settings(&self) -> Result<Option<String>, Failure> {
+        Ok(files::read(&self.replica_file())?.filter(|text| !settings::is_packaged(text)))
+    }
+
+    fn check_identity(&self, has_joined: bool) -> Result<(), Failure> {
+        let path = self.etc.join(IDENTITY_FILE);
+        for file in [&path, &self.client_file()] {
+            if !has_joined && file.exists() {
+                return Err(in_the_way(file, FOREIGN));
+            }
+        }
+        let Some(old) = self.old_identity()? else { return Ok(()) };
+        let new = &self.bundle.identity;
+        if old.name != new.name || (old.role == Role::Replica && new.role != old.role) {
+            let reason = format!("belongs to the {} {}", old.role.name(), old.name);
+            return Err(in_the_way(&path, &reason));
+        }
+        if old.key_id != new.key_id && old.validity.start > new.validity.start {
+            return Err(in_the_way(&path, "has a newer key than this bundle"));
+        }
+        Ok(())
+    }
+
+    fn check_replica(&self, id: u8, has_joined: bool) -> Result<(), Failure> {
+        let old = self.old_replica_settings()?;
+        if old.as_ref().is_some_and(|text| !(has_joined && settings::has_roles(text))) {
+            return Err(in_the_way(&self.replica_file(), FOREIGN));
+        }
+        if !self.is_marked(&self.data)? && old.is_none() && self.has_data()? {
+            return Err(in_the_way(&self.data, "has the data of another ensemble"));
+        }
+        match files::read(&self.data.join("myid"))? {
+            Some(old) if old.trim().parse() != Ok(id) => {
+                let reason = format!("has the myid of another replica than server.{id}");
+                Err(in_the_way(&self.data, &reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn has_data(&self) -> Result<bool, Failure> {
+        if !self.data.exists() {
+            return Ok(false);
+        }
+        let entries = std::fs::read_dir(&self.data).map_err(cannot("read", &self.data))?;
+        let mut names = entries.flatten().map(|entry| entry.file_name());
+        Ok(names.any(|name| name != "lost+found" && !name.to_string_lossy().starts_with('.')))
+    }
+
+    /// Writes the files. `owner` gets the key and the data. Returns whether running mounts must be
+    /// reloaded: they follow a renewed certificate, but not other servers or another role.
+    pub fn write(&self, owner: Option<&User>) -> Result<bool, Failure> {
+        let Bundle { identity, members, client_port, server_id, .. } = self.bundle;
+        let changes_role = self.old_identity()?.is_some_and(|old| old.role != identity.role);
+        files::create_directory(&self.etc, 0o755)?;
+        self.mark(&self.etc, None)?;
+        files::write(&self.etc.join(IDENTITY_FILE), &identity.pem, PRIVATE, owner)?;
+        let old = files::read(&self.client_file())?;
+        let new = settings::client(old.as_deref(), &members.servers(*client_port));
+        files::write(&self.client_file(), &new, PUBLIC, None)?;
+        if let Some(id) = server_id {
+            self.write_replica(*id, owner)?;
+        }
+        Ok(changes_role || old.is_some_and(|old| old != new))
+    }
+
+    fn write_replica(&self, id: u8, owner: Option<&User>) -> Result<(), Failure> {
+        files::create_directory(&self.data, 0o700)?;
+        if let Some(user) = owner {
+            std::os::unix::fs::chown(&self.data, Some(user.uid.into()), Some(user.gid.into()))
+                .map_err(cannot("set the owner of", &self.data))?;
+        }
+        self.mark(&self.data, owner)?;
+        files::write(&self.data.join("myid"), &format!("{id}\n"), PUBLIC, owner)?;
+        let old = self.old_replica_settings()?;
+        let new = settings::replica(old.as_deref(), self.bundle, &self.etc, &self.data);
+        files::write(&self.replica_file(), &new, PUBLIC, None)
+    }
+
+    fn mount_file(&self, instance: &str) -> PathBuf {
+        self.etc.join(format!("mount-{instance}.conf"))
+    }
+
+    /// Checks that an instance of `znode-mount@.service` would mount this ensemble.
+    pub fn check_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
+        let path = self.mount_file(instance);
+        let has_source = |line: &str| line.trim_start().starts_with("SOURCE=");
+        let is_empty = || mountpoint.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+        match files::read(&path)? {
+            Some(text) if text.lines().any(has_source) && !self.is_marked(&self.etc)? => {
+                Err(in_the_way(&path, FOREIGN))
+            }
+            None if mountpoint.exists() && !is_empty() => {
+                Err(in_the_way(mountpoint, "is not an empty directory"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the mountpoint and the settings of its unit, unless these exist.
+    pub fn write_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
+        let path = self.mount_file(instance);
+        if path.exists() {
+            return Ok(());
+        }
+        files::create_directory(mountpoint, 0o755)?;
+        files::write(&path, settings::MOUNT, PUBLIC, None)
+    }
+}
+
+fn in_the_way(path: &Path, reason: &str) -> Failure {
+    Failure::failed(format!(
+        "cannot join: {} {reason} (if it is obsolete, stop the programs that use it and move it \
+         away)",
+        path.display()
+    ))
+}

@@ -1,0 +1,68 @@
+//! The machine that a command runs on: its clock, its names, its users and its systemd.
+
+use std::net::{TcpListener, ToSocketAddrs};
+use std::path::Path;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use nix::sys::utsname::uname;
+use nix::unistd::{User, geteuid};
+
+use super::host_name::HostName;
+use crate::cli::failure::Failure;
+
+/// Returns the seconds since 1970.
+pub fn now() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
+}
+
+pub fn own_name() -> String {
+    uname().map(|names| names.nodename().to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+/// Returns whether this machine has the name, or an address to which the name resolves.
+pub fn is_named(name: &HostName) -> bool {
+    let addresses = || (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
+    name.matches(&own_name()) || addresses().any(|address| TcpListener::bind(address).is_ok())
+}
+
+/// Returns the user of `znoded.service`, if it exists and this process can give it files.
+pub fn replica_user() -> Option<User> {
+    User::from_name("znodefs").ok()?.filter(|_| geteuid().is_root())
+}
+
+/// Returns whether systemd runs and has the units of znodefs.
+pub fn has_units() -> bool {
+    Path::new("/run/systemd/system").is_dir() && systemctl(&["cat", "znoded.service"]).is_ok()
+}
+
+pub fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
+    let reason = match Command::new("systemctl").args(arguments).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::failed(format!("'systemctl {}' failed: {reason}", arguments.join(" "))))
+}
+
+/// Returns the instance of a unit for a clean path, as `systemd-escape --path` does.
+pub fn unit_instance(path: &str) -> String {
+    let escape = |(index, byte): (usize, u8)| match byte {
+        b'/' => "-".into(),
+        b'.' if index > 0 => ".".into(),
+        _ if byte.is_ascii_alphanumeric() || b":_".contains(&byte) => char::from(byte).into(),
+        _ => format!("\\x{byte:02x}"),
+    };
+    path.trim_matches('/').bytes().enumerate().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mountpoints_are_escaped_for_systemd() {
+        assert_eq!(unit_instance("/mnt/zk"), "mnt-zk");
+        assert_eq!(unit_instance("/.a/b-c.d é"), r"\x2ea-b\x2dc.d\x20\xc3\xa9");
+    }
+}

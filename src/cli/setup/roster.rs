@@ -1,0 +1,147 @@
+//! The hosts of an ensemble, and the rules for adding and revoking them. No I/O.
+
+use serde::{Deserialize, Serialize};
+use znodefs::wire::membership::{Member, MemberRole, ServerId};
+use znodefs::wire::role::Role;
+
+use super::authority::Identity;
+use super::bundle::{Bundle, Members};
+use super::host_name::HostName;
+use crate::cli::failure::Failure;
+
+const FORMAT: u32 = 1;
+
+/// The ports of every replica.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, clap::Args)]
+pub struct Ports {
+    /// Port for clients
+    #[arg(long = "client-port", value_name = "PORT", default_value_t = 2281)]
+    pub client: u16,
+    /// Port for transactions between replicas
+    #[arg(long = "quorum-port", value_name = "PORT", default_value_t = 2888)]
+    pub quorum: u16,
+    /// Port for elections
+    #[arg(long = "election-port", value_name = "PORT", default_value_t = 3888)]
+    pub election: u16,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Host {
+    pub identity: Identity,
+    /// The `myid` of a replica.
+    pub server_id: Option<u8>,
+    /// In seconds since 1970.
+    pub revoked_at: Option<i64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Roster {
+    format: u32,
+    pub ports: Ports,
+    /// As the ensemble last reported them.
+    pub members: Members,
+    /// Oldest first. Of those with one name, all but the last are revoked.
+    pub hosts: Vec<Host>,
+}
+
+impl Roster {
+    /// Returns the roster of a new ensemble, in which all replicas vote.
+    pub fn new(ports: Ports, identities: Vec<Identity>) -> Result<Roster, Failure> {
+        let distinct =
+            std::collections::HashSet::from([0, ports.client, ports.quorum, ports.election]);
+        if distinct.len() < 4 {
+            return Err(Failure::usage("the three ports must differ, and must not be 0"));
+        }
+        let mut roster =
+            Roster { format: FORMAT, ports, members: Members::default(), hosts: Vec::new() };
+        identities.into_iter().try_for_each(|identity| roster.add(identity))?;
+        roster.members.0 = roster.hosts.iter().filter_map(|host| roster.as_voter(host)).collect();
+        Ok(roster)
+    }
+
+    pub fn parse(json: &str) -> Result<Roster, String> {
+        let value: serde_json::Value = json.parse().map_err(|error| format!("{error}"))?;
+        if value["format"] != FORMAT {
+            return Err(format!("unsupported format {} (upgrade znodefs)", value["format"]));
+        }
+        serde_json::from_value(value).map_err(|error| error.to_string())
+    }
+
+    /// Returns the hosts that are not revoked.
+    pub fn admitted(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| host.revoked_at.is_none())
+    }
+
+    pub fn find_admitted(&self, name: &HostName) -> Option<&Host> {
+        self.admitted().find(|host| host.identity.name == *name)
+    }
+
+    /// Returns the latest host of this name, which may be revoked.
+    pub fn named(&mut self, name: &HostName) -> Result<&mut Host, Failure> {
+        self.hosts.iter_mut().rfind(|host| host.identity.name == *name).ok_or_else(|| {
+            Failure::failed(format!("unknown host '{name}' ('znode ensemble hosts' lists them)"))
+        })
+    }
+
+    /// Returns the administrator whose certificate lasts longest.
+    pub fn administrator(&self) -> Result<&Host, Failure> {
+        let all = self.admitted().filter(|host| host.identity.role == Role::Admin);
+        all.max_by_key(|host| host.identity.validity.end).ok_or_else(|| {
+            Failure::failed(
+                "the last administrator must stay (add another one with 'znode ensemble add \
+                 --admin')",
+            )
+        })
+    }
+
+    pub fn add(&mut self, identity: Identity) -> Result<(), Failure> {
+        if self.find_admitted(&identity.name).is_some() {
+            return Err(Failure::usage(format!("the name '{}' is used twice", identity.name)));
+        }
+        let server_id = (identity.role == Role::Replica).then(|| self.next_id()).transpose()?;
+        self.hosts.push(Host { identity, server_id, revoked_at: None });
+        Ok(())
+    }
+
+    /// Never returns a former ID: sessions that its replica has numbered may still exist.
+    fn next_id(&self) -> Result<u8, Failure> {
+        let is_free = |id: &u8| {
+            self.members.find(Some(*id)).is_none()
+                && self.hosts.iter().all(|host| host.server_id != Some(*id))
+        };
+        (1..u8::MAX).find(is_free).ok_or_else(|| Failure::failed("all server IDs are used up"))
+    }
+
+    /// Returns the `server.N` line with which a replica votes.
+    pub fn as_voter(&self, host: &Host) -> Option<Member> {
+        Some(Member {
+            server_id: ServerId(host.server_id?.into()),
+            addresses: vec![(
+                host.identity.name.to_string(),
+                self.ports.quorum,
+                self.ports.election,
+            )],
+            role: MemberRole::Participant,
+            client_address: None,
+            vote: None,
+        })
+    }
+
+    pub fn votes(&self, host: &Host) -> bool {
+        self.members.find(host.server_id).is_some_and(Member::votes)
+    }
+
+    pub fn bundle(&self, host: &Host, authority: &str) -> Bundle {
+        let mut members = self.members.clone();
+        if members.find(host.server_id).is_none() {
+            members.0.extend(self.as_voter(host));
+        }
+        Bundle {
+            authority: authority.into(),
+            identity: host.identity.clone(),
+            server_id: host.server_id,
+            members,
+            client_port: self.ports.client,
+        }
+    }
+}

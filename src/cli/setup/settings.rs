@@ -1,0 +1,129 @@
+//! The text of the generated `client.conf` and `zoo.cfg`. Of an existing file, only the list of
+//! servers changes. No I/O.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use znodefs::client::ConnectString;
+
+use super::bundle::Bundle;
+
+pub const AUTHORITY_FILE: &str = "ca.pem";
+pub const IDENTITY_FILE: &str = "host.pem";
+pub const CLIENT_FILE: &str = "client.conf";
+pub const REPLICA_FILE: &str = "zoo.cfg";
+
+pub const MOUNT: &str = "\
+# Options of znode-mount(8). The servers and the identity are in client.conf.
+OPTIONS=allow_other
+";
+
+pub fn client(old: Option<&str>, servers: &ConnectString) -> String {
+    let new = format!(
+        "# How znode, znode-mount and znoded restore reach the ensemble.\n\
+         # 'znode ensemble' updates the servers, and keeps your other changes.\n\
+         tls_ca={AUTHORITY_FILE}\n\
+         tls_cert={IDENTITY_FILE}\n"
+    );
+    let text = old.unwrap_or(&new);
+    let listed = settings(text).filter(|(key, _)| *key == "servers").last();
+    let chroot = listed.and_then(|(_, value)| {
+        value.trim_matches(['"', '\'']).parse::<ConnectString>().ok()?.chroot
+    });
+    with_lines(text, "servers", &format!("servers={servers}{}\n", chroot.unwrap_or_default()))
+}
+
+pub fn replica(old: Option<&str>, bundle: &Bundle, etc: &Path, data: &Path) -> String {
+    let escaped = |path: &Path| path.display().to_string().replace('\\', "\\\\");
+    let data = escaped(data);
+    let identity = escaped(&etc.join(IDENTITY_FILE));
+    let authority = escaped(&etc.join(AUTHORITY_FILE));
+    let port = bundle.client_port;
+    let addresses = match bundle.identity.name.address().filter(IpAddr::is_loopback) {
+        // The replicas share one machine.
+        Some(address) => format!("secureClientPortAddress={address}"),
+        // On the host itself, its name may resolve to 127.0.1.1 or to the outside of a NAT.
+        None => "quorumListenOnAllIPs=true".into(),
+    };
+    let new = format!(
+        "\
+# Configuration of znoded(8). After a change: systemctl restart znoded
+# 'znode ensemble join' updates the server.N lines, and keeps your other changes.
+dataDir={data}
+secureClientPort={port}
+{addresses}
+extendedTypesEnabled=true
+4lw.commands.whitelist=mntr,ruok,isro
+
+# Clients need a certificate, whose role says what they may do.
+ssl.roles=true
+ssl.keyStore.location={identity}
+ssl.trustStore.location={authority}
+client.certReload=true
+
+# Replicas need one too.
+sslQuorum=true
+ssl.quorum.keyStore.location={identity}
+ssl.quorum.trustStore.location={authority}
+sslQuorumReloadCertFiles=true
+
+reconfigEnabled=true
+standaloneEnabled=false
+"
+    );
+    with_lines(old.unwrap_or(&new), "server.", &String::from(bundle.members.clone()))
+}
+
+/// Returns whether a `zoo.cfg` has only the settings with which the package installs it.
+pub fn is_packaged(text: &str) -> bool {
+    settings(text).eq([
+        ("dataDir", "/var/lib/znodefs"),
+        ("clientPort", "2181"),
+        ("clientPortAddress", "127.0.0.1"),
+    ])
+}
+
+/// Returns whether a `zoo.cfg` admits clients by their roles, as a generated one does.
+pub fn has_roles(text: &str) -> bool {
+    settings(text).any(|setting| setting == ("ssl.roles", "true"))
+}
+
+fn settings(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let lines =
+        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let pairs = lines.map(|line| line.split_once('=').unwrap_or((line, "")));
+    pairs.map(|(key, value)| (key.trim(), value.trim()))
+}
+
+/// Puts `new` in place of the lines that begin with `prefix`, or else at the end.
+fn with_lines(text: &str, prefix: &str, new: &str) -> String {
+    let mut new = Some(new);
+    let mut result = String::new();
+    for line in text.lines() {
+        match line.trim_start().starts_with(prefix) {
+            true => result.extend(new.take()),
+            false => result.extend([line, "\n"]),
+        }
+    }
+    result.extend(new);
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_of_the_package_is_recognized_until_it_is_edited() {
+        let packaged = include_str!("../../../scripts/debian/zoo.cfg");
+        assert!(is_packaged(packaged));
+        assert!(!is_packaged(&packaged.replace("#server", "server")));
+    }
+
+    #[test]
+    fn new_servers_keep_the_chroot_and_the_other_lines() {
+        let old = "# mine\n servers = a:1/app\ntls_ca=x";
+        let new = client(Some(old), &"b:2".parse().unwrap());
+        assert_eq!(new, "# mine\nservers=b:2/app\ntls_ca=x\n");
+    }
+}
