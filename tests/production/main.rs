@@ -2,3 +2,4 @@
 //! that run as a service user.
 
 mod access;
+mod setup;

@@ -1,0 +1,112 @@
+//! Runs `docs/production.md` as it is printed.
+//!
+//! `HOST$ ` precedes a command, and `…` stands for the rest of its output. A command that ends with
+//! `# waits` runs until the next one, below which the rest of its output stands.
+
+use std::collections::HashMap;
+
+use znodefs_tests::Background;
+use znodefs_tests::binaries::source_directory;
+
+use super::machines::Machines;
+
+const HOSTS: [&str; 6] = ["zk1", "zk2", "zk3", "zk4", "web1", "web2"];
+
+struct Step<'a> {
+    host: &'a str,
+    command: &'a str,
+    printed: Vec<&'a str>,
+}
+
+fn read(page: &str) -> String {
+    std::fs::read_to_string(source_directory().join(page)).unwrap()
+}
+
+fn steps(page: &str) -> Vec<Step<'_>> {
+    let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let mut steps: Vec<Step> = Vec::new();
+    for line in blocks.flat_map(str::lines) {
+        match line.split_once("$ ") {
+            Some((host, command)) => steps.push(Step { host, command, printed: Vec::new() }),
+            None => steps.last_mut().expect("a command before output").printed.push(line),
+        }
+    }
+    steps
+}
+
+/// Compares the output apart from times and zxids. Returns the real word for each printed one.
+fn compare<'a>(step: &Step<'a>, output: &str) -> Vec<(&'a str, String)> {
+    let expected = step.printed.strip_suffix(&["…"]).unwrap_or(&step.printed);
+    let mut lines: Vec<&str> = output.lines().collect();
+    if expected.len() < step.printed.len() {
+        lines.truncate(expected.len());
+    }
+    let expected: Vec<&str> = expected.iter().flat_map(|line| line.split(' ')).collect();
+    let real: Vec<&str> = lines.iter().flat_map(|line| line.split(' ')).collect();
+    let varies = |word: &str| word.starts_with("0x") || word.starts_with("20");
+    let pairs = || expected.iter().zip(&real);
+    let agrees = pairs().all(|(printed, real)| printed == real || varies(printed) && varies(real));
+    assert!(agrees && expected.len() == real.len(), "{} printed:\n{output}", step.command);
+    pairs().map(|(printed, real)| (*printed, real.to_string())).collect()
+}
+
+#[test]
+fn the_page_on_production_works_as_printed() {
+    let page = read("docs/production.md");
+    let machines = Machines::boot(&HOSTS);
+    let mut waiting: Option<Background> = None;
+    let mut real_words: HashMap<&str, String> = HashMap::new();
+    for step in steps(&page) {
+        if step.command.starts_with("znoded history") {
+            // The replica catches up while a reader changes windows.
+            machines.sh(step.host, "znode -s $HOSTNAME:2281 ls /").ok();
+        }
+        let words = step.command.split(' ');
+        let words = words.map(|word| real_words.get(word).map_or(word, String::as_str));
+        let script = format!("exec 2>&1; {}", words.collect::<Vec<_>>().join(" "));
+        if step.command.ends_with("# waits") {
+            let started = waiting.insert(machines.start(step.host, &script));
+            step.printed.iter().for_each(|line| started.wait_for(line));
+        } else if let Some(mut waiting) = waiting.take() {
+            assert_eq!(waiting.process().exit_status(), None);
+            assert_eq!(machines.sh(step.host, &script).ok(), "");
+            step.printed.iter().for_each(|line| waiting.wait_for(line));
+            assert_eq!(waiting.code(), 0);
+        } else {
+            let ran = machines.sh(step.host, &script);
+            assert_eq!(ran.code != 0, step.command.ends_with("# fails"), "{ran:#?}");
+            real_words.extend(compare(&step, &ran.stdout));
+        }
+    }
+    machines.sh("web2", "znode get /secrets/token").fails("not permitted");
+    machines.sh("zk3", "znode ls /").fails("revoked");
+    // The new replica is part of the quorum, and both mounts have lasted.
+    machines.sh("zk1", "systemctl stop znoded").ok();
+    machines.sh("web1", "echo last >> /mnt/zk/motd").ok();
+    assert_eq!(machines.sh("web2", "sync /mnt/zk; cat /mnt/zk/motd").ok(), "hello\nagain\nlast\n");
+}
+
+#[test]
+fn eight_commands_lead_to_the_first_event_and_the_readme_shows_them() {
+    let page = read("docs/production.md");
+    let steps = steps(&page);
+    let set_up = steps.iter().take_while(|step| step.host == "admin");
+    let mut commands = Vec::new();
+    for Step { command, .. } in set_up {
+        match command.strip_prefix("for h in ").and_then(|rest| rest.split_once("; do ")) {
+            Some((hosts, body)) => commands.extend(hosts.split(' ').map(|h| body.replace("$h", h))),
+            None => commands.push(command.to_string()),
+        }
+    }
+    assert!(commands.len() <= 8, "{commands:#?}");
+    let readme = read("README.md");
+    let shown: Vec<_> = readme
+        .lines()
+        .filter(|line| line.contains("ensemble ") && line.contains(" prod"))
+        .filter(|line| !line.starts_with('|'))
+        .collect();
+    assert_eq!(shown.len(), 4);
+    for line in shown {
+        assert!(page.contains(line) || commands.iter().any(|one| one.starts_with(line)), "{line}");
+    }
+}
