@@ -15,8 +15,8 @@ const SUFFIX: &str = ":x";
 /// The fields of the times, with the versions for which they hold.
 const TIMES: [&str; 4] = ["mtime", "atime", "version", "cversion"];
 const CREATED: &str = "created";
-/// The marks of a new file and of a lock directory.
-const MARKS: [&str; 2] = [CREATED, "lock"];
+/// The marks of a new file, of a lock directory and of a file that is still open.
+const MARKS: [&str; 3] = [CREATED, "lock", "interim"];
 
 /// Returns whether an entry is the one with metadata. It grants nothing.
 pub fn is_entry(entry: &Acl) -> bool {
@@ -169,7 +169,7 @@ mod tests {
             ("mtime=7", stat, ""),
             ("mtime=7;version=1", Stat { aversion: 0, ..stat }, ""),
             ("mtime=7;version=1;cversion=2", Stat { cversion: 3, ..stat }, ""),
-            ("created=open;lock=directory", stat, ""),
+            ("created=open;lock=directory;interim=7_1_3", stat, ""),
             ("created=open", empty, "created=empty"),
             ("", empty, ""),
         ] {

@@ -186,6 +186,11 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     text.lines().find_map(|line| line.strip_prefix(name))
 }
 
+/// Returns a path that leads to a file that this process has open.
+pub(crate) fn own_descriptor_path(file: &impl std::os::fd::AsRawFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
 /// Returns whether a thread belongs to a process. This takes a fraction of the time of reading
 /// `/proc`.
 pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {

@@ -37,6 +37,11 @@ impl Failure {
         if let Failure::Server(error) = self { error.code() } else { None }
     }
 
+    /// Returns whether a change that has failed in this way may have been made.
+    pub(crate) fn may_be_applied(&self) -> bool {
+        self.errno() == Errno::ETIMEDOUT || *self == Failure::Server(Error::SessionExpired)
+    }
+
     pub(crate) fn errno(&self) -> Errno {
         match self {
             Failure::Plain(errno) | Failure::Explained { errno, .. } => *errno,

@@ -1,5 +1,6 @@
 //! Open files: their state ([`open_file`]), when their changes are committed ([`policy`]) and how
-//! ([`commit`]), and the length that each process sees.
+//! ([`commit`]), also while they stay open ([`timer`]), and what other programs see until then
+//! ([`length`], [`looks`]).
 
 pub(crate) mod barriers;
 pub(crate) mod changes;
@@ -7,9 +8,11 @@ pub(crate) mod commit;
 pub(crate) mod handles;
 pub(crate) mod held;
 pub(crate) mod length;
+pub(crate) mod looks;
 pub(crate) mod open_file;
 pub(crate) mod policy;
 pub(crate) mod saved;
+pub(crate) mod timer;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -109,6 +112,11 @@ impl FileHandle {
 
     pub(crate) fn is_committing(&self) -> bool {
         self.committing.try_lock().is_err()
+    }
+
+    /// Returns whether an interim commit, or the one after it, is pending.
+    fn is_streaming(&self) -> bool {
+        self.state().stream.is_interim && self.is_committing()
     }
 
     pub(crate) fn note_other_name(&self) {

@@ -109,6 +109,7 @@ fn errno<T>(result: crate::failure::Result<T>) -> Result<T> {
 #[rustfmt::skip]
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
+    pub fn set_nostream(&self, is_set: bool) { self.committer.timer.set_disabled(is_set) }
     pub fn forget_listing(&self, directory: u64) { self.cache.forget(Forget::Listing(directory)); }
     pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
     pub fn now(&self) -> Duration { self.tree.now() }

@@ -83,6 +83,8 @@ pub enum ReplayAction {
     },
     Unlink,
     RemoveDirectory,
+    /// A modification of a file without an `open`, and so without a close.
+    Write,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,6 +5,7 @@
 //! `digest:znodefs;mode=100600;uid=1000:x`. So it is created, moved and deleted with the znode,
 //! needs no additional request, and does not affect other clients.
 
+pub(crate) mod interim;
 pub(crate) mod permission;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use znodefs::recipe::lock_directory::MARK;
 use znodefs::{Acl, Permissions, Stat};
 
 use crate::naming::percent_encode;
+use interim::Interim;
 
 /// A scheme that accepts any text as ID.
 const SCHEME: &str = "digest";
@@ -49,6 +51,8 @@ pub(crate) struct Metadata {
     pub created: Option<Created>,
     /// Whether a mount has created the znode, or its original, as a lock directory.
     pub has_lock_mark: bool,
+    /// The values that were committed while their file stayed open.
+    pub interim: Option<Interim>,
 }
 
 /// Distinguishes a new file from a znode of zero bytes that another client has created. It has no
@@ -99,6 +103,7 @@ impl Metadata {
                 }
                 "created" if value == "open" => metadata.created = Some(Created::Open),
                 "created" => metadata.created = Some(Created::Empty),
+                "interim" => metadata.interim = Interim::parse(value),
                 "atime" => accessed = value.parse().ok(),
                 "version" => times.version = value.parse().unwrap_or(-1),
                 "cversion" => times.cversion = value.parse().unwrap_or(-1),
@@ -155,6 +160,7 @@ impl Metadata {
             Created::Empty => "created=empty".into(),
         }));
         fields.extend(self.has_lock_mark.then(|| MARK.into()));
+        fields.extend(self.interim.map(|interim| format!("interim={interim}")));
         fields.join(";")
     }
 
@@ -283,6 +289,7 @@ mod tests {
                 xattrs,
                 created,
                 has_lock_mark,
+                interim: None,
             })
     }
 

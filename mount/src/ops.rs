@@ -105,6 +105,7 @@ impl Filesystem {
                 files.clone(),
                 holdings.clone(),
                 identities,
+                options.metadata,
             )),
             barriers: Barriers::default(),
             listings: Listings::new(tree.accepting_stale(), cache.clone()),

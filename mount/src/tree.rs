@@ -225,7 +225,8 @@ impl Tree {
         const OVERHEAD: usize = 192;
         /// Space for all but very long paths, so that the limit is usually the same.
         const PATH_LENGTH: usize = 1024 - OVERHEAD;
-        self.service.request_length_max().saturating_sub(OVERHEAD + path.len().max(PATH_LENGTH))
+        let path_length = self.service.chroot().len() + path.len();
+        self.service.request_length_max().saturating_sub(OVERHEAD + path_length.max(PATH_LENGTH))
     }
 
     /// Returns the number of znodes as last reported, or 0.

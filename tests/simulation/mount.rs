@@ -180,6 +180,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     finish(&world, &idle, vec![Box::pin(with_credentials(world.clone(), mutation))]).await;
     fleet::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     run_lock_files(&world, &idle, &mounts).await;
+    scripts::outputs::run(&world, &idle, &mounts).await;
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
@@ -281,7 +282,8 @@ async fn with_credentials(world: Arc<World>, mutation: Option<Mutation>) {
 fn prepare(ensemble: &Ensemble, mutation: Option<Mutation>) {
     let directories =
         DIRECTORIES.into_iter().chain([scripts::SCRIPTS, jobs::DIRECTORY, fleet::FLEET]);
-    let files = jobs::FILES.into_iter().chain([locks::LOCKED]).map(|path| (path, Some("x".into())));
+    let files = jobs::FILES.into_iter().chain([locks::LOCKED]).chain(scripts::outputs::FILES);
+    let files = files.map(|path| (path, Some("x".into())));
     for (path, data) in directories.map(|path| (path, None)).chain(files) {
         let new = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
         ensemble.write(&Request::Create(new));
@@ -325,6 +327,7 @@ async fn start(
         uid: Some(0),
         gid: Some(0),
         fence,
+        sync: mutation == Some(Mutation::SyncWrites),
         stale,
         identities,
         ..MountOptions::default()

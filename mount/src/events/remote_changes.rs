@@ -40,6 +40,9 @@ pub(crate) struct PendingChange {
     pub after: Zxid,
     /// The number of previous attempts.
     pub attempts: u32,
+    /// Whether it is only a local commit, for which the kernel reports the close itself.
+    #[serde(skip)]
+    pub omits_close: bool,
 }
 
 impl PendingChange {
@@ -60,6 +63,7 @@ impl PendingChange {
         } else {
             self.is_changed |= newer.is_changed;
         }
+        self.omits_close &= newer.omits_close;
         self.zxid = self.zxid.max(newer.zxid);
         self.suffixed = newer.suffixed.or(self.suffixed);
         self.after = self.after.min(newer.after);
@@ -150,6 +154,12 @@ impl RemoteChanges {
         let last = (!is_changed).then_some(kind);
         let nothing = PendingChange::default();
         self.put(znode, PendingChange { was_there, last, is_changed, zxid, after, ..nothing })
+    }
+
+    /// Records that a value that was set here must be reported.
+    pub(crate) fn note_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
+        let set = PendingChange { is_changed: true, omits_close, ..PendingChange::default() };
+        self.put(znode, PendingChange { zxid: Some(zxid), after: Zxid(zxid.0 - 1), ..set })
     }
 
     /// Records that a znode's file type may have changed.

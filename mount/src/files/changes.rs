@@ -104,6 +104,20 @@ impl Changes {
         self.appended.extend_from_slice(bytes);
     }
 
+    pub(crate) fn appended(&self) -> &[u8] {
+        &self.appended
+    }
+
+    /// Removes and returns the last appended bytes.
+    pub(crate) fn split_off_appended(&mut self, length: usize) -> Vec<u8> {
+        self.appended.split_off(self.appended.len().saturating_sub(length))
+    }
+
+    /// Removes the first appended bytes.
+    pub(crate) fn skip_appended(&mut self, length: usize) {
+        self.appended.drain(..length.min(self.appended.len()));
+    }
+
     /// Sets the length. Must not follow [`Changes::append`].
     pub(crate) fn truncate(&mut self, length: usize) {
         self.keep = Some(self.keep.map_or(length, |keep| keep.min(length)));

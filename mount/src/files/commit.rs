@@ -1,5 +1,6 @@
 //! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
 
+mod interim;
 pub(crate) mod times;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +11,14 @@ use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use znodefs::client::{Error, Operations};
-use znodefs::{ErrorCode, Permissions};
+use znodefs::{ErrorCode, Permissions, Stat};
 
 use super::changes::Changes;
+use super::looks::EarlyLook;
+use super::open_file::stream::Due;
 use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
+use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
 use crate::cache::{Cache, Inode, Moment, Presence};
 use crate::caller::is_thread_of;
@@ -22,7 +26,7 @@ use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::holdings::Holdings;
 use crate::metadata::Metadata;
 use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Tree, Znode};
+use crate::tree::{Content, Tree, next_version};
 
 /// How often an operation is repeated in a new session.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
@@ -42,11 +46,22 @@ impl Occasion<'_> {
         let Occasion { trigger, thread, named } = self;
         let state = file.state();
         let opener = state.opener();
-        let is_known = thread != 0 && opener != 0 && state.is_changed();
+        let matters = state.is_changed() || state.stream.is_interim;
+        let is_known = thread != 0 && opener != 0 && matters;
         let is_callers = is_known.then(|| opener == thread || is_thread_of(opener, thread));
         let is_named = named.is_some_and(|named| std::ptr::eq(named, file));
         decide(trigger, &state, Relation { is_named, is_callers })
     }
+}
+
+/// What a commit tells other mounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The file stays open.
+    Interim,
+    Complete,
+    /// The interim value was complete. A failure only costs their watchers an event.
+    Completion,
 }
 
 pub(crate) struct Committer {
@@ -56,7 +71,9 @@ pub(crate) struct Committer {
     pub(super) holdings: Arc<Holdings>,
     /// The files that were changed under a lock, also closed ones until their last commit.
     pub(super) held: Mutex<Vec<Weak<FileHandle>>>,
+    pub timer: CommitTimer,
     identities: ProvedIdentities,
+    stores_metadata: bool,
     /// Shared by renames and removals from their request until the inodes show their result.
     renaming: RwLock<()>,
     pub(super) changes: AtomicU64,
@@ -70,9 +87,21 @@ impl Committer {
         files: Arc<OpenFiles>,
         holdings: Arc<Holdings>,
         identities: ProvedIdentities,
+        stores_metadata: bool,
     ) -> Committer {
-        let (held, renaming, changes, commits) = Default::default();
-        Committer { tree, cache, files, holdings, held, identities, renaming, changes, commits }
+        Committer {
+            tree,
+            cache,
+            files,
+            holdings,
+            held: Mutex::default(),
+            timer: CommitTimer::default(),
+            identities,
+            stores_metadata,
+            renaming: RwLock::default(),
+            changes: AtomicU64::new(0),
+            commits: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn commits(&self) -> u64 {
@@ -121,28 +150,57 @@ impl Committer {
         }
         let Some(blame) = occasion.decide(file) else { return Ok(()) };
         // Boxed, since most calls commit nothing and should not carry its state.
-        match Box::pin(self.commit_in_order(file, blame)).await {
+        match Box::pin(self.commit_in_order(file, occasion.trigger, blame)).await {
             Err(_) if blame == Blame::Writer => Ok(()),
             Err(failure) if blame == Blame::Both && failure.errno() == Errno::ESTALE => Ok(()),
             result => result,
         }
     }
 
-    async fn commit_in_order(&self, file: &FileHandle, blame: Blame) -> Result<()> {
+    pub(super) async fn commit_in_order(
+        &self,
+        file: &FileHandle,
+        trigger: Trigger,
+        blame: Blame,
+    ) -> Result<()> {
         let occasion = Occasion { trigger: Trigger::LaterChange, thread: 0, named: Some(file) };
         for other in self.files.of(file.inode) {
             let is_earlier = other.was_emptied_before(file) && file.state().is_modifying();
             if let Some(blame) = occasion.decide(&other).filter(|_| is_earlier) {
                 // Its own close reports the error.
-                let _ = self.commit_alone(&other, blame).await;
+                let _ = self.commit_alone(&other, occasion.trigger, blame).await;
             }
         }
-        self.commit_alone(file, blame).await
+        self.commit_alone(file, trigger, blame).await
     }
 
-    async fn commit_alone(&self, file: &FileHandle, blame: Blame) -> Result<()> {
+    /// Takes the changes that a trigger commits. It must be the file's turn.
+    fn begin(&self, file: &FileHandle, trigger: Trigger) -> Option<(Commit, Stage)> {
+        if trigger == Trigger::Timer {
+            if !self.is_open(file) {
+                return None;
+            }
+            let is_locked = self.is_locked(file);
+            let mut state = file.state();
+            let Due::Commit { withheld } = state.due(self.tree.now(), is_locked) else {
+                return None;
+            };
+            return Some((state.begin_interim_commit(withheld)?, Stage::Interim));
+        }
+        let mut state = file.state();
+        if trigger == Trigger::Change && state.stream.has_failed {
+            Some((state.begin_interim_commit(0)?, Stage::Interim))
+        } else if trigger.completes() && !state.is_changed() {
+            Some((state.begin_completion()?, Stage::Completion))
+        } else {
+            Some((state.begin_commit()?, Stage::Complete))
+        }
+    }
+
+    async fn commit_alone(&self, file: &FileHandle, trigger: Trigger, blame: Blame) -> Result<()> {
         let _turn = file.committing.lock().await;
-        let Some(pending) = file.state().begin_commit() else { return Ok(()) };
+        self.resolve_doubt(file).await?;
+        let Some((pending, stage)) = self.begin(file, trigger) else { return Ok(()) };
         let tenures = file.held().tenures.clone();
         let mut expiries = 0;
         let failure = loop {
@@ -162,14 +220,18 @@ impl Committer {
             if file.check_session(self.tree.session_id()).is_err() {
                 break Error::SessionExpired.into();
             }
-            let send = self.send_with_times(file, &inode.path, &pending);
+            let send = self.send_with_times(file, &inode.path, &pending, stage);
             match self.holdings.guard_commit(&tenures, &inode.path, send).await {
                 Ok(content) => {
+                    let stat = content.stat;
                     self.note_committed(file, &inode, asked, content, &pending);
-                    self.remove_mark(file.inode).await;
+                    self.conclude(file, &pending, stage, stat).await;
                     return Ok(());
                 }
-                Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => {
+                // The timer tries again, after it has found out what has happened.
+                Err(Failure::Server(Error::SessionExpired))
+                    if expiries < EXPIRIES_MAX && stage != Stage::Interim =>
+                {
                     expiries += 1
                 }
                 Err(failure) if failure.code() == Some(ErrorCode::NoNode) => {
@@ -190,7 +252,33 @@ impl Committer {
         let keeps =
             matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
         file.state().fail_commit(keeps.then(|| pending.into_changes()));
-        Err(failure)
+        if stage == Stage::Completion { Ok(()) } else { Err(failure) }
+    }
+
+    /// Cleans up after a commit, and reports it if the kernel's events do not suffice for watchers.
+    async fn conclude(&self, file: &FileHandle, commit: &Commit, stage: Stage, stat: Stat) {
+        let mut look = file.take_look();
+        let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
+        if stage == Stage::Completion && !follows_own {
+            // It counts as reported, and so do the remote changes that an outage has hidden.
+            look = look.max(EarlyLook::AfterModify);
+        }
+        if stage != Stage::Interim {
+            self.remove_marks(file).await;
+        }
+        let is_closed = match look {
+            _ if file.has_other_name.load(Ordering::Relaxed) => stage != Stage::Interim,
+            EarlyLook::None => return,
+            EarlyLook::AfterModify => false,
+            EarlyLook::MaybeAfterClose => !self.is_open(file),
+        };
+        if let Ok(inode) = self.cache.live_inode(file.inode) {
+            self.cache.lock().announce_own_change(&inode.path, stat.mzxid, is_closed);
+        }
+    }
+
+    fn is_open(&self, file: &FileHandle) -> bool {
+        self.files.of(file.inode).iter().any(|open| std::ptr::eq(&**open, file))
     }
 
     /// Tells other mounts that a new file is complete without data, by setting none. A failure only
@@ -213,31 +301,34 @@ impl Committer {
             require((stat.czxid, stat.version) == (inode.czxid(), 0), Errno::ESTALE)?;
             let base = Value { data: Bytes::new(), version: 0 };
             let commit = Commit::ReadModify { changes: Changes::truncation(0), base };
-            self.send_with_times(file, &inode.path, &commit).await
+            self.send_with_times(file, &inode.path, &commit, Stage::Completion).await
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
         self.cache.inodes().note_content(inode.number, &content);
         if file.has_other_name.load(Ordering::Relaxed) {
-            self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid);
+            self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
-        self.remove_mark(file.inode).await;
+        self.remove_marks(file).await;
     }
 
-    /// Takes the mark of a new file out of its ACL once the file is complete. That is worth a request
+    /// Takes the marks out of the ACL of a complete file. That of a new file alone is worth a request
     /// only with credentials, whose users audit ACLs. A mark that remains has no meaning.
-    async fn remove_mark(&self, number: u64) {
-        let inode = self.cache.live_inode(number).ok().filter(|_| !self.identities.is_empty());
-        let Some(Inode { path, znode, .. }) = inode else { return };
-        let metadata = Metadata::of(&znode.acl);
-        if metadata.created.is_none() {
+    async fn remove_marks(&self, file: &FileHandle) {
+        let was_interim = std::mem::take(&mut file.state().stream.is_interim);
+        if !was_interim && self.identities.is_empty() {
             return;
         }
-        let acl = Metadata { created: None, ..metadata }.stored_in(&znode.acl);
+        let Ok(Inode { path, znode, .. }) = self.cache.live_inode(file.inode) else { return };
+        let mut metadata = Metadata::of(&znode.acl);
+        let spent = metadata.interim.take_if(|mark| was_interim && mark.is_spent(&znode.stat));
+        if metadata.created.take().is_none() && spent.is_none() {
+            return;
+        }
+        let acl = metadata.stored_in(&znode.acl);
         let removed = Box::pin(self.tree.update_acl(&path, &acl, Some(znode.stat.aversion))).await;
         if let Ok(Some(stat)) = removed {
-            let null_data = znode.null_data.filter(|_| stat.mzxid == znode.stat.mzxid);
-            self.cache.inodes().update(number, Some(Znode { stat, acl: acl.into(), null_data }));
+            self.note_acl(file.inode, acl, stat);
         }
     }
 
@@ -260,11 +351,7 @@ impl Committer {
         }
         file.state().end_commit(value);
         self.commits.fetch_add(1, Ordering::Relaxed);
-        let mut view = self.cache.lock();
-        view.inodes_mut().note_content(inode.number, &content);
-        if file.has_other_name.load(Ordering::Relaxed) {
-            view.announce_own_change(&inode.path, content.stat.mzxid);
-        }
+        self.cache.inodes().note_content(inode.number, &content);
     }
 
     /// Lets a program write a file that it has created without write permission, as `cp`, tar and
@@ -274,8 +361,12 @@ impl Committer {
         file: &FileHandle,
         path: &str,
         commit: &Commit,
+        stage: Stage,
     ) -> Result<Content> {
-        let result = self.send(path, commit).await;
+        let result = match stage {
+            Stage::Interim => Box::pin(self.send_interim(file, path, commit)).await,
+            Stage::Complete | Stage::Completion => self.send(path, commit).await,
+        };
         let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
         if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
             return result;

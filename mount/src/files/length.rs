@@ -68,7 +68,7 @@ impl OpenFiles {
         let differs =
             |file: &Lengths| file.pending.is_some() || file.held.is_some_and(|held| held != length);
         self.lengths(inode, length).iter().any(differs)
-            || self.of(inode).iter().any(|file| file.state().is_replaced())
+            || self.of(inode).iter().any(|file| file.is_committing() || file.state().is_replaced())
     }
 
     /// Returns the length with pending changes, or that of a deleted file that is still open.

@@ -1,10 +1,14 @@
 //! The state of an open file: its value and its uncommitted changes. No I/O: the caller supplies
 //! values and performs commits.
 
+pub(crate) mod stream;
+
 use bytes::Bytes;
 
 use super::changes::Changes;
+use super::looks::EarlyLook;
 use crate::tree::Content;
+use stream::Stream;
 
 /// How a file was opened.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -66,7 +70,7 @@ pub(crate) enum ReadStep {
 }
 
 /// Changes to commit with one `setData`.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Commit {
     /// Sets this value unconditionally.
     Replace(Bytes),
@@ -87,6 +91,15 @@ impl Commit {
         };
         let current = current.or(base.map(|base| base.data)).unwrap_or_default();
         changes.apply(&current).into()
+    }
+
+    /// Returns the value that the first attempt changes, if it is known.
+    pub(crate) fn base(&self) -> Option<&Value> {
+        match self {
+            Commit::Replace(_) => None,
+            Commit::Modify { base, .. } => base.as_ref(),
+            Commit::ReadModify { base, .. } => Some(base),
+        }
     }
 
     pub(crate) fn into_changes(self) -> Changes {
@@ -172,13 +185,20 @@ pub(crate) struct OpenFile {
     /// since. A commit that writes from the start then replaces the value.
     starts_empty: bool,
     is_replaced: bool,
+    /// Whether a new value has turned out too large, so that no part of it may be committed.
+    #[serde(skip)]
+    pub is_abandoned: bool,
+    #[serde(skip)]
+    pub stream: Stream,
+    #[serde(skip)]
+    pub(super) look: EarlyLook,
 }
 
 impl OpenFile {
     /// Creates the state of an opened file. `value` is its value, if known.
     pub(crate) fn new(mode: OpenMode, opener: u32, value: Option<Value>) -> OpenFile {
         let changes = if mode.truncate { Changes::truncation(0) } else { Changes::default() };
-        OpenFile { mode, opener, value, changes, ..OpenFile::default() }
+        OpenFile { mode, opener, value, changes, stream: Stream::new(mode), ..OpenFile::default() }
     }
 
     /// Creates the state of a new, empty file with version 0.
@@ -385,10 +405,12 @@ impl OpenFile {
         } else {
             offset.checked_add(bytes.len()).ok_or(TooLarge)?
         };
-        if end > length_max {
-            return Err(TooLarge);
+        if end > length_max || self.is_abandoned {
+            let overwrites = !self.mode.read && self.changes.writes_start();
+            return Err(self.refuse(self.starts_empty || self.is_truncating() || overwrites));
         }
         self.is_new = false;
+        self.look = EarlyLook::None;
         if self.mode.append {
             self.changes.append(bytes);
         } else {
@@ -403,12 +425,29 @@ impl OpenFile {
     /// Sets the length. Appended bytes must be committed first ([`OpenFile::has_appended`]).
     pub(crate) fn truncate(&mut self, length: u64, length_max: usize) -> Result<(), TooLarge> {
         let length = usize::try_from(length).map_err(|_| TooLarge)?;
-        if length > length_max {
-            return Err(TooLarge);
+        self.is_abandoned &= length != 0;
+        if length > length_max || self.is_abandoned {
+            return Err(self.refuse(self.is_writing_whole()));
         }
         self.is_new = false;
+        self.look = EarlyLook::None;
         self.changes.truncate(length);
         Ok(())
+    }
+
+    /// Drops the earlier parts of a new value that is too large.
+    fn refuse(&mut self, is_new_value: bool) -> TooLarge {
+        if is_new_value && !self.is_log() && !self.detached {
+            self.changes = Changes::default();
+            self.is_new = false;
+            self.is_abandoned = true;
+        }
+        TooLarge
+    }
+
+    /// Returns whether an append exceeds the limit because of a value that may be outdated.
+    pub(crate) fn seems_full(&self, appended: usize, length_max: usize) -> bool {
+        self.mode.append && self.depends_on_value() && self.size_known() + appended > length_max
     }
 
     /// Returns whether appended bytes are uncommitted. Their offset is unknown until then.
@@ -495,9 +534,10 @@ impl OpenFile {
 
     /// Starts to commit all pending changes, if any. Only one commit may be pending.
     pub(crate) fn begin_commit(&mut self) -> Option<Commit> {
-        if self.changes.is_empty() || self.committing.is_some() {
-            return None;
-        }
+        (self.is_changed() && self.committing.is_none()).then(|| self.take_changes())
+    }
+
+    fn take_changes(&mut self) -> Commit {
         self.is_new = false;
         let is_conditional = self.is_conditional();
         if self.replaces() {
@@ -510,15 +550,15 @@ impl OpenFile {
             && let Some(whole) = changes.take_whole()
         {
             self.value = None;
-            return Some(Commit::Replace(whole.into()));
+            return Commit::Replace(whole.into());
         }
         self.committing = Some(changes.clone());
         let base = self.value.clone();
-        Some(match base {
+        match base {
             Some(base) if is_conditional => Commit::ReadModify { changes, base },
             base if changes.need_value() => Commit::Modify { changes, base },
             _ => Commit::Replace(changes.apply(&[]).into()),
-        })
+        }
     }
 
     /// Ends the commit of a deleted file with this content.
@@ -540,8 +580,10 @@ impl OpenFile {
     /// Ends a successful commit with the new value.
     pub(crate) fn end_commit(&mut self, committed: Value) {
         self.committing = None;
-        // Write-only files only need the value for appends.
-        self.value = (self.mode.read || self.mode.append).then_some(committed);
+        self.stream.has_failed = false;
+        // Write-only files only need the value for appends, and to set it again.
+        self.value =
+            (self.mode.read || self.mode.append || self.stream.is_interim).then_some(committed);
     }
 
     /// Records that another open file of this mount has committed a value, which `is_whole` unless
@@ -566,6 +608,8 @@ impl OpenFile {
 
     /// Drops the written bytes. A truncation before them remains, for what is written next.
     pub(crate) fn discard_data(&mut self) {
+        self.stream.has_failed = false;
+        self.stream.doubt = None;
         let is_truncating = self.is_truncating();
         self.changes = if is_truncating { Changes::truncation(0) } else { Changes::default() };
     }
@@ -574,9 +618,11 @@ impl OpenFile {
     /// are lost, and the caller has reported that.
     pub(crate) fn fail_commit(&mut self, keep: Option<Changes>) {
         self.committing = None;
-        if let Some(mut changes) = keep {
+        if let Some(mut changes) = keep.filter(|_| !self.is_abandoned) {
             changes.extend(&self.changes);
             self.changes = changes;
+        } else {
+            self.stream.doubt = None;
         }
     }
 }

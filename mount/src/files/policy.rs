@@ -43,6 +43,17 @@ pub(crate) enum Trigger {
     LaterChange,
     /// The mount stops. Appends are whole lines of a log; other changes may be half of a value.
     Stop,
+    /// A file that stays open is [due](OpenFile::due): `daemon >> log`.
+    Timer,
+}
+
+impl Trigger {
+    /// Returns whether it sets an interim value again, so that other mounts report a close. A lock
+    /// must not end before that, since it would be a conflict for the next holder.
+    pub(crate) fn completes(self) -> bool {
+        use Trigger::{Close, LockClosed, OtherLocks, Release, SetTimes, Stop, Unlock};
+        matches!(self, Close { .. } | Release | Stop | SetTimes | Unlock | LockClosed | OtherLocks)
+    }
 }
 
 /// How an open file is related to the system call.
@@ -70,12 +81,18 @@ pub(crate) enum Blame {
 /// Returns whether to commit an open file, and who gets the error.
 pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> Option<Blame> {
     let Relation { is_named, is_callers } = relation;
-    let has_callers_data = is_callers == Some(true) && file.has_data();
-    let may_be_callers = is_callers != Some(false) && file.is_changed();
+    // An interim commit may still be pending, and leaves its changes if it fails.
+    let is_interim = file.stream.is_interim && !file.is_changed();
+    let is_changed = file.is_changed() || is_interim;
+    let has_data = file.has_data() || is_interim;
+    let is_appending = file.is_appending() || is_interim;
+    let has_callers_data = is_callers == Some(true) && has_data;
+    let may_be_callers = is_callers != Some(false) && is_changed;
     let (commits, blame) = match trigger {
         // A removed file needs no server.
         Trigger::Change => {
-            (is_named && (file.is_written_through() || file.is_detached()), Blame::Caller)
+            let is_due = file.is_written_through() || file.is_detached() || file.stream.has_failed;
+            (is_named && is_due, Blame::Caller)
         }
         Trigger::Overwrite => (is_named && file.has_appended(), Blame::Caller),
         Trigger::Close { is_last } => {
@@ -83,19 +100,20 @@ pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> O
         }
         Trigger::Release => (is_named, Blame::Log),
         Trigger::Fsync { .. } if is_named => (true, Blame::Caller),
-        Trigger::Fsync { has_written } => (!has_written && file.has_data(), Blame::Both),
+        Trigger::Fsync { has_written } => (!has_written && has_data, Blame::Both),
         Trigger::Open if !has_callers_data => {
             (file.is_changed() && file.is_shared_early(), Blame::Writer)
         }
         Trigger::Open | Trigger::ChangeByName => (has_callers_data, Blame::Caller),
         Trigger::SetTimes => (may_be_callers, Blame::Both),
-        Trigger::Rename => (file.is_changed(), Blame::Caller),
-        Trigger::Unlock => (is_named && file.is_changed() || has_callers_data, Blame::Caller),
+        Trigger::Rename => (is_changed, Blame::Caller),
+        Trigger::Unlock => (is_named && is_changed || has_callers_data, Blame::Caller),
         Trigger::LockClosed => (has_callers_data, Blame::Writer),
-        Trigger::RemoveDirectory => (has_callers_data && file.is_appending(), Blame::Writer),
+        Trigger::RemoveDirectory => (has_callers_data && is_appending, Blame::Writer),
         Trigger::OtherLocks => (is_named, Blame::Both),
         Trigger::LaterChange => (!is_named && file.is_truncating(), Blame::Writer),
-        Trigger::Stop => (file.is_appending(), Blame::Log),
+        Trigger::Stop => (is_appending, Blame::Log),
+        Trigger::Timer => (is_named, Blame::Writer),
     };
     commits.then_some(blame)
 }
@@ -108,9 +126,8 @@ mod tests {
     use crate::files::open_file::OpenMode;
 
     /// The rows of the table, with whether the call names a descriptor and a process.
-    const ROWS: [(&str, Trigger, bool, bool); 17] = [
+    const ROWS: [(&str, Trigger, bool, bool); 14] = [
         ("after `write`", Trigger::Change, true, true),
-        ("before `write`", Trigger::Overwrite, true, true),
         ("`close` by the", Trigger::Close { is_last: false }, true, true),
         ("its last `close`", Trigger::Close { is_last: true }, true, true),
         ("the end of the last", Trigger::Release, true, false),
@@ -122,18 +139,15 @@ mod tests {
         ("`rename`", Trigger::Rename, false, true),
         ("unlocking", Trigger::Unlock, true, true),
         ("a `close` that ends", Trigger::LockClosed, false, true),
-        ("`rmdir`", Trigger::RemoveDirectory, false, true),
         ("the end of a fenced lock", Trigger::OtherLocks, true, false),
         ("the commit of", Trigger::LaterChange, true, false),
-        ("a signal", Trigger::Stop, false, false),
     ];
 
     /// The words of the table, with the first letters of the [`samples`] that they mean.
-    const WORDS: [(&str, &str); 8] = [
+    const WORDS: [(&str, &str); 7] = [
         ("", ""),
         ("all", "twasmx"),
         ("data", "wasm"),
-        ("appends", "a"),
         ("truncations", "t"),
         ("synchronous", "s"),
         ("temporary", "mx"),
@@ -153,6 +167,20 @@ mod tests {
             ('m', written(OpenFile::created_exclusively(OpenMode::of(O_RDWR), 1))),
             ('x', extended),
         ]
+    }
+
+    #[test]
+    fn the_occasions_that_the_table_omits_commit_only_appends() {
+        let relation = Relation { is_named: true, is_callers: Some(true) };
+        for trigger in [Trigger::Overwrite, Trigger::RemoveDirectory, Trigger::Stop] {
+            for (letter, file) in samples() {
+                assert_eq!(
+                    decide(trigger, &file, relation).is_some(),
+                    letter == 'a',
+                    "{trigger:?}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -12,7 +12,9 @@ use super::commit::Committer;
 use super::commit::times::PendingTimes;
 use super::handles::SavedHandles;
 use super::held::Held;
+use super::looks::EarlyLook;
 use super::open_file::OpenFile;
+use super::open_file::stream::Stream;
 use super::{FileHandle, LockMark};
 use crate::caller::processes::Opening;
 use crate::locks::claims::{Claims, Tenure};
@@ -64,7 +66,41 @@ impl SavedFile {
     }
 }
 
+/// The state of an open file that format 1 lacks.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FileAdditions {
+    stream: Stream,
+    look: EarlyLook,
+    is_abandoned: bool,
+}
+
+impl FileAdditions {
+    pub(crate) fn of(file: &FileHandle) -> FileAdditions {
+        let state = file.state();
+        FileAdditions {
+            stream: state.stream.clone(),
+            look: state.look,
+            is_abandoned: state.is_abandoned,
+        }
+    }
+}
+
 impl Committer {
+    /// Completes the files that were loaded. A predecessor with format 1 sends nothing for that.
+    pub(crate) fn load_additions(&self, (_, saved): SavedHandles<FileAdditions>) {
+        for file in self.files.all() {
+            file.state().start_stream(self.tree.now());
+            file.note_look();
+        }
+        for (handle, _, added) in saved {
+            let Some(file) = self.files.get(handle) else { continue };
+            let mut state = file.state();
+            state.stream = added.stream;
+            state.look = added.look;
+            state.is_abandoned = added.is_abandoned;
+        }
+    }
+
     /// Loads the open files of a predecessor, which has had these claims.
     pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, claims: &Claims) {
         self.files.load(saved, SavedFile::load);

@@ -8,6 +8,7 @@ use crate::cache::Inode;
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::events::echo::ZnodeChangeKind::{Created, Deleted};
 use crate::events::remote_changes::{PendingChange, Sequel};
+use crate::metadata::Metadata;
 use crate::tree::{Shape, Znode};
 
 /// A change with what is known about its znode.
@@ -56,6 +57,17 @@ impl Case<'_> {
             (None, Some(now)) if self.sequel.is_recreated => czxid < now.stat.czxid,
             (None, _) => true,
         }
+    }
+
+    /// Returns whether the change contains no close that programs are still to be told of.
+    pub(super) fn omits_close(&self, announced: &Announced) -> bool {
+        let child = self.remote.compared.and(announced.child(self.znode)).unwrap_or_default();
+        let reported = self.remote.after.max(child.mzxid);
+        let is_open = |now: &Znode| {
+            let mark = Metadata::of(&now.acl).interim;
+            mark.is_some_and(|mark| mark.covers_all_after(reported, &now.stat))
+        };
+        self.remote.omits_close || !self.is_past() && self.now.is_some_and(is_open)
     }
 
     /// Returns the state of the znode's own name, under which the kernel may hold an inode.

@@ -16,12 +16,13 @@ use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, openat2
 use nix::sys::signal::Signal;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, unlinkat};
+use nix::unistd::{UnlinkatFlags, getppid, gettid, symlinkat, truncate, unlinkat};
 use parking_lot::Mutex;
 
 use super::WORKERS;
 use super::entrances::Entrances;
 use crate::caller::mounts::detach_unless_automounted;
+use crate::caller::own_descriptor_path;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::system::{Role, receive, send};
 
@@ -100,10 +101,8 @@ fn perform(
             report_modification(&open_below(&directory, name, OFlag::O_WRONLY)?)
         }
         ReplayAction::Close => open_below(&directory, name, OFlag::O_WRONLY).map(drop),
-        ReplayAction::ModifyLink => {
-            let (accessed, modified) = (TimeSpec::UTIME_OMIT, TimeSpec::UTIME_NOW);
-            utimensat(&directory, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)
-        }
+        ReplayAction::ModifyLink => touch(&directory, name),
+        ReplayAction::Write => report_write(&directory, name),
         ReplayAction::RenameFrom { directory: from, name: old_name } => {
             match renameat(enter(from)?, old_name.as_str(), &directory, name) {
                 // The two directories are in different bind mounts.
@@ -120,6 +119,22 @@ fn perform(
 /// returns the old length to programs that have opened the new value.
 fn report_modification(file: &OwnedFd) -> Result<(), Errno> {
     fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, 1)
+}
+
+/// Sets only the modification time, which the kernel reports as a modification.
+fn touch(directory: &OwnedFd, name: &str) -> Result<(), Errno> {
+    let flags = UtimensatFlags::NoFollowSymlink;
+    utimensat(directory, name, &TimeSpec::UTIME_OMIT, &TimeSpec::UTIME_NOW, flags)
+}
+
+/// Makes the kernel report a modification, but no close.
+fn report_write(directory: &OwnedFd, name: &str) -> Result<(), Errno> {
+    let file = open_below(directory, name, OFlag::O_PATH)?;
+    match touch(directory, name) {
+        // The file is another user's. The kernel takes the length from the mount's reply.
+        Err(Errno::EPERM) => truncate(own_descriptor_path(&file).as_str(), 0),
+        result => result,
+    }
 }
 
 /// Opens a directory in steps that do not exceed the maximum path length.

@@ -79,6 +79,31 @@ fn places(view: &KernelView, znode: &str, is_any: bool) -> Vec<Place> {
 
 /// Returns the steps that update the kernel after a change of a znode.
 pub(super) fn change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+    let steps = closed_change(view, case);
+    match case.omits_close(view.announced()) {
+        true => steps.into_iter().flat_map(without_close).collect(),
+        false => steps,
+    }
+}
+
+/// Returns the steps that cause the events of another one, except for `IN_CLOSE_WRITE`.
+fn without_close(step: ReplayStep) -> Vec<ReplayStep> {
+    let ReplayCommand { directory, name, action } = step.command.clone();
+    let place = Place { parent: step.parent, directory, name };
+    match (action, step.intent.clone()) {
+        (ReplayAction::Modify | ReplayAction::Close, intent) => {
+            vec![place.step(ReplayAction::Write, intent)]
+        }
+        (ReplayAction::CreateFile { .. }, Intent::Appear { shape, path, znode }) => vec![
+            place.step(ReplayAction::BeginFile, step.intent),
+            place.step(ReplayAction::Write, Intent::Modify { shape, path, znode }),
+        ],
+        _ => vec![step],
+    }
+}
+
+/// Returns the steps for a change whose writer has closed the file.
+fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let places = places(view, case.znode, false).into_iter();
     if case.is_past() {
         return places.flat_map(|place| past_change(view, case, &place)).collect();

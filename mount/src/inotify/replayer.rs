@@ -385,6 +385,8 @@ fn note_replayed(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
         Intent::Appear { shape, .. } | Intent::Modify { shape, .. } => !shape.is_directory(),
         _ => false,
     });
+    // The value may be that of a later change, whose close is still to be reported.
+    let has_value = has_value && !case.remote.omits_close;
     let replayed = Replayed { appeared, has_value, held: view.inodes().shown_shape(case.znode) };
     view.announcer_mut().note_replayed(case.znode, &case.remote, case.now, replayed);
 }

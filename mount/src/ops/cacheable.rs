@@ -145,6 +145,7 @@ pub(crate) async fn known_attributes(
     inode: u64,
     handle: Option<u64>,
 ) -> Option<FileAttr> {
+    fs.files.of(inode).iter().for_each(|file| file.note_stat(caller));
     let [opened, looked] = [Act::Opened, Act::LookedUp]
         .map(|act| fs.recent.take(caller.thread, act, inode, fs.tree.now()));
     let is_known = {

@@ -65,6 +65,11 @@ pub(crate) async fn open(
     }
     // Determine the process now, while the thread certainly exists.
     let opener = if mode.write { process_of(fs, caller).await } else { caller.thread };
+    if mode.read {
+        let occasion = Occasion { trigger: Trigger::Open, thread: caller.thread, named: None };
+        let unseen = fs.files.of(number).into_iter().filter(|it| occasion.decide(it).is_none());
+        unseen.for_each(|file| file.note_look());
+    }
     fs.barriers.settle(number).await;
     commit(fs, Trigger::Open, caller.thread, number, None).await?;
     let mut inode = fs.cache.live_inode(number)?;
@@ -206,6 +211,8 @@ pub(crate) async fn read(
     length: usize,
 ) -> Result<Bytes> {
     file.check_lock(fs.tree.session_id())?;
+    let others = fs.files.of(file.inode).into_iter().filter(|it| !std::ptr::eq(&**it, file));
+    others.for_each(|other| other.note_look());
     let mut expiries = 0;
     loop {
         if let ReadStep::Data(data) = file.state().read(offset, length) {
@@ -255,6 +262,9 @@ pub(crate) async fn write(
     bytes: &[u8],
     append: bool,
 ) -> Result<()> {
+    if append {
+        refresh_if_full(fs, file, bytes.len()).await?;
+    }
     fs.committer.note_writer(file, caller.thread).await?;
     file.state().set_append(append);
     while !append && file.state().has_appended() {
@@ -264,9 +274,30 @@ pub(crate) async fn write(
     fs.committer.commit_named(Trigger::Change, file).await
 }
 
+/// Reads a log again before an append is refused, since another program may have truncated it.
+async fn refresh_if_full(fs: &Filesystem, file: &FileHandle, appended: usize) -> Result<()> {
+    let Ok(inode) = fs.cache.live_inode(file.inode) else { return Ok(()) };
+    if !file.state().seems_full(appended, fs.tree.value_length_max(&inode.path)) {
+        return Ok(());
+    }
+    let _turn = file.committing.lock().await;
+    let known = fs.cache.answers().known_value(&inode, false);
+    let content = match known {
+        Some(known) => Some(known),
+        None => Box::pin(request_content(fs, &inode, false)).await.unless(ErrorCode::NoNode)?,
+    };
+    if let Some(content) = content.filter(|content| content.stat.czxid == inode.czxid()) {
+        file.state().supply(Value::of(content));
+    }
+    Ok(())
+}
+
 pub(crate) fn buffer(fs: &Filesystem, file: &FileHandle, offset: u64, bytes: &[u8]) -> Result<()> {
     file.check_lock(fs.tree.session_id())?;
-    change(fs, file, false, |state, length_max| state.write(offset, bytes, length_max))
+    let now = fs.tree.now();
+    change(fs, file, false, |state, limit| state.write_at_time(now, offset, bytes, limit))?;
+    fs.committer.set_timer();
+    Ok(())
 }
 
 /// ftruncate(2), which is committed together with the writes of the open file.
@@ -298,6 +329,7 @@ fn change(
 /// Commits and catches up with the leader.
 pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     let Some(file) = fs.files.get(handle) else { return Ok(()) };
+    require(!file.state().is_abandoned, Errno::EFBIG)?;
     let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
     commit(fs, trigger, 0, file.inode, Some(&file)).await?;
     let inode = fs.cache.inode(file.inode)?;

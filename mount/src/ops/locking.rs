@@ -70,6 +70,9 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
             state.synced()
         }
     }
+    if file.state().has_data() {
+        fs.committer.set_timer();
+    }
     if earlier.is_none() {
         fs.committer.note_locked(caller.thread, &tenure).await;
     }
@@ -188,6 +191,12 @@ pub(crate) async fn flush(
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
         committed = fs.committer.commit(close_of(caller, &file).await, vec![file.clone()]).await;
+        file.note_flush();
+        // Other processes may only have inherited the descriptor.
+        let is_abandoned = file.state().is_abandoned;
+        if is_abandoned && caller.belongs_to(file.opening.thread) {
+            committed = Err(Errno::EFBIG.into());
+        }
     }
     ending.await;
     end_locks(fs, key.inode, caller.thread, held).await;
@@ -196,15 +205,17 @@ pub(crate) async fn flush(
 
 /// Determines what kind of close a caller makes, with `/proc` only if that matters.
 pub(crate) async fn close_of(caller: Caller, file: &FileHandle) -> Occasion<'_> {
-    if !file.state().is_changed() {
-        // Another process may have started the commit, which leaves the changes if it fails.
-        drop(file.committing.lock().await);
-    }
     let close = |is_last| Occasion {
         trigger: Trigger::Close { is_last },
         thread: caller.thread,
         named: Some(file),
     };
+    // The commands of a script do not wait for the timer of its log.
+    let is_inherited = file.state().stream.is_interim && close(true).decide(file).is_none();
+    if !is_inherited && !file.state().is_changed() {
+        // Another process may have started the commit, which leaves the changes if it fails.
+        drop(file.committing.lock().await);
+    }
     let matters = close(true).decide(file) != close(false).decide(file);
     let inode = file.inode;
     close(matters && caller.inspect(move |caller| !caller.has_open(inode)).await)
@@ -250,7 +261,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     }
     // The commit of a killed process may still be pending.
     let changes = is_doomed || file.state().is_changed() || file.is_committing();
-    let changes = changes || file.state().is_unfinished();
+    let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
     let is_due = changes || !ended.is_empty();
     is_due.then_some(Closing { file, ended, barrier, held })
@@ -264,6 +275,8 @@ pub(crate) async fn finish_release(
         fs.committer.end_held(claim).await;
     }
     if let Some(znode) = ended.iter().find_map(Claim::own_znode) {
+        // A commit of the timer must not reach the znode of the next holder.
+        drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;
         fs.cache.inodes().update(file.inode, None);
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {

@@ -241,7 +241,7 @@ impl Removal {
             None => return Ok(()),
         };
         let mut files = fs.files.all();
-        files.retain(|file| file.state().has_data());
+        files.retain(|file| file.state().has_data() || file.state().stream.is_interim);
         if files.is_empty() {
             return Ok(());
         }

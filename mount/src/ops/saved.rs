@@ -8,7 +8,7 @@ use super::{Filesystem, claimant, locking};
 use crate::cache::recent::SavedRecent;
 use crate::cache::view::saved::SavedView;
 use crate::files::handles::SavedHandles;
-use crate::files::saved::SavedFile;
+use crate::files::saved::{FileAdditions, SavedFile};
 use crate::locks::claims::LockKind;
 use crate::locks::holder::Holder;
 use crate::locks::holdings::saved::SavedHoldings;
@@ -28,11 +28,13 @@ pub(crate) struct SavedFilesystem {
 
 /// The state that format 2 appends. The default stands for a predecessor with format 1.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Additions {}
+pub(crate) struct Additions {
+    files: SavedHandles<FileAdditions>,
+}
 
 impl Additions {
-    pub(crate) fn of(_fs: &Filesystem) -> Additions {
-        Additions {}
+    pub(crate) fn of(fs: &Filesystem) -> Additions {
+        Additions { files: fs.files.save(FileAdditions::of) }
     }
 }
 
@@ -72,6 +74,7 @@ impl Inheritance {
                 }
             }
         }
+        fs.committer.set_timer();
         waiters
     }
 }
@@ -99,11 +102,12 @@ impl SavedFilesystem {
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
     pub(crate) fn load(mut self, additions: Additions, fs: &Filesystem) -> Inheritance {
-        let Additions {} = additions;
+        let Additions { files } = additions;
         self.tree.load(&fs.tree);
         self.view.load(&mut fs.cache.lock());
         fs.recent.load(self.recent);
         fs.committer.load_files(self.files, &self.holdings.claims);
+        fs.committer.load_additions(files);
         fs.holdings.load_claims(&mut self.holdings);
         fs.listings.load(self.directories);
         Inheritance { holdings: self.holdings }

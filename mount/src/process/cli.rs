@@ -88,6 +88,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   nonempty                 mount over a directory that is not empty
   seal, noseal             as root, leave the directory below the mount immutable (noseal)
   sync                     commit every write immediately instead of at close
+  nostream                 commit appends and locked files at close, not within a second
   nofence                  let processes that have lost a lock change the tree
   noflags                  O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes
   nometadata               add no modes, owners, times or extended attributes to ACLs

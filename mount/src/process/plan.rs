@@ -126,6 +126,7 @@ impl MountPlan {
     pub(crate) fn filesystem(&self, service: Arc<dyn Service>) -> Filesystem {
         let mut filesystem = Filesystem::new(service, &self.mount_options());
         filesystem.open_flags = self.open_flags();
+        filesystem.committer.timer.set_disabled(self.invocation.options.no_stream);
         filesystem
     }
 

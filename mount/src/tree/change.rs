@@ -233,17 +233,26 @@ impl Tree {
     ) -> Result<Option<Content>> {
         let (result, was_lost) = self.send_data(path, &data, Some(version)).await;
         match result.unless(BadVersion)? {
-            None if was_lost => {
-                let found = Content::from(self.get_data(path, false).await?);
-                let is_ours = found.stat.version == next_version(version) && found.data == data;
-                let has_append = match (appended_at, &data, &found.data) {
-                    (Some(start), Some(sent), Some(found)) => has_append(found, sent, start),
-                    _ => false,
-                };
-                Ok((is_ours || has_append).then_some(found))
-            }
+            None if was_lost => self.find_update(path, &data, version, appended_at).await,
             stat => Ok(stat.map(|stat| Content { data, stat })),
         }
+    }
+
+    /// Returns the znode's content if that shows a [`Tree::update_data`] whose reply was lost.
+    pub(crate) async fn find_update(
+        &self,
+        path: &str,
+        data: &Option<Bytes>,
+        version: i32,
+        appended_at: Option<usize>,
+    ) -> Result<Option<Content>> {
+        let found = Content::from(self.get_data(path, false).await?);
+        let is_ours = found.stat.version == next_version(version) && found.data == *data;
+        let has_append = match (appended_at, data, &found.data) {
+            (Some(start), Some(sent), Some(found)) => has_append(found, sent, start),
+            _ => false,
+        };
+        Ok((is_ours || has_append).then_some(found))
     }
 
     async fn send_data(

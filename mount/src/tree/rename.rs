@@ -53,7 +53,7 @@ impl MovedZnode {
             created if self.stat.version == 0 => created,
             _ => Some(Created::Empty),
         };
-        Metadata { times, created, ..metadata }
+        Metadata { times, created, interim: None, ..metadata }
     }
 }
 

@@ -110,7 +110,7 @@ fn invalid_acls_are_logged_with_the_expected_format(server: &mut dyn Server) {
 fn writes_beyond_the_limit_are_logged_once(server: &mut dyn Server) {
     const LIMIT: usize = 1_047_551;
     let mut world = World::of(server, &[]);
-    let mut file = File::create(world.path("f")).unwrap();
+    let mut file = File::options().create(true).append(true).open(world.path("f")).unwrap();
     let chunk = [7; 4096];
     let whole = LIMIT / chunk.len();
     for _ in 0..whole {

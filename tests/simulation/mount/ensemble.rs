@@ -105,9 +105,15 @@ pub struct Ensemble {
     /// For each server, signals that a transaction is pending or was applied.
     proposed: Vec<Notify>,
     applied: Notify,
+    stalled_until_us: Mutex<u64>,
 }
 
 impl Ensemble {
+    /// Returns the end of the last time in which a server took long to apply a transaction.
+    pub fn stalled_until_us(&self) -> u64 {
+        *self.stalled_until_us.lock()
+    }
+
     /// Starts the servers with these sessions. Must be called within a runtime.
     pub fn start(
         clock: Arc<VirtualClock>,
@@ -140,6 +146,7 @@ impl Ensemble {
             mutation,
             proposed: (0..SERVERS).map(|_| Notify::new()).collect(),
             applied: Notify::new(),
+            stalled_until_us: Mutex::default(),
         });
         for session in sessions.iter().chain([&DIRECT]) {
             let mut state = ensemble.state.lock();
@@ -206,8 +213,13 @@ impl Ensemble {
                 self.proposed[server].notified().await;
                 continue;
             }
-            let lag = if self.random.one_in(40) { 100_000 } else { 300 };
-            self.clock.sleep_us(self.random.around(lag)).await;
+            let stalls = self.random.one_in(40);
+            let lag = self.random.around(if stalls { 100_000 } else { 300 });
+            if stalls {
+                let end = self.stalled_until_us().max(self.clock.now_us() + lag);
+                *self.stalled_until_us.lock() = end;
+            }
+            self.clock.sleep_us(lag).await;
             self.apply_next(server);
             self.applied.notify_waiters();
         }

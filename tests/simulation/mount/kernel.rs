@@ -9,6 +9,7 @@
 //! - Contents are not cached.
 
 mod changes;
+mod file_events;
 mod files;
 mod notified;
 mod process;
@@ -29,6 +30,7 @@ use super::clock::VirtualClock;
 use super::mutations::Mutation;
 use super::shared_random::SharedRandom;
 
+pub use file_events::FileEvent;
 pub use files::{OpenFile, ReadFile};
 use notified::Notified;
 pub use process::Process;
@@ -67,6 +69,7 @@ struct Caches {
     inodes: BTreeMap<u64, Inode>,
     locks: BTreeMap<u64, Arc<RwLock<()>>>,
     watchers: BTreeMap<u64, Vec<mpsc::UnboundedSender<String>>>,
+    file_watchers: BTreeMap<(u64, FileEvent), mpsc::UnboundedSender<()>>,
 }
 
 /// A machine's kernel.

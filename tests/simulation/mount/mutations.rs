@@ -48,10 +48,16 @@ pub enum Mutation {
     FilterValues,
     /// A filtered watch reports no deletions by others.
     FilterDeletions,
+    /// A modification without a close, such as the repetition of a local one, causes no event.
+    SkipRepeatedEvents,
+    /// The mount has the option `nostream`.
+    NoStream,
+    /// The mount has the option `sync`.
+    SyncWrites,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 22] = [
+    pub const ALL: [Mutation; 25] = [
         Mutation::ReplyBeforeEvents,
         Mutation::LoseAnEvent,
         Mutation::IgnoreDisconnections,
@@ -74,5 +80,8 @@ impl Mutation {
         Mutation::HideAcls,
         Mutation::FilterValues,
         Mutation::FilterDeletions,
+        Mutation::SkipRepeatedEvents,
+        Mutation::NoStream,
+        Mutation::SyncWrites,
     ];
 }

@@ -2,6 +2,7 @@
 //! that it relies on.
 
 mod lock_files;
+pub mod outputs;
 
 use std::sync::Arc;
 

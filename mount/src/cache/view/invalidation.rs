@@ -95,11 +95,11 @@ impl KernelView {
         }
     }
 
-    /// Records that a file was changed here under another name than its own.
-    pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid) {
-        let after = Zxid(zxid.0 - 1);
+    /// Reports a local change of a file that the kernel has reported too early or under another name,
+    /// and with `is_closed` also its close.
+    pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
         if self.is_announcing
-            && self.announcer.changes_mut().note(znode, ZnodeChangeKind::Changed, Some(zxid), after)
+            && self.announcer.changes_mut().note_own_value(znode, zxid, !is_closed)
         {
             self.effects.push(ViewEffect::Wake);
         }

@@ -4,7 +4,7 @@
 
 use fuser::Errno;
 
-use super::Committer;
+use super::{Committer, Stage};
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
@@ -35,14 +35,15 @@ impl Committer {
         file: &FileHandle,
         path: &str,
         commit: &Commit,
+        stage: Stage,
     ) -> Result<Content> {
         let Some(times) = file.times() else {
-            return self.send_as_creator(file, path, commit).await;
+            return self.send_as_creator(file, path, commit, stage).await;
         };
         let znode = self.cache.inode(file.inode)?.znode;
         let expected = next_version(znode.stat.version);
         Box::pin(self.store_times(file.inode, Some(times.of_version(expected)))).await;
-        let sent = self.send_as_creator(file, path, commit).await;
+        let sent = self.send_as_creator(file, path, commit, stage).await;
         let correction = match &sent {
             Ok(content) if content.stat.version == expected => None,
             Ok(content) => Some(Some(times.of_version(content.stat.version))),

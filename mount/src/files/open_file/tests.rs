@@ -165,11 +165,19 @@ fn a_write_that_exceeds_the_limit_is_rejected() {
     let mut file = OpenFile::new(OVERWRITE, SHELL, None);
     assert_eq!(file.write(0, &[1; 999], LIMIT), Ok(()));
     assert_eq!(file.write(999, &[1; 2], LIMIT), Err(TooLarge));
+    assert_eq!(file.write(999, &[1], LIMIT), Err(TooLarge), "a part is missing");
+    assert_eq!(file.begin_commit(), None);
+    assert_eq!(file.truncate(0, LIMIT), Ok(()));
     assert_eq!(file.write(999, &[1], LIMIT), Ok(()));
     assert_eq!(file.write(u64::MAX, &[1], LIMIT), Err(TooLarge));
     assert_eq!(file.truncate(1001, LIMIT), Err(TooLarge));
     let mut file = opened(OpenMode { append: true, ..WRITE }, "12345");
     assert_eq!(file.write(0, &[1; 996], LIMIT), Err(TooLarge));
+    assert_eq!(file.write(0, &[1; 995], LIMIT), Ok(()));
+    let mut database = opened(READ_WRITE, "12345");
+    assert_eq!(database.write(0, &[1], LIMIT), Ok(()));
+    assert_eq!(database.write(1000, &[1], LIMIT), Err(TooLarge));
+    assert_eq!(database.write(0, b"1", LIMIT), Ok(()), "it can roll back");
 }
 
 /// `exec 9<>'n-@seq'; read -r name <&9; echo data >&9`: all reads and writes have offset 0.

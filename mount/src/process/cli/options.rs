@@ -39,6 +39,7 @@ pub(crate) struct Options {
     pub seal: bool,
     pub no_exec: bool,
     pub no_flags: bool,
+    pub no_stream: bool,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
@@ -98,7 +99,7 @@ fn suggestion(nearest: &[&str]) -> String {
 const KNOWN: &str = "\
     ro rw allow_other allow_root default_permissions auto_unmount nonempty strict_chmod sync \
     async noexec nocache debug uid=1000 gid=1000 umask=022 fsname=tree subtype=znodefs \
-    nofence noflags nometadata seal noseal stale=1h \
+    nofence noflags nometadata nostream seal noseal stale=1h \
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client.key \
     tls_password_file=/etc/znodefs/password \
@@ -195,6 +196,7 @@ impl Options {
             "seal" | "noseal" => self.seal = name == "seal",
             "nofence" => mount.fence = false,
             "noflags" => self.no_flags = true,
+            "nostream" => self.no_stream = true,
             "nometadata" => mount.metadata = false,
             "strict_chmod" => mount.strict_chmod = true,
             "noexec" => self.no_exec = true,

@@ -32,7 +32,7 @@ fn format() -> String {
     trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
     trace!(open_file::Origin, open_file::Position, open_file::Progress);
     trace!(claims::LockKind, holder::Holder, Offer, super::Identities, Handover);
-    trace!(crate::ops::saved::Additions);
+    trace!(crate::files::looks::EarlyLook, crate::ops::saved::Additions);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {

@@ -7,7 +7,7 @@ use fuser::{Errno, FileAttr, FileType};
 use znodefs::recipe::LockMode;
 use znodefs_mount::harness::{Caller, LockKey, LockRequest, Processes, take_over};
 
-use super::{Held, Machine, Origin, split};
+use super::{FileEvent, Held, Machine, Origin, split};
 use crate::mount::mutations::Mutation;
 
 /// The result of reading a file through one descriptor.
@@ -21,8 +21,8 @@ pub struct ReadFile {
 
 /// An open file, which holds its inode.
 pub struct OpenFile<'a> {
-    handle: u64,
-    inode: u64,
+    pub(super) handle: u64,
+    pub(super) inode: u64,
     _held: Held<'a>,
 }
 
@@ -226,6 +226,7 @@ impl Machine {
                 Ok(opened) => {
                     if flags & libc::O_TRUNC != 0 {
                         self.forget_attributes(inode);
+                        self.notify(inode, FileEvent::Modify);
                     }
                     return Ok(OpenFile { handle: opened.handle, inode, _held: held });
                 }

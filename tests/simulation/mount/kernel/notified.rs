@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuser::{Errno, FileType};
 use znodefs_mount::harness::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting};
 
-use super::{Machine, NEVER, Origin};
+use super::{FileEvent, Machine, NEVER, Origin};
 use crate::mount::mutations::Mutation;
 
 impl Machine {
@@ -22,12 +22,23 @@ impl Machine {
             let old_parent = self.walk(by, directory, &mut held).await?;
             return self.repeat_rename((old_parent, old_name), (parent, name)).await;
         }
-        if let ReplayAction::Modify | ReplayAction::ModifyLink | ReplayAction::Close =
-            command.action
+        if let ReplayAction::Modify
+        | ReplayAction::ModifyLink
+        | ReplayAction::Close
+        | ReplayAction::Write = command.action
         {
             let inode = self.look_up(by, parent, name, false, false).await?;
             let inode = inode.ok_or(Errno::ENOENT)?;
-            return self.resize(inode, parent, name);
+            self.resize(inode, parent, name)?;
+            let is_write = command.action == ReplayAction::Write;
+            let is_skipped = is_write && self.mutation == Some(Mutation::SkipRepeatedEvents);
+            if command.action != ReplayAction::Close && !is_skipped {
+                self.notify(inode, FileEvent::Modify);
+            }
+            if !is_write {
+                self.notify(inode, FileEvent::CloseWrite);
+            }
+            return Ok(());
         }
         let lock = self.lock_of(parent);
         let _alone = lock.write().await;

@@ -20,6 +20,7 @@ use znodefs_mount::{EventStream, MountOptions, Service};
 use super::{Machine, Notified};
 use crate::mount::World;
 use crate::mount::clock::VirtualClock;
+use crate::mount::mutations::Mutation;
 use crate::mount::programs::Mount;
 use crate::mount::session::{Client, Session};
 
@@ -60,6 +61,7 @@ impl Process {
         let clock = surroundings.clone();
         let processes = machine.processes.clone();
         let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
+        filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
         filesystem.attach(surroundings.clone());
         let cacheable = CacheableRequests::new(filesystem.clone());
         Process { filesystem, cacheable, events: Arc::default(), surroundings, options }

@@ -1,0 +1,167 @@
+//! Commits of files that stay open. Each first stores an [`Interim`] mark for its value, so that
+//! other mounts report no close.
+
+use bytes::Bytes;
+use znodefs::ErrorCode::{InvalidAcl, NoAuth, NoNode};
+use znodefs::client::{Error, Operations};
+use znodefs::{Acl, OpCode, Stat};
+
+use super::Committer;
+use crate::failure::{Failure, Result, Unless};
+use crate::files::FileHandle;
+use crate::files::changes::Changes;
+use crate::files::open_file::stream::Doubt;
+use crate::files::open_file::{Commit, Value};
+use crate::metadata::Metadata;
+use crate::metadata::interim::Interim;
+use crate::tree::{Content, Znode};
+
+impl Committer {
+    /// Like [`Committer::send`].
+    pub(super) async fn send_interim(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        commit: &Commit,
+    ) -> Result<Content> {
+        let changes = commit.clone().into_changes();
+        let mut known = commit.base().cloned();
+        // The mark of an attempt that another client has overtaken.
+        let mut overtaken = None;
+        let mut marks = self.stores_metadata && !file.state().stream.is_unmarked;
+        loop {
+            let Some((acl, stat, base)) =
+                self.read_base(file, path, &changes, known.take()).await?
+            else {
+                return self.send(path, commit).await;
+            };
+            if base.version != stat.version && matches!(commit, Commit::ReadModify { .. }) {
+                return self.send(path, commit).await;
+            }
+            if let Commit::ReadModify { base, .. } = commit {
+                known = Some(base.clone());
+            }
+            let length = changes.length(base.data.len());
+            let found = Metadata::of(&acl).interim;
+            // A client that leaves no mark has closed the file, which ours may have concealed.
+            // Without the time for a mark, busy clients cannot keep this commit out either.
+            marks &= overtaken.is_none_or(|own: Interim| own.has_lost_to_interim(found, &stat));
+            let mut marked = None;
+            if marks {
+                if base.version != stat.version {
+                    continue;
+                }
+                let mark = Interim::for_next(found, &stat, length);
+                match self.store_mark(file, path, (&acl, stat), mark).await {
+                    Ok(None) => continue,
+                    Ok(stat) => marked = stat,
+                    Err(error) if matches!(error.code(), Some(NoAuth | InvalidAcl)) => {
+                        give_up_marks(file, path, &error);
+                        marks = false;
+                    }
+                    Err(error) => return Err(error),
+                }
+                overtaken = Some(mark);
+            }
+            match self.apply(path, &changes, base.clone()).await {
+                Ok(Some(content)) => return Ok(content),
+                Ok(None) => {}
+                Err(failure) => {
+                    if failure.may_be_applied() {
+                        file.state().stream.doubt = doubt(&changes, &base);
+                    } else if let Some(marked) = marked {
+                        // The mark must not apply to the next value that is written.
+                        let _ = self.tree.update_acl(path, &acl, Some(marked.aversion)).await;
+                    }
+                    return Err(failure);
+                }
+            }
+        }
+    }
+
+    /// Returns the ACL with its stat, and the value to change. `None` if they may not be read.
+    async fn read_base(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        changes: &Changes,
+        known: Option<Value>,
+    ) -> Result<Option<(Vec<Acl>, Stat, Value)>> {
+        let is_needed = known.is_none() && changes.need_value();
+        let content = is_needed.then(|| self.tree.get_data(path, false));
+        let Some((acl, stat)) = self.tree.get_acl(path).await.unless(NoAuth)? else {
+            return Ok(None);
+        };
+        let inode = self.cache.inode(file.inode)?;
+        if stat.czxid != inode.czxid() && &*inode.path != "/" {
+            // Another znode with the same name is another file.
+            let operation = OpCode::SetData;
+            return Err(Error::Service { code: NoNode, operation, path: path.into() }.into());
+        }
+        let base = match content {
+            Some(content) => Value::of(content.await?.into()),
+            None => known.unwrap_or(Value { data: Bytes::new(), version: stat.version }),
+        };
+        Ok(Some((acl, stat, base)))
+    }
+
+    /// Returns the new stat, or `None` after a concurrent change of the ACL.
+    async fn store_mark(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        (acl, stat): (&[Acl], Stat),
+        mark: Interim,
+    ) -> Result<Option<Stat>> {
+        let mut metadata = Metadata { interim: Some(mark), ..Metadata::of(acl) };
+        // The first change of the ACL would make copied times count.
+        metadata.times.take_if(|times| times.are_copied(&stat));
+        let acl = metadata.stored_in(acl);
+        let stored = self.tree.update_acl(path, &acl, Some(stat.aversion)).await?;
+        if let Some(stat) = stored {
+            self.note_acl(file.inode, acl, stat);
+        }
+        Ok(stored)
+    }
+
+    /// Finds out whether an append whose outcome is unknown must be sent again.
+    pub(super) async fn resolve_doubt(&self, file: &FileHandle) -> Result<()> {
+        let doubt = file.state().stream.doubt.clone();
+        let Some(Doubt { sent, version, start }) = doubt else { return Ok(()) };
+        let path = self.cache.inode(file.inode)?.path;
+        // The next server may lag.
+        self.tree.sync(&path).await?;
+        let found = self.tree.find_update(&path, &Some(sent), version, Some(start)).await;
+        let found = found.unless(NoNode).unless(NoAuth)?;
+        file.state().resolve_doubt(found.flatten().flatten().is_some());
+        Ok(())
+    }
+
+    /// Records an ACL that was set, unless the inode has another znode or a newer value by now.
+    pub(super) fn note_acl(&self, number: u64, acl: Vec<Acl>, stat: Stat) {
+        let mut inodes = self.cache.inodes();
+        let Some(known) = inodes.get(number).map(|inode| &inode.znode) else { return };
+        if known.stat.czxid == stat.czxid && known.stat.mzxid <= stat.mzxid {
+            let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
+            inodes.update(number, Some(Znode { stat, acl: acl.into(), null_data }));
+        }
+    }
+}
+
+/// Other changes than appends have the same result if they are made twice.
+fn doubt(changes: &Changes, base: &Value) -> Option<Doubt> {
+    changes.is_append().then(|| Doubt {
+        sent: changes.apply(&base.data).into(),
+        version: base.version,
+        start: base.data.len(),
+    })
+}
+
+fn give_up_marks(file: &FileHandle, path: &str, error: &Failure) {
+    file.state().stream.is_unmarked = true;
+    tracing::warn!(
+        %path, %error,
+        "cannot mark a file as open; other mounts report a close at each commit (let this mount \
+         change the file's ACL, or mount with -o nostream)"
+    );
+}

@@ -1,0 +1,49 @@
+//! The kernel reports a local write at once, but its data is visible only after the commit. A
+//! watcher that looks in between finds the old value, so the commit must repeat the event.
+
+use serde::{Deserialize, Serialize};
+
+use super::FileHandle;
+use crate::caller::Caller;
+
+/// The last event of the kernel after which a program has found a file without its changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum EarlyLook {
+    /// None since the last change, whose event makes watchers look again.
+    #[default]
+    None,
+    /// A descriptor was closed after the look, so `IN_CLOSE_WRITE` comes after it too.
+    AfterModify,
+    /// The kernel reports the last close before it sends `RELEASE`.
+    MaybeAfterClose,
+}
+
+impl FileHandle {
+    /// Records that a program asks for the value of this file's inode.
+    pub(crate) fn note_look(&self) {
+        let mut state = self.state();
+        if state.is_changed() || self.is_committing() {
+            state.look = EarlyLook::MaybeAfterClose;
+        }
+    }
+
+    /// Like [`FileHandle::note_look`] for the attributes, in which the writer sees its own length.
+    pub(crate) fn note_stat(&self, caller: Caller) {
+        let is_writable = self.state().mode().write;
+        if is_writable && !caller.belongs_to(self.opening.thread) {
+            self.note_look();
+        }
+    }
+
+    /// Records that a descriptor is being closed.
+    pub(crate) fn note_flush(&self) {
+        let mut state = self.state();
+        state.look = state.look.min(EarlyLook::AfterModify);
+    }
+
+    /// Returns the look that a commit has outdated. It also counts for the changes that remain.
+    pub(super) fn take_look(&self) -> EarlyLook {
+        let mut state = self.state();
+        if state.is_changed() { state.look } else { std::mem::take(&mut state.look) }
+    }
+}

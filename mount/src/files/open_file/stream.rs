@@ -1,0 +1,249 @@
+//! Which changes of a file that stays open are committed by the timer, and when. No I/O.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Commit, OpenFile, OpenMode, TooLarge};
+
+/// How long written bytes wait for more, so that quick writes remain one change.
+const DELAY: Duration = Duration::from_millis(500);
+
+/// How long a value may wait for its close before that is logged.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The smallest buffer that libraries write when it is full, in the middle of a line.
+const BLOCK_LENGTH_MIN: usize = 1024;
+
+/// A locked file below this length is committed while it is open. PID files are shorter. Databases,
+/// and values that a library writes in blocks, are not.
+const LOCKED_LENGTH_LIMIT: usize = 4096;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Stream {
+    /// Whether the file was opened with `O_APPEND`. make(1) sets that flag later, also after `>`.
+    is_log: bool,
+    /// When the first uncommitted byte was written.
+    since: Duration,
+    /// When the last line began.
+    line_since: Duration,
+    /// Whether the last write was a full buffer, so that the program has the rest of the line.
+    is_block: bool,
+    /// Whether an interim commit has begun, and no other has succeeded since.
+    pub is_interim: bool,
+    /// Whether the servers or a fence have refused the last interim commit.
+    pub has_failed: bool,
+    pub doubt: Option<Doubt>,
+    /// Whether the servers have refused the mark of an interim value.
+    pub is_unmarked: bool,
+    /// Whether the wait for its close was logged.
+    pub is_logged: bool,
+}
+
+impl Stream {
+    pub(super) fn new(mode: OpenMode) -> Stream {
+        Stream { is_log: mode.append, ..Stream::default() }
+    }
+
+    /// Delays the next attempt after a failure that may pass.
+    pub(crate) fn postpone(&mut self, now: Duration) {
+        self.since = now;
+    }
+}
+
+/// An append whose outcome is unknown. Its bytes are still the first of the pending ones.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Doubt {
+    pub sent: Bytes,
+    /// The version and length of the value before it.
+    pub version: i32,
+    pub start: usize,
+}
+
+/// What the timer has to do for an open file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// Nothing until the program's next call.
+    Nothing,
+    Later,
+    /// Commit all but this number of appended bytes.
+    Commit {
+        withheld: usize,
+    },
+    /// Log that the changes wait for a close.
+    Warning,
+}
+
+impl OpenFile {
+    /// Like [`OpenFile::write`], and records the time.
+    pub(crate) fn write_at_time(
+        &mut self,
+        now: Duration,
+        offset: u64,
+        bytes: &[u8],
+        length_max: usize,
+    ) -> Result<(), TooLarge> {
+        let is_first = !self.has_data();
+        let begins_line = self.changes.appended().last().is_none_or(|last| *last == b'\n');
+        self.write(offset, bytes, length_max)?;
+        if is_first {
+            self.stream.since = now;
+        }
+        if self.mode.append {
+            self.stream.is_block = is_block(bytes);
+            if begins_line || bytes.contains(&b'\n') {
+                self.stream.line_since = now;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the clock for a file of a predecessor that has no timer.
+    pub(crate) fn start_stream(&mut self, now: Duration) {
+        let is_block = is_block(self.changes.appended());
+        self.stream = Stream { since: now, line_since: now, is_block, ..Stream::default() };
+    }
+
+    /// `is_locked` tells whether the open file holds a lock on its znode.
+    pub(crate) fn due(&self, now: Duration, is_locked: bool) -> Due {
+        let Stream { since, line_since, is_block, .. } = self.stream;
+        if !self.has_data() || self.stream.has_failed {
+            return Due::Nothing;
+        }
+        if !self.streams(is_locked) {
+            return match self.stream.is_logged {
+                true => Due::Nothing,
+                false if now < since + PATIENCE => Due::Later,
+                false => Due::Warning,
+            };
+        }
+        if now < since + DELAY {
+            return Due::Later;
+        }
+        let appended = self.changes.appended();
+        let line = appended.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
+        // Binary data has no lines.
+        let awaits_block = is_block && !line.contains(&0);
+        if line.is_empty() || !awaits_block && now >= line_since + DELAY {
+            Due::Commit { withheld: 0 }
+        } else if line.len() < appended.len() {
+            Due::Commit { withheld: line.len() }
+        } else if awaits_block {
+            Due::Nothing
+        } else {
+            Due::Later
+        }
+    }
+
+    fn streams(&self, is_locked: bool) -> bool {
+        self.is_log() || is_locked && self.size_known() < LOCKED_LENGTH_LIMIT
+    }
+
+    /// Returns whether writes add to a value, as opposed to being parts of a new one.
+    pub(super) fn is_log(&self) -> bool {
+        self.mode.append && (self.stream.is_log || !(self.starts_empty || self.is_truncating()))
+    }
+
+    /// Like [`OpenFile::begin_commit`] for a file that stays open. The last `withheld` appended
+    /// bytes remain pending.
+    pub(crate) fn begin_interim_commit(&mut self, withheld: usize) -> Option<Commit> {
+        let line = self.changes.split_off_appended(withheld);
+        let commit = self.begin_commit();
+        self.changes.append(&line);
+        self.stream.since = self.stream.line_since;
+        self.stream.is_interim |= commit.is_some();
+        commit
+    }
+
+    /// Returns the commit that sets an interim value again, as a complete one.
+    pub(crate) fn begin_completion(&mut self) -> Option<Commit> {
+        let is_due = self.stream.is_interim && !self.is_changed() && !self.is_abandoned;
+        is_due.then(|| self.take_changes())
+    }
+
+    /// Records the outcome of the append that was in doubt.
+    pub(crate) fn resolve_doubt(&mut self, was_applied: bool) {
+        if let Some(Doubt { sent, start, .. }) = self.stream.doubt.take().filter(|_| was_applied) {
+            self.changes.skip_appended(sent.len() - start);
+        }
+    }
+}
+
+/// Buffers of C have round lengths. Those of Python and C++ have any, but contain several lines.
+fn is_block(bytes: &[u8]) -> bool {
+    bytes.len() >= BLOCK_LENGTH_MIN
+        && (bytes.len().is_multiple_of(BLOCK_LENGTH_MIN) || bytes.contains(&b'\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use libc::{O_APPEND, O_RDWR, O_TRUNC, O_WRONLY};
+
+    use super::*;
+
+    const ALL: Due = Due::Commit { withheld: 0 };
+
+    fn open(flags: i32) -> OpenFile {
+        OpenFile::new(OpenMode::of(flags), 1, None)
+    }
+
+    fn written(mut file: OpenFile, now: Duration, text: &str) -> OpenFile {
+        file.write_at_time(now, 0, text.as_bytes(), 1 << 20).unwrap();
+        file
+    }
+
+    fn log(text: &str) -> OpenFile {
+        written(open(O_WRONLY | O_APPEND), Duration::ZERO, text)
+    }
+
+    #[test]
+    fn later_writes_do_not_delay_the_first() {
+        let file = written(log("a\n"), DELAY / 2, "b\n");
+        assert_eq!(file.due(DELAY / 2, false), Due::Later);
+        assert_eq!(file.due(DELAY, false), ALL);
+    }
+
+    #[test]
+    fn a_line_without_an_end_has_a_delay_of_its_own() {
+        let mut file = written(log("a\n"), DELAY / 2, "...");
+        assert_eq!(file.due(DELAY, false), Due::Commit { withheld: 3 });
+        assert_eq!(file.begin_interim_commit(3).unwrap().apply(None), "a\n");
+        let file = written(file, DELAY, ".");
+        assert_eq!(file.due(DELAY, false), Due::Later);
+        assert_eq!(file.due(DELAY / 2 + DELAY, false), ALL);
+    }
+
+    #[test]
+    fn a_line_that_a_full_buffer_has_cut_waits_for_its_end() {
+        for (length, withheld) in [(4096, 6), (8191, 1)] {
+            let mut file = log(&"123456789\n".repeat(1000)[..length]);
+            assert_eq!(file.due(PATIENCE, false), Due::Commit { withheld });
+            file.begin_interim_commit(withheld);
+            assert_eq!(file.due(PATIENCE, false), Due::Nothing);
+        }
+        assert_eq!(log(&"x".repeat(4096)).due(DELAY, false), Due::Nothing);
+        assert_eq!(log(&"x".repeat(5000)).due(DELAY, false), ALL);
+        assert_eq!(log(&"\0".repeat(4096)).due(DELAY, false), ALL);
+    }
+
+    #[test]
+    fn a_redirection_waits_for_its_close_even_if_the_program_appends() {
+        for mut file in [open(O_WRONLY | O_TRUNC), OpenFile::created(OpenMode::of(O_WRONLY), 1)] {
+            file.set_append(true);
+            let file = written(file, Duration::ZERO, "a\n");
+            assert_eq!(file.due(DELAY, false), Due::Later);
+            assert_eq!(file.due(PATIENCE, false), Due::Warning);
+        }
+        let emptied_log = written(open(O_WRONLY | O_TRUNC | O_APPEND), Duration::ZERO, "a\n");
+        assert_eq!(emptied_log.due(DELAY, false), ALL);
+    }
+
+    #[test]
+    fn of_locked_files_only_short_ones_with_data_are_committed() {
+        let due = |text: &str| written(open(O_RDWR), Duration::ZERO, text).due(DELAY, true);
+        assert_eq!(due("4711"), ALL);
+        assert_eq!(due(&"x".repeat(4096)), Due::Later);
+        assert_eq!(open(O_WRONLY | O_TRUNC).due(PATIENCE, true), Due::Nothing);
+    }
+}

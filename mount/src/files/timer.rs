@@ -1,0 +1,127 @@
+//! Commits files that stay open. The timer runs only while a file has written bytes that it must
+//! commit or warn about.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fuser::Errno;
+use znodefs::client::{Error, Operations};
+
+use super::FileHandle;
+use super::commit::Committer;
+use super::open_file::stream::Due;
+use super::policy::{Blame, Trigger};
+use crate::failure::Failure;
+use crate::locks::claims::Claim;
+
+const TICK: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(crate) struct CommitTimer {
+    is_set: AtomicBool,
+    is_disabled: AtomicBool,
+}
+
+impl CommitTimer {
+    /// `-o nostream`.
+    pub(crate) fn set_disabled(&self, is_disabled: bool) {
+        self.is_disabled.store(is_disabled, Ordering::Relaxed);
+    }
+}
+
+impl Committer {
+    /// Call it after anything that may make an open file due.
+    pub(crate) fn set_timer(self: &Arc<Self>) {
+        let CommitTimer { is_set, is_disabled } = &self.timer;
+        if is_disabled.load(Ordering::Relaxed) || is_set.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        let this = self.clone();
+        tokio::spawn(async move {
+            this.tree.sleep(TICK).await;
+            this.timer.is_set.store(false, Ordering::SeqCst);
+            this.tick();
+        });
+    }
+
+    fn tick(self: &Arc<Self>) {
+        // A commit that waits for a server would prevent a take-over.
+        let is_served = self.tree.is_connected() && !self.tree.service().is_read_only();
+        let mut ready = Vec::new();
+        for file in self.files.all() {
+            match self.due(&file) {
+                // Its changes come back if it fails.
+                _ if file.is_committing() => {}
+                Due::Nothing => continue,
+                Due::Commit { .. } if is_served => ready.push(file),
+                Due::Commit { .. } | Due::Later => {}
+                Due::Warning => self.warn_unseen(&file),
+            }
+            self.set_timer();
+        }
+        // Concurrent commits of one znode would only make each other start again.
+        ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
+        ready.sort_by_cached_key(|file| (file.inode, file.last_change()));
+        for files in ready.chunk_by(|one, other| one.inode == other.inode) {
+            let chore = self.holdings.begin_chore();
+            let this = self.clone();
+            let files = files.to_vec();
+            tokio::spawn(async move {
+                for file in files {
+                    this.commit_due(&file).await;
+                }
+                drop(chore);
+            });
+        }
+    }
+
+    fn due(&self, file: &FileHandle) -> Due {
+        if !file.state().has_data() {
+            return Due::Nothing;
+        }
+        let is_locked = self.is_locked(file);
+        file.state().due(self.tree.now(), is_locked)
+    }
+
+    /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
+    pub(super) fn is_locked(&self, file: &FileHandle) -> bool {
+        let is_own =
+            |claim: &Claim| claim.lock.holder.file().is_some_and(|it| it.opening == file.opening);
+        let has_mark = file.lock_mark().is_some();
+        has_mark || file.owner.is_some() && self.holdings.claims().all().any(is_own)
+    }
+
+    async fn commit_due(&self, file: &FileHandle) {
+        let Err(error) = self.commit_in_order(file, Trigger::Timer, Blame::Writer).await else {
+            return;
+        };
+        let may_pass = match error {
+            Failure::Server(Error::SessionExpired) => {
+                file.check_session(self.tree.session_id()).is_ok()
+            }
+            _ => matches!(error.errno(), Errno::ETIMEDOUT | Errno::EROFS | Errno::EAGAIN),
+        };
+        if may_pass {
+            return file.state().stream.postpone(self.tree.now());
+        }
+        file.state().stream.has_failed = true;
+        if let Ok(inode) = self.cache.inode(file.inode) {
+            tracing::warn!(
+                path = %inode.path, %error,
+                "cannot commit an open file; its next write, fsync or close gets the error"
+            );
+        }
+    }
+
+    fn warn_unseen(&self, file: &FileHandle) {
+        file.state().stream.is_logged = true;
+        if let Ok(inode) = self.cache.inode(file.inode) {
+            tracing::warn!(
+                path = %inode.path,
+                "file still open; other programs see its data only after a close or fsync (write a \
+                 log with >> or O_APPEND, or mount with -o sync)"
+            );
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The mark of values whose writer has not closed the file. No I/O.
+//!
+//! No transaction can set both data and ACL, so the mark is stored just before its value. It names
+//! that value, and so has no meaning for later ones or for copies of the znode.
+
+use std::fmt;
+
+use znodefs::{Stat, Zxid};
+
+/// A run of interim values, stored as `interim=AFTER_VERSION_LENGTH`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Interim {
+    /// The mzxid of the value before the first.
+    after: Zxid,
+    /// The version of the last.
+    version: i32,
+    /// Its length, unless several writers compete for that version.
+    length: Option<usize>,
+}
+
+impl Interim {
+    /// Returns the mark for the next value of a znode that has the mark `found`.
+    pub(crate) fn for_next(found: Option<Interim>, stat: &Stat, length: usize) -> Interim {
+        let version = stat.version.wrapping_add(1);
+        let is_contested = found.is_some_and(|it| it.version == version && it.after >= stat.czxid);
+        let after = found.filter(|it| it.covers(stat)).map_or(stat.mzxid, |it| it.after);
+        Interim { after, version, length: (!is_contested).then_some(length) }
+    }
+
+    /// Returns whether a value is one of the run.
+    pub(crate) fn covers(self, stat: &Stat) -> bool {
+        let has_length = self.length.is_none_or(|length| length == stat.data_length as usize);
+        (stat.czxid..stat.mzxid).contains(&self.after)
+            && !self.is_spent(stat)
+            && (stat.version != self.version || has_length)
+    }
+
+    /// Returns whether a value that has taken the place of this mark's own was marked by its writer.
+    pub(crate) fn has_lost_to_interim(self, found: Option<Interim>, stat: &Stat) -> bool {
+        found.is_some_and(|found| found.covers(stat) && (found != self || self.length.is_none()))
+    }
+
+    /// Returns whether a value follows the run.
+    pub(crate) fn is_spent(self, stat: &Stat) -> bool {
+        stat.czxid > self.after || stat.version.wrapping_sub(self.version) > 0
+    }
+
+    /// Returns whether all values that were set after a transaction belong to the run.
+    pub(crate) fn covers_all_after(self, zxid: Zxid, stat: &Stat) -> bool {
+        self.covers(stat) && self.after <= zxid.max(stat.czxid)
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Interim> {
+        let mut numbers = text.split('_');
+        Some(Interim {
+            after: Zxid(numbers.next()?.parse().ok()?),
+            version: numbers.next()?.parse().ok()?,
+            length: numbers.next().and_then(|length| length.parse().ok()),
+        })
+    }
+}
+
+impl fmt::Display for Interim {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}_{}", self.after.0, self.version)?;
+        self.length.map_or(Ok(()), |length| write!(formatter, "_{length}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(version: i32, data_length: i32) -> Stat {
+        let mzxid = Zxid(100 + i64::from(version));
+        Stat { czxid: Zxid(100), mzxid, version, data_length, ..Stat::default() }
+    }
+
+    #[test]
+    fn a_mark_covers_only_the_values_of_its_run() {
+        let first = Interim::for_next(None, &value(1, 10), 20);
+        let mark = Interim::for_next(Some(first), &value(2, 20), 30);
+        let covered = [1, 2, 3, 4].map(|version| mark.covers(&value(version, 10 * version)));
+        assert_eq!(covered, [false, true, true, false]);
+        assert!(!mark.covers(&value(3, 25)), "the value of another client");
+        assert!(!mark.covers(&Stat { czxid: Zxid(200), mzxid: Zxid(201), ..value(1, 30) }));
+        assert!(mark.covers_all_after(Zxid(101), &value(3, 30)));
+        assert!(!mark.covers_all_after(Zxid(100), &value(3, 30)), "version 1 was complete");
+    }
+
+    #[test]
+    fn a_mark_covers_either_of_two_writers() {
+        let one = Interim::for_next(None, &value(1, 10), 20);
+        let both = Interim::for_next(Some(one), &value(1, 10), 25);
+        assert!(both.covers(&value(2, 20)) && both.covers(&value(2, 25)));
+        assert!(!one.has_lost_to_interim(Some(one), &value(2, 20)));
+        for mark in [one, both] {
+            assert!(mark.has_lost_to_interim(Some(both), &value(2, 20)));
+            assert_eq!(Interim::parse(&mark.to_string()), Some(mark));
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Watches on files, and the calls that notify them at the same moments as in Linux.
+
+use fuser::Errno;
+use tokio::sync::mpsc;
+use znodefs_mount::harness::{Caller, LockKey};
+
+use super::{Machine, OpenFile, Origin};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FileEvent {
+    Modify,
+    CloseWrite,
+}
+
+impl Machine {
+    /// inotify_add_watch(2) for one kind of event.
+    pub async fn watch_file(
+        &self,
+        caller: Caller,
+        path: &str,
+        event: FileEvent,
+    ) -> Result<mpsc::UnboundedReceiver<()>, Errno> {
+        let mut held = self.held();
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.caches.lock().file_watchers.insert((inode, event), sender);
+        // The watch keeps the inode.
+        std::mem::forget(held);
+        Ok(receiver)
+    }
+
+    pub(super) fn notify(&self, inode: u64, event: FileEvent) {
+        if let Some(watcher) = self.caches.lock().file_watchers.get(&(inode, event)) {
+            // The watcher may have ended.
+            let _ = watcher.send(());
+        }
+    }
+
+    /// write(2) at an offset, or with `O_APPEND`.
+    pub async fn write_watched(
+        &self,
+        caller: Caller,
+        file: &OpenFile<'_>,
+        offset: Option<usize>,
+        text: &str,
+    ) -> Result<(), Errno> {
+        let start = offset.unwrap_or_default() as u64;
+        let fs = self.filesystem();
+        fs.write_as(caller, file.handle, start, text.as_bytes(), offset.is_none()).await?;
+        self.forget_attributes(file.inode);
+        self.notify(file.inode, FileEvent::Modify);
+        Ok(())
+    }
+
+    /// The last close(2), whose event comes between `FLUSH` and `RELEASE`.
+    pub async fn close_watched(&self, caller: Caller, file: OpenFile<'_>) {
+        self.close_duplicate(caller, &file);
+        let key = LockKey { inode: file.inode, owner: 0 };
+        // Shells ignore the error.
+        let _ = self.filesystem().flush(caller, key, file.handle).await;
+        self.notify(file.inode, FileEvent::CloseWrite);
+        self.clock.sleep_us(self.random.around(100)).await;
+        let fs = self.filesystem();
+        if let Some(closing) = fs.close(file.handle) {
+            fs.finish_close(closing).await;
+        }
+    }
+}
