@@ -1,12 +1,15 @@
 //! Random programs run on one mount and on tmpfs. After each call, a watcher on another mount must
-//! have the events of one on tmpfs, but for the [`ACCEPTED`] differences.
+//! have the events of one on tmpfs, but for the [`ACCEPTED`] differences. Watchers on both
+//! mounts that read at each event must have the value of tmpfs.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use fastrand::Rng;
-use znodefs_tests::{DebianZooKeeper, Server, Znoded, wait_for, wait_until};
+use znodefs_tests::deadline::pause;
+use znodefs_tests::{Background, DebianZooKeeper, Server, Znoded, wait_for, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
 
@@ -72,6 +75,11 @@ struct Facts {
 enum Call {
     Write(&'static str),
     Append,
+    /// Writes two parts, and waits after each.
+    Slow {
+        appends: bool,
+        pause_ms: u64,
+    },
     Mkdir,
     Symlink,
     Remove,
@@ -84,6 +92,16 @@ impl Call {
         match self {
             Call::Write(data) => fs::write(path, data),
             Call::Append => OpenOptions::new().append(true).open(path)?.write_all(b"more"),
+            &Call::Slow { appends, pause_ms } => {
+                let mut options = OpenOptions::new();
+                options.write(true).create(true).append(appends).truncate(!appends);
+                let mut file = options.open(path)?;
+                for part in ["slow", "ly"] {
+                    file.write_all(part.as_bytes())?;
+                    pause(Duration::from_millis(pause_ms));
+                }
+                Ok(())
+            }
             Call::Mkdir => fs::create_dir(path),
             Call::Symlink => std::os::unix::fs::symlink("nowhere/at/all", path),
             Call::Remove if path.is_dir() => fs::remove_dir(path),
@@ -110,13 +128,16 @@ fn next_call(random: &mut Rng, local: &Path, has_zxids: bool) -> (String, Call, 
             (0..depth).map(|_| ["a", "b", "c"][random.usize(..3)]).collect::<Vec<_>>().join("/")
         });
         let mut facts = Facts { has_zxids, ..Facts::default() };
-        let call = match random.usize(..10) {
+        let call = match random.usize(..13) {
             0 => Call::Write(""),
             1 => Call::Write("value"),
             2 | 3 => Call::Append,
             4 => Call::Mkdir,
             5 => Call::Symlink,
             6 => Call::Remove,
+            7 => Call::Slow { appends: false, pause_ms: 30 },
+            8 => Call::Slow { appends: true, pause_ms: 30 },
+            9 => Call::Slow { appends: random.bool(), pause_ms: 350 },
             _ => {
                 let Some(kind) = kind_of(local.join(&name)) else { continue };
                 let target = kind_of(local.join(&to));
@@ -164,12 +185,39 @@ impl Watched {
     /// Takes the new events after waiting for this many. The watcher then has all its watches.
     fn take(&mut self, count: usize) -> Vec<String> {
         wait_for(LIMIT, || (self.news().len() >= count).then_some(()));
-        fs::write(self.root.join("end"), "end").unwrap();
+        fs::write(self.root.join("end"), self.taken.to_string()).unwrap();
         wait_until("the end", LIMIT, || self.news().contains(&"CLOSE_WRITE end".into()));
         let mut events = self.news();
         self.taken = self.watching.events().len();
         events.retain(|event| !event.ends_with(" end"));
         events
+    }
+}
+
+/// A watcher that reads a file at each of its events of one kind.
+struct Reader(Background);
+
+impl Reader {
+    fn new(root: &Path, event: &str) -> Reader {
+        let script = format!(
+            "while read -r kinds name; do
+                 [[ $kinds = *{event}* && -f $name ]] && echo \"$name=$(< $name)\"
+             done < <(exec inotifywait -mr -e {event},create,move --format '%e %w%f' .)"
+        );
+        let script = Background::start(root, &script);
+        script.wait_for("Watches established.");
+        Reader(script)
+    }
+
+    /// Waits until its last read of a file has returned the value that the file has in `model`.
+    #[track_caller]
+    fn expect(&mut self, name: &str, model: &Path) {
+        let start = format!("./{name}=");
+        let expected = format!("{start}{}", fs::read_to_string(model.join(name)).unwrap());
+        wait_until(&expected, LIMIT, || {
+            let output = self.0.process().log_text();
+            output.lines().rfind(|line| line.starts_with(&start)) == Some(&expected)
+        });
     }
 }
 
@@ -181,6 +229,8 @@ fn compare(server: &dyn Server, has_zxids: bool) {
         wait_until("the directory", LIMIT, || mounts.here.join(&top).exists());
         let mut local = Watched::new(tmpfs.path().into(), tmpfs.path());
         let mut remote = Watched::new(mounts.there.join(&top), &mounts.here.join(&top));
+        let mut readers = [&mounts.here, &mounts.there]
+            .map(|mount| ["MODIFY", "CLOSE_WRITE"].map(|it| Reader::new(&mount.join(&top), it)));
         let mut random = Rng::with_seed(seed);
         for number in 0..CALLS {
             let (name, call, facts) = next_call(&mut random, &local.root, has_zxids);
@@ -188,6 +238,16 @@ fn compare(server: &dyn Server, has_zxids: bool) {
             ACCEPTED.iter().for_each(|(_, accept)| accept(&facts, &mut expected));
             call.make(&remote.root, &name).unwrap();
             let mut found = remote.take(expected.len());
+            if let Call::Slow { appends: true, .. } = call {
+                // The timer has made an unknown number of commits.
+                found.dedup_by(|one, other| one == other && one.starts_with("MODIFY"));
+            }
+            for reader in readers.as_flattened_mut() {
+                reader.expect("end", &remote.root);
+                if matches!(call, Call::Write("value") | Call::Append | Call::Slow { .. }) {
+                    reader.expect(&name, &local.root);
+                }
+            }
             if facts.renamed.is_some() && !has_zxids {
                 expected.sort();
                 found.sort();

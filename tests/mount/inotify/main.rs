@@ -8,6 +8,7 @@ mod failures;
 mod fixture;
 mod fleet;
 mod new_files;
+mod open_files;
 mod order;
 mod own_changes;
 mod programs;

@@ -1,0 +1,71 @@
+//! Writes beyond the largest value.
+
+use std::fs::File;
+use std::io::Write;
+
+use znodefs_tests::Mount;
+
+use super::{events_of, everywhere, wait_for_value};
+use crate::fixture::{Inotifywait, TwoMounts};
+
+/// Appends as much as the mount accepts, and returns that length.
+fn fill(file: &mut File) -> usize {
+    let mut length = 0;
+    for part in (0..16).rev().map(|power| vec![b'\n'; 1 << power]) {
+        length += std::iter::from_fn(|| file.write(&part).ok()).sum::<usize>();
+    }
+    assert_eq!(file.write(b"x").unwrap_err().raw_os_error(), Some(libc::EFBIG));
+    length
+}
+
+fn a_value_that_is_too_large_leaves_the_old_one(mounts: &mut TwoMounts) {
+    let big = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&big, "123456789\n".repeat(160_000)).unwrap();
+    let watching = Inotifywait::of(&mounts.here);
+    mounts.there.sh("echo good > config").ok();
+    let before = events_of("config", &watching, &mounts.there);
+    for command in [
+        "cp $BIG config",
+        "cp -p $BIG config",
+        "echo \"$(< $BIG)\" > config",
+        "{ echo head; cat $BIG; echo tail; } > config",
+        "dd if=$BIG of=config bs=64k conv=notrunc",
+        "dd if=$BIG of=config bs=2M",
+        "python3 -c 'open(\"config\", \"w\").truncate(2 << 20)'",
+        "cp $BIG new",
+    ] {
+        let shell = mounts.there.shell().variable("BIG", big.path().display());
+        shell.sh(command).fails("File too large");
+        assert_eq!(mounts.there.sh("cat config").ok(), "good\n", "{command}");
+    }
+    assert_eq!(events_of("config", &watching, &mounts.there), before);
+    assert_eq!(events_of("new", &watching, &mounts.there), ["CREATE"]);
+}
+
+fn what_write_accepts_at_a_long_path_is_committed(mounts: &mut TwoMounts) {
+    let directory = format!("/{}", "d".repeat(174)).repeat(4);
+    mounts.here.sh(&format!("mkdir -p .{directory}{directory}")).ok();
+    mounts.there.sh("sync .").ok();
+    let below = Mount::of(&format!("{}{directory}", mounts.server.address()), &[]);
+    let path = below.join(format!(".{directory}/f"));
+    let mut file = File::options().create(true).append(true).open(&path).unwrap();
+    let length = fill(&mut file);
+    file.sync_all().unwrap();
+    assert_eq!(std::fs::read(path).unwrap().len(), length);
+}
+
+fn a_full_log_goes_on_after_a_truncation(mounts: &mut TwoMounts) {
+    let mut log = File::options().create(true).append(true).open(mounts.here.join("log")).unwrap();
+    let length = fill(&mut log);
+    wait_for_value(&mounts.there, "log", &"\n".repeat(length));
+    mounts.there.sh(": > log").ok();
+    mounts.here.sh("sync .").ok();
+    log.write_all(b"more\n").unwrap();
+    wait_for_value(&mounts.there, "log", "more\n");
+}
+
+everywhere![
+    a_value_that_is_too_large_leaves_the_old_one,
+    what_write_accepts_at_a_long_path_is_committed,
+    a_full_log_goes_on_after_a_truncation,
+];

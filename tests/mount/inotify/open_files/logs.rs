@@ -1,0 +1,139 @@
+//! Appends to files that stay open.
+
+use std::fs::File;
+use std::io::Write;
+
+use znodefs_tests::deadline::{Deadline, pause};
+use znodefs_tests::{Background, Directory, Server, WireClient, Znoded, wait_until};
+
+use super::{Daemon, QUIET, counter, events_of, everywhere, wait_for_value};
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
+
+fn tail_follows_a_log_whose_close_is_reported_once(mounts: &mut TwoMounts) {
+    let both = [&mounts.here, &mounts.there];
+    let watching = both.map(|mount| Inotifywait::of(mount));
+    let closes = || {
+        let events = [0, 1].map(|side| events_of("log", &watching[side], both[1 - side]));
+        events.map(|events| events.iter().filter(|event| *event == "CLOSE_WRITE").count())
+    };
+    let mut daemon = Daemon::start(&mounts.here, ">> log");
+    daemon.say("first\n");
+    wait_for_value(&mounts.there, "log", "first\n");
+    let tails = both.map(|mount| Background::start(mount, "exec tail -f log"));
+    for text in ["second\n", "third\n", "no end"] {
+        daemon.say(text);
+        tails.iter().for_each(|tail| tail.wait_for(text.trim()));
+    }
+    assert_eq!(closes(), [0, 0]);
+    daemon.end();
+    assert_eq!(closes(), [1, 1]);
+    let acl = WireClient::connect(&mounts.server.address()).acl("/log");
+    assert!(acl.iter().all(|entry| !entry.id.contains("interim")), "{acl:?}");
+}
+
+fn a_killed_mount_leaves_the_log_and_conceals_no_later_close(mounts: &mut TwoMounts) {
+    let watching = Inotifywait::of(&mounts.there);
+    let mut daemon = Daemon::start(&mounts.here, ">> log");
+    daemon.say("one\n");
+    watching.wait_for("MODIFY log");
+    mounts.here.process().kill();
+    assert_eq!(mounts.there.sh("cat log").ok(), "one\n");
+    mounts.znode(&["set", "/log", "two\n"]).ok();
+    watching.wait_for("CLOSE_WRITE log");
+}
+
+fn blocks_of_two_machines_leave_whole_lines_and_no_close(mounts: &mut TwoMounts) {
+    let watching = Inotifywait::of(&mounts.here);
+    let lines = |name| (0..1200).map(|number| format!("{name} {number:07}\n")).collect();
+    let texts: [String; 2] = ["a", "b"].map(lines);
+    let mut daemons = [&mounts.here, &mounts.there].map(|mount| Daemon::start(mount, ">> log"));
+    let read = || mounts.here.sh("cat log").ok();
+    for (start, end) in [(0, 4096), (4096, 8192), (8192, 12_000)] {
+        daemons.iter_mut().zip(&texts).for_each(|(daemon, text)| daemon.say(&text[start..end]));
+        wait_until("the whole lines", LIMIT, || read().lines().count() == 2 * (end / 10));
+        pause(QUIET);
+    }
+    let log = read();
+    for text in texts {
+        let own = log.split_inclusive('\n').filter(|line| line.starts_with(&text[..1]));
+        assert_eq!(own.collect::<String>(), text);
+    }
+    assert!(!events_of("log", &watching, &mounts.there).contains(&"CLOSE_WRITE".into()));
+}
+
+fn a_failed_commit_reaches_the_writer_at_its_next_call(mounts: &mut TwoMounts) {
+    let mut log = File::options().create(true).append(true).open(mounts.here.join("log")).unwrap();
+    mounts.there.sh("setfattr -n user.znode.acl -v world:anyone:ra log").ok();
+    log.write_all(b"refused\n").unwrap();
+    let process = mounts.here.process();
+    wait_until("the failure", LIMIT, || process.log_text().contains("cannot commit an open file"));
+    for _ in 0..2 {
+        assert_eq!(log.write(b"refused\n").unwrap_err().raw_os_error(), Some(libc::EACCES));
+    }
+    // Without ADMIN, the mount cannot mark the value.
+    mounts.there.sh("setfattr -n user.znode.acl -v world:anyone:rw log").ok();
+    log.write_all(b"one\n").unwrap();
+    log.write_all(b"two\n").unwrap();
+    wait_for_value(&mounts.there, "log", "one\ntwo\n");
+    assert_eq!(process.log_text().matches("cannot mark a file as open").count(), 1);
+}
+
+/// Lets a daemon write a line before and one after logrotate(8) has run on the other mount.
+fn rotate(mounts: &TwoMounts, method: &str) -> Daemon {
+    let mut daemon = Daemon::start(&mounts.here, ">> log");
+    daemon.say("before\n");
+    wait_for_value(&mounts.there, "log", "before\n");
+    let local = Directory::new();
+    let rules = format!("{}/log {{\nrotate 1\n{method}\n}}\n", mounts.there.display());
+    std::fs::write(local.join("rules"), rules).unwrap();
+    let local = local.display();
+    mounts.there.sh(&format!("cd {local}; /usr/sbin/logrotate --force --state state rules")).ok();
+    daemon.say("after\n");
+    daemon
+}
+
+fn logrotate_with_copytruncate_works_on_another_machine(mounts: &mut TwoMounts) {
+    let daemon = rotate(mounts, "copytruncate");
+    wait_for_value(&mounts.there, "log", "after\n");
+    wait_for_value(&mounts.there, "log.1", "before\n");
+    daemon.end();
+}
+
+everywhere![
+    tail_follows_a_log_whose_close_is_reported_once,
+    a_killed_mount_leaves_the_log_and_conceals_no_later_close,
+    blocks_of_two_machines_leave_whole_lines_and_no_close,
+    a_failed_commit_reaches_the_writer_at_its_next_call,
+    logrotate_with_copytruncate_works_on_another_machine,
+];
+
+#[test]
+fn a_busy_log_costs_two_commits_a_second_and_an_idle_one_no_request() {
+    let server = Znoded::start();
+    let TwoMounts { here, there, .. } = TwoMounts::on(&server);
+    let deadline = Deadline::after(3 * LIMIT);
+    let mut daemon = Daemon::start(&here, ">> log");
+    let mut lines = 0;
+    while counter(&here, "commits") < 4 && !deadline.has_passed() {
+        daemon.say("line\n");
+        lines += 1;
+    }
+    let elapsed = 3 * LIMIT - deadline.remaining();
+    assert!(elapsed.as_millis() >= 1900 && !deadline.has_passed(), "{elapsed:?}");
+    wait_for_value(&there, "log", &"line\n".repeat(lines));
+    let requests = counter(&here, "requests_sent");
+    pause(QUIET);
+    assert_eq!(counter(&here, "requests_sent"), requests);
+}
+
+#[test]
+fn with_nostream_appends_wait_for_the_close() {
+    let server = Znoded::start();
+    let mount = server.mount(&["-o", "nostream"]);
+    let mut daemon = Daemon::start(&mount, ">> log");
+    daemon.say("line\n");
+    pause(QUIET);
+    assert_eq!(mount.sh("cat log").ok(), "");
+    daemon.end();
+    assert_eq!(mount.sh("cat log").ok(), "line\n");
+}
