@@ -27,12 +27,17 @@ impl Given {
         self.with(ClientConfig::find()?)
     }
 
-    /// Takes the servers and the identity only from this `client.conf`, since those in the
-    /// environment may belong to another ensemble.
+    /// Takes the identity only from this `client.conf`, and adds the given servers to its own:
+    /// the environment may describe another ensemble.
     pub fn only(&self, config: &Path) -> Result<Settings, Failure> {
         let mut options = self.options.clone();
         options.files = IdentityFiles::default();
-        Given { servers: None, options }.with(ClientConfig::read(config)?)
+        let mut settings = Given { servers: None, options }.with(ClientConfig::read(config)?)?;
+        settings
+            .servers
+            .servers
+            .extend(self.servers.iter().flat_map(|given| given.servers.clone()));
+        Ok(settings)
     }
 
     fn with(self, config: ClientConfig) -> Result<Settings, Failure> {

@@ -66,7 +66,7 @@ impl Directory {
             if host.revoked_at.is_none() {
                 files::write(&path, &self.roster.bundle(host, &authority).encode(), PRIVATE, None)?;
             } else if self.roster.find_admitted(&host.identity.name).is_none() && path.exists() {
-                fs::remove_file(&path).map_err(cannot("remove", &path))?;
+                files::remove(&path)?;
             }
         }
         self.save_client_config().map(drop)

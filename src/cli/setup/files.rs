@@ -49,6 +49,10 @@ pub fn write(path: &Path, text: &str, mode: u32, owner: Option<&User>) -> Result
     replace().map_err(cannot("write", path))
 }
 
+pub fn remove(path: &Path) -> Result<(), Failure> {
+    fs::remove_file(path).map_err(cannot("remove", path))
+}
+
 /// Creates a missing directory with this mode, whatever the umask. Its parents are public.
 pub fn create_directory(path: &Path, mode: u32) -> Result<(), Failure> {
     if path.is_dir() {

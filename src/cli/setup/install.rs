@@ -124,7 +124,12 @@ impl Installation<'_> {
         let changes_role = self.old_identity()?.is_some_and(|old| old.role != identity.role);
         files::create_directory(&self.etc, 0o755)?;
         self.mark(&self.etc, None)?;
-        files::write(&self.etc.join(IDENTITY_FILE), &identity.pem, PRIVATE, owner)?;
+        let identity_file = self.etc.join(IDENTITY_FILE);
+        if changes_role && identity.role.is_superuser() {
+            // A service that shares the old key must not become a superuser.
+            files::remove(&identity_file)?;
+        }
+        files::write(&identity_file, &identity.pem, PRIVATE, owner)?;
         let old = files::read(&self.client_file())?;
         let new = settings::client(old.as_deref(), &members.servers(*client_port));
         files::write(&self.client_file(), &new, PUBLIC, None)?;

@@ -25,6 +25,8 @@ pub enum Feature {
     Ipv6,
     /// Network namespaces joined by virtual devices.
     NetworkNamespaces,
+    /// Private, writable layers over system directories.
+    Overlays,
     /// `unshare --pid`.
     PidNamespaces,
     /// Small file systems in memory.
@@ -57,6 +59,7 @@ impl Feature {
             Feature::ImmutableFiles => "immutable files for tests",
             Feature::Ipv6 => "IPv6 on loopback",
             Feature::NetworkNamespaces => "network namespaces for tests",
+            Feature::Overlays => "overlay file systems for tests",
             Feature::PidNamespaces => "PID namespaces for tests",
             Feature::Tmpfs => "tmpfs for tests",
             Feature::Tracing => "tracing of system calls",
@@ -86,6 +89,9 @@ impl Feature {
                 ip netns add $name && trap 'ip netns del $name' EXIT &&
                 ip -n $name link add name a type veth peer name b &&
                 ip -n $name rule add priority 1 from 10.77.1.2 to 10.77.2.2 blackhole"),
+            Feature::Overlays => run("exec unshare --mount sh -ec 'mount -t tmpfs probe /run
+                cd /run; mkdir upper work
+                mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe /etc'"),
             Feature::PidNamespaces => run("exec unshare --pid --fork true"),
             Feature::Tmpfs => {
                 run("exec unshare --mount --propagation private mount -t tmpfs -o size=1m probe .")

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Background, Directory, Network, Process, Ran, Shell, binary, wait_until};
+use znodefs_tests::{
+    Background, Directory, Feature, Network, Process, Ran, Shell, binary, wait_until,
+};
 
 pub const LIMIT: Duration = Duration::from_secs(60);
 const SCRIPTS: &str = "tests/production/setup/machines";
@@ -18,8 +20,12 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// Boots these machines and `admin`.
-    pub fn boot(names: &[&str]) -> Machines {
+    /// Boots these machines and `admin`; `None` if the kernel does not allow it.
+    pub fn boot(names: &[&str]) -> Option<Machines> {
+        let needed = [Feature::NetworkNamespaces, Feature::PidNamespaces, Feature::Overlays];
+        if !needed.into_iter().all(Feature::is_available) {
+            return None;
+        }
         let nodes: Vec<(u8, &str)> = (1..).zip(names.iter().copied().chain(["admin"])).collect();
         let network = Network::new(&nodes.iter().map(|(node, _)| *node).collect::<Vec<_>>());
         let directory = Directory::new();
@@ -43,11 +49,11 @@ impl Machines {
             });
             process
         };
-        Machines {
+        Some(Machines {
             _first_processes: nodes.iter().map(boot).collect(),
             _network: network,
             directory,
-        }
+        })
     }
 
     /// Runs a script as root on a machine.

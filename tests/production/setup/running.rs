@@ -7,9 +7,9 @@ use super::machines::Machines;
 const ADMIN: &str = "ZNODE_CONFIG=prod/client.conf znode";
 
 /// Returns an ensemble of the first `voters` of zk1 to zk3, with the writers web1 and web2.
-fn joined(voters: usize) -> Machines {
+fn joined(voters: usize) -> Option<Machines> {
     let names = ["zk1", "zk2", "zk3", "web1", "web2"];
-    let machines = Machines::boot(&names);
+    let machines = Machines::boot(&names)?;
     let replicas = names[..voters].join(" ");
     let script = format!(
         "znode ensemble init prod {replicas}
@@ -20,12 +20,12 @@ fn joined(voters: usize) -> Machines {
         done"
     );
     machines.sh("admin", &script).ok();
-    machines
+    Some(machines)
 }
 
 #[test]
 fn a_revoked_host_loses_its_lock_and_stays_out_after_restarts() {
-    let machines = joined(3);
+    let Some(machines) = joined(3) else { return };
     let holder = machines.start("web2", "flock /mnt/zk/lock -c 'echo held; sleep 600'");
     holder.wait_for("held");
     assert_eq!(machines.sh("web1", "sync /mnt/zk; flock -n /mnt/zk/lock true").code, 1);
@@ -50,7 +50,7 @@ fn a_revoked_host_loses_its_lock_and_stays_out_after_restarts() {
 
 #[test]
 fn revocations_can_be_repeated_and_administrators_replaced() {
-    let machines = joined(1);
+    let Some(machines) = joined(1) else { return };
     let replace = "cp -r prod stolen; znode ensemble add prod alice --admin; znode ensemble revoke prod admin";
     machines.sh("admin", replace).ok();
     let thief = || machines.sh("admin", "ZNODE_CONFIG=stolen/client.conf znode ls /");
@@ -64,8 +64,30 @@ fn revocations_can_be_repeated_and_administrators_replaced() {
 }
 
 #[test]
+fn a_host_that_becomes_an_administrator_shares_its_key_no_more() {
+    let Some(machines) = joined(1) else { return };
+    let script = "ssh web1 chown 7 /etc/znodefs/host.pem; cp prod/web1.bundle old
+        znode ensemble revoke prod web1; faketime -f +1m znode ensemble add prod web1 --admin
+        ssh web1 znode ensemble join - < prod/web1.bundle";
+    machines.sh("admin", script).ok();
+    assert_eq!(machines.sh("web1", "stat -c '%u %a' /etc/znodefs/host.pem").ok(), "0 600\n");
+    machines.sh("admin", "ssh web1 znode ensemble join - < old").fails("has a newer key");
+    machines.sh("web1", "echo x > /mnt/zk/f").ok();
+}
+
+#[test]
+fn a_mount_resumes_with_the_new_key_of_its_revoked_host() {
+    let Some(machines) = joined(1) else { return };
+    machines.sh("web1", "umask 77; echo x > /mnt/zk/f").ok();
+    let script = "znode ensemble revoke prod web1; znode ensemble add prod web1 --write
+        ssh web1 znode ensemble join - < prod/web1.bundle";
+    machines.sh("admin", script).ok();
+    assert_eq!(machines.sh("web1", "echo y >> /mnt/zk/f; znode get /f").ok(), "x\ny\n");
+}
+
+#[test]
 fn only_a_replica_that_serves_gets_a_vote() {
-    let machines = joined(1);
+    let Some(machines) = joined(1) else { return };
     for absent in ["zk2", "typo"] {
         let add = format!("znode ensemble add prod {absent} --replica --wait 300ms");
         machines.sh("admin", &add).ok();
@@ -94,7 +116,7 @@ fn only_a_replica_that_serves_gets_a_vote() {
 
 #[test]
 fn a_replica_presents_its_renewed_certificate_without_a_restart() {
-    let machines = joined(1);
+    let Some(machines) = joined(1) else { return };
     let process = machines.sh("zk1", "pidof znoded").ok();
     let renew = "znode ensemble renew prod --valid-for 20y; ssh zk1 znode ensemble join - < prod/zk1.bundle";
     machines.sh("admin", renew).ok();
@@ -106,7 +128,7 @@ fn a_replica_presents_its_renewed_certificate_without_a_restart() {
 
 #[test]
 fn every_client_keeps_a_private_directory_private() {
-    let machines = joined(1);
+    let Some(machines) = joined(1) else { return };
     let script = format!(
         r#"mkdir -m 700 /mnt/zk/own; cd /etc/znodefs
         znode create -p /own/parent/created x; znode set --create /own/set x
@@ -134,8 +156,21 @@ client.start(); client.create("/own/kazoo", b"x"); client.stop()'
 }
 
 #[test]
+fn an_open_znode_in_a_private_directory_is_restored() {
+    let Some(machines) = joined(1) else { return };
+    let script =
+        "znode create -p /d/f x; znode acl set /d x509:CN=web1:cdrwa; znode export /d > old
+        znoded backup /etc/znodefs/zoo.cfg backup; znode rm -r /d; znoded restore backup --path /d";
+    machines.sh("zk1", script).ok();
+    assert_eq!(machines.sh("web1", "znode get /d/f").ok(), "x");
+    machines
+        .sh("zk1", "znoded restore backup --path /d --replace; znode export /d | diff old -")
+        .ok();
+}
+
+#[test]
 fn strangers_get_nothing_and_a_joined_host_still_uses_other_ensembles() {
-    let machines = joined(1);
+    let Some(machines) = joined(1) else { return };
     machines.sh("admin", "znode ensemble init other zk1").ok();
     for options in ["", "--tls-ca prod/ca.pem", "--tls-ca prod/ca.pem --tls-cert other/host.pem"] {
         let ran =

@@ -10,7 +10,7 @@ use super::super::reconfig::ReconfigCommand;
 use super::administrator::{Lifetime, read_members, say, say_join};
 use super::revoke::revoke;
 use crate::cli::arguments::parse_duration;
-use crate::cli::connector::{Connector, Given};
+use crate::cli::connector::{Connector, Given, close};
 use crate::cli::ensemble_status::server_id;
 use crate::cli::failure::Failure;
 use crate::cli::setup::directory::Directory;
@@ -124,12 +124,15 @@ impl AddCommand {
         given.options.connect_timeout = self.wait;
         let settings = given.only(&directory.save_client_config()?)?;
         let connector = Connector { servers: &servers, ..settings.connector() };
-        let change = async |client: &Client| {
-            self.reconfigure(&connector, client, directory, host, leaving).await
-        };
-        connector.with_session(change).await.map_err(|failure| {
-            Failure::failed(format!("cannot give {name} a vote: {}", failure.message()))
-        })?;
+        let no_vote =
+            |reason: &str| Failure::failed(format!("cannot give {name} a vote: {reason}"));
+        let client =
+            Client::connect(&servers, connector.client_options()?).await.map_err(|error| {
+                no_vote(&format!("{error} (install its bundle first, or revoke a mistyped host)"))
+            })?;
+        let changed = self.reconfigure(&connector, &client, directory, host, leaving).await;
+        close(&client).await;
+        changed.map_err(|failure| no_vote(failure.message()))?;
         directory.save()?;
         say(format!("{name} votes. All bundles list the new members: repeat 'join' on each host"))?;
         match &self.replace {

@@ -21,7 +21,7 @@ const ATTEMPTS: usize = 3;
 /// Cut a host off, end its sessions and free its locks
 ///
 /// Revokes the host's key for good; the name can be added again. Needs a quorum. Refuses a voting
-/// replica and the last administrator. The servers and the identity are always those of DIR.
+/// replica and the last administrator. Uses the identity of DIR, and its servers besides --servers.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  znode ensemble revoke prod web2")]
 pub struct RevokeCommand {
