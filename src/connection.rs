@@ -145,22 +145,36 @@ impl IdentityFiles {
 
     /// Loads the certificates; `None` without TLS.
     pub fn load_tls(&self) -> Result<Option<ClientTls>, SettingError> {
-        // Renewed certificates are loaded later, perhaps from another working directory.
-        let [ca, cert, key, password] = self.absolute_tls_files();
-        let files = ClientFiles::new(&ca, &cert, &key).map_err(SettingError::new)?;
+        let files = ClientFiles::new(&self.tls_ca, &self.tls_cert, &self.tls_key);
+        let files = files.map_err(SettingError::new)?;
+        let password = self.tls_password_file.clone();
         let load = |files| ClientTls::load_with_password(files, password.map(KeyPassword::File));
         files.map(load).transpose().map_err(SettingError::new)
     }
 
     /// Returns the environment variables that pass the certificates on to a child `znode`.
     pub fn environment(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let names = ["ZNODE_TLS_CA", "ZNODE_TLS_CERT", "ZNODE_TLS_KEY", "ZNODE_TLS_PASSWORD_FILE"];
-        let variables = names.into_iter().zip(self.absolute_tls_files());
-        variables.filter_map(|(name, file)| Some((name, file?.display().to_string())))
+        let files = self.absolute();
+        let variables = [
+            ("ZNODE_TLS_CA", files.tls_ca),
+            ("ZNODE_TLS_CERT", files.tls_cert),
+            ("ZNODE_TLS_KEY", files.tls_key),
+            ("ZNODE_TLS_PASSWORD_FILE", files.tls_password_file),
+        ];
+        variables.into_iter().filter_map(|(name, file)| Some((name, file?.display().to_string())))
     }
 
-    fn absolute_tls_files(&self) -> [Option<PathBuf>; 4] {
-        [&self.tls_ca, &self.tls_cert, &self.tls_key, &self.tls_password_file]
-            .map(|file| file.clone().map(|path| std::path::absolute(&path).unwrap_or(path)))
+    /// Returns the same files for a process in another working directory.
+    pub fn absolute(&self) -> IdentityFiles {
+        let absolute = |file: &Option<PathBuf>| {
+            file.clone().map(|path| std::path::absolute(&path).unwrap_or(path))
+        };
+        IdentityFiles {
+            credentials: absolute(&self.credentials),
+            tls_ca: absolute(&self.tls_ca),
+            tls_cert: absolute(&self.tls_cert),
+            tls_key: absolute(&self.tls_key),
+            tls_password_file: absolute(&self.tls_password_file),
+        }
     }
 }

@@ -110,7 +110,8 @@ impl MountPlan {
         if identity.tls_ca.is_some() && matches!(invocation.source, MountSource::Embedded { .. }) {
             return Err(PlanError::EmbeddedTls);
         }
-        let tls = identity.load_tls()?;
+        // Certificates are loaded again later, from another working directory.
+        let tls = identity.absolute().load_tls()?;
         Ok(MountPlan { invocation, credentials, tls, log, live_mount })
     }
 
