@@ -20,6 +20,8 @@ pub mod duration;
 pub mod metadata;
 pub mod own_access;
 pub mod program;
+#[doc(hidden)]
+pub mod subtree;
 
 pub use client::{escape, recipe, text_file, tls, wire};
 pub use credential::{Credential, CredentialsError};

@@ -18,6 +18,10 @@ const CREATED: &str = "created";
 /// The marks of a new file, of a lock directory and of a file that is still open.
 const MARKS: [&str; 3] = [CREATED, "lock", "interim"];
 
+/// The field of a znode that a mount has created exclusively with a time to live, as in
+/// `mkdir lock@ttl=1h`. The protocol does not show that a znode has one.
+pub const TTL_LOCK_MARK: &str = "lock=ttl";
+
 /// Returns whether an entry is the one with metadata. It grants nothing.
 pub fn is_entry(entry: &Acl) -> bool {
     entry.scheme == SCHEME
@@ -33,6 +37,11 @@ pub fn mode(acl: &[Acl]) -> Option<u32> {
 /// Returns whether mounts show the znode as a symbolic link, unless it has children.
 pub fn is_link(acl: &[Acl]) -> bool {
     mode(acl).is_some_and(|mode| mode & libc::S_IFMT == libc::S_IFLNK)
+}
+
+/// Returns whether the ACL has the [`TTL_LOCK_MARK`].
+pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
+    Fields::of(acl).0.contains(&TTL_LOCK_MARK)
 }
 
 /// Returns the ACL of a symbolic link that is open to everyone.

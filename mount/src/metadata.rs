@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::TimeOrNow;
 use percent_encoding::percent_decode_str;
+use znodefs::metadata::TTL_LOCK_MARK;
 use znodefs::recipe::lock_directory::MARK;
 use znodefs::{Acl, Permissions, Stat};
 
@@ -53,6 +54,8 @@ pub(crate) struct Metadata {
     pub has_lock_mark: bool,
     /// The values that were committed while their file stayed open.
     pub interim: Option<Interim>,
+    /// Whether a mount has created the znode exclusively with a time to live.
+    pub has_ttl_lock_mark: bool,
 }
 
 /// Distinguishes a new file from a znode of zero bytes that another client has created. It has no
@@ -91,6 +94,7 @@ impl Metadata {
         let mut metadata = Metadata::default();
         let fields = acl.iter().find_map(fields).unwrap_or_default();
         metadata.has_lock_mark = fields.split(';').any(|field| field == MARK);
+        metadata.has_ttl_lock_mark = fields.split(';').any(|field| field == TTL_LOCK_MARK);
         let mut times = Times { modified: 0, accessed: 0, version: 0, cversion: 0 };
         let (mut has_times, mut accessed) = (false, None);
         for (name, value) in fields.split(';').filter_map(|field| field.split_once('=')) {
@@ -161,6 +165,7 @@ impl Metadata {
         }));
         fields.extend(self.has_lock_mark.then(|| MARK.into()));
         fields.extend(self.interim.map(|interim| format!("interim={interim}")));
+        fields.extend(self.has_ttl_lock_mark.then(|| TTL_LOCK_MARK.into()));
         fields.join(";")
     }
 
@@ -290,6 +295,7 @@ mod tests {
                 created,
                 has_lock_mark,
                 interim: None,
+                has_ttl_lock_mark: !has_lock_mark,
             })
     }
 

@@ -278,7 +278,7 @@ pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Ar
 }
 
 /// Creates a znode. Unless the servers store no metadata, its ACL tells other mounts whether a file
-/// is complete, and whether a directory is a lock.
+/// is complete, and whether the znode is a lock.
 async fn create_marked(
     fs: &Filesystem,
     new: &NewFile<'_>,
@@ -286,10 +286,12 @@ async fn create_marked(
 ) -> Result<Option<(String, Stat)>> {
     let is_file = new.mode & libc::S_IFMT == libc::S_IFREG;
     let has_lock_mark = new.suffix.is_lock_directory();
-    if (is_file || has_lock_mark) && fs.access.stores_metadata() {
+    let has_ttl_lock_mark = request.ttl_ms > 0 && new.exclusive && !new.suffix.sequential;
+    if (is_file || has_lock_mark || has_ttl_lock_mark) && fs.access.stores_metadata() {
         let created =
             is_file.then_some(if new.is_written { Created::Open } else { Created::Empty });
-        let metadata = Metadata { created, has_lock_mark, ..Metadata::of(&request.acl) };
+        let metadata =
+            Metadata { created, has_lock_mark, has_ttl_lock_mark, ..Metadata::of(&request.acl) };
         let marked = metadata.stored_in(&request.acl);
         let plain = std::mem::replace(&mut request.acl, marked);
         match send(fs, new, request).await.unless(ErrorCode::InvalidAcl)? {

@@ -53,7 +53,8 @@ impl MovedZnode {
             created if self.stat.version == 0 => created,
             _ => Some(Created::Empty),
         };
-        Metadata { times, created, interim: None, ..metadata }
+        // It has no time to live.
+        Metadata { times, created, has_ttl_lock_mark: false, interim: None, ..metadata }
     }
 }
 

@@ -1,16 +1,18 @@
 //! `znoded restore`: creates the dataDir of a new ensemble from a backup, or restores the backup
-//! into a running ensemble: all of it (`online`, which follows `plan`), or a `subtree`.
+//! into a running ensemble: all of it (`whole`), or a `subtree`.
 
+mod attempts;
+mod contents;
 mod online;
-mod plan;
 #[cfg(feature = "harness")]
 pub(super) mod simulated;
 mod subtree;
+mod summary;
+mod whole;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use znodefs::Zxid;
 use znodefs::connection::ConnectionArguments;
 use znodefs_core::tree::DataTree;
 
@@ -53,8 +55,8 @@ pub(crate) struct RestoreArguments {
     #[arg(conflicts_with_all = ["path", "id", "ensemble_id"])]
     subtree: Option<String>,
 
-    /// With --path, also reset values and ACLs, and delete later znodes. Otherwise delete all znodes
-    /// of the running ensemble first
+    /// Also reset values and ACLs, and delete the znodes that FILE lacks. Without this and --path,
+    /// the tree must be empty
     #[arg(long, requires = "online")]
     replace: bool,
 
@@ -102,7 +104,7 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
             info.newest
         )));
     }
-    let Some(path) = &arguments.path else { return restore_online(arguments, info.zxid, &tree) };
+    let Some(path) = &arguments.path else { return restore_online(arguments, &tree) };
     let TreeSize { sessions, ephemerals, .. } = TreeSize::of(&tree);
     let source = ensemble_of(&arguments.file)?;
     let ensemble_id =
@@ -157,32 +159,13 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
 }
 
 /// Restores into a running ensemble.
-fn restore_online(
-    arguments: &RestoreArguments,
-    zxid: Zxid,
-    tree: &DataTree,
-) -> Result<(), ToolError> {
+fn restore_online(arguments: &RestoreArguments, tree: &DataTree) -> Result<(), ToolError> {
     let target = RestoreTarget::new(arguments)?;
-    if let Some(top) = &arguments.subtree {
-        return Subtree { backup: tree, top, target: &target, dry_run: arguments.dry_run }
-            .restore();
-    }
-    let restored = online::restore(tree, &target)?;
-    say!(
-        "{}: created {} znodes as of transaction {zxid} after deleting {}; dropped {} ephemeral \
-         znodes; versions, times and zxids start over",
-        target.servers,
-        restored.znodes,
-        restored.removed,
-        restored.ephemerals
-    );
-    if !restored.reset_counters.is_empty() {
-        say!(
-            "sequential znodes are numbered from the start below {}: their counters were too high to restore",
-            restored.reset_counters.join(", ")
-        );
-    }
-    Ok(())
+    let RestoreArguments { replace, dry_run, .. } = *arguments;
+    online::with_client(&target, async |client| match &arguments.subtree {
+        Some(top) => Subtree { backup: tree, top, replace, dry_run }.restore(client).await,
+        None => whole::restore(client, tree, &target).await,
+    })
 }
 
 /// Returns the directory to restore into, creating it if necessary.

@@ -5,18 +5,11 @@ pub mod edit;
 use std::collections::BTreeMap;
 
 use znodefs::client::{Client, Error, Operations};
+pub use znodefs::subtree::is_masked;
 use znodefs::{Acl, ErrorCode, Stat, metadata};
 
 use super::walk::TreeWalk;
 use super::{if_exists, is_reserved, pipeline};
-
-/// Returns whether a password hash is missing, as servers show it to clients without the permission
-/// ADMIN. Storing such an ACL would lock its users out.
-pub fn is_masked(acl: &[Acl]) -> bool {
-    acl.iter().any(|entry| {
-        entry.scheme == "digest" && entry.id.ends_with(":x") && !metadata::is_entry(entry)
-    })
-}
 
 /// Replaces the ACL of a znode, if it has this `version`. Keeps the metadata of mounts.
 pub async fn set(

@@ -2,12 +2,13 @@
 //! deletes only the versions that it has copied.
 
 use znodefs::client::{Client, Error, Operations};
+use znodefs::subtree::{Archive, Change, Entry, Existing, Plan};
 use znodefs::wire::Request;
 use znodefs::{ErrorCode, path};
 
 use super::acl::is_masked;
 use super::export::read_lasting;
-use super::import::{Archive, Change, INCOMPLETE, Plan, apply};
+use super::import::{failure, write};
 use super::read::Znode;
 use super::{if_exists, pipeline};
 use crate::cli::failure::Failure;
@@ -30,7 +31,8 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
                  the permission 'a')"
             )));
         }
-        archive.add(format!("{to}{}", &path[from.len()..]), data.as_deref(), acl)?;
+        let data = archive.store(data.as_deref()).map_err(|error| failure(&archive, error))?;
+        archive.entries.insert(format!("{to}{}", &path[from.len()..]), Entry::new(data, acl));
         sources.push((path, stat.version));
         Ok(())
     };
@@ -40,18 +42,13 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
             "{from}: not moved: ephemeral znodes or locks of other clients are below it: {ephemerals}"
         )));
     }
-    let plan = Plan::compare(client, &mut archive, false, || {}).await?;
+    let plan = Plan::compare(client, &archive, Existing::Keep, || {}).await;
+    let plan = plan.map_err(|error| failure(&archive, error))?;
     if !matches!(plan.changes.get(to), Some(Change::Create { .. })) {
         return Err(Failure::failed(format!("{to}: {}", ErrorCode::NodeExists)));
     }
-    apply(client, &mut archive, &plan, || {}).await.map_err(|failure| {
-        match failure.message().strip_suffix(INCOMPLETE) {
-            Some(cause) => {
-                Failure::failed(format!("{cause}the copy {to} is incomplete: delete it"))
-            }
-            None => failure,
-        }
-    })?;
+    let incomplete = format!("the copy {to} is incomplete: delete it");
+    write(client, &plan, &incomplete, || {}).await?;
     if !moves {
         return Ok(());
     }

@@ -47,7 +47,7 @@ pub async fn export(
 }
 
 /// Visits the znodes that outlast their sessions, each with the ACL for a copy. Returns the number
-/// of the others: ephemeral znodes, and lock directories with their files.
+/// of the others: ephemeral znodes, locks with a TTL, and lock directories with their files.
 pub async fn read_lasting(
     client: &Client,
     top: &str,
@@ -64,7 +64,7 @@ pub async fn read_lasting(
         }
         let is_lock = is_lock_directory(client, &znode.path, &znode.stat, Some(&znode.acl)).await;
         let is_lock = is_lock.map_err(|error| failure((znode.path.clone(), error)))?;
-        if !is_lock && !znode.is_ephemeral() {
+        if !is_lock && !znode.is_ephemeral() && !znode.is_empty_ttl_lock() {
             visit(Znode { acl: metadata::for_copy(&znode.acl, &znode.stat), ..znode })?;
         } else if znode.path == top {
             return Err(Failure::failed(format!(

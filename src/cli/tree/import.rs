@@ -1,13 +1,148 @@
-//! Makes a subtree equal to an exported text, in three steps: [`Archive::read`] checks the whole
-//! text, [`Plan::compare`] finds the differences, and [`apply()`] changes the tree. Only differences
-//! are sent, so an interrupted import continues when it is repeated.
+//! Makes a subtree equal to an exported text: [`Import::read`] checks the whole text,
+//! [`Import::compare`] finds the differences, and [`write()`] changes the tree.
 
-mod apply;
-mod archive;
-mod plan;
+use std::io::BufRead;
 
-#[cfg(feature = "web")]
-pub use apply::INCOMPLETE;
-pub use apply::apply;
-pub use archive::Archive;
-pub use plan::{Change, Plan};
+use znodefs::client::Client;
+use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Writer};
+use znodefs::{Acl, metadata, path};
+
+use super::is_reserved;
+use super::text::{self, Doubt, lines::LineError};
+use crate::cli::failure::Failure;
+
+/// A checked text.
+pub struct Import {
+    archive: Archive<'static>,
+    /// Each with the path of its znode and the number of its line.
+    doubts: Vec<(String, usize, Doubt)>,
+}
+
+impl Import {
+    /// Reads a text for the subtree `top`. Values may have `length_max` bytes.
+    pub fn read(
+        input: impl BufRead,
+        top: &str,
+        keeps_acls: bool,
+        length_max: usize,
+    ) -> Result<Import, LineError> {
+        let mut archive = Archive::new(top);
+        let mut doubts = Vec::new();
+        text::parse(input, length_max, |block, line| {
+            let path = path::clean(&format!("{top}{}", block.path));
+            let data = archive.store(block.data.as_deref()).map_err(|error| error.to_string())?;
+            doubts
+                .extend(block.doubts.into_iter().map(|(line, doubt)| (path.clone(), line, doubt)));
+            let resets_acl = keeps_acls && block.acl.is_some();
+            let acl = match block.acl {
+                Some(acl) if keeps_acls => metadata::for_import(&acl, data.length() == 0),
+                Some(acl) if metadata::is_link(&acl) => metadata::open_link(),
+                _ => Acl::open(),
+            };
+            match archive.entries.insert(path, Entry { line, resets_acl, ..Entry::new(data, acl) })
+            {
+                Some(first) => Err(format!("line {} has this znode already", first.line)),
+                None => Ok(()),
+            }
+        })?;
+        for (path, entry) in archive.entries.iter().filter(|(path, _)| *path != top) {
+            let parent = path::parent(path).unwrap_or(top);
+            if !archive.entries.contains_key(parent) {
+                let name = parent.get(top.len()..).unwrap_or_default().trim_start_matches('/');
+                let name = if name.is_empty() { "." } else { name };
+                let reason = format!("the text lacks the parent (add the line 'znode {name}')");
+                return Err(LineError { line: entry.line, reason });
+            }
+        }
+        if archive.entries.is_empty() {
+            return Err(LineError { line: 1, reason: "the text has no znode".into() });
+        }
+        Ok(Import { archive, doubts })
+    }
+
+    /// Finds the changes that make the tree equal to the text. With `prune`, they delete what the
+    /// text lacks.
+    pub async fn compare(
+        &self,
+        client: &Client,
+        prune: bool,
+        progress: impl FnMut(),
+    ) -> Result<Plan<'_>, Failure> {
+        let archive = &self.archive;
+        let mut paths = archive.entries.keys();
+        if let Some(path) = paths.find(|path| is_reserved(client, &archive.top, path)) {
+            return Err(failure_at(archive, path, "/zookeeper belongs to the servers"));
+        }
+        let existing = if prune { Existing::Prune } else { Existing::Reset };
+        let plan = Plan::compare(client, archive, existing, progress).await;
+        let plan = plan.map_err(|error| failure(archive, error))?;
+        if let Some(path) = plan.occupied.first() {
+            return Err(failure_at(archive, path, &format!("{path} exists and is ephemeral")));
+        }
+        for (path, line, doubt) in &self.doubts {
+            let checked = check(&plan, path, doubt);
+            checked.map_err(|reason| Failure::failed(format!("line {line}: {reason}")))?;
+        }
+        Ok(plan)
+    }
+}
+
+/// Fails if a doubt about the znode `path` would change the tree for the worse.
+fn check(plan: &Plan<'_>, path: &str, doubt: &Doubt) -> Result<(), String> {
+    match (doubt, plan.changes.get(path)) {
+        (Doubt::Blanks(name), Some(Change::Create(_))) => {
+            let meant = path::join(path::parent(path).unwrap_or("/"), name);
+            match plan.changes.get(&meant) {
+                Some(Change::Delete(_)) => Err(format!(
+                    "the name has a blank, so '{path}' would replace '{meant}' (remove the \
+                     blank, or quote the path)"
+                )),
+                _ => Ok(()),
+            }
+        }
+        (Doubt::Hash(entry), Some(Change::Create(new) | Change::Recreate(_, new)))
+            if new.acl.contains(entry) =>
+        {
+            entry.check_hash().map_err(|error| error.to_string())
+        }
+        (Doubt::Hash(entry), Some(Change::Update { acl: Some(acl), .. }))
+            if !acl.old.contains(entry) =>
+        {
+            entry.check_hash().map_err(|error| error.to_string())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Changes the tree. `incomplete` ends the message of a failure after some changes.
+pub async fn write(
+    client: &Client,
+    plan: &Plan<'_>,
+    incomplete: &str,
+    progress: impl FnMut(),
+) -> Result<(), Failure> {
+    let mut writer = Writer::new(client);
+    writer.write(plan, progress).await.map_err(|error| {
+        let outcome = if writer.has_written() { incomplete } else { "nothing was changed" };
+        Failure::failed(format!("{}; {outcome}", failure(plan.archive, error).message()))
+    })
+}
+
+/// Describes an error, with the line of its znode.
+pub fn failure(archive: &Archive<'_>, error: WriteError) -> Failure {
+    let hint = error.is_race().then(|| "another client has changed the tree meanwhile".into());
+    match error {
+        WriteError::Request { path, error } => {
+            failure_at(archive, &path, Failure::operation(&path, *error, |_| hint).message())
+        }
+        WriteError::Refused { ref path, .. } => failure_at(archive, path, &error.to_string()),
+        WriteError::TemporaryFile(_) => Failure::failed(error.to_string()),
+    }
+}
+
+fn failure_at(archive: &Archive<'_>, path: &str, reason: &str) -> Failure {
+    match archive.entries.get(path).map_or(0, |entry| entry.line) {
+        0 => Failure::failed(reason),
+        line => Failure::failed(format!("line {line}: {reason}")),
+    }
+}

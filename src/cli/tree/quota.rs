@@ -3,6 +3,8 @@
 //! usage. The client must have no chroot.
 
 use znodefs::client::{Client, Error, Operations};
+pub use znodefs::subtree::quota::Amounts;
+use znodefs::subtree::quota::{LIMITS, QUOTAS, USAGE};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, ErrorCode, path};
@@ -11,55 +13,12 @@ use super::if_exists;
 use super::walk::TreeWalk;
 use crate::cli::failure::Failure;
 
-const QUOTAS: &str = "/zookeeper/quota";
-const LIMITS: &str = "zookeeper_limits";
-const USAGE: &str = "zookeeper_stats";
-
-/// The numbers in a znode of limits or of usage; `None` for no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amounts {
-    pub count: Option<u64>,
-    pub bytes: Option<u64>,
-    pub hard_count: Option<u64>,
-    pub hard_bytes: Option<u64>,
-}
-
 pub struct Quota {
     pub path: String,
     pub limits: Amounts,
     pub usage: Amounts,
     /// The version of the limits.
     version: i32,
-}
-
-impl Amounts {
-    /// Parses `count=N,bytes=M=;byteHardLimit=X;countHardLimit=Y`, where -1 is no limit.
-    fn parse(data: &[u8]) -> Amounts {
-        let text = String::from_utf8_lossy(data);
-        let number = |key: &str| {
-            let mut pairs = text.split([',', ';']).map(|pair| pair.trim().split('='));
-            pairs
-                .find_map(|mut pair| pair.next().filter(|name| *name == key).and(pair.next()))?
-                .parse()
-                .ok()
-        };
-        Amounts {
-            count: number("count"),
-            bytes: number("bytes"),
-            hard_count: number("countHardLimit"),
-            hard_bytes: number("byteHardLimit"),
-        }
-    }
-
-    /// Formats the data of a znode. The `=` after the bytes hides the rest from old servers.
-    fn format(self) -> String {
-        let [count, bytes, hard_count, hard_bytes] =
-            [self.count, self.bytes, self.hard_count, self.hard_bytes]
-                .map(|number| number.map_or("-1".into(), |number| number.to_string()));
-        format!(
-            "count={count},bytes={bytes}=;byteHardLimit={hard_bytes};countHardLimit={hard_count}"
-        )
-    }
 }
 
 /// Returns the quotas of `top`, its ancestors and its descendants, by path.
@@ -163,19 +122,4 @@ fn ancestry(znode: &str) -> impl Iterator<Item = &str> {
 
 fn failure(path: &str, error: Error) -> Failure {
     Failure::operation(path, error, |_| None)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn limits_have_the_format_of_zookeeper() {
-        let text = "count=4,bytes=-1=;byteHardLimit=10;countHardLimit=7";
-        let limits =
-            Amounts { count: Some(4), bytes: None, hard_count: Some(7), hard_bytes: Some(10) };
-        assert_eq!((Amounts::parse(text.as_bytes()), limits.format()), (limits, text.into()));
-        assert_eq!(Amounts::parse(b"count=-1,bytes=5").bytes, Some(5));
-        assert_eq!(Amounts::parse(b"count,=,\xff"), Amounts::default());
-    }
 }

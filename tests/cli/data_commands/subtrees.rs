@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use znodefs::CreateMode;
-use znodefs_tests::{on_znoded, wait_until};
+use znodefs_tests::{Proxy, on_znoded, wait_until};
 
 use crate::znode::Service;
 
@@ -114,7 +114,11 @@ fn an_interrupted_import_continues_when_it_is_repeated(service: &Service) {
     );
     let invalid = format!("{text}znode z\n  acl nonsense:a:r");
     let run = |text: &str| service.sh(&import("--jute-maxbuffer 1024 /a", text));
-    run(&invalid).says_only(1, &["/a/z: invalid ACL", "repeat it to continue"]);
+    run(&invalid).says_only(1, &["/a/z: invalid ACL", "nothing was changed"]);
+    assert_eq!(service.client().stat("/a"), None);
+    let proxy = Proxy::cutting_after_multi(&service.server.address(), 9);
+    let arguments = format!("-s {} --jute-maxbuffer 1024 /a", proxy.address());
+    service.sh(&import(&arguments, &text)).says_only(1, &["repeat it to continue"]);
     let created = service.client().children("/a/d/e").len();
     assert!((1..20).contains(&created), "{created}");
     run(&text).ok();
@@ -160,6 +164,21 @@ fn many_znodes_are_imported_with_the_scheme_auth() {
     let txn =
         "seq -f 'create --acl auth::r /%g' 3000 | znode --auth digest:$(seq -s '' 200):pw txn";
     service.sh(txn).says_only(1, &["too large", "split it"]);
+}
+
+#[test]
+fn acls_are_compared_as_the_servers_store_them() {
+    let server = znodefs_tests::Znoded::start();
+    let service = Service::of(&server);
+    let text = "znode .\n acl world:anyone:ra\n acl auth::cdrwa\n\
+                znode masked\n acl auth::r\n acl world:anyone:r\n\
+                znode twice\n acl world:anyone:r\n acl world:anyone:r";
+    let run = |options: &str| service.sh(&import(&format!("{options} /a"), text)).ok();
+    run("--auth digest:ann:pw --auth digest:bob:pw");
+    assert_eq!(run("--dry-run --auth digest:ann:pw --auth digest:bob:pw"), "");
+    for other in ["--auth digest:ann:pw", "--auth digest:ann:new --auth digest:bob:pw", ""] {
+        assert!(run(&format!("--dry-run {other}")).starts_with("change /a\n"), "{other}");
+    }
 }
 
 fn a_subtree_whose_top_must_stay_is_not_emptied(service: &Service) {

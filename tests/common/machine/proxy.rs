@@ -36,6 +36,7 @@ struct Flags {
     delay_us: AtomicU64,
     on_add_watch: OnAddWatch,
     add_watches: AtomicUsize,
+    multis: AtomicUsize,
     has_answered: AtomicBool,
     allows_filters: AtomicBool,
 }
@@ -51,6 +52,8 @@ enum OnAddWatch {
     CutOnce,
     /// Pass them, and let servers not recognize the requests of filtered watches.
     Unfilter,
+    /// Pass them, and close the connection that has sent the multi with this number.
+    CutAfterMulti(usize),
 }
 
 impl Proxy {
@@ -74,6 +77,16 @@ impl Proxy {
     /// request.
     pub fn cutting_the_first_watch(servers: &str) -> Proxy {
         Proxy::with(servers, OnAddWatch::CutOnce)
+    }
+
+    /// Closes the connection once, between the `number`th multi and its reply.
+    pub fn cutting_after_multi(servers: &str, number: usize) -> Proxy {
+        Proxy::with(servers, OnAddWatch::CutAfterMulti(number))
+    }
+
+    /// Returns the number of multis that such a proxy has forwarded.
+    pub fn multis(&self) -> usize {
+        self.flags.multis.load(Ordering::Relaxed)
     }
 
     /// Simulates servers without filtered watches, until [`Proxy::allow_filters`].
@@ -244,6 +257,7 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
                 frame[start + 1] = b'Z';
             }
             let is_add_watch = !is_greeting && frame.get(8..12) == Some(&ADD_WATCH.to_be_bytes());
+            let is_multi = !is_greeting && frame.get(8..12) == Some(&MULTI.to_be_bytes());
             is_greeting = false;
             let is_first = is_add_watch && flags.add_watches.fetch_add(1, Ordering::Relaxed) == 0;
             let result = match flags.on_add_watch {
@@ -251,7 +265,9 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
                 OnAddWatch::CutOnce if is_first => break,
                 _ => server.write_all(&frame),
             };
-            if result.is_err() || flags.is_cut.load(Ordering::Relaxed) {
+            let number = is_multi.then(|| flags.multis.fetch_add(1, Ordering::Relaxed) + 1);
+            let is_last = number.map(OnAddWatch::CutAfterMulti) == Some(flags.on_add_watch);
+            if is_last || result.is_err() || flags.is_cut.load(Ordering::Relaxed) {
                 break;
             }
         }
@@ -260,6 +276,7 @@ fn forward_requests(client: &TcpStream, server: &TcpStream, flags: &Arc<Flags>) 
     });
 }
 
+const MULTI: i32 = 14;
 const ADD_WATCH: i32 = 106;
 const UNIMPLEMENTED: i32 = -6;
 

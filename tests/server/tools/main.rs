@@ -8,4 +8,6 @@ mod inspect;
 mod origins;
 mod recover;
 mod repair;
+mod restore_checks;
+mod restore_property;
 mod undo;

@@ -55,23 +55,24 @@ fn the_page_leads_from_the_mistake_to_the_restored_tree() {
 }
 
 /// A backup of a running server.
-struct Backup {
-    server: String,
-    file: PathBuf,
+pub struct Backup {
+    /// The servers to restore into.
+    pub server: String,
+    pub file: PathBuf,
     _directory: Directory,
 }
 
 impl Backup {
-    fn of(server: &Znoded) -> Backup {
+    pub fn of(server: &Znoded) -> Backup {
         let directory = Directory::new();
         let file = directory.join("backup");
         znoded(["backup".as_ref(), server.data_directory().as_os_str(), file.as_os_str()]).ok();
         Backup { server: server.address(), file, _directory: directory }
     }
 
-    fn restore(&self, options: &str) -> Ran {
+    pub fn restore(&self, options: &str) -> Ran {
         let first = ["restore", self.file.to_str().unwrap(), "--servers", &self.server];
-        znoded(first.into_iter().chain(options.split(' ')))
+        znoded(first.into_iter().chain(options.split_whitespace()))
     }
 }
 
@@ -97,7 +98,7 @@ fn files_come_back_with_their_modes_links_and_times() {
 }
 
 /// Returns the events of all changes so far.
-fn events(client: &mut WireClient) -> Vec<(EventType, String)> {
+pub fn events(client: &mut WireClient) -> Vec<(EventType, String)> {
     client.call(&Request::Sync { path: "/" }).unwrap();
     client.events_so_far()
 }

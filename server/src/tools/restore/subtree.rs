@@ -1,152 +1,125 @@
-//! `znoded restore --path`: brings one subtree of a backup back into a running ensemble. It reads the
-//! `live` subtree, finds the `changes`, and `apply`s them. Only differences are sent, so after an
-//! interruption it compares again.
+//! `znoded restore --path`: brings one subtree of a backup back into a running ensemble.
 
-mod apply;
-mod changes;
-mod live;
-
-use znodefs::client::{Client, Error};
-use znodefs::{ErrorCode, escape, path};
+use znodefs::client::Client;
+use znodefs::subtree::{Change, Existing, Plan, WriteError};
+use znodefs::{escape, path};
 use znodefs_core::tree::{DataTree, ZOOKEEPER_PATH};
 
-use super::online::{ATTEMPTS, RETRY_PAUSE, RestoreTarget, is_interruption, with_client};
-use super::plan::is_transient;
+use super::attempts::Attempts;
+use super::contents::{Contents, absolute};
+use super::summary::Summary;
 use crate::tools::error::ToolError;
 use crate::tools::report::{difference, say};
-use apply::Writer;
-use changes::{Change, Changes, compare};
 
-/// The subtree to restore.
+/// The subtree to restore. The client's chroot applies to the backup too.
 pub(super) struct Subtree<'a> {
     pub backup: &'a DataTree,
     pub top: &'a str,
-    pub target: &'a RestoreTarget,
+    pub replace: bool,
     pub dry_run: bool,
 }
 
+/// Returns the subtree `top` of a backup, if it can be restored.
+pub(super) fn select<'a>(
+    backup: &'a DataTree,
+    chroot: &str,
+    top: &str,
+) -> Result<Contents<'a>, ToolError> {
+    let source = absolute(chroot, top);
+    if path::is_within(&source, ZOOKEEPER_PATH) {
+        return Err(ToolError::Usage(format!(
+            "cannot restore {source}: it belongs to the servers"
+        )));
+    }
+    if backup.node(&source).is_none() {
+        return Err(ToolError::Failed(format!(
+            "the backup of transaction {} does not contain {source}: find a time at which it \
+             existed with `znoded history`, and pass that to `znoded backup --to`",
+            backup.last_applied()
+        )));
+    }
+    let contents = Contents::of(backup, chroot, top);
+    if contents.archive.entries.is_empty() {
+        let reason = format!("cannot restore {source}: it ends with the sessions that use it");
+        return Err(ToolError::Failed(reason));
+    }
+    Ok(contents)
+}
+
 impl Subtree<'_> {
-    pub(super) fn restore(&self) -> Result<(), ToolError> {
-        let Subtree { backup, top, .. } = *self;
-        let zxid = backup.last_applied();
-        if path::is_within(top, ZOOKEEPER_PATH) {
-            return Err(ToolError::Usage(format!(
-                "cannot restore {top}: it belongs to the servers"
-            )));
-        }
-        let Some(node) = backup.node(top) else {
-            return Err(ToolError::Failed(format!(
-                "the backup of transaction {zxid} does not contain {top}: find a time at which it \
-                 existed with `znoded history`, and pass that to `znoded backup --to`"
-            )));
-        };
-        if is_transient(backup, top, node) {
-            let reason = format!("cannot restore {top}: it ends with the sessions that use it");
-            return Err(ToolError::Failed(reason));
-        }
-        with_client(self.target, async |client| self.repeat(client).await)
-    }
-
-    async fn repeat(&self, client: &Client) -> Result<(), ToolError> {
-        use ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty};
-        let mut writer = Writer::new(client).await;
-        let mut attempts = 1;
-        let error = loop {
-            let error = match self.attempt(client, &mut writer).await {
-                Ok(unreadable) => return self.check_readable(&unreadable),
-                Err(error) => error,
-            };
-            let is_race = matches!(error.code(), Some(BadVersion | NoNode | NodeExists | NotEmpty));
-            if attempts == ATTEMPTS || !(is_race || is_interruption(&error)) {
-                break error;
+    pub(super) async fn restore(&self, client: &Client) -> Result<(), ToolError> {
+        let contents = select(self.backup, client.chroot().unwrap_or_default(), self.top)?;
+        let existing = if self.replace { Existing::Prune } else { Existing::Keep };
+        let mut summary = Summary::default();
+        let incomplete = "the restore is incomplete: repeat it to continue";
+        let plan = Attempts::repeat(client, incomplete, async |attempts| {
+            let plan = Plan::compare(client, &contents.archive, existing, || {}).await?;
+            if !attempts.writer.has_written() {
+                summary = Summary::of(&plan, &contents);
             }
-            attempts += 1;
-            tokio::time::sleep(RETRY_PAUSE).await;
-        };
-        let is_clean = writer.remove_own_access().await.is_ok();
-        let outcome = match (writer.has_written, is_clean) {
-            (false, _) => "nothing was changed",
-            (true, true) => "the restore is incomplete: repeat it to continue",
-            (true, false) => "the restore is incomplete: repeat it with --replace",
-        };
-        let hint = match error.code() {
-            Some(ErrorCode::NoAuth) => " (add --credentials)",
-            Some(ErrorCode::Unimplemented) => " (TTL znodes require extendedTypesEnabled=true)",
-            Some(BadVersion | NoNode | NodeExists | NotEmpty) => {
-                " (other clients change the subtree)"
+            if self.dry_run {
+                print_changes(&plan)?;
             }
-            _ => "",
-        };
-        Err(ToolError::Failed(format!("{}{hint}; {outcome}", escape::whole(error))))
-    }
-
-    /// Returns the znodes that the client may not read.
-    async fn attempt(
-        &self,
-        client: &Client,
-        writer: &mut Writer<'_>,
-    ) -> Result<Vec<String>, Error> {
-        let live = live::read(client, self.top).await?;
-        let changes = compare(self.backup, &live, self.top, self.target.replace);
-        match self.dry_run {
-            true => print_changes(&changes),
-            false => writer.apply(&changes).await?,
-        }
-        self.summarize(&changes);
-        Ok(live.unreadable)
-    }
-
-    fn summarize(&self, changes: &Changes<'_>) {
-        let count =
-            |is_kind: fn(&&Change<'_>) -> bool| changes.znodes.values().filter(is_kind).count();
-        say!(
-            "{}: {} as of transaction {}: {} created, {} reset, {} deleted",
-            self.top,
-            if self.dry_run { "would be restored" } else { "restored" },
-            self.backup.last_applied(),
-            count(|change| matches!(change, Change::Create(_))),
-            count(|change| matches!(change, Change::Reset { .. })),
-            count(|change| matches!(change, Change::Delete { .. })),
-        );
-        if changes.left > 0 {
-            say!("znodes that are later or differ, and stay without --replace: {}", changes.left);
-        }
-        if changes.skipped > 0 {
-            say!("ephemeral znodes and locks, left as they are: {}", changes.skipped);
-        }
-        for parent in &changes.reset_counters {
-            let parent = escape::whole(parent);
-            say!("sequential names may repeat below {parent}: its counter is too high to restore");
-        }
-    }
-
-    fn check_readable(&self, unreadable: &[String]) -> Result<(), ToolError> {
-        let inside = unreadable.iter().filter(|path| path::is_within(path, self.top));
-        match inside.clone().next() {
+            let checked = attempts.writer.check(&plan).await?;
+            if !self.dry_run {
+                attempts.apply(vec![checked]).await?;
+            }
+            Ok(plan)
+        });
+        let plan = plan.await?;
+        self.summarize(&summary, contents.transients + plan.occupied.len());
+        match plan.unreadable.first() {
             None => Ok(()),
             Some(first) => Err(ToolError::Failed(format!(
                 "no permission to read {} znodes, such as {}: they and their descendants were left \
                  as they are (add --credentials)",
-                inside.count(),
+                plan.unreadable.len(),
                 escape::whole(first)
             ))),
         }
     }
+
+    fn summarize(&self, summary: &Summary, skipped: usize) {
+        let Summary { created, reset, deleted, left, .. } = *summary;
+        say!(
+            "{}: {} as of transaction {}: {created} created, {reset} reset, {deleted} deleted",
+            self.top,
+            if self.dry_run { "would be restored" } else { "restored" },
+            self.backup.last_applied(),
+        );
+        if left > 0 {
+            say!("znodes that are later or differ, and stay without --replace: {left}");
+        }
+        if skipped > 0 {
+            say!("ephemeral znodes and locks, left as they are: {skipped}");
+        }
+        summary.print_locks();
+        for parent in &summary.reset_counters {
+            let parent = escape::whole(parent);
+            say!("sequential names may repeat below {parent}: its counter is too high to restore");
+        }
+    }
 }
 
-fn print_changes(changes: &Changes<'_>) {
-    for (path, change) in &changes.znodes {
+fn print_changes(plan: &Plan<'_>) -> Result<(), WriteError> {
+    for (path, change) in &plan.changes {
         let path = escape::whole(path);
         match change {
             Change::Create(_) => say!("create {path}"),
-            Change::Delete { .. } => say!("delete {path}"),
-            Change::Reset { live, data, acl } => {
+            Change::Delete(_) => say!("delete {path}"),
+            Change::Recreate(..) => say!("replace {path}"),
+            Change::Update { data, acl } => {
                 say!("change {path}");
-                let of_acl = acl.iter().flat_map(|acl| difference::of_acls(&live.acl, acl));
-                for line in of_acl.chain(difference::of_values(live.data.as_deref(), *data)) {
-                    say!("{line}");
+                let of_acl = acl.as_ref().map(|acl| difference::of_acls(&acl.old, &acl.new));
+                let mut lines = of_acl.unwrap_or_default();
+                if let Some(data) = data {
+                    let old = plan.archive.load(data.old)?;
+                    let new = plan.archive.load(data.new)?;
+                    lines.extend(difference::of_values(old.as_deref(), new.as_deref()));
                 }
+                lines.iter().for_each(|line| say!("{line}"));
             }
         }
     }
+    Ok(())
 }

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 
 use znodefs::client::Client;
 use znodefs::difference::changed_lines;
+use znodefs::subtree::{Change, Plan};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{Progress, print_line};
-use crate::cli::tree::import::{Archive, Change, Plan, apply};
+use crate::cli::tree::import::{Import, failure, write};
 use crate::cli::tree::text::{format_acl, format_data};
 
 /// Create or update a subtree from the text of znode export
@@ -38,7 +39,7 @@ pub struct ImportCommand {
     /// Print the differences and change nothing
     #[arg(short = 'n', long)]
     dry_run: bool,
-    /// Delete znodes that the text lacks, except ephemeral ones and their ancestors
+    /// Delete znodes that the text lacks, except ephemeral ones, locks and their ancestors
     #[arg(long)]
     prune: bool,
     /// Ignore the ACLs in the text: keep existing ones, and open new znodes to everyone. New
@@ -59,31 +60,34 @@ impl ImportCommand {
             _ => ("standard input".into(), Box::new(std::io::stdin().lock())),
         };
         let length_max = connector.client_options()?.frame_length_max;
-        let mut archive = Archive::read(input, &self.path, !self.no_acl, length_max)
+        let text = Import::read(input, &self.path, !self.no_acl, length_max)
             .map_err(|error| Failure::failed(format!("{name}: {error}")))?;
-        let plan =
-            connector.with_session(async |client| self.import(client, &mut archive).await).await?;
+        let plan = connector.with_session(async |client| self.import(client, &text).await).await?;
         if self.dry_run {
-            print_changes(&plan, &mut archive)?;
+            print_changes(&plan)?;
         }
         self.report(&plan)
     }
 
-    async fn import(&self, client: &Client, archive: &mut Archive) -> Result<Plan, Failure> {
+    async fn import<'a>(&self, client: &Client, text: &'a Import) -> Result<Plan<'a>, Failure> {
         let mut compared = Progress::new("compared");
-        let plan = Plan::compare(client, archive, self.prune, move || compared.advance()).await?;
+        let plan = text.compare(client, self.prune, move || compared.advance()).await?;
         if !self.dry_run {
             let mut changed = Progress::new("changed");
-            apply(client, archive, &plan, || changed.advance()).await?;
+            let incomplete = "the import is incomplete: repeat it to continue";
+            write(client, &plan, incomplete, || changed.advance()).await?;
         }
         Ok(plan)
     }
 
     /// Prints what remains different.
-    fn report(&self, plan: &Plan) -> Result<(), Failure> {
+    fn report(&self, plan: &Plan<'_>) -> Result<(), Failure> {
         let top = &self.path;
         if plan.ephemerals > 0 {
             print_message(&format!("{top}: ephemeral znodes kept: {}", plan.ephemerals));
+        }
+        for lock in &plan.locks {
+            print_message(&format!("{lock}: may be a held lock, so it is left as it is"));
         }
         if plan.masked > 0 {
             print_message(&format!(
@@ -95,13 +99,17 @@ impl ImportCommand {
     }
 }
 
-fn print_changes(plan: &Plan, archive: &mut Archive) -> Result<(), Failure> {
+fn print_changes(plan: &Plan<'_>) -> Result<(), Failure> {
     let mut out = BufWriter::new(std::io::stdout());
-    let mut lines_of = |value| archive.values.load(value).map(|data| format_data(data.as_deref()));
+    let lines_of = |value| match plan.archive.load(value) {
+        Ok(data) => Ok(format_data(data.as_deref())),
+        Err(error) => Err(failure(plan.archive, error)),
+    };
     for (path, change) in &plan.changes {
         match change {
             Change::Create { .. } => print_line(&mut out, format_args!("create {path}"))?,
             Change::Delete { .. } => print_line(&mut out, format_args!("delete {path}"))?,
+            Change::Recreate { .. } => print_line(&mut out, format_args!("replace {path}"))?,
             Change::Update { data, acl } => {
                 print_line(&mut out, format_args!("change {path}"))?;
                 if let Some(acl) = acl {

@@ -9,6 +9,7 @@ use znodefs::path;
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::{Failure, no_node_hint};
 use crate::cli::output::{format_columns, print_line};
+use crate::cli::tree::next_readable;
 use crate::cli::tree::walk::{TreeWalk, Visit};
 
 /// The greatest number of requests in flight.
@@ -91,7 +92,7 @@ impl LsCommand {
     async fn print_subtree(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {
         let mut walk = TreeWalk::new(client, &self.path);
         let mut result = Ok(());
-        while let Some(Visit { path, stat, .. }) = walk.next_readable(&mut result).await? {
+        while let Some(Visit { path, stat, .. }) = next_readable(&mut walk, &mut result).await? {
             match self.long {
                 true => print_line(out, format_args!("{} {path}", format_columns(&stat)))?,
                 false => print_line(out, path)?,

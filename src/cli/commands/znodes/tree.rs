@@ -10,6 +10,7 @@ use znodefs::client::{Client, Error, Operations};
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::Failure;
 use crate::cli::output::print_line;
+use crate::cli::tree::next_readable;
 use crate::cli::tree::walk::{TreeWalk, Visit};
 
 /// The greatest number of requests for data in flight.
@@ -49,7 +50,7 @@ impl TreeCommand {
         let mut count: u64 = 0;
         let mut at_end = false;
         while !at_end {
-            match walk.next_readable(&mut result).await? {
+            match next_readable(&mut walk, &mut result).await? {
                 Some(visit) => {
                     let data = self.data.then(|| client.get_data(&visit.path, false));
                     in_flight.push_back((visit, data));

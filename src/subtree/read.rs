@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use znodefs::client::{Client, Error, Operations, PendingResponse, ReplyFuture};
-use znodefs::{Acl, ErrorCode, Stat};
 
 use super::walk::TreeWalk;
 use super::{WINDOW, is_reserved};
+use crate::client::{Client, Error, Operations, PendingResponse, ReplyFuture};
+use crate::{Acl, ErrorCode, Stat, metadata};
 
 /// The number of bytes of data in flight above which no more is requested.
 const WINDOW_BYTES: usize = 8 << 20;
@@ -23,6 +23,13 @@ pub struct Znode {
 impl Znode {
     pub fn is_ephemeral(&self) -> bool {
         self.stat.ephemeral_owner.0 != 0
+    }
+
+    /// Returns whether it is a lock with a time to live, and has nothing else that is worth keeping.
+    pub fn is_empty_ttl_lock(&self) -> bool {
+        self.stat.data_length == 0
+            && self.stat.num_children == 0
+            && metadata::has_ttl_lock_mark(&self.acl)
     }
 }
 

@@ -1,10 +1,8 @@
 //! Walks a subtree in depth-first order, parents before children, with pipelined requests.
 
-use znodefs::client::{Client, Error, Operations};
-use znodefs::{ErrorCode, Stat, path};
-
 use super::WINDOW;
-use crate::cli::failure::{Failure, no_node_hint, print_message};
+use crate::client::{Client, Error, Operations};
+use crate::{ErrorCode, Stat, path};
 
 /// A znode of the walk.
 pub struct Visit {
@@ -66,28 +64,6 @@ impl<'a> TreeWalk<'a> {
                 Ok(stat) => return Ok(Some(Visit { path, stat, depth, is_last })),
                 Err(error) if depth > 0 && error.code() == Some(ErrorCode::NoNode) => {}
                 Err(error) => return Err((path, *error)),
-            }
-        }
-    }
-
-    /// Like [`next`](Self::next), but continues after unreadable znodes. Keeps the last such
-    /// failure in `unreadable`, which sets the exit code, and prints the earlier ones.
-    pub async fn next_readable(
-        &mut self,
-        unreadable: &mut Result<(), Failure>,
-    ) -> Result<Option<Visit>, Failure> {
-        loop {
-            let (path, error) = match self.next().await {
-                Ok(visit) => return Ok(visit),
-                Err(failed) => failed,
-            };
-            let is_unreadable = error.code() == Some(ErrorCode::NoAuth);
-            let failure = Failure::operation(&path, error, |code| no_node_hint(&path, code));
-            if !is_unreadable {
-                return Err(failure);
-            }
-            if let Err(earlier) = std::mem::replace(unreadable, Err(failure)) {
-                print_message(earlier.message());
             }
         }
     }

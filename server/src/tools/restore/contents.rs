@@ -1,0 +1,80 @@
+//! Chooses the znodes of a backup that a restore into a running ensemble writes. No I/O.
+
+use znodefs::subtree::{Archive, Entry, Original, Value};
+use znodefs::{CreateMode, metadata, path};
+use znodefs_core::tree::{DataTree, NodeRef, OwnerKind, ZOOKEEPER_PATH};
+
+/// A subtree of a backup, with paths relative to a chroot.
+pub(super) struct Contents<'a> {
+    /// Has no entries if the top is missing or transient.
+    pub archive: Archive<'a>,
+    /// The number of transient znodes, without and with their children.
+    pub transients: usize,
+    pub ephemerals: usize,
+    /// Restored znodes that may have been locks with a TTL.
+    pub possible_locks: Vec<String>,
+}
+
+impl<'a> Contents<'a> {
+    pub(super) fn of(backup: &'a DataTree, chroot: &str, top: &str) -> Contents<'a> {
+        let mut archive = Archive::new(top);
+        for (path, ancestor) in &mut archive.ancestors {
+            if let Some(node) = backup.node(&absolute(chroot, path)) {
+                *ancestor = entry(node);
+            }
+        }
+        let mut contents =
+            Contents { archive, transients: 0, ephemerals: 0, possible_locks: Vec::new() };
+        let mut entries = Vec::new();
+        let mut unvisited = vec![top.to_owned()];
+        while let Some(path) = unvisited.pop() {
+            let source = absolute(chroot, &path);
+            let Some(node) = backup.node(&source).filter(|_| source != ZOOKEEPER_PATH) else {
+                continue;
+            };
+            if is_transient(backup, &source, node) {
+                contents.transients += 1;
+                contents.ephemerals += 1 + node.num_children() as usize;
+                contents.archive.ignored.extend((!node.is_ephemeral()).then_some(path));
+                continue;
+            }
+            contents.possible_locks.extend(may_be_ttl_lock(node).then(|| path.clone()));
+            unvisited.extend(node.children().map(|name| path::join(&path, name)));
+            entries.push((path, entry(node)));
+        }
+        contents.archive.entries = entries.into_iter().collect();
+        contents
+    }
+}
+
+/// Returns the path in the backup of a path below `chroot`, which may be empty.
+pub(super) fn absolute(chroot: &str, path: &str) -> String {
+    match path {
+        "/" if !chroot.is_empty() => chroot.into(),
+        _ => [chroot, path].concat(),
+    }
+}
+
+/// Whether a znode has nothing that would have outlasted its holders, like a lock or its queue.
+fn is_transient(tree: &DataTree, path: &str, node: NodeRef<'_>) -> bool {
+    let is_ephemeral = |name| tree.node(&path::join(path, name)).is_some_and(NodeRef::is_ephemeral);
+    let is_used_container = node.kind() == OwnerKind::Container && node.child_counter() > 0;
+    let is_empty = || node.data().is_none_or(<[u8]>::is_empty) && node.children().all(is_ephemeral);
+    node.is_ephemeral() || (is_used_container || may_be_ttl_lock(node)) && is_empty()
+}
+
+fn may_be_ttl_lock(node: NodeRef<'_>) -> bool {
+    matches!(node.kind(), OwnerKind::Ttl { .. }) && metadata::has_ttl_lock_mark(node.acl())
+}
+
+fn entry(node: NodeRef<'_>) -> Entry<'_> {
+    let (mode, ttl_ms) = match node.kind() {
+        OwnerKind::Container => (CreateMode::Container, 0),
+        OwnerKind::Ttl { ttl_ms } => (CreateMode::PersistentWithTtl, ttl_ms),
+        OwnerKind::Persistent | OwnerKind::Ephemeral(_) => (CreateMode::Persistent, 0),
+    };
+    let stat = node.stat();
+    let original = Original { czxid: stat.czxid, mode, ttl_ms, counter: node.child_counter() };
+    let data = node.data().map_or(Value::Null, Value::Borrowed);
+    Entry { original: Some(original), ..Entry::new(data, metadata::for_copy(node.acl(), &stat)) }
+}

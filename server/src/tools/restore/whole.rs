@@ -1,0 +1,144 @@
+//! `znoded restore --servers` without `--path`: makes the tree of a running ensemble, and then its
+//! quotas, equal to a backup.
+
+use znodefs::client::{Client, Operations};
+use znodefs::subtree::{Archive, Change, Existing, Plan, WriteError, quota};
+use znodefs::{Acl, escape, metadata, path};
+use znodefs_core::tree::{DataTree, QUOTA_PATH};
+
+use super::attempts::Attempts;
+use super::contents::Contents;
+use super::online::RestoreTarget;
+use super::subtree::select;
+use super::summary::Summary;
+use crate::tools::error::ToolError;
+use crate::tools::report::say;
+
+pub(super) async fn restore(
+    client: &Client,
+    backup: &DataTree,
+    target: &RestoreTarget,
+) -> Result<(), ToolError> {
+    // An empty chroot that the backup lacks takes the whole backup, which overwrites nothing.
+    let chroot = client.chroot().filter(|chroot| target.replace || backup.node(chroot).is_some());
+    let contents = select(backup, chroot.unwrap_or_default(), "/")?;
+    let quotas = client.chroot().is_none().then(|| quotas_of(backup));
+    let archives: Vec<&Archive<'_>> = [&contents.archive].into_iter().chain(&quotas).collect();
+    check_rights(client, &archives).await?;
+    let mut summary = Summary::default();
+    let incomplete = "the backup was restored only in part: retry with --replace";
+    let ephemerals = Attempts::repeat(client, incomplete, async |attempts| {
+        let mut plans = Vec::new();
+        for archive in &archives {
+            plans.push(compare(client, archive, target.replace).await?);
+        }
+        if !attempts.writer.has_written() {
+            check_empty(&plans, target)?;
+            summary = Summary::of(&plans[0], &contents);
+        }
+        let mut checked = Vec::new();
+        for plan in &plans {
+            check_complete(plan)?;
+            checked.push(attempts.writer.check(plan).await?);
+        }
+        attempts.apply(checked).await?;
+        Ok(plans[0].ephemerals)
+    });
+    let ephemerals = ephemerals.await?;
+    say!(
+        "{}: created {} znodes as of transaction {} after deleting {}; dropped {} ephemeral \
+         znodes; versions, times and zxids start over",
+        target.servers,
+        summary.created,
+        backup.last_applied(),
+        summary.deleted,
+        contents.ephemerals
+    );
+    let existing = (contents.archive.entries.len() - 1).saturating_sub(summary.created);
+    if existing > 0 {
+        say!("znodes that existed, whose versions continue: {existing}; reset: {}", summary.reset);
+    }
+    if ephemerals > 0 {
+        say!("ephemeral znodes and locks, left as they are: {ephemerals}");
+    }
+    summary.print_locks();
+    if !summary.reset_counters.is_empty() {
+        say!(
+            "sequential znodes are numbered from the start below {}: their counters were too high to restore",
+            escape::whole(summary.reset_counters.join(", "))
+        );
+    }
+    Ok(())
+}
+
+fn quotas_of(backup: &DataTree) -> Archive<'_> {
+    let mut quotas = Contents::of(backup, "", QUOTA_PATH).archive;
+    for (path, entry) in &mut quotas.entries {
+        entry.original = None;
+        entry.resets_acl = path != QUOTA_PATH;
+    }
+    quotas
+}
+
+async fn compare<'a>(
+    client: &Client,
+    archive: &'a Archive<'a>,
+    replace: bool,
+) -> Result<Plan<'a>, WriteError> {
+    let mut plan = Plan::compare(client, archive, Existing::Renew, || {}).await?;
+    plan.changes.retain(|path, change| match change {
+        // The servers count the usage of a quota.
+        Change::Update { data, acl }
+            if archive.top == QUOTA_PATH && path::name(path) == quota::USAGE =>
+        {
+            *data = None;
+            acl.is_some()
+        }
+        // Another client has created it since the first attempt.
+        Change::Delete(_) => replace,
+        _ => true,
+    });
+    Ok(plan)
+}
+
+/// Fails if ACLs require the superuser.
+async fn check_rights(client: &Client, archives: &[&Archive<'_>]) -> Result<(), ToolError> {
+    let open = Acl::open();
+    let is_open = |acl: &[Acl]| acl.iter().filter(|entry| !metadata::is_entry(entry)).eq(&open);
+    let mut entries = archives.iter().flat_map(|archive| &archive.entries);
+    let closed = entries.find(|(_, entry)| entry.resets_acl && !is_open(&entry.acl));
+    let Some((path, _)) = closed else { return Ok(()) };
+    let who = client.who_am_i().await.map_err(|error| ToolError::Failed(error.to_string()))?;
+    if who.iter().any(|identity| identity.scheme == "super") {
+        return Ok(());
+    }
+    Err(ToolError::Failed(format!(
+        "nothing was changed: the backup contains access control lists ({}), which only the \
+         superuser can restore: add --credentials with the user and password of \
+         DigestAuthenticationProvider.superDigest, or use an administrator's certificate",
+        escape::whole(path)
+    )))
+}
+
+fn check_empty(plans: &[Plan<'_>], target: &RestoreTarget) -> Result<(), WriteError> {
+    let found = plans.iter().flat_map(Plan::found);
+    let Some(first) = found.clone().min().filter(|_| !target.replace) else { return Ok(()) };
+    let reason = format!(
+        "{} already contains {} znodes ({first}, …): add --replace to delete them",
+        target.servers,
+        found.count()
+    );
+    Err(WriteError::Refused { path: first.clone(), reason })
+}
+
+/// Fails if the result would not be the backup.
+fn check_complete(plan: &Plan<'_>) -> Result<(), WriteError> {
+    if let Some(path) = plan.unreadable.first() {
+        return Err(WriteError::refused(
+            path,
+            "cannot be read: retry with the superuser's credentials",
+        ));
+    }
+    let reason = "an ephemeral znode or a lock is in its place: stop the applications";
+    plan.occupied.first().map_or(Ok(()), |path| Err(WriteError::refused(path, reason)))
+}

@@ -1,0 +1,103 @@
+//! Reads subtrees, and is the only writer of whole ones: for `znode import`, the console's copy and
+//! `znoded restore`. It is internal to the programs, and may change in any version.
+//!
+//! An [`Archive`] says what a subtree should be. [`Plan::compare`] finds the differences.
+//! [`Writer::check`] turns them into requests (`writes`), and finds out whether the servers would
+//! refuse one (`check`, `quota`). Only its result can be passed to [`Writer::apply`]. Since only
+//! differences are sent, interrupted work continues when it is repeated.
+
+mod archive;
+mod author;
+mod check;
+mod existing;
+mod plan;
+pub mod quota;
+pub mod read;
+pub mod walk;
+mod writer;
+mod writes;
+
+use std::collections::VecDeque;
+
+pub use archive::{Archive, Entry, Original, Value};
+pub use author::is_masked;
+pub use plan::{Change, Existing, Plan};
+pub use writer::{Checked, Writer};
+
+use crate::client::{Client, Error};
+use crate::{ErrorCode, path};
+
+/// The greatest number of znodes with requests in flight.
+pub const WINDOW: usize = 500;
+
+/// The reason why a subtree cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub enum WriteError {
+    /// The request for a znode has failed, or would fail.
+    #[error("{error}")]
+    Request { path: String, error: Box<Error> },
+    #[error("{reason}")]
+    Refused { path: String, reason: String },
+    #[error("cannot use a temporary file: {0} (set TMPDIR)")]
+    TemporaryFile(#[from] std::io::Error),
+}
+
+impl WriteError {
+    pub fn request(path: &str, error: Error) -> WriteError {
+        WriteError::Request { path: path.into(), error: Box::new(error) }
+    }
+
+    pub fn refused(path: &str, reason: impl std::fmt::Display) -> WriteError {
+        WriteError::Refused { path: path.into(), reason: format!("{path}: {reason}") }
+    }
+
+    /// Returns the error of the request, if one has failed.
+    pub fn cause(&self) -> Option<&Error> {
+        match self {
+            WriteError::Request { error, .. } => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Returns whether another client has changed the tree since the comparison.
+    pub fn is_race(&self) -> bool {
+        use ErrorCode::{BadVersion, NoNode, NodeExists, NotEmpty};
+        let code = self.cause().and_then(Error::code);
+        matches!(code, Some(BadVersion | NoNode | NodeExists | NotEmpty))
+    }
+}
+
+/// Returns whether work on the subtree `top` leaves out its descendant `path`, because that belongs
+/// to the servers.
+pub fn is_reserved(client: &Client, top: &str, path: &str) -> bool {
+    top == "/" && client.chroot().is_none() && path::is_within(path, "/zookeeper")
+}
+
+/// Returns a path and its ancestors.
+pub fn ancestry(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| path::parent(path))
+}
+
+/// Returns the result of a read; `None` if the znode does not exist.
+pub fn if_exists<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Sends a request for each item, [`WINDOW`] at a time, and passes the results on in order until
+/// `receive` fails.
+pub async fn pipeline<T, F: Future, E>(
+    items: impl IntoIterator<Item = T>,
+    mut send: impl FnMut(&T) -> F,
+    mut receive: impl FnMut(T, F::Output) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut items, mut sent) = (items.into_iter(), VecDeque::new());
+    loop {
+        let room = WINDOW - sent.len();
+        sent.extend(items.by_ref().take(room).map(|item| (send(&item), item)));
+        let Some((reply, item)) = sent.pop_front() else { return Ok(()) };
+        receive(item, reply.await)?;
+    }
+}

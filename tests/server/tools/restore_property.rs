@@ -1,0 +1,185 @@
+//! Restores random backups into random trees, with random limits, ACLs, quotas and interruptions.
+//! `ZNODEFS_SEED` repeats the choices of a run.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use znodefs::acl::digest_id;
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode, path};
+use znodefs_tests::server::four_letter_word;
+use znodefs_tests::{Directory, Process, Proxy, Random, Server, WireClient, Znoded};
+use znodefs_tests::{binary, wait_until};
+
+use crate::restore_checks::znode;
+use crate::undo::Backup;
+
+const ROUNDS: usize = 30;
+const LIMIT: Duration = Duration::from_secs(120);
+const SUPER: &str = "super:secret";
+/// The smallest limit of requests, which some values reach.
+const SMALL: usize = 4000;
+
+/// The data and ACL of each znode at and below `/t`.
+type Tree = BTreeMap<String, (Option<Bytes>, Vec<Acl>)>;
+
+fn choose<T: Clone>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.between(0, choices.len() as u64) as usize].clone()
+}
+
+fn one_in(random: &mut Random, count: u64) -> bool {
+    random.between(0, count) == 0
+}
+
+fn start(settings: &str) -> (Znoded, WireClient) {
+    let superuser = format!("DigestAuthenticationProvider.superDigest={}", digest_id(SUPER));
+    let server = Znoded::configured(&format!("{superuser}\nforceSync=no\n{settings}\n"), "");
+    let mut client = WireClient::connect(&server.address());
+    client.call(&Request::Auth { scheme: "digest", credential: SUPER.into() }).unwrap();
+    (server, client)
+}
+
+/// Creates a tree with few names, so that two trees share many paths.
+fn fill(client: &mut WireClient, random: &mut Random, is_source: bool) {
+    let [ann, namesake] = ["ann:pw", "ann:other"].map(digest_id);
+    let acls = [
+        format!("digest:{ann}:cdrwa,world:anyone:r"),
+        format!("digest:{namesake}:cdrwa,world:anyone:ra"),
+        "ip:127.0.0.0/8:cdrwa".into(),
+        "world:anyone:ra".into(),
+        "world:anyone:cr".into(),
+    ];
+    let acl_rarity = choose(random, &[4, 20, 1000]);
+    let mut paths = vec!["/t".to_owned()];
+    client.create("/t", None);
+    for _ in 0..random.between(0, 120) {
+        let path = path::join(&choose(random, &paths), choose(random, &["a", "a-", "b", "c"]));
+        let acl = match one_in(random, acl_rarity) {
+            true => Acl::parse_list(&choose(random, &acls)).unwrap(),
+            false => Acl::open(),
+        };
+        let (mode, ttl_ms) = match is_source && one_in(random, 80) {
+            true => (CreateMode::PersistentWithTtl, 3_600_000),
+            false => (CreateMode::Persistent, 0),
+        };
+        if client
+            .call(&Request::Create(CreateRequest::new(&path, None, acl, mode, ttl_ms)))
+            .is_err()
+        {
+            continue;
+        }
+        let longest = SMALL - 20 - path.len() + usize::from(is_source && one_in(random, 30));
+        let length = choose(random, &[None, Some(0), Some(1), Some(900), Some(900), Some(longest)]);
+        client.set(&path, length.map(|length| random.bytes(length)).as_deref());
+        match one_in(random, 8) {
+            true => client.delete(&path).unwrap(),
+            false => paths.push(path),
+        }
+    }
+}
+
+fn read(client: &mut WireClient) -> Tree {
+    client.call(&Request::Sync { path: "/" }).unwrap();
+    let mut tree = Tree::new();
+    let mut unvisited = vec!["/t".to_owned()];
+    while let Some(path) = unvisited.pop() {
+        unvisited.extend(client.children(&path).iter().map(|name| path::join(&path, name)));
+        tree.insert(path.clone(), (client.data(&path), client.acl(&path)));
+    }
+    tree
+}
+
+fn set_quota(server: &str, random: &mut Random, trees: [&Tree; 2]) {
+    let (option, sizes) = match one_in(random, 2) {
+        true => ("--hard-count", trees.map(Tree::len)),
+        false => {
+            let bytes =
+                |tree: &Tree| tree.values().flat_map(|(data, _)| data).map(Bytes::len).sum();
+            ("--hard-bytes", trees.map(bytes))
+        }
+    };
+    let [wanted, live] = sizes;
+    let limit = choose(random, &[wanted / 2, wanted, wanted.max(live), wanted + live]) + 1;
+    znode(server, &format!("quota set /t {option} {limit}")).ok();
+}
+
+/// Returns whether the restore has succeeded, and its output; `None` if it was killed.
+fn restore(
+    backup: &Backup,
+    target: &Znoded,
+    random: &mut Random,
+    options: &str,
+) -> Option<(bool, String)> {
+    let interruption = random.between(1, 30) as usize;
+    let kills = one_in(random, 2);
+    let proxy = Proxy::cutting_after_multi(&backup.server, interruption);
+    let directory = Directory::new();
+    let mut command = Command::new(binary("znoded"));
+    command.arg("restore").arg(&backup.file).args(["--servers", proxy.address()]);
+    let mut process =
+        Process::spawn(command.args(options.split_whitespace()), &directory.join("log"));
+    wait_until("the restore ends or is interrupted", LIMIT, || {
+        process.exit_status().is_some() || kills && proxy.multis() >= interruption
+    });
+    let status = process.exit_status();
+    process.kill();
+    wait_until("the server has read all of its requests", LIMIT, || {
+        let report = four_letter_word(target.port(), "srvr");
+        report.is_some_and(|report| report.contains("Connections: 2\n"))
+    });
+    status.map(|status| (status.success(), process.log_text()))
+}
+
+#[test]
+fn a_restore_gives_the_backup_or_loses_no_znode_that_is_in_both() {
+    let mut random = Random::announced();
+    let random = &mut random;
+    for round in 0..ROUNDS {
+        let (source, mut client) = start("extendedTypesEnabled=true");
+        fill(&mut client, random, true);
+        let wanted = read(&mut client);
+        let mut backup = Backup::of(&source);
+        let settings = format!(
+            "extendedTypesEnabled={}\nenforceQuota={}\njute.maxbuffer={}",
+            !one_in(random, 4),
+            !one_in(random, 4),
+            choose(random, &[SMALL, 20_000, 1 << 20])
+        );
+        let (target, mut client) = start(&settings);
+        backup.server = target.address();
+        fill(&mut client, random, false);
+        let before = read(&mut client);
+        if one_in(random, 2) {
+            set_quota(&backup.server, random, [&wanted, &before]);
+        }
+        let options = format!(
+            "--replace {} --auth digest:{} --jute-maxbuffer {}",
+            choose(random, &["", "--path /t", "--path /"]),
+            choose(random, &[SUPER, SUPER, "ann:pw", "bob:pw"]),
+            choose(random, &[SMALL, SMALL, 6000, 1 << 20])
+        );
+        let outcome = restore(&backup, &target, random, &options);
+        println!("round {round}: {settings:?}, {options}: {outcome:?}");
+        let after = read(&mut client);
+        for path in before.keys().filter(|path| wanted.contains_key(*path)) {
+            assert!(after.contains_key(path), "{path} is lost");
+        }
+        match outcome {
+            Some((true, _)) => assert!(after == wanted, "the result is not the backup"),
+            Some((false, said)) => {
+                assert!(
+                    said.contains("nothing was changed") && after == before,
+                    "it failed halfway"
+                );
+            }
+            None if after == before => {}
+            None => {
+                backup.restore(&options).ok();
+                assert!(read(&mut client) == wanted, "the repetition has not completed it");
+            }
+        }
+    }
+}
