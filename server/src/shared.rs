@@ -31,6 +31,7 @@ use znodefs_core::authentication::FailedAttempts;
 use crate::base::clock::Clock;
 use crate::base::mailbox::Mailbox;
 use crate::config::ServerConfig;
+use crate::persistence::history::Extent;
 use crate::security::sasl::ReloadedUsers;
 use crate::security::tls::clients::ClientPortTls;
 use crate::security::tls::health::CertificateHealth;
@@ -79,6 +80,8 @@ pub struct SharedState {
     pub clients: Option<ClientLog>,
     /// The directory of the snapshots, once the replica has data.
     pub snapshots: OnceLock<PathBuf>,
+    /// The history on the disks, at the last look.
+    pub(crate) history: parking_lot::Mutex<Extent>,
     /// Counts wrong passwords.
     pub failed_attempts: FailedAttempts,
     pub clock: Arc<dyn Clock>,
@@ -121,6 +124,7 @@ impl SharedState {
             metrics,
             sasl: None,
             snapshots: OnceLock::new(),
+            history: Default::default(),
             audit: None,
             clients: None,
             failed_attempts: FailedAttempts::default(),

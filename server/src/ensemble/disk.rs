@@ -232,7 +232,7 @@ impl MemberDisk {
             CommittedFile::new(Arc::clone(&self.disks.data), parts.identity.ensemble_id);
         self.committed = Some(Arc::new(Mutex::new(committed)));
         self.end_purge();
-        self.purge = self.runtime.as_ref().and_then(|runtime| {
+        self.purge = self.runtime.as_ref().map(|runtime| {
             storage_backend::purge_periodically(
                 runtime,
                 &self.shared,

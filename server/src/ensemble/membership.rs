@@ -22,10 +22,8 @@ use znodefs_core::zab::{Ensemble, LogEntry, QuorumVerifier, ServerId};
 use crate::config::ServerConfig;
 use crate::error::StartError;
 use crate::persistence::file_header::{FileHeader, FileKind};
+use crate::persistence::files::CONFIGURATION_NAME;
 use crate::persistence::{Disks, EnsembleId, EpochError, Storage, StorageError, files};
-
-/// The file with the committed configuration.
-const CONFIGURATION_NAME: &str = "configuration";
 
 /// Decodes the configuration in a log entry, if any.
 pub(super) fn read_configuration(entry: &LogEntry) -> Option<Ensemble> {

@@ -12,7 +12,9 @@ use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use znodefs_core::request_processor::SavedWriteTimes;
 
+use crate::persistence::files::contact::Contact;
 use crate::persistence::files::write_times;
+use crate::persistence::history;
 use crate::persistence::{
     EnsembleId, EpochFiles, LogEvent, LogHandle, LogReader, LogThread, LogWorker, SnapshotFiles,
     StorageParts,
@@ -20,6 +22,7 @@ use crate::persistence::{
 use crate::replica::snapshot_task::{SnapshotTask, purge_old, trim_history};
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
+use crate::shared::status::{ReplicaRole, ReplicaStatus};
 
 /// Time between two checks of the history, since other programs may fill the disk.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
@@ -92,38 +95,55 @@ impl Workers for Threads {
     }
 }
 
-/// Starts a task that trims the history, and purges old files if that is periodic
-/// (`autopurge.purgeInterval`).
+/// Starts a task that trims the history, records a member's contact with its quorum, and purges old
+/// files if that is periodic (`autopurge.purgeInterval`).
 pub(crate) fn purge_periodically(
     runtime: &Handle,
     shared: &Arc<SharedState>,
     snapshots: &SnapshotFiles,
     reader: &LogReader,
-) -> Option<JoinHandle<()>> {
-    let interval = shared.config.purge?.interval;
+) -> JoinHandle<()> {
+    let interval = shared.config.purge.map_or(Duration::ZERO, |policy| policy.interval);
     let files = (Arc::clone(shared), snapshots.clone(), reader.clone());
     let mut status = shared.status.subscribe();
     let tasks = shared.disk_tasks.clone();
-    Some(runtime.spawn(shared.disk_tasks.track_future(async move {
+    runtime.spawn(shared.disk_tasks.track_future(async move {
         let mut purges = tokio::time::interval(interval.max(TRIM_INTERVAL));
+        let mut is_purge_due = false;
+        // The files may be those of the previous process.
+        let mut contact = Contact::Unknown;
         loop {
-            let purges = tokio::select! {
+            let (shared, snapshots, reader) = files.clone();
+            let work = move || {
+                let data = snapshots.disk();
+                let log = &**reader.disk();
+                if let Err(error) = contact.write(data) {
+                    debug!(%error, "cannot record the contact with the quorum");
+                }
+                match is_purge_due {
+                    true => purge_old(&shared, &snapshots, &reader),
+                    false => trim_history(&shared.config, data, log, &*shared.clock),
+                }
+                *shared.history.lock() = history::extent(data, log).unwrap_or_default();
+            };
+            // The log contains the message of a panic; the next round retries.
+            let _ = tasks.spawn_blocking(work).await;
+            is_purge_due = tokio::select! {
                 _ = purges.tick(), if !interval.is_zero() => true,
                 () = tokio::time::sleep(TRIM_INTERVAL) => false,
                 // The disk may have become full.
                 Ok(()) = status.changed() => false,
             };
-            let (shared, snapshots, reader) = files.clone();
-            let work = move || match purges {
-                true => purge_old(&shared, &snapshots, &reader),
-                false => {
-                    trim_history(&shared.config, snapshots.disk(), &**reader.disk(), &*shared.clock)
-                }
-            };
-            // The log contains the message of a panic; the next round retries.
-            let _ = tasks.spawn_blocking(work).await;
+            contact = contact_of(&status.borrow());
         }
-    })))
+    }))
+}
+
+fn contact_of(status: &ReplicaStatus) -> Contact {
+    if status.role == ReplicaRole::Standalone || status.disk_full || status.disk_stalled {
+        return Contact::Unknown;
+    }
+    if status.serving { Contact::Serving } else { Contact::CutOff }
 }
 
 impl StorageBackend {

@@ -145,6 +145,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the free space in bytes.
     fn free_space(&self) -> Result<u64, DiskError>;
 
+    /// Identifies the file system, whose directories share their free space.
+    fn device(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns a file's path, for messages.
     fn path_of(&self, name: &str) -> PathBuf {
         self.path().join(name)

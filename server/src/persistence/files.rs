@@ -2,6 +2,7 @@
 //! by writing and syncing a temporary file and renaming it.
 
 pub(crate) mod committed;
+pub(crate) mod contact;
 pub(crate) mod epoch;
 pub(crate) mod imported_sessions;
 pub(crate) mod write_times;
@@ -12,6 +13,9 @@ use super::disk::{Disk, DiskError, remove_if_exists};
 use super::file_header::{
     BLOCK_HEADER_LENGTH, EnsembleId, FileHeader, FileKind, HEADER_LENGTH, WrongFile, u32_at,
 };
+
+/// The file with the server lines of the agreed members.
+pub(crate) const CONFIGURATION_NAME: &str = "configuration";
 
 const FILE_LENGTH_MAX: u64 = 1 << 20;
 

@@ -13,12 +13,14 @@ use std::sync::Arc;
 
 use clap::Args;
 use znodefs::Zxid;
+use znodefs::program::log;
 use znodefs_core::tree::DataTree;
 
 use super::credentials::CredentialArguments;
 use super::data_dir::location::{Location, LocationDisks, open_parent};
 use super::data_dir::moment::Moment;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
+use super::data_dir::standing::{Standing, has_peers};
 use super::data_dir::state;
 use super::data_dir::survey::{Survey, TreeSize, load_snapshot, own_ensemble_id};
 use super::data_dir::timeline::Timeline;
@@ -64,6 +66,8 @@ pub(crate) struct Backup {
     /// Length of the file in bytes.
     pub length: u64,
     size: TreeSize,
+    /// Says why the member may be behind.
+    warning: Option<String>,
 }
 
 /// Runs `znoded backup`.
@@ -95,6 +99,12 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), ToolError> {
         backup.zxid,
         backup.size.ephemerals
     );
+    if let Some(explanation) = arguments.to.and_then(Moment::explanation) {
+        say!("{explanation}");
+    }
+    if let Some(warning) = backup.warning {
+        log::message(format_args!("znoded: {warning}"));
+    }
     Ok(())
 }
 
@@ -105,27 +115,46 @@ fn verify_download(file: &Path) -> Result<Backup, ToolError> {
         let _ = std::fs::remove_file(file);
     }
     let (info, copy) = loaded?;
-    Ok(Backup { zxid: copy.last_applied(), length: info.length, size: TreeSize::of(&copy) })
+    Ok(Backup {
+        zxid: copy.last_applied(),
+        length: info.length,
+        size: TreeSize::of(&copy),
+        warning: None,
+    })
 }
 
 /// Backs up a replica, running or not, to a new file.
 pub(crate) fn back_up(location: &Location, file: &Path) -> Result<Backup, ToolError> {
     let disks = location.read_only();
-    let (survey, tree) = consistent_state(location, &disks)?;
+    let (survey, mut tree) = consistent_state(location, &disks)?;
     let Some(identity) = survey.identity.as_ref().ok().copied().flatten() else {
         let shown = location.data_dir.display();
         return Err(ToolError::DataDirectory(format!("{shown} contains no data yet")));
     };
-    write_and_verify(file, identity.ensemble_id, &tree)
+    let mut warning = None;
+    if has_peers(&*disks.data) {
+        let logged = tree.last_applied();
+        let standing = Standing::wait(location, identity.ensemble_id, logged);
+        // A later leader may have dropped the end of the log.
+        let is_doubtful =
+            standing.has_proposals || standing.committed.zxid.epoch() != logged.epoch();
+        // After a crash the end stays, since it may have been acknowledged.
+        if is_doubtful && standing.is_exact() {
+            drop(tree);
+            tree = Timeline::read(&disks, Some(&standing))?.spans[0].rebuild(Zxid(i64::MAX))?;
+        }
+        warning = standing.warning(if standing.is_exact() { "left out" } else { "included" });
+    }
+    Ok(Backup { warning, ..write_and_verify(file, identity.ensemble_id, &tree)? })
 }
 
 fn back_up_past(location: &Location, moment: Moment, file: &Path) -> Result<Backup, ToolError> {
-    let timeline = Timeline::open(location.read_only())?;
+    let timeline = Timeline::open(location)?;
     let tree = timeline.tree_at(moment)?;
     let last = tree.last_applied();
     // The newest tree would contain the mistake that the user wants to undo.
     let is_future = match moment {
-        Moment::Zxid(zxid) => zxid > last && zxid > timeline.newest()?,
+        Moment::Zxid(zxid) => zxid > last && zxid > timeline.spans[0].newest()?.0,
         Moment::Time(time_ms) => time_ms > timestamp::now_ms() + CLOCK_DIFFERENCE_MS,
     };
     if is_future {
@@ -151,7 +180,7 @@ fn write_and_verify(
             "verification of {shown} failed: its contents differ from what was written; try again"
         )));
     }
-    Ok(Backup { zxid: tree.last_applied(), length: info.length, size })
+    Ok(Backup { zxid: tree.last_applied(), length: info.length, size, warning: None })
 }
 
 fn refuse_existing(file: &Path) -> Result<(), ToolError> {
@@ -234,8 +263,16 @@ fn write_via(
         .and_then(|writer| state::write_snapshot(writer, tree));
     written.map_err(|error| ToolError::Failed(format!("{}: {error}", file.display())))?;
     let made = disk.path_of(&snapshot_name(tree.last_applied()));
-    // Unlike a rename, a link never overwrites a file.
-    std::fs::hard_link(&made, file).map_err(failed)
+    publish(&made, file).map_err(failed)
+}
+
+/// Gives a complete file its name, unless that exists. The old name may remain.
+fn publish(complete: &Path, file: &Path) -> io::Result<()> {
+    // Unlike a rename, a link never overwrites a file. Not every file system has links.
+    std::fs::hard_link(complete, file).or_else(|_| {
+        std::fs::File::create_new(file)?;
+        std::fs::rename(complete, file).inspect_err(|_| drop(std::fs::remove_file(file)))
+    })
 }
 
 /// Reads a whole backup.

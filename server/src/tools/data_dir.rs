@@ -1,6 +1,7 @@
 //! What the tools know about the directories of a replica. `location` finds them, `survey` reads
 //! and checks all files, `plan` decides what can be recovered, and `state` rebuilds the tree and
-//! writes new directories with an `origin`. `timeline` reads the past, up to a `moment`.
+//! writes new directories with an `origin`. `timeline` reads the past, up to a `moment`, as far as
+//! the member's `standing` shows it to be committed.
 
 mod holder;
 pub(crate) mod location;
@@ -8,6 +9,7 @@ pub(super) mod log_scan;
 pub(super) mod moment;
 pub(super) mod origin;
 pub(super) mod plan;
+pub(super) mod standing;
 pub(super) mod state;
 pub(super) mod survey;
 pub(super) mod timeline;

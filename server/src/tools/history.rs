@@ -16,7 +16,7 @@ use znodefs::program::log;
 use znodefs_core::txn::Txn;
 
 use super::data_dir::location::Location;
-use super::data_dir::timeline::Timeline;
+use super::data_dir::timeline::{Span, Timeline};
 use super::error::ToolError;
 use super::report::describe::{self, parse_path};
 use authors::Authors;
@@ -52,17 +52,23 @@ pub(crate) struct HistoryArguments {
 /// Runs `znoded history`.
 pub(crate) fn run(arguments: &HistoryArguments) -> Result<(), ToolError> {
     let location = Location::find(&arguments.config, arguments.log_dir.as_deref())?;
-    let timeline = Timeline::open(location.read_only())?;
+    let timeline = Timeline::open(&location)?;
     let mut authors = Authors::read(&location.data_path());
     let mut out = BufWriter::new(io::stdout().lock());
     let mut is_empty = true;
-    for range in timeline.ranges() {
-        let mut changes = collect(&timeline, range, arguments, &mut authors)?;
-        while let Some(change) = changes.pop()? {
-            is_empty = false;
-            change.write(&authors, &mut out)?;
+    for (position, span) in timeline.spans.iter().enumerate() {
+        match position {
+            0 => timeline.warn_if_behind(),
+            _ => log::message(format_args!("znoded: gap: {}", timeline.gap_after(position)?)),
         }
-        out.flush()?;
+        for range in span.ranges() {
+            let mut changes = collect(span, range, arguments, &mut authors)?;
+            while let Some(change) = changes.pop()? {
+                is_empty = false;
+                change.write(&authors, &mut out)?;
+            }
+            out.flush()?;
+        }
     }
     if is_empty {
         let (path, since) = (&arguments.path, format_time(timeline.oldest()?.1));
@@ -75,7 +81,7 @@ pub(crate) fn run(arguments: &HistoryArguments) -> Result<(), ToolError> {
 
 /// Collects the changes in a range of the timeline.
 fn collect(
-    timeline: &Timeline,
+    span: &Span,
     (after, through): (Zxid, Zxid),
     arguments: &HistoryArguments,
     authors: &mut Authors,
@@ -88,14 +94,14 @@ fn collect(
     // Only differences need the tree, and only from the first change on.
     let mut tree = None;
     let mut last = after;
-    timeline.read(after, |txn: Txn| {
+    span.read(after, |txn: Txn| {
         if txn.zxid > through {
             return Ok(ControlFlow::Break(()));
         }
         authors.learn(&txn);
         let is_shown = describe::changed_paths(&txn).into_iter().any(is_wanted);
         if is_shown && arguments.diff && tree.is_none() {
-            tree = Some(timeline.rebuild(last)?);
+            tree = Some(span.rebuild(last)?);
         }
         last = txn.zxid;
         if is_shown {

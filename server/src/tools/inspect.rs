@@ -16,7 +16,7 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 
-use super::data_dir::location::{Location, LocationDisks, open_parent};
+use super::data_dir::location::{Location, open_parent};
 use super::data_dir::log_scan::{self, ScannedSegment, SegmentEnd, SegmentHeader};
 use super::data_dir::moment::{Moment, parse_zxid};
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
@@ -90,6 +90,9 @@ impl InspectArguments {
 /// Runs `znoded inspect`.
 pub(crate) fn run(arguments: &InspectArguments) -> Result<(), ToolError> {
     let mut inspection = Inspection { arguments, out: Output::new(arguments.json), problems: 0 };
+    if let Some(explanation) = arguments.to.and_then(Moment::explanation) {
+        inspection.out.text(|| explanation)?;
+    }
     for path in &arguments.paths {
         inspection.path(path)?;
     }
@@ -187,7 +190,7 @@ impl Inspection<'_> {
         }
         self.verdict(&location, holder.is_some(), &repair_plan)?;
         if self.arguments.tree && !matches!(repair_plan.action, RepairAction::Impossible { .. }) {
-            self.state_tree(&survey, &repair_plan, &disks)?;
+            self.state_tree(&survey, &repair_plan, &location)?;
         }
         Ok(())
     }
@@ -196,11 +199,11 @@ impl Inspection<'_> {
         &mut self,
         survey: &Survey,
         plan: &RepairPlan,
-        disks: &LocationDisks,
+        location: &Location,
     ) -> Result<(), ToolError> {
         let tree = match self.arguments.to {
-            Some(moment) => Timeline::open(disks.clone())?.tree_at(moment)?,
-            None => state::rebuild(survey, plan, disks)?,
+            Some(moment) => Timeline::open(location)?.tree_at(moment)?,
+            None => state::rebuild(survey, plan, &location.read_only())?,
         };
         let end = tree.last_applied();
         self.out.text(|| format!("znodes as of transaction {end}"))?;

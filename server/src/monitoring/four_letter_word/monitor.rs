@@ -153,6 +153,7 @@ fn collect(shared: &SharedState) -> MetricList {
     all.gauge("disk_full", u8::from(status.disk_full), "1 while the disk is too full for writes");
     let unreachable = shared.reachability.lock().unreachable.len();
     all.gauge("unreachable_voters", unreachable, "Voters with a port that cannot be reached");
+    add_history(shared, &mut all);
     add_traffic(shared, &mut all);
     add_handshakes(shared, &mut all);
     add_certificates(shared, &mut all);
@@ -184,6 +185,13 @@ fn add_load(shared: &SharedState, uptime_ms: u64, all: &mut MetricList) {
     all.gauge("open_file_descriptor_count", open, "Open file descriptors");
     all.gauge("max_file_descriptor_count", most, "Limit on open file descriptors");
     all.gauge("uptime", uptime_ms, "Milliseconds in this role");
+}
+
+fn add_history(shared: &SharedState, all: &mut MetricList) {
+    let history = *shared.history.lock();
+    let reach_ms = history.since_ms.map_or(0, |since_ms| shared.clock.wall_ms() - since_ms);
+    all.gauge("history_reach", reach_ms.max(0) / 1000, "Seconds that the history reaches back");
+    all.gauge("history_size", history.bytes, "Bytes of the files that only the history needs");
 }
 
 fn add_traffic(shared: &SharedState, all: &mut MetricList) {

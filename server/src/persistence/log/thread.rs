@@ -17,6 +17,7 @@ use super::TxnLog;
 use super::error::LogError;
 use crate::base::distribution::Distribution;
 use crate::persistence::files::epoch::EpochError;
+use crate::persistence::history::retire_replaced_log;
 use crate::persistence::snapshot::SnapshotError;
 use crate::persistence::snapshot::files::SnapshotFiles;
 
@@ -353,6 +354,7 @@ impl LogWorker {
                 }
                 LogCommand::Reset { generation, base } => {
                     self.flush()?;
+                    retire_replaced_log(&self.snapshots, &self.log.reader());
                     self.log.reset(generation, base)?;
                     self.snapshots.begin_generation(generation)?;
                     self.halted = false;

@@ -12,6 +12,7 @@ use znodefs::Zxid;
 use super::{SnapshotError, SnapshotInfo, SnapshotReader, parse_snapshot_name};
 use crate::persistence::disk::Disk;
 use crate::persistence::file_header::EnsembleId;
+use crate::persistence::history::retire;
 use crate::persistence::log::reader::LogReader;
 use writer::SnapshotSource;
 pub(crate) use writer::SnapshotWriter;
@@ -122,8 +123,8 @@ impl SnapshotFiles {
         Ok(true)
     }
 
-    /// Sets the generation after installing a snapshot or at startup, and removes older
-    /// generations.
+    /// Sets the generation after installing a snapshot or at startup, and moves older
+    /// generations into the history.
     pub fn begin_generation(&self, generation: u64) -> Result<(), SnapshotError> {
         let mut shared = self.shared.lock();
         if generation != shared.generation {
@@ -132,7 +133,7 @@ impl SnapshotFiles {
         }
         for info in self.list()?.iter().rev().filter(|info| info.generation < generation) {
             info!(file = %info.name, "removed obsolete snapshot");
-            self.disk.remove(&info.name)?;
+            retire(&*self.disk, &info.name)?;
             self.disk.sync_dir()?;
         }
         Ok(())

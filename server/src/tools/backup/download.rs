@@ -120,10 +120,9 @@ impl PartialFile {
         // The backup contains every value regardless of ACLs.
         let out = File::options().write(true).create_new(true).mode(0o600).open(&part);
         let out = out.map_err(|error| cannot_write(&part, &error))?;
-        let partial = PartialFile { out, part, file: file.to_owned() };
-        let permissions = partial.out.set_permissions(Permissions::from_mode(0o600));
-        permissions.map_err(|error| cannot_write(&partial.part, &error))?;
-        Ok(partial)
+        // This only undoes the umask, and fails on file systems without permissions.
+        let _ = out.set_permissions(Permissions::from_mode(0o600));
+        Ok(PartialFile { out, part, file: file.to_owned() })
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), ToolError> {
@@ -133,8 +132,7 @@ impl PartialFile {
     fn finish(self) -> Result<(), ToolError> {
         let parent = self.file.parent().filter(|parent| !parent.as_os_str().is_empty());
         let synced = self.out.sync_all();
-        // Unlike a rename, a link never overwrites a file.
-        let linked = synced.and_then(|()| std::fs::hard_link(&self.part, &self.file));
+        let linked = synced.and_then(|()| super::publish(&self.part, &self.file));
         let named = linked.and_then(|()| File::open(parent.unwrap_or(Path::new(".")))?.sync_all());
         named.map_err(|error| cannot_write(&self.file, &error))
     }

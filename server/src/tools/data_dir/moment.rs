@@ -27,8 +27,30 @@ impl Moment {
             let ago = znodefs::duration::parse(text, AGO_MAX)?;
             Some(timestamp::now_ms() - ago.as_millis() as i64)
         };
-        let time = || date_and_time(text).or_else(ago).map(Moment::Time);
-        parse_zxid(text).ok().map(Moment::Zxid).or_else(time).ok_or_else(|| EXPECTED.to_owned())
+        if let Ok(zxid) = parse_zxid(text) {
+            return Ok(Moment::Zxid(zxid));
+        }
+        let times = date_and_time(text).or_else(|| Some(vec![ago()?])).ok_or(EXPECTED)?;
+        match times[..] {
+            [] => Err("this local time does not exist, since the clocks were put forward".into()),
+            [time_ms] => Ok(Moment::Time(time_ms)),
+            [first_ms, .., last_ms] => Err(format!(
+                "this local time is ambiguous, since the clocks were put back: write {} or {}",
+                Moment::Time(first_ms),
+                Moment::Time(last_ms)
+            )),
+        }
+    }
+
+    /// Says how a time was understood, since users forget its zone.
+    pub(crate) fn explanation(self) -> Option<String> {
+        let Moment::Time(time_ms) = self else { return None };
+        let offset = local_offset(time_ms / 1000).filter(|offset| *offset != 0);
+        let local = offset.map(|offset| {
+            let clock = Moment::Time(time_ms + offset * 1000).to_string().replace('T', " ");
+            format!(", which is {} in local time", clock.trim_end_matches('Z'))
+        });
+        Some(format!("--to selects {self}{}", local.unwrap_or_default()))
     }
 
     /// Whether a transaction had happened by then.
@@ -59,8 +81,9 @@ pub(crate) fn parse_zxid(text: &str) -> Result<Zxid, String> {
         .map_err(|_| format!("invalid zxid '{text}': expected a number such as 0x100000001"))
 }
 
-/// Parses `DATE HH:MM[:SS[.FRACTION]][Z|+HH:MM]`. Without a zone, the time is local.
-fn date_and_time(text: &str) -> Option<i64> {
+/// Parses `DATE HH:MM[:SS[.FRACTION]][Z|+HH:MM]`. Without a zone, the time is local, and
+/// may occur twice or never.
+fn date_and_time(text: &str) -> Option<Vec<i64>> {
     let text = text.to_ascii_uppercase();
     let (date, rest) = text.split_once(['T', ' '])?;
     let (time, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
@@ -69,9 +92,9 @@ fn date_and_time(text: &str) -> Option<i64> {
     let as_utc = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}Z")).ok()?;
     let as_utc_ms = as_utc.duration_since(UNIX_EPOCH).ok()?.as_millis() as i64;
     match zone {
-        "" => Some(local_to_utc(as_utc_ms / 1000)? * 1000 + as_utc_ms % 1000),
-        "Z" => Some(as_utc_ms),
-        _ => Some(as_utc_ms - offset_minutes(zone)? * 60_000),
+        "" => Some(local_to_utc(as_utc_ms)),
+        "Z" => Some(vec![as_utc_ms]),
+        _ => Some(vec![as_utc_ms - offset_minutes(zone)? * 60_000]),
     }
 }
 
@@ -85,17 +108,25 @@ fn offset_minutes(zone: &str) -> Option<i64> {
     Some(if zone.starts_with('-') { -minutes } else { minutes })
 }
 
-/// Returns the Unix time at which local clocks show what UTC shows at `seconds`.
-fn local_to_utc(seconds: i64) -> Option<i64> {
-    // SAFETY: zeros are a valid `tm`, and the pointers are valid during the calls.
-    let converted = unsafe {
+/// Returns the times at which local clocks show what UTC shows at `clock_ms`, in order.
+fn local_to_utc(clock_ms: i64) -> Vec<i64> {
+    const DAY: i64 = 86_400;
+    let clock = clock_ms / 1000;
+    let offsets = [clock - DAY, clock + DAY].into_iter().filter_map(local_offset);
+    let valid = offsets.filter(|offset| local_offset(clock - offset) == Some(*offset));
+    let mut times: Vec<i64> = valid.map(|offset| clock_ms - offset * 1000).collect();
+    times.dedup();
+    times
+}
+
+/// Returns the seconds by which local clocks are ahead of UTC at a Unix time.
+fn local_offset(seconds: i64) -> Option<i64> {
+    // SAFETY: zeros are a valid `tm`, and the pointers are valid during the call.
+    unsafe {
         let mut fields: libc::tm = std::mem::zeroed();
-        libc::gmtime_r(&seconds, &mut fields);
-        // The rules of the time zone decide about summer time.
-        fields.tm_isdst = -1;
-        libc::mktime(&mut fields)
-    };
-    (converted != -1).then_some(converted)
+        let is_valid = !libc::localtime_r(&seconds, &mut fields).is_null();
+        is_valid.then_some(fields.tm_gmtoff)
+    }
 }
 
 #[cfg(test)]

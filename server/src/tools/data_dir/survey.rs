@@ -9,7 +9,9 @@ use znodefs_core::tree::{DataTree, TreeRestorer};
 use super::location::LocationDisks;
 use super::log_scan::{self, ScannedSegment};
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
+use crate::persistence::files::CONFIGURATION_NAME;
 use crate::persistence::files::committed::COMMITTED_NAME;
+use crate::persistence::files::contact::{CUT_OFF_NAME, SERVING_NAME};
 use crate::persistence::files::imported_sessions::IMPORTED_SESSIONS_NAME;
 use crate::persistence::files::write_times::WRITE_TIMES_NAME;
 use crate::persistence::history::HISTORY_PREFIX;
@@ -25,12 +27,14 @@ use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 
 /// Known files other than log segments and snapshots.
-const SMALL_FILES: [&str; 10] = [
+const SMALL_FILES: [&str; 12] = [
     "identity",
     "acceptedEpoch",
     "currentEpoch",
     "sessionKey",
-    "configuration",
+    CONFIGURATION_NAME,
+    SERVING_NAME,
+    CUT_OFF_NAME,
     COMMITTED_NAME,
     LOG_IDENTITY_NAME,
     LOG_DIRECTORY_NAME,

@@ -1,51 +1,44 @@
-//! The past of a replica: its snapshots and its log, together with the files that it has purged into
-//! the history. Reads only the files that a question needs, one record at a time, and works while
-//! the replica runs.
+//! The committed past of a replica: its snapshots and its log, together with the files that it has
+//! moved into the history. Each snapshot from the leader ends a `span`, and leaves a gap. Reads only
+//! the files that a question needs, one record at a time, and works while the replica runs.
 
-use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+mod span;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use znodefs::Zxid;
 use znodefs::calendar::format_time;
-use znodefs_core::codec;
+use znodefs::program::log;
 use znodefs_core::tree::DataTree;
-use znodefs_core::txn::Txn;
 
-use super::location::LocationDisks;
+use super::location::{Location, LocationDisks};
 use super::moment::Moment;
-use super::survey::load_snapshot;
-use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
-use crate::persistence::history::HISTORY_PREFIX;
-use crate::persistence::log::format::{RecordKind, RecordReader, Salt, may_follow, read_full};
+use super::standing::{Standing, has_peers};
+use crate::persistence::file_header::FileKind;
+use crate::persistence::history::{HISTORY_PREFIX, header};
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{
     CommittedPosition, Disk, EnsembleId, ReplicaIdentity, SnapshotInfo, SnapshotReader,
 };
 use crate::tools::error::ToolError;
+pub(crate) use span::Span;
+use span::either_name;
 
 pub(crate) struct Timeline {
-    disks: LocationDisks,
     pub ensemble_id: EnsembleId,
-    /// Oldest first, and at least one.
-    starts: Vec<Start>,
-    /// The transaction before each segment, and its name; oldest first.
+    /// Newest first, and at least one.
+    pub spans: Vec<Span>,
+    /// Says why the member may be behind.
+    warning: Option<String>,
+}
+
+/// The files of one generation, oldest first.
+#[derive(Default)]
+struct Generation {
+    snapshots: Vec<SnapshotInfo>,
+    /// The transaction before each segment, and its name.
     segments: Vec<(Zxid, String)>,
-    /// The log is damaged if it ends before this transaction.
-    committed: Zxid,
-}
-
-/// A state from which the log continues.
-struct Start {
-    /// `None` for the empty tree.
-    snapshot: Option<String>,
-    /// Snapshots are fuzzy: the tree is exact once the log is applied up to here.
-    exact_from: Zxid,
-}
-
-/// Calls `open` with the name of a file, which the replica may have moved into the history.
-fn either_name<T, E>(name: &str, open: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
-    open(name).or_else(|error| open(&format!("{HISTORY_PREFIX}{name}")).map_err(|_| error))
 }
 
 /// Lists the original names of snapshots or segments, in the order of their zxids.
@@ -57,216 +50,128 @@ fn names(disk: &dyn Disk, parse: fn(&str) -> Option<Zxid>) -> Result<Vec<String>
     Ok(sorted.into_iter().map(|(_, name)| name.to_owned()).collect())
 }
 
-fn segment_header(disk: &dyn Disk, name: &str, ensemble_id: EnsembleId) -> Option<FileHeader> {
-    let file = either_name(name, |name| disk.open_read(name)).ok()?;
-    let mut head = [0; HEADER_LENGTH];
-    let count = read_full(&*file, 0, &mut head).ok()?;
-    FileHeader::decode(FileKind::Log, Some(ensemble_id), &head[..count]).ok()
+/// Reads the headers of the files, and leaves out unreadable ones.
+fn generations(
+    disks: &LocationDisks,
+    ensemble_id: EnsembleId,
+) -> Result<BTreeMap<u64, Generation>, ToolError> {
+    let mut generations = BTreeMap::<u64, Generation>::new();
+    for name in names(&*disks.data, parse_snapshot_name)? {
+        let open = |name: &str| SnapshotReader::open(&disks.data, ensemble_id, name);
+        if let Ok(reader) = either_name(&name, open) {
+            let info = SnapshotInfo { name, ..reader.info().clone() };
+            generations.entry(info.generation).or_default().snapshots.push(info);
+        }
+    }
+    for name in names(&*disks.log, parse_segment_name)? {
+        let found = either_name(&name, |name| header(&*disks.log, name, FileKind::Log).ok_or(()));
+        if let Some(found) = found.ok().filter(|found| found.ensemble_id == ensemble_id) {
+            generations.entry(found.generation).or_default().segments.push((found.zxid, name));
+        }
+    }
+    Ok(generations)
 }
 
 impl Timeline {
-    /// Reads the headers of the files. Leaves out unreadable ones, and those from before the replica
-    /// received a snapshot from its leader.
-    pub(crate) fn open(disks: LocationDisks) -> Result<Timeline, ToolError> {
+    /// Has everything that a serving replica has acknowledged before the call.
+    pub(crate) fn open(location: &Location) -> Result<Timeline, ToolError> {
+        let disks = location.read_only();
+        let logged = Timeline::read(&disks, None)?;
+        if !has_peers(&*disks.data) {
+            return Ok(logged);
+        }
+        // Damage at the end does not concern questions about earlier times.
+        let last = logged.spans[0].newest().map_or(Zxid::ZERO, |(zxid, _)| zxid);
+        Timeline::read(&disks, Some(&Standing::wait(location, logged.ensemble_id, last)))
+    }
+
+    /// Ends with the last commit of a member's `standing`, or else with the log.
+    pub(crate) fn read(
+        disks: &LocationDisks,
+        standing: Option<&Standing>,
+    ) -> Result<Timeline, ToolError> {
         let shown = disks.data.path().display();
         let identity = ReplicaIdentity::read(&*disks.data)?;
         let identity = identity
             .ok_or_else(|| ToolError::DataDirectory(format!("{shown} contains no data yet")))?;
         let ensemble_id = identity.ensemble_id;
-        let committed = CommittedPosition::read(&*disks.data, ensemble_id);
-        let info = |name: String| {
-            let open = |name: &str| SnapshotReader::open(&disks.data, ensemble_id, name);
-            let info = either_name(&name, open).ok()?.info().clone();
-            Some(SnapshotInfo { name, ..info })
+        let recorded = || CommittedPosition::read(&*disks.data, ensemble_id);
+        let committed = standing.map_or_else(recorded, |standing| standing.committed);
+        let span = |number, files: Generation| {
+            Span::new(disks, ensemble_id, number, files.snapshots, files.segments)
         };
-        let snapshots = names(&*disks.data, parse_snapshot_name)?.into_iter().filter_map(info);
-        let mut snapshots: Vec<SnapshotInfo> = snapshots.collect();
-        let header = |name: String| Some((segment_header(&*disks.log, &name, ensemble_id)?, name));
-        let headers = names(&*disks.log, parse_segment_name)?.into_iter().filter_map(header);
-        let headers: Vec<_> = headers.collect();
-        let generations = headers.iter().map(|(header, _)| header.generation);
-        let generations = generations.chain(snapshots.iter().map(|info| info.generation));
-        let generation = generations.max().unwrap_or_default();
-        let current = headers.into_iter().filter(|(header, _)| header.generation == generation);
-        let segments: Vec<_> = current.map(|(header, name)| (header.zxid, name)).collect();
-        snapshots.retain(|info| info.generation == generation);
-        let newest = snapshots.last().map_or(Zxid::ZERO, |info| info.zxid);
-        let base = segments.first().map_or(newest, |(previous, _)| *previous);
-        let mut starts = Vec::new();
-        if base == Zxid::ZERO && generation == 0 {
-            starts.push(Start { snapshot: None, exact_from: Zxid::ZERO });
-        }
-        let usable = snapshots.into_iter().filter(|info| info.zxid >= base);
-        starts.extend(
-            usable.map(|info| Start { snapshot: Some(info.name), exact_from: info.newest }),
-        );
-        if starts.is_empty() {
-            return Err(ToolError::DataDirectory(format!(
-                "{shown} has no snapshot that the log continues: run `znoded inspect`"
-            )));
-        }
-        let is_binding = committed.generation == generation && committed.synced;
-        let committed = if is_binding { committed.zxid } else { Zxid::ZERO };
-        Ok(Timeline { disks, ensemble_id, starts, segments, committed })
-    }
-
-    /// Returns ranges that cover the history, each with its own snapshot, newest first. A range has
-    /// the transactions after its first zxid up to its second.
-    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Zxid, Zxid)> + '_ {
-        self.starts.iter().rev().scan(Zxid(i64::MAX), |end, start| {
-            Some((start.exact_from, std::mem::replace(end, start.exact_from)))
-        })
-    }
-
-    /// Visits the transactions after `after` in order, until `visit` breaks. Fails at a gap.
-    pub(crate) fn read(
-        &self,
-        after: Zxid,
-        mut visit: impl FnMut(Txn) -> Result<ControlFlow<()>, ToolError>,
-    ) -> Result<(), ToolError> {
-        let first = self.segments.iter().rposition(|(previous, _)| *previous <= after);
-        let mut last = after;
-        for (previous, name) in &self.segments[first.unwrap_or(0)..] {
-            if *previous > last {
-                return Err(self.gap(last, *previous));
-            }
-            let file = either_name(name, |name| self.disks.log.open_read(name))?;
-            let length = file.length()?;
-            let mut reader = RecordReader::new(file, Salt::new(self.ensemble_id), length);
-            let mut before = *previous;
-            while let Some(record) = reader.step()? {
-                if record.kind != RecordKind::Txn {
-                    continue;
-                }
-                if !may_follow(std::mem::replace(&mut before, record.zxid), record.zxid) {
-                    break;
-                }
-                if record.zxid <= last {
-                    continue;
-                }
-                last = record.zxid;
-                let txn = codec::decode(reader.payload()).map_err(|error| {
-                    ToolError::DataDirectory(format!("cannot decode transaction {last}: {error}"))
-                })?;
-                if visit(txn)?.is_break() {
-                    return Ok(());
-                }
-            }
-        }
-        if last < self.committed { Err(self.gap(last, self.committed)) } else { Ok(()) }
-    }
-
-    fn gap(&self, after: Zxid, through: Zxid) -> ToolError {
-        ToolError::DataDirectory(format!(
-            "{}: the transactions after {after} up to {through} are damaged or missing: use another \
-             replica",
-            self.disks.log.path().display()
-        ))
-    }
-
-    fn first_after(&self, after: Zxid) -> Result<Option<Txn>, ToolError> {
-        let mut first = None;
-        self.read(after, |txn| {
-            first = Some(txn);
-            Ok(ControlFlow::Break(()))
+        let mut generations = generations(disks, ensemble_id)?;
+        let (number, files) = generations.pop_last().unwrap_or_default();
+        let mut current = span(number, files).ok_or_else(|| {
+            let reason = "has no snapshot that the log continues: run `znoded inspect`";
+            ToolError::DataDirectory(format!("{shown} {reason}"))
         })?;
-        Ok(first)
+        let last = if committed.generation == number { committed.zxid } else { Zxid::ZERO };
+        if committed.synced {
+            current.required = last;
+        }
+        if standing.is_some() {
+            current.end_with(last);
+        }
+        let mut spans = vec![current];
+        for (number, mut files) in generations.into_iter().rev() {
+            // Until a replaced segment is in the history, it may end with proposals.
+            files.segments.retain(|(_, name)| disks.log.exists(name).is_ok_and(|exists| !exists));
+            spans.extend(span(number, files));
+        }
+        let warning = standing.and_then(|standing| standing.warning("left out"));
+        Ok(Timeline { ensemble_id, spans, warning })
     }
 
-    /// Returns the last transaction before the first one after `after` that `moment` excludes.
-    fn last_until(&self, after: Zxid, moment: Moment) -> Result<Zxid, ToolError> {
-        let mut last = after;
-        self.read(after, |txn| {
-            if !moment.includes(&txn) {
-                return Ok(ControlFlow::Break(()));
-            }
-            last = txn.zxid;
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(last)
+    /// Prints a warning if other members may have later transactions.
+    pub(crate) fn warn_if_behind(&self) {
+        if let Some(warning) = &self.warning {
+            log::message(format_args!("znoded: {warning}"));
+        }
     }
 
-    /// Returns the zxid and the time of the oldest tree that the log continues.
+    /// Returns the zxid and the time of the oldest tree.
     pub(crate) fn oldest(&self) -> Result<(Zxid, i64), ToolError> {
-        let undamaged = self.starts.iter().find_map(|start| self.beginning(start).ok());
-        undamaged.map_or_else(|| self.beginning(&self.starts[0]), Ok)
+        self.spans[self.spans.len() - 1].oldest()
     }
 
-    fn beginning(&self, Start { snapshot, exact_from }: &Start) -> Result<(Zxid, i64), ToolError> {
-        let Some(name) = snapshot else {
-            let first = self.first_after(Zxid::ZERO)?;
-            return Ok(first.map_or((Zxid::ZERO, 0), |txn| (txn.zxid, txn.time_ms)));
-        };
-        // The log may lack the transaction of the snapshot. Its tree lasted until the next one.
-        let written = either_name(name, |name| self.disks.data.modified_ms(name).ok_or(()));
-        let base = self.segments.first().map_or(*exact_from, |(previous, _)| *previous);
-        let first = self.first_after(base.max(Zxid(exact_from.0.saturating_sub(1))))?;
-        let times = first.map(|txn| txn.time_ms).into_iter().chain(written);
-        Ok((*exact_from, times.min().unwrap_or_default()))
-    }
-
-    /// Returns the last transaction.
-    pub(crate) fn newest(&self) -> Result<Zxid, ToolError> {
-        let newest_start = self.starts[self.starts.len() - 1].exact_from;
-        self.last_until(newest_start, Moment::Zxid(Zxid(i64::MAX)))
+    /// Describes the gap after a span other than the newest.
+    pub(crate) fn gap_after(&self, position: usize) -> Result<String, ToolError> {
+        let (before, before_ms) = self.spans[position].newest()?;
+        let (after, after_ms) = self.spans[position - 1].oldest()?;
+        Ok(format!(
+            "this member has no history between {}, transaction {before}, and {}, transaction \
+             {after}, when it received a snapshot from the leader (ask another member)",
+            format_time(before_ms),
+            format_time(after_ms)
+        ))
     }
 
     /// Returns the tree as of a moment, or the newest one if that is later.
     pub(crate) fn tree_at(&self, moment: Moment) -> Result<DataTree, ToolError> {
-        let (oldest, oldest_ms) = self.oldest()?;
-        let zxid = match moment {
-            Moment::Zxid(zxid) if zxid >= oldest => zxid,
-            Moment::Time(time_ms) if time_ms >= oldest_ms => {
-                let begins_in_time = |(previous, _): &&(Zxid, String)| {
-                    self.first_after(*previous)
-                        .is_ok_and(|txn| txn.is_some_and(|txn| moment.includes(&txn)))
+        for (position, span) in self.spans.iter().enumerate() {
+            let Some(tree) = span.tree_at(moment)? else { continue };
+            let may_lack_changes = (position > 0 || self.warning.is_some())
+                && span.ends_with(tree.last_applied())
+                && match moment {
+                    Moment::Zxid(zxid) => zxid > tree.last_applied(),
+                    Moment::Time(time_ms) => time_ms > span.newest()?.1,
                 };
-                let last = self.segments.iter().rfind(begins_in_time);
-                let after = last.map_or(oldest, |(previous, _)| oldest.max(*previous));
-                self.last_until(after, moment)?
+            if may_lack_changes && position > 0 {
+                let gap = self.gap_after(position)?;
+                return Err(ToolError::Failed(format!("{moment} is in a gap: {gap}")));
             }
-            _ => {
-                return Err(ToolError::Failed(format!(
-                    "{moment} is before the history of this replica: the oldest tree is that of \
-                     {}, transaction {oldest} (another member may have more; history.retainHours \
-                     and history.sizeLimitInMb set how much is kept)",
-                    format_time(oldest_ms)
-                )));
-            }
-        };
-        self.rebuild(zxid)
-    }
-
-    /// Applies the log up to `zxid` to the newest readable snapshot that ended by then.
-    pub(crate) fn rebuild(&self, zxid: Zxid) -> Result<DataTree, ToolError> {
-        let mut reason = format!("no snapshot precedes transaction {zxid}");
-        for start in self.starts.iter().rev().filter(|start| start.exact_from <= zxid) {
-            let load = |name: &str| load_snapshot(&self.disks.data, name, Some(self.ensemble_id));
-            let mut tree = match start.snapshot.as_ref().map(|name| either_name(name, load)) {
-                None => DataTree::new(0),
-                Some(Ok((_, tree))) => tree,
-                Some(Err(error)) => {
-                    reason = format!("{error}: use another replica");
-                    continue;
-                }
-            };
-            if tree.last_applied() < zxid {
-                self.read(tree.last_applied(), |txn| {
-                    if txn.zxid <= zxid {
-                        tree.apply(&txn, &mut |_| {});
-                    }
-                    Ok(if txn.zxid < zxid {
-                        ControlFlow::Continue(())
-                    } else {
-                        ControlFlow::Break(())
-                    })
-                })?;
-            }
-            if tree.last_applied() < start.exact_from {
-                return Err(self.gap(tree.last_applied(), start.exact_from));
+            if may_lack_changes {
+                self.warn_if_behind();
             }
             return Ok(tree);
         }
-        Err(ToolError::DataDirectory(reason))
+        let (oldest, oldest_ms) = self.oldest()?;
+        Err(ToolError::Failed(format!(
+            "{moment} is before the history of this replica: the oldest tree is that of {}, \
+             transaction {oldest} (another member may have more; history.retainHours and \
+             history.sizeLimitInMb set how much is kept)",
+            format_time(oldest_ms)
+        )))
     }
 }

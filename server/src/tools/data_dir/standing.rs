@@ -1,0 +1,79 @@
+//! What the files of a member say about its place in the ensemble. Its log may end with proposals
+//! that no quorum has accepted, and may lack what the others have committed since.
+
+use std::time::Duration;
+
+use znodefs::Zxid;
+
+use super::location::Location;
+use crate::persistence::file_header::FileKind;
+use crate::persistence::files::contact::Contact;
+use crate::persistence::files::{self, CONFIGURATION_NAME};
+use crate::persistence::{CommittedPosition, Disk, EnsembleId};
+
+/// How long to wait for a member to record a commit, which it does every second: while it serves,
+/// and otherwise.
+const WAIT_SERVING: Duration = Duration::from_secs(20);
+const WAIT: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(20);
+
+pub(crate) struct Standing {
+    pub committed: CommittedPosition,
+    /// `None` if the member does not run.
+    contact: Option<Contact>,
+    /// Whether the log ends with transactions that are not known to be committed.
+    pub has_proposals: bool,
+}
+
+/// Returns whether a replica has other members. Without any, all of its log is committed.
+pub(crate) fn has_peers(data: &dyn Disk) -> bool {
+    let Ok(Some((_, text))) = files::read(data, CONFIGURATION_NAME, FileKind::Configuration, None)
+    else {
+        return false;
+    };
+    String::from_utf8_lossy(&text).lines().filter(|line| line.starts_with("server.")).count() > 1
+}
+
+impl Standing {
+    /// Gives a member time to record the commit of `logged`, the end of its log.
+    pub(crate) fn wait(location: &Location, ensemble_id: EnsembleId, logged: Zxid) -> Standing {
+        let data = location.read_only().data;
+        let runs = location.holder().is_some();
+        let mut waited = Duration::ZERO;
+        loop {
+            let contact = runs.then(|| Contact::read(&*data));
+            let committed = CommittedPosition::read(&*data, ensemble_id);
+            let has_proposals = committed.zxid < logged;
+            // A member in another PID namespace seems not to run.
+            let limit = if contact == Some(Contact::Serving) { WAIT_SERVING } else { WAIT };
+            if !has_proposals || waited >= limit {
+                return Standing { committed, contact, has_proposals };
+            }
+            std::thread::sleep(PAUSE);
+            waited += PAUSE;
+        }
+    }
+
+    /// Returns whether the member has acknowledged nothing after the recorded commit.
+    pub(crate) fn is_exact(&self) -> bool {
+        !self.has_proposals || self.contact == Some(Contact::CutOff)
+    }
+
+    /// Returns a warning unless the member is up to date. `fate` says what became of its proposals.
+    pub(crate) fn warning(&self, fate: &str) -> Option<String> {
+        let reason = match self.contact {
+            Some(Contact::Serving) if !self.has_proposals => return None,
+            Some(Contact::Serving) => "it does not commit",
+            Some(Contact::CutOff) => "it has no quorum",
+            Some(Contact::Unknown) => "it is not known to have a quorum",
+            None => "it is not known to run",
+        };
+        let mut warning = format!("this member may be behind, since {reason}");
+        if self.has_proposals {
+            let last = self.committed.zxid;
+            warning +=
+                &format!("; its transactions after {last} may not be committed, and are {fate}");
+        }
+        Some(warning + " (use a member that serves)")
+    }
+}
