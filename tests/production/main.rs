@@ -3,3 +3,4 @@
 
 mod access;
 mod setup;
+mod undo;

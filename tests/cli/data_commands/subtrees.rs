@@ -117,7 +117,7 @@ fn an_interrupted_import_continues_when_it_is_repeated(service: &Service) {
     run(&invalid).says_only(1, &["/a/z: invalid ACL", "nothing was changed"]);
     assert_eq!(service.client().stat("/a"), None);
     let proxy = Proxy::cutting_after_multi(&service.server.address(), 9);
-    let arguments = format!("-s {} --jute-maxbuffer 1024 /a", proxy.address());
+    let arguments = format!("--servers {} --jute-maxbuffer 1024 /a", proxy.address());
     service.sh(&import(&arguments, &text)).says_only(1, &["repeat it to continue"]);
     let created = service.client().children("/a/d/e").len();
     assert!((1..20).contains(&created), "{created}");

@@ -251,4 +251,107 @@ fn history_is_the_first_thing_to_go_on_a_full_disk() {
         written += usize::from(answer.is_ok_and(|answer| answer.is_ok()));
         written == 3
     });
+    wait_until("the replica warns", SOON, || ensemble.log_text(1).contains("little free space"));
+}
+
+#[test]
+fn a_small_disk_for_snapshots_costs_no_log() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let directory = Directory::new();
+    let settings = format!("snapCount=20\npreAllocSize=4096\ndataLogDir={}\n", directory.display());
+    let mut ensemble = Ensemble::configure(1, 0, &settings);
+    let data = ensemble.data_directory(1);
+    let _disk = SmallDisk::mount(&data, 4);
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/t", Some(b"first"));
+    let first = client.stat("/t").unwrap().czxid.to_string();
+    client.create("/large", Some(&[1; 400_000]));
+    // A snapshot for each, so more than the disk holds.
+    wait_until("logs are kept", SOON, || {
+        (0..20).for_each(|_| client.set("/t", None));
+        history_files(&directory) >= 12
+    });
+    let (ran, file) = back_up(&data, &directory, &first);
+    ran.ok();
+    assert_eq!(listed(&[&file])["/t"], "first");
+    assert!(!ensemble.log_text(1).contains("removed history"));
+}
+
+#[test]
+fn metrics_say_how_far_back_the_history_reaches() {
+    let mut ensemble = Ensemble::start_with(1, 0, MANY_SNAPSHOTS);
+    let data = ensemble.data_directory(1);
+    make_history(&ensemble.address(1), &data);
+    let identity = std::fs::File::open(inner(&data).join("identity")).unwrap();
+    let founded = identity.metadata().unwrap().modified().unwrap();
+    identity.set_modified(founded - Duration::from_secs(7200)).unwrap();
+    for (settings, reach, has_files) in
+        [("", 7200..9000, true), ("history.retainHours=0", 1..1800, false)]
+    {
+        ensemble.stop(1);
+        ensemble.set_settings(1, &format!("{settings}\n"));
+        ensemble.start_member(1);
+        let metric = |key| ensemble.monitored(1, key).and_then(|text| text.parse::<u64>().ok());
+        wait_until("the metric has the reach", SOON, || {
+            metric("zk_history_reach").is_some_and(|seconds| reach.contains(&seconds))
+        });
+        assert_eq!(metric("zk_history_size") > Some(0), has_files);
+    }
+}
+
+#[test]
+fn a_local_time_is_explained_and_must_occur_once() {
+    let server = Znoded::start();
+    let directory = Directory::new();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/t", None);
+    let time_ms = client.stat("/t").unwrap().mtime;
+    let back_up = |zone: &str, time: &str| {
+        let mut command = Command::new(binary("znoded"));
+        command.args(["backup", text(&server.data_directory()), "file", "--to", time]);
+        Shell::new(&directory).variable("TZ", zone).run(&mut command)
+    };
+    let berlin = "CET-1CEST,M3.5.0,M10.5.0/3";
+    let both = "write 2025-10-26T00:30:00.000Z or 2025-10-26T01:30:00.000Z";
+    back_up(berlin, "2025-10-26 02:30").fails(both);
+    back_up(berlin, "2025-03-30 02:30").fails("does not exist");
+    back_up(berlin, "2025-10-26 03:00").ends_saying(1, &["2025-10-26T02:00:00.000Z is before"]);
+    let said = back_up("EET-2", format_time(time_ms + 7_200_000).trim_end_matches('Z')).ok();
+    assert!(said.contains(&format!("--to selects {}, which is", format_time(time_ms))), "{said}");
+}
+
+#[test]
+fn the_guide_gets_a_deleted_value_off_the_disk() {
+    let mut ensemble = Ensemble::start_with(1, 0, "history.retainHours=0\npreAllocSize=64\n");
+    let shell = Shell::new(&ensemble.data_directory(1));
+    let is_on_disk = || shell.sh("grep -rq hunter2 .").code != 1;
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/secret", Some(b"hunter2"));
+    client.delete("/secret").unwrap();
+    drop(client);
+    ensemble.stop(1);
+    assert!(is_on_disk());
+    ensemble.set_settings(1, "snapCount=10\n");
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+    wait_until("sessions have caused enough snapshots", SOON, || {
+        drop(WireClient::connect(&ensemble.address(1)));
+        !is_on_disk()
+    });
+}
+
+#[test]
+fn a_backup_needs_no_hard_links() {
+    let server = Znoded::start();
+    WireClient::connect(&server.address()).create("/t", Some(b"kept"));
+    let mount = Mount::of(&server.address(), &[]);
+    mount.sh("ln t link").fails("not permitted");
+    let file = mount.join("backup");
+    znoded(["backup", text(&server.data_directory()), text(&file)]).ok();
+    assert_eq!(listed(&[text(&file)])["/t"], "kept");
+    assert_eq!(mount.sh("ls -A").ok(), "backup\nt\nzookeeper\n");
 }
