@@ -1,15 +1,16 @@
-//! The certificates and settings of the replicas and hosts.
+//! The certificates and settings of the replicas and hosts, as `znode ensemble init` and `join`
+//! write them. `prod` is in the administrator's home.
 
 use std::path::PathBuf;
 
 use super::{ADMIN, READER, WRITERS};
 use crate::server::write_private;
-use crate::{Authority, Directory, free_port};
+use crate::{Directory, Shell, binary, free_port};
 
 /// The files of all hosts.
 pub(super) struct Files {
     directory: Directory,
-    ports: [u16; 3],
+    client_port: u16,
 }
 
 /// The files with which a host connects.
@@ -18,6 +19,7 @@ pub(super) struct Identity {
     pub authority: PathBuf,
     /// The certificate with its key.
     pub certificate: PathBuf,
+    /// Makes the subject an owner for mounts of releases without roles.
     pub credentials: PathBuf,
 }
 
@@ -27,22 +29,38 @@ fn host_of(id: u8) -> String {
 
 impl Files {
     pub(super) fn generate(directory: Directory) -> Files {
-        let files = Files { directory, ports: [(); 3].map(|()| free_port()) };
-        let authority = Authority::new("production");
-        let mut hosts = vec![(ADMIN.to_string(), "admin"), (READER.to_string(), "reader")];
-        hosts.extend(WRITERS.map(|name| (name.to_string(), "writer")));
-        hosts.extend((1..=3).map(|id| (host_of(id), "replica")));
-        for (name, role) in hosts {
-            let identity = files.identity(&name);
-            std::fs::write(identity.authority, authority.pem()).expect("a file");
-            write_private(&identity.certificate, &authority.key_store_of_role(&name, &name, role));
-            write_private(&identity.credentials, &format!("x509:CN={name}\n"));
+        let files = Files { directory, client_port: free_port() };
+        let replicas = [1, 2, 3].map(host_of).join(" ");
+        let writers = WRITERS.join(" ");
+        let script = format!(
+            r#"set -e
+            "$ZNODE" ensemble init prod {replicas} --client-port {} --quorum-port {} --election-port {}
+            for host in {writers}; do "$ZNODE" ensemble add prod $host --write; done
+            "$ZNODE" ensemble add prod {READER}
+            for host in {replicas} {writers} {READER}; do
+                "$ZNODE" ensemble join --root "$ROOT/$host" prod/$host.bundle
+            done"#,
+            files.client_port,
+            free_port(),
+            free_port()
+        );
+        let shell = Shell::new(&files.home(ADMIN)).variable("ROOT", files.directory.display());
+        shell.variable("ZNODE", binary("znode").display()).sh(&script).ok();
+        for name in WRITERS.into_iter().chain([ADMIN, READER]) {
+            write_private(&files.identity(name).credentials, &format!("x509:CN={name}\n"));
         }
         files
     }
 
+    fn configuration(&self, host: &str) -> PathBuf {
+        match host {
+            ADMIN => self.home(ADMIN).join("prod"),
+            _ => self.directory.join(host).join("etc/znodefs"),
+        }
+    }
+
     pub(super) fn identity(&self, host: &str) -> Identity {
-        let directory = self.directory.subdirectory(&format!("{host}/etc/znodefs"));
+        let directory = self.configuration(host);
         Identity {
             authority: directory.join("ca.pem"),
             certificate: directory.join("host.pem"),
@@ -60,26 +78,22 @@ impl Files {
 
     /// Returns `HOST:PORT` of a replica for clients.
     pub(super) fn address(&self, id: u8) -> String {
-        format!("{}:{}", host_of(id), self.ports[0])
+        format!("{}:{}", host_of(id), self.client_port)
     }
 
     pub(super) fn line(&self, id: u8) -> String {
-        format!("server.{id}={}:{}:{}", host_of(id), self.ports[1], self.ports[2])
+        self.zoo_cfg(id, |line| line.starts_with(&format!("server.{id}="))).trim_end().into()
     }
 
-    /// Returns a replica's `zoo.cfg` without `dataDir` and the server lines.
+    /// Returns a replica's `zoo.cfg` without the lines that [`Ensemble`](crate::Ensemble) writes.
     pub(super) fn settings(&self, id: u8) -> String {
-        let host = host_of(id);
-        let identity = self.identity(&host);
-        format!(
-            "secureClientPort={port}\nsecureClientPortAddress={host}\nclient.certReload=true\n\
-             ssl.keyStore.location={key}\nssl.trustStore.location={trust}\nsslQuorum=true\n\
-             ssl.quorum.keyStore.location={key}\nssl.quorum.trustStore.location={trust}\n\
-             ssl.roles=true\n\
-             reconfigEnabled=true\nstandaloneEnabled=false\n",
-            port = self.ports[0],
-            key = identity.certificate.display(),
-            trust = identity.authority.display(),
-        )
+        self.zoo_cfg(id, |line| {
+            !["server.", "dataDir", "4lw."].iter().any(|key| line.starts_with(key))
+        })
+    }
+
+    fn zoo_cfg(&self, id: u8, is_wanted: impl Fn(&&str) -> bool) -> String {
+        let text = std::fs::read_to_string(self.configuration(&host_of(id)).join("zoo.cfg"));
+        text.expect("a joined replica").split_inclusive('\n').filter(is_wanted).collect()
     }
 }
