@@ -2,5 +2,6 @@
 //! that run as a service user.
 
 mod access;
+mod members;
 mod setup;
 mod undo;

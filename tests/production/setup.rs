@@ -1,6 +1,7 @@
 //! `znode ensemble init`, `add`, `join`, `revoke` and `renew`: the guide's page as it is printed,
 //! the files that the commands write, and the ensemble that runs on them.
 
+mod by_hand;
 mod files;
 mod guide;
 mod machines;

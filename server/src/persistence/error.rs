@@ -24,7 +24,7 @@ pub enum StorageError {
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
     Epoch(#[from] EpochError),
-    #[error("{path} belongs to replica {found}, not to {expected}: correct dataDir or myid")]
+    #[error("{path} belongs to replica {found}, not to {expected}: correct dataDir or myid{}", growth_hint(*found))]
     OtherReplica { path: String, found: u64, expected: u64 },
     #[error("{path} belongs to ensemble {found}, not to {expected}: correct dataDir")]
     OtherEnsemble { path: String, found: EnsembleId, expected: EnsembleId },
@@ -77,4 +77,15 @@ pub enum StorageError {
     NoEnsemble(String),
     #[error("cannot replay transaction {zxid} from the log: {reason}")]
     Replay { zxid: Zxid, reason: String },
+}
+
+/// Standalone and embedded replicas have the ID 0.
+fn growth_hint(replica_id: u64) -> &'static str {
+    match replica_id {
+        0 => {
+            " (to move standalone data into an ensemble, use `znoded backup` and `znoded \
+             restore`: see docs/ensemble.md)"
+        }
+        _ => "",
+    }
 }

@@ -18,7 +18,7 @@ struct Step<'a> {
     printed: Vec<&'a str>,
 }
 
-fn read(page: &str) -> String {
+pub fn read(page: &str) -> String {
     std::fs::read_to_string(source_directory().join(page)).unwrap()
 }
 
@@ -50,13 +50,11 @@ fn compare<'a>(step: &Step<'a>, output: &str) -> Vec<(&'a str, String)> {
     pairs().map(|(printed, real)| (*printed, real.to_string())).collect()
 }
 
-#[test]
-fn the_page_on_production_works_as_printed() {
-    let page = read("docs/production.md");
-    let Some(machines) = Machines::boot(&HOSTS) else { return };
+/// Runs the commands of a page, and compares their output.
+pub fn follow(machines: &Machines, page: &str) {
     let mut waiting: Option<Background> = None;
     let mut real_words: HashMap<&str, String> = HashMap::new();
-    for step in steps(&page) {
+    for step in steps(page) {
         if step.command.starts_with("znoded history") {
             // The replica catches up while a reader changes windows.
             machines.sh(step.host, "znode -s $HOSTNAME:2281 ls /").ok();
@@ -78,6 +76,13 @@ fn the_page_on_production_works_as_printed() {
             real_words.extend(compare(&step, &ran.stdout));
         }
     }
+}
+
+#[test]
+fn the_page_on_production_works_as_printed() {
+    let page = read("docs/production.md");
+    let Some(machines) = Machines::boot(&HOSTS) else { return };
+    follow(&machines, &page);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
     machines.sh("zk3", "znode ls /").fails("revoked");
     // The new replica is part of the quorum, and both mounts have lasted.
