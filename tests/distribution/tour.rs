@@ -1,11 +1,12 @@
 //! Runs the tour and the README's session with two mounts as they are printed, in two shells on a
-//! `znode demo` outside the source tree.
+//! `znode demo` outside the source tree. The tour also runs on two hosts in production.
 //!
 //! `a$ ` and `b$ ` precede the commands of each shell, and other lines are the output of both. A
 //! command that ends with `# waits` must run until a command of the other shell lets it end.
 
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::process::die_with_this_thread;
-use znodefs_tests::{wait_for, wait_until};
+use znodefs_tests::{Production, Shell, wait_for, wait_until};
 
 use crate::demo::{LIMIT, Place};
 
@@ -50,13 +51,13 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn open(directory: &Path, name: &str, screen: &Path) -> Terminal {
+    fn open(shell: &Shell, statuses: PathBuf, screen: &Path) -> Terminal {
         let screen = || File::options().create(true).append(true).open(screen).unwrap();
         let mut command = Command::new("bash");
-        command.current_dir(directory).env_clear().env("PATH", "/usr/bin:/bin").process_group(0);
+        shell.prepare(command.env_clear().env("PATH", "/usr/bin:/bin")).process_group(0);
         command.stdin(Stdio::piped()).stdout(screen()).stderr(screen());
         die_with_this_thread(&mut command);
-        Terminal { shell: command.spawn().unwrap(), statuses: directory.join(name), commands: 0 }
+        Terminal { shell: command.spawn().unwrap(), statuses, commands: 0 }
     }
 
     fn enter(&mut self, command: &str) {
@@ -98,8 +99,14 @@ fn shown(screen: &Path) -> Vec<String> {
 }
 
 fn follow(place: &Place, steps: &[Step]) {
-    let screen = place.directory.join("screen");
-    let mut terminals = ["a", "b"].map(|name| Terminal::open(&place.directory, name, &screen));
+    follow_in(&place.directory, &vec![Shell::new(&place.directory); 2], steps);
+}
+
+fn follow_in(directory: &Path, shells: &[Shell], steps: &[Step]) {
+    let screen = directory.join("screen");
+    let open =
+        |(number, shell)| Terminal::open(shell, directory.join(format!("{number}")), &screen);
+    let mut terminals: Vec<_> = shells.iter().enumerate().map(open).collect();
     let mut expected = Vec::new();
     // The terminal whose last command waits.
     let mut waiting: Option<usize> = None;
@@ -107,7 +114,7 @@ fn follow(place: &Place, steps: &[Step]) {
     for Step { terminal, command, printed } in steps {
         if std::mem::replace(&mut previous, *terminal) != *terminal {
             // Both mounts catch up while a reader changes windows.
-            place.sh("sync znodefs-demo/a znodefs-demo/b").ok();
+            Shell::new(directory).sh("sync znodefs-demo/a znodefs-demo/b").ok();
         }
         if let Some(waiting) = waiting {
             assert_eq!(terminals[waiting].status(), None, "no wait before {command}");
@@ -166,4 +173,35 @@ fn the_readme_shows_a_watcher_and_a_lock_as_they_work() {
     let demo = place.start();
     follow(&place, &steps);
     place.stop(demo);
+}
+
+#[test]
+fn the_tour_works_in_production() {
+    let mut production = Production::start();
+    let home = production.host("web1").home().to_owned();
+    let demo = home.join("znodefs-demo");
+    production.host("web1").sh("mkdir znodefs-demo").ok();
+    std::fs::write(demo.join("env"), "cd -P znodefs-demo").unwrap();
+    for id in production.ensemble.ids() {
+        symlink(production.ensemble.data_directory(id), demo.join(format!("replica{id}"))).unwrap();
+        let pid = production.ensemble.process(id).pid().to_string();
+        std::fs::write(demo.join(format!("replica{id}.pid")), pid).unwrap();
+    }
+    let hosts = ["web1", "web2", "admin"].map(|name| production.host(name));
+    let mounts = [hosts[0].mount(&[]), hosts[1].mount(&[])];
+    symlink(&*mounts[0], demo.join("a")).unwrap();
+    symlink(&*mounts[1], demo.join("b")).unwrap();
+    for host in &hosts[1..] {
+        symlink(&demo, host.home().join("znodefs-demo")).unwrap();
+    }
+    let page = read("docs/tour.md");
+    let mut steps = steps(&page);
+    // A service user can neither kill a replica nor read its files.
+    steps.insert(0, Step { terminal: 2, command: steps[0].command, printed: Vec::new() });
+    for step in &mut steps {
+        if step.command.contains("leader") || step.command.contains("znoded") {
+            step.terminal = 2;
+        }
+    }
+    follow_in(&home, &hosts.map(|host| host.shell()), &steps);
 }

@@ -2,6 +2,8 @@
 //! that run as a service user.
 
 mod access;
+mod certificates;
+mod commands;
 mod members;
 mod setup;
 mod undo;

@@ -5,7 +5,7 @@
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::settle;
-use znodefs_tests::{Mount, Ran, Replicas, Server, on_znoded, wait_until};
+use znodefs_tests::{Mount, Ran, Replicas, Server, in_production, on_znoded, wait_until};
 
 use crate::world::{Background, SOON, Shells, count_processes, terminate_processes};
 
@@ -38,7 +38,13 @@ pub const HOLDERS: [&str; 6] = [
 
 impl Mounted {
     pub fn on(server: &dyn Server, mounts: usize) -> Mounted {
-        Mounted::of(Serving::Another, &server.address(), mounts, &[])
+        let mounts = (0..mounts).map(|_| server.mount(&[])).collect();
+        Mounted {
+            mounts,
+            serving: Serving::Another,
+            servers: server.address(),
+            shells: Shells::new(),
+        }
     }
 
     /// Mounts the tree of a server.
@@ -487,6 +493,17 @@ on_znoded![
     an_open_barrier_does_not_block,
     a_rendezvous_returns_the_address_of_the_host,
     queue_items_are_complete_and_in_order,
+    followers_of_a_configuration_see_only_complete_versions,
+    running_services_are_listed_with_their_address,
+];
+
+in_production![
+    |production| production;
+    killed_holders_and_waiters_leave_no_locks_or_queue_entries,
+    readers_share_a_lock_and_writers_do_not,
+    the_next_candidate_leads_when_the_leader_has_ended,
+    a_group_lists_its_running_members,
+    a_rendezvous_returns_the_address_of_the_host,
     followers_of_a_configuration_see_only_complete_versions,
     running_services_are_listed_with_their_address,
 ];

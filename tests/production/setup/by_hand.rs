@@ -1,8 +1,6 @@
 //! Closes a running ensemble as `docs/security.md` prints it, and operates it after each step. Also
 //! moves the data of a single replica as `docs/ensemble.md` does.
 
-use znodefs_tests::Feature;
-
 use super::guide::{follow, read};
 use super::machines::Machines;
 use crate::members::ids;
@@ -15,8 +13,8 @@ fn block<'a>(page: &'a str, language: &str) -> &'a str {
 }
 
 /// Starts the ensemble of `docs/ensemble.md`, with members that can be changed.
-fn open_ensemble() -> Machines {
-    let machines = Machines::boot(&["zk1", "zk2", "zk3", "alice", "bob"]);
+fn open_ensemble() -> Option<Machines> {
+    let machines = Machines::boot(&["zk1", "zk2", "zk3", "alice", "bob"])?;
     let more = "reconfigEnabled=true\nquorumListenOnAllIPs=true\nsyncLimit=5";
     for id in 1..=3 {
         let script = format!(
@@ -27,7 +25,7 @@ fn open_ensemble() -> Machines {
         machines.sh(&format!("zk{id}"), &script).ok();
     }
     machines.until("admin", "znode -s zk1 ensemble status --all");
-    machines
+    Some(machines)
 }
 
 #[track_caller]
@@ -56,11 +54,8 @@ fn replace_disk(machines: &Machines, edit: &str) -> String {
 
 #[test]
 fn the_page_on_security_works_as_printed_and_the_plain_port_stays_closed() {
-    if !Feature::NetworkNamespaces.is_available() {
-        return;
-    }
     let page = read("docs/security.md");
-    let machines = open_ensemble();
+    let Some(machines) = open_ensemble() else { return };
     for (file, language) in [("issue", "sh"), ("tls.cfg", "properties")] {
         machines.sh("admin", &format!("cat > {file} <<'END'\n{}END", block(&page, language))).ok();
     }
@@ -100,10 +95,7 @@ fn the_page_on_security_works_as_printed_and_the_plain_port_stays_closed() {
 
 #[test]
 fn embedded_data_moves_into_a_closed_ensemble() {
-    if !Feature::NetworkNamespaces.is_available() {
-        return;
-    }
-    let machines = Machines::boot(&["zk1", "zk2", "zk3", "web1", "web2"]);
+    let Some(machines) = Machines::boot(&["zk1", "zk2", "zk3", "web1", "web2"]) else { return };
     let embedded = "mkdir mnt; znode-mount -f --listen 127.0.0.1:2181 --embedded data mnt &
         until mountpoint -q mnt; do sleep 0.1; done
         mkdir mnt/app; echo one > mnt/app/f; chmod 755 mnt/app/f; ln -s f mnt/app/link; kill $!; wait";
