@@ -57,7 +57,8 @@ fn files_that_were_private_only_while_they_were_written_are_shared() {
         cp -a ~/s cp; rsync -a ~/s/ rsync; mkdir tar; tar -C ~/s -c . | tar -C tar -xp
         mkdir -m 700 stage; cp -r ~/s stage/mv; mv stage/mv .
         install -m 644 ~/s/key installed; echo x > sed; sed -i s/x/y/ sed
-        cp ~/s/key replaced; echo y > new; mv new replaced";
+        cp ~/s/key replaced; echo y > new; mv new replaced
+        chmod 0 cp; chmod 755 cp";
     web1.sh(script).ok();
     let shared = "cp/d/f rsync/d/f tar/d/f mv/d/f installed sed replaced";
     assert_eq!(readable(&production, "reader", shared), shared);

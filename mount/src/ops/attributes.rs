@@ -174,14 +174,22 @@ async fn set_ownership(
     let has_contents = owner.shape.is_directory() && owner.is_live() && !is_real_root;
     let before = owner.znode.acl.clone();
     let after: Arc<[Acl]> = fs.access.with_ownership(&before, &directory, type_bits, change).into();
-    // The contents come first, so that an interrupted call can be repeated.
-    if has_contents && fs.access.is_private(&before) != fs.access.is_private(&after) {
-        Box::pin(privacy::follow_chmod(fs, &owner.path, [before, after])).await?;
+    let changes_privacy = fs.access.is_private(&before) != fs.access.is_private(&after);
+    let is_listable = fs.access.ownership(&before, true).permissions & 0o400 != 0;
+    let mut contents = (has_contents && changes_privacy)
+        .then(|| Box::pin(privacy::follow_chmod(fs, &owner.path, [before, after])));
+    // The contents come first if possible, so that an interrupted call can be repeated.
+    if let Some(contents) = contents.take_if(|_| is_listable) {
+        contents.await?;
     }
     let change =
         |znode: &Znode| fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
-    let stored = store(fs, number, change);
-    if fs.access.may_drop_modes() { if_storable(stored.await) } else { stored.await }
+    let stored = store(fs, number, change).await;
+    match contents {
+        Some(contents) if stored.is_ok() => contents.await,
+        _ if fs.access.may_drop_modes() => if_storable(stored),
+        _ => stored,
+    }
 }
 
 /// Ignores that the ACL or the servers do not permit storing metadata.
