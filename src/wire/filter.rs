@@ -10,6 +10,9 @@
 //! - Each of its events ends with an [`EventDetail`].
 //! - In a `multiRead`, `getData` of [`request_path`]`(PATH)` returns a [`Description`] of `PATH` as
 //!   its data, with an empty stat. With [`FOLLOW`], `PATH` is followed even if it does not exist.
+//! - `checkWatches` of [`ATTRIBUTES_PATH`] makes a filtered watch report [`ACL_CHANGED`] and
+//!   [`HIDDEN_CHILD`] too, so that no stat or ACL in a followed directory changes without an event.
+//!   Other servers answer `NoWatcher`.
 //! - A deletion event for [`PATH`] tells that the connection has exceeded a limit, and has the
 //!   standard watch again.
 
@@ -18,12 +21,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::acl::{Acl, put_acl_list};
 use crate::jute::{Decoder, Encode, WireError, put_boolean};
 use crate::stat::Stat;
+use crate::watch::EventType;
 
 /// The start of the paths of markers, with which mounts make each change happen once.
 pub const MARKER_PREFIX: &str = "/zookeeper/znodefs-";
 
 /// The start of the paths in the requests of this extension. No such znode exists.
 pub const PATH: &str = "/zookeeper/znodefs-filter";
+
+/// The path of the request for the events that ZooKeeper lacks.
+pub const ATTRIBUTES_PATH: &str = "/zookeeper/znodefs-filter-attributes";
+
+/// The znode's ACL was set. The event has no [`EventDetail`] if the new ACL hides the znode.
+pub const ACL_CHANGED: EventType = EventType::Unknown(100);
+
+/// A child that the client may not read was created or deleted. The event names the parent.
+pub const HIDDEN_CHILD: EventType = EventType::Unknown(101);
 
 /// The bit in the xid of a request whose directories the connection follows.
 pub const FOLLOW: i32 = 1 << 30;

@@ -393,6 +393,7 @@ fn change_watches(
             let watcher_type = watcher_type(code)?;
             found(match filter::znode_of(path) {
                 Some(root) => watches.start_filter(root, watcher),
+                None if path == filter::ATTRIBUTES_PATH => watches.report_attributes(watcher),
                 None => watches.check(path, watcher, watcher_type),
             })
         }

@@ -51,6 +51,7 @@ impl Replica {
         let readers = &mut self.readers;
         let mut frame = BytesMut::new();
         let mut closed = Vec::new();
+        watches.begin(tree, txn);
         let applied = tree.apply(txn, &mut |event: TreeEvent<'_>| {
             frame.clear();
             watches.raise(&event, &mut |watcher| {

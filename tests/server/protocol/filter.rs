@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use znodefs::client::{Client, ClientOptions, Delivery, FilterNews, Operations, Sink};
 use znodefs::wire::filter::{self, Description};
 use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{AddWatchMode, EventType, Request};
+use znodefs::wire::{AddWatchMode, EventType, Request, WatcherType};
 use znodefs::{Acl, CreateMode, Permissions};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{Server, WireClient, Znoded};
@@ -19,6 +19,8 @@ impl Sink for Received {
         let sign = match event.event_type {
             EventType::NodeCreated => '+',
             EventType::NodeDeleted => '-',
+            filter::ACL_CHANGED => '!',
+            filter::HIDDEN_CHILD => '?',
             _ => '=',
         };
         self.0.lock().unwrap().0.push(format!("{sign}{}", event.path));
@@ -163,5 +165,37 @@ fn a_change_reaches_more_idle_watchers_than_the_core_wakes() {
     for path in ["/a", "/b"] {
         writer.create(path, None);
         watchers.iter_mut().for_each(|watcher| assert_eq!(watcher.next_event().path, path));
+    }
+}
+
+#[tokio::test]
+async fn acls_and_hidden_children_are_reported_only_to_readers_that_ask() {
+    let server = Znoded::configured("", "");
+    let mut writer = WireClient::connect(&server.address());
+    ["/a", "/a/d", "/b", "/b/d"].iter().for_each(|path| writer.create(path, None));
+    let asking = Watcher::start(&server.address()).await;
+    let other = Watcher::start(&server.address()).await;
+    let watcher_type = WatcherType::Any.code();
+    let request = Request::CheckWatches { path: filter::ATTRIBUTES_PATH, watcher_type };
+    asking.client.submit_unfollowed(&request, true).await.unwrap();
+    assert!(writer.call(&request).is_err(), "it has no filtered watch");
+    for watcher in [&asking, &other] {
+        watcher.client.stat("/a/d", false).await.unwrap();
+    }
+    let hidden = || vec![Acl::world(Permissions::ADMIN.union(Permissions::CREATE))];
+    let set = |path, acl| Request::SetAcl { path, acl, version: -1 };
+    for (change, events, is_described) in [
+        (set("/a/d", Acl::open()), "!/a/d", true),
+        (set("/b/d", Acl::open()), "", false),
+        (create("/a/d/one", hidden()), "?/a/d", false),
+        (set("/a/d", hidden()), "!/a/d", false),
+        (set("/a/d", hidden()), "", false),
+        (create("/a/d/two", hidden()), "", false),
+        (set("/a/d", Acl::open()), "!/a/d", true),
+    ] {
+        writer.call(&change).unwrap();
+        assert_eq!(asking.events().await, events, "{change:?}");
+        assert_eq!(asking.received.0.lock().unwrap().1.take().is_some(), is_described);
+        assert_eq!(other.events().await, "", "{change:?}");
     }
 }

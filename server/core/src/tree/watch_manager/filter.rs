@@ -27,6 +27,8 @@ pub(super) struct Filter {
     /// The watched znode, which is always followed.
     pub root: Box<str>,
     followed: usize,
+    /// Whether the client has asked for changes of ACLs and of hidden children.
+    pub reports_attributes: bool,
 }
 
 #[derive(Debug)]
@@ -72,9 +74,18 @@ impl WatchManager {
         }
         // Lists and counters show the watch, and no change has to visit it.
         self.add(&request_path(root), watcher, WatchKind::PersistentRecursive);
-        let filter = self.filters.all.insert(Filter { watcher, root: root.into(), followed: 0 });
+        let filter = Filter { watcher, root: root.into(), followed: 0, reports_attributes: false };
+        let filter = self.filters.all.insert(filter);
         self.filters.by_connection.insert(watcher.connection, filter);
         self.add_interest(filter, self.filters.interests.key(root));
+        true
+    }
+
+    /// Makes a connection's filtered watch report changes of ACLs and of hidden children. Returns
+    /// false if it has no such watch.
+    pub fn report_attributes(&mut self, watcher: WatcherId) -> bool {
+        let Some(filter) = self.filter_of(watcher) else { return false };
+        self.filters.all[filter].reports_attributes = true;
         true
     }
 

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use znodefs_wire::filter::{Description, EventDetail, MARKER_PREFIX};
-use znodefs_wire::watch::put_watcher_event;
+use znodefs_wire::filter::{ACL_CHANGED, Description, EventDetail, HIDDEN_CHILD, MARKER_PREFIX};
+use znodefs_wire::watch::{put_notification, put_watcher_event};
 use znodefs_wire::{
     Acl, Encode, EventType, KeeperState, Permissions, ReplyHeader, Zxid, path, put_frame, xid,
 };
@@ -21,7 +21,7 @@ use super::{WatchManager, WatcherId};
 use crate::tree::access::{CheckedReaders, is_allowed};
 use crate::tree::description::describe;
 use crate::tree::{DataTree, NodeRef, OwnerKind, TreeEvent};
-use crate::txn::Identity;
+use crate::txn::{Identity, Txn, TxnBody, TxnChange};
 
 /// An event of the transaction that is being applied.
 #[derive(Debug)]
@@ -29,6 +29,8 @@ pub(super) struct Raised {
     event_type: EventType,
     path: Box<str>,
     acl: Arc<[Acl]>,
+    /// The ACL that the transaction has replaced.
+    former_acl: Option<Arc<[Acl]>>,
     zxid: Zxid,
     /// The connections with a filter that have a standard watch for it.
     watchers: Vec<WatcherId>,
@@ -37,6 +39,10 @@ pub(super) struct Raised {
 impl Raised {
     fn is_marker(&self) -> bool {
         self.path.starts_with(MARKER_PREFIX)
+    }
+
+    fn is_of_names(&self) -> bool {
+        matches!(self.event_type, EventType::NodeCreated | EventType::NodeDeleted)
     }
 
     fn frame(&self, detail: Option<EventDetail>) -> Bytes {
@@ -57,10 +63,36 @@ struct Notice<'a> {
     frame: Bytes,
     /// The frame for the znode's administrators, if it is another one.
     admin_frame: Option<Bytes>,
+    substitute: Option<Substitute<'a>>,
+}
+
+/// The event for clients that may not read a znode, but have cached something that its change
+/// affects. It tells nothing that the readers of `acl` could not find out with requests.
+#[derive(Debug)]
+struct Substitute<'a> {
+    event_type: EventType,
+    path: &'a str,
+    acl: &'a Arc<[Acl]>,
+}
+
+impl<'a> Substitute<'a> {
+    fn of(tree: &'a DataTree, event: &'a Raised) -> Option<Substitute<'a>> {
+        if let Some(acl) = &event.former_acl {
+            return Some(Substitute { event_type: ACL_CHANGED, path: &event.path, acl });
+        }
+        let path = path::parent(&event.path).filter(|_| event.is_of_names())?;
+        Some(Substitute { event_type: HIDDEN_CHILD, path, acl: tree.node(path)?.acl() })
+    }
+
+    fn frame(&self, zxid: Zxid) -> BytesMut {
+        let mut frame = BytesMut::new();
+        put_notification(&mut frame, zxid, self.event_type, self.path);
+        frame
+    }
 }
 
 impl<'a> Notice<'a> {
-    fn described(tree: &DataTree, event: &'a Raised, is_last: bool) -> Notice<'a> {
+    fn described(tree: &'a DataTree, event: &'a Raised, is_last: bool) -> Notice<'a> {
         let node = tree.node(&event.path);
         // The reader of the event may not be one of a znode that has replaced it.
         let [plain, full] = [false, true].map(|is_admin| match node {
@@ -69,7 +101,7 @@ impl<'a> Notice<'a> {
         });
         let frame = |znode| event.frame(Some(EventDetail::new(is_last, znode)));
         let admin_frame = (plain != full).then(|| frame(full));
-        Notice { event, frame: frame(plain), admin_frame }
+        Notice { event, frame: frame(plain), admin_frame, substitute: Substitute::of(tree, event) }
     }
 }
 
@@ -78,6 +110,7 @@ impl<'a> Notice<'a> {
 pub struct Notices<'a> {
     notices: &'a [Notice<'a>],
     root: &'a str,
+    reports_attributes: bool,
     /// Set if the connection may not read one of them.
     has_hidden: &'a Cell<bool>,
 }
@@ -91,10 +124,17 @@ impl Notices<'_> {
         identities: &Arc<[Identity]>,
         mut send: impl FnMut(&[u8]) -> bool,
     ) {
-        for Notice { event, frame, admin_frame } in self.notices {
+        for Notice { event, frame, admin_frame, substitute } in self.notices {
             let is_admin = |_: &&Bytes| is_allowed(&event.acl, Permissions::ADMIN, identities);
             if !readers.may_read(&event.acl, identities) {
                 self.has_hidden.set(true);
+                if let Some(substitute) = substitute.as_ref().filter(|_| self.reports_attributes)
+                    && path::is_within(substitute.path, self.root)
+                    && readers.may_read(substitute.acl, identities)
+                    && !send(&substitute.frame(event.zxid))
+                {
+                    return;
+                }
             } else if path::is_within(&event.path, self.root)
                 && !send(admin_frame.as_ref().filter(is_admin).unwrap_or(frame))
             {
@@ -115,6 +155,24 @@ fn may_change_type(parent: NodeRef<'_>, creations: usize, events: usize) -> bool
 }
 
 impl WatchManager {
+    /// Records the change of an ACL for [`finish`](Self::finish), since the tree raises no event
+    /// for it. Must be called before a transaction is applied.
+    pub fn begin(&mut self, tree: &DataTree, txn: &Txn) {
+        // A multi cannot set an ACL.
+        if let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body
+            && let Some(node) = tree.node(path)
+        {
+            self.filters.raised.push(Raised {
+                event_type: ACL_CHANGED,
+                path: path[..].into(),
+                acl: acl.clone(),
+                former_acl: Some(node.acl().clone()),
+                zxid: txn.zxid,
+                watchers: Vec::new(),
+            });
+        }
+    }
+
     /// Like [`trigger`](Self::trigger), except that connections with a filtered watch get the event
     /// from [`finish`](Self::finish), which must be called after the transaction.
     pub fn raise(&mut self, event: &TreeEvent<'_>, notify: &mut impl FnMut(WatcherId)) {
@@ -131,7 +189,14 @@ impl WatchManager {
             false => notify(watcher),
         });
         self.filters.by_connection = filtered;
-        let raised = Raised { event_type, path: path.into(), acl: acl.clone(), zxid, watchers };
+        let raised = Raised {
+            event_type,
+            path: path.into(),
+            acl: acl.clone(),
+            former_acl: None,
+            zxid,
+            watchers,
+        };
         self.filters.raised.push(raised);
     }
 
@@ -149,6 +214,8 @@ impl WatchManager {
         let raised = std::mem::take(&mut self.filters.raised);
         let (markers, events): (Vec<_>, Vec<_>) = raised.into_iter().partition(Raised::is_marker);
         let writer = writer.and_then(|writer| self.filter_of(writer));
+        // Setting an ACL follows nothing.
+        let writer = writer.filter(|_| !sets_acl(&events));
         markers.iter().for_each(|marker| send_plain(marker, |_| false, send));
         let only_deletes = events.iter().all(|event| event.event_type == EventType::NodeDeleted);
         let mut unaware = BTreeSet::new();
@@ -182,14 +249,17 @@ impl WatchManager {
         // The followers of each directory are sorted, which this algorithm uses.
         audience.sort();
         audience.dedup();
+        if sets_acl(events) {
+            audience.retain(|number| self.filters.all[*number].reports_attributes);
+        }
         let encoded = if audience.is_empty() { &[] } else { events };
         let encode = |(index, event)| Notice::described(tree, event, index + 1 == events.len());
         let notices: Vec<_> = encoded.iter().enumerate().map(encode).collect();
         let mut unaware = Vec::new();
         for &number in &audience {
-            let Filter { watcher, root, .. } = &self.filters.all[number];
+            let Filter { watcher, ref root, reports_attributes, .. } = self.filters.all[number];
             let has_hidden = &Cell::new(false);
-            send(*watcher, Notices { notices: &notices, root, has_hidden });
+            send(watcher, Notices { notices: &notices, root, reports_attributes, has_hidden });
             unaware.extend(has_hidden.get().then_some(number));
         }
         for event in events {
@@ -210,7 +280,7 @@ impl WatchManager {
         let mut keys = Vec::new();
         for event in events {
             let parent = path::parent(&event.path);
-            let changes_type = event.event_type != EventType::NodeDataChanged
+            let changes_type = event.is_of_names()
                 && parent
                     .and_then(|parent| tree.node(parent))
                     .is_some_and(|parent| may_change_type(parent, creations, events.len()));
@@ -250,6 +320,10 @@ impl WatchManager {
     }
 }
 
+fn sets_acl(events: &[Raised]) -> bool {
+    events.first().is_some_and(|event| event.event_type == ACL_CHANGED)
+}
+
 /// Sends an event for standard watches, except to connections that have got it from their filter.
 fn send_plain(
     event: &Raised,
@@ -259,8 +333,17 @@ fn send_plain(
     if event.watchers.is_empty() {
         return;
     }
-    let notices = &[Notice { event, frame: event.frame(None), admin_frame: None }];
+    let notices =
+        &[Notice { event, frame: event.frame(None), admin_frame: None, substitute: None }];
     for watcher in event.watchers.iter().filter(|watcher| !has_got(**watcher)) {
-        send(*watcher, Notices { notices, root: "/", has_hidden: &Cell::new(false) });
+        send(
+            *watcher,
+            Notices {
+                notices,
+                root: "/",
+                reports_attributes: false,
+                has_hidden: &Cell::new(false),
+            },
+        );
     }
 }
