@@ -9,15 +9,18 @@ pub(crate) mod holdings;
 pub(crate) mod succession;
 pub(crate) mod table;
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use fuser::Errno;
+use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
-use znodefs::recipe::lock::{Entering, QueuePosition, leave};
+use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
 use znodefs::recipe::{LockMode, LockQueue, LockTicket};
 
 use crate::caller::Caller;
@@ -30,7 +33,13 @@ use succession::{Succession, Waiter};
 use table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 
 /// The time between checks whether a process has closed a locked file.
-const CLOSE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a queue probably exists after its use. Servers delete empty ones once a minute.
+const QUEUE_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The number of queues whose last use is remembered.
+const ENTERED_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 
 /// A lock request of a process.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
@@ -66,6 +75,8 @@ struct SharedLocks {
     table: Mutex<LockTable>,
     succession: Succession,
     host: String,
+    /// When queues were last entered, by their paths.
+    entered: Mutex<LruCache<String, Duration>>,
     /// Lock them after the table.
     claims: Arc<Mutex<Claims>>,
     /// Whether missing permissions were logged.
@@ -80,6 +91,7 @@ impl Locks {
             table: Mutex::default(),
             succession: Succession::default(),
             host,
+            entered: Mutex::new(LruCache::new(ENTERED_MAX)),
             claims,
             is_refusal_logged: AtomicBool::new(false),
         };
@@ -156,16 +168,19 @@ impl Locks {
         let (result, mut granted) = oneshot::channel();
         let attempt = PendingLock { locks: self.clone(), queue, id, request, shared_before };
         if let Some(own) = inherited {
-            tokio::spawn(attempt.run(own, result));
+            tokio::spawn(attempt.run(own, None, result));
         } else {
             tokio::select! {
                 biased;
                 swept = self.remove_strays(request.waiting.is_some()) => swept?,
                 () = interrupted(thread) => return Err(Errno::EINTR.into()),
             }
+            let now = self.tree.now();
+            let last = self.shared.entered.lock().put(attempt.queue.path().into(), now);
+            let may_be_missing = last.is_none_or(|last| last + QUEUE_LIFETIME < now);
             // Sent here so that local contenders queue in the order of their requests.
-            let entering = attempt.queue.enter(request.mode);
-            tokio::spawn(attempt.enter_and_run(entering, result));
+            let (entering, listing) = attempt.queue.enter_and_list(request.mode, may_be_missing);
+            tokio::spawn(attempt.enter_and_run(entering, listing, result));
         }
         tokio::select! {
             biased;
@@ -321,6 +336,7 @@ impl PendingLock {
     async fn enter_and_run<F>(
         self,
         entering: Entering<F>,
+        listing: FirstListing,
         result: oneshot::Sender<Result<LockTicket>>,
     ) where
         F: Future<Output = Result<LockTicket, Error>>,
@@ -328,19 +344,24 @@ impl PendingLock {
         // A process that waits for a lock also waits for the servers.
         let is_wanted = || self.request.waiting.is_some() && !result.is_closed();
         match self.queue.entered(entering, is_wanted).await {
-            Ok(own) => self.run(own, result).await,
+            Ok(own) => self.run(own, Some(listing), result).await,
             Err(error) => drop(result.send(Err(self.locks.refusal(&self.queue, error)))),
         }
     }
 
     /// Waits in the queue until the contender holds the lock or the request is cancelled.
-    async fn run(self, mut own: LockTicket, mut result: oneshot::Sender<Result<LockTicket>>) {
+    async fn run(
+        self,
+        mut own: LockTicket,
+        listing: Option<FirstListing>,
+        mut result: oneshot::Sender<Result<LockTicket>>,
+    ) {
         let tree = self.locks.tree.clone();
         self.locks.note_place(self.id, &own);
         let outcome = tokio::select! {
             biased;
             () = result.closed() => Err(Errno::EINTR.into()),
-            outcome = self.stand(&mut own) => outcome,
+            outcome = self.stand(&mut own, listing) => outcome,
         };
         match outcome {
             // The request was cancelled at the same moment: pass the lock on.
@@ -357,9 +378,14 @@ impl PendingLock {
         }
     }
 
-    async fn stand(&self, own: &mut LockTicket) -> Result<()> {
+    async fn stand(&self, own: &mut LockTicket, listing: Option<FirstListing>) -> Result<()> {
         let waits = self.request.waiting.is_some();
-        match self.queue.position(own, self.shared_before.as_ref()).await {
+        let shared = self.shared_before.as_ref();
+        let position = match listing {
+            Some(listing) => self.queue.first_position(listing, own, shared).await,
+            None => self.queue.position(own, shared).await,
+        };
+        match position {
             Ok(QueuePosition::Holds) => return Ok(()),
             Ok(_) => require(waits, Errno::EAGAIN)?,
             Err(error) if !waits => return Err(self.locks.refusal(&self.queue, error)),
@@ -367,7 +393,6 @@ impl PendingLock {
         }
         // Two holders of shared locks that both want an exclusive one would deadlock. Release the
         // shared lock first, as flock(2) does.
-        let shared = self.shared_before.as_ref();
         if let Some(held) = shared.and_then(|_| self.locks.table().unlock_all(self.request.key)) {
             self.locks.release(held).await;
         }

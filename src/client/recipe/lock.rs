@@ -8,6 +8,7 @@
 //! forever.
 
 mod access;
+mod pipelined;
 
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -25,6 +26,7 @@ use crate::wire::{CreateMode, ErrorCode};
 use crate::zxid::SessionId;
 use crate::{Acl, path};
 use crate::{Error, Operations};
+pub use pipelined::FirstListing;
 
 /// The pause before repeating a request after an outage.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -327,21 +329,30 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
         ignored: Option<&LockTicket>,
     ) -> Result<QueuePosition, Error> {
         let names = self.names().await?;
+        Ok(self.position_among(&names, own, ignored))
+    }
+
+    fn position_among(
+        &self,
+        names: &[String],
+        own: &LockTicket,
+        ignored: Option<&LockTicket>,
+    ) -> QueuePosition {
         // The server of a new session may still list the contenders of the old one.
         if self.service.session_id() != own.session {
-            return Ok(QueuePosition::Deleted);
+            return QueuePosition::Deleted;
         }
         let ignored = ignored.map(|ticket| path::name(&ticket.contender));
         let others = names.iter().map(String::as_str).filter(|name| Some(*name) != ignored);
         let queue = contender::queue(others);
-        Ok(match contender::blockers(&queue, path::name(&own.contender), self.limit) {
+        match contender::blockers(&queue, path::name(&own.contender), self.limit) {
             None => QueuePosition::Deleted,
             Some(blockers) if blockers.is_empty() => QueuePosition::Holds,
             Some(blockers) => {
                 let path_of = |blocker: &Contender<'_>| path::join(&self.path, blocker.name);
                 QueuePosition::WaitsFor(blockers.iter().map(path_of).collect())
             }
-        })
+        }
     }
 
     /// Waits until a contender holds the lock or is deleted.
