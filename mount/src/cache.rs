@@ -8,7 +8,9 @@ mod expiring;
 pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;
+mod mirror;
 pub(crate) mod prefetch;
+pub(crate) mod reader;
 pub(crate) mod recent;
 mod value_cache;
 pub(crate) mod view;
@@ -37,6 +39,7 @@ pub(crate) struct Cache {
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
     task_ready: Notify,
+    turns: reader::Turns,
 }
 
 /// The locked view. Dropping it unlocks the view and then executes the effects.
@@ -73,7 +76,13 @@ impl Drop for LockedView<'_> {
 impl Cache {
     pub(crate) fn new(options: ViewOptions, clock: Arc<dyn Timer>) -> Cache {
         let view = Mutex::new(KernelView::new(options));
-        Cache { view, clock, kernel: OnceLock::new(), task_ready: Notify::new() }
+        Cache {
+            view,
+            clock,
+            kernel: OnceLock::new(),
+            task_ready: Notify::new(),
+            turns: Default::default(),
+        }
     }
 
     /// Locks the view at the current time. Never hold it across an await.

@@ -85,6 +85,8 @@ pub enum ReplayAction {
     RemoveDirectory,
     /// A modification of a file without an `open`, and so without a close.
     Write,
+    /// Sets both times, which the kernel reports as a change of attributes.
+    Touch,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

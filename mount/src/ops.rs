@@ -23,6 +23,8 @@ pub(crate) mod xattr;
 use std::sync::Arc;
 
 use crate::cache::Cache;
+use crate::cache::prefetch::Prefetcher;
+use crate::cache::reader::Reader;
 use crate::cache::recent::Recent;
 use crate::cache::view::ViewOptions;
 use crate::caller::process::Proc;
@@ -47,6 +49,10 @@ pub struct Filesystem {
     pub(crate) tree: Tree,
     /// The same tree for reads that `-o stale` may answer.
     reads: Tree,
+    /// Reads through the cache, for changes.
+    reader: Reader,
+    /// Reads through the cache, for programs.
+    pub(crate) prefetcher: Arc<Prefetcher>,
     pub(crate) cache: Arc<Cache>,
     pub(crate) access: Access,
     pub(crate) files: Arc<OpenFiles>,
@@ -97,6 +103,7 @@ impl Filesystem {
         let open = files.clone();
         let openings = Box::new(move |inode| open.of(inode).iter().map(|it| it.opening).collect());
         let holdings = Arc::new(Holdings::new(tree.clone(), processes, openings, options.fence));
+        let prefetcher = Prefetcher::new(Reader::new(tree.accepting_stale(), cache.clone()));
         Filesystem {
             access: Access::new(options, identities.clone()),
             committer: Arc::new(Committer::new(
@@ -108,12 +115,14 @@ impl Filesystem {
                 options.metadata,
             )),
             barriers: Barriers::default(),
-            listings: Listings::new(tree.accepting_stale(), cache.clone()),
+            listings: Listings::new(tree.accepting_stale(), cache.clone(), prefetcher.clone()),
             replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
             holdings,
             recent: Recent::default(),
             open_flags: OpenFlags::default(),
             reads: tree.accepting_stale(),
+            reader: Reader::new(tree.clone(), cache.clone()),
+            prefetcher,
             tree,
             cache,
             files,

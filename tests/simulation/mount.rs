@@ -179,6 +179,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     set_busy(is_busy);
     finish(&world, &idle, vec![Box::pin(with_credentials(world.clone(), mutation))]).await;
     fleet::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
+    fleet::modes::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     run_lock_files(&world, &idle, &mounts).await;
     scripts::outputs::run(&world, &idle, &mounts).await;
     if world.is_stale {

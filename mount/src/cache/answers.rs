@@ -2,24 +2,25 @@
 //! reply requested before a change and received after it may not, and none without a connection.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
+use znodefs::path;
 
 use super::inode_table::{Inode, InodeTable};
 use super::journal::{Journal, Moment};
+use super::mirror::{ACL_VALIDITY, Mirror};
 use super::value_cache::{self, ValueCache};
-use crate::tree::Content;
-
-/// How long an ACL counts as current, since no event reports its changes.
-pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
+use crate::tree::{Content, Znode};
 
 /// The number of absent znodes to remember.
 const ABSENT_MAX: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
 
 pub(crate) struct Answers {
     pub(super) journal: Journal,
+    pub(super) mirror: Mirror,
     /// The values of recently read files, by path.
     pub(super) values: ValueCache<str>,
     /// The contents of removed files that the kernel still holds, by inode.
@@ -37,6 +38,7 @@ impl Answers {
     pub(super) fn new(value_bytes_max: usize) -> Answers {
         Answers {
             journal: Journal::default(),
+            mirror: Mirror::new(),
             values: ValueCache::new(value_bytes_max),
             removed: ValueCache::new(value_bytes_max),
             absent: LruCache::new(ABSENT_MAX),
@@ -76,9 +78,27 @@ impl Answers {
         if !self.has_changed(asked, znode) {
             // No event reports a znode that the mount may not read, but listings are outdated.
             self.journal.note(znode);
+            self.mirror.forget(znode);
+            self.mirror.outdate(path::parent(znode).unwrap_or(znode));
             return None;
         }
         self.journal.after_own(asked, znode)
+    }
+
+    /// Like [`Answers::after_own`], for a change of the ACL that no event has described.
+    pub(crate) fn after_own_acl(&self, asked: Moment, znode: &str) -> Option<Moment> {
+        let is_due = !self.mirror.has_all_events && self.mirror.entry(znode).is_some();
+        self.journal.after_own_acl(asked, znode).filter(|_| is_due)
+    }
+
+    /// Returns the present state of a znode if every change of it is reported, even of its ACL.
+    pub(crate) fn reported_state(&mut self, znode: &str) -> Option<&Znode> {
+        self.mirror.has_all_events.then(|| self.mirror.state(znode, self.now))?
+    }
+
+    /// Returns how long the kernel may cache the ACL that was last answered for a znode.
+    pub(crate) fn acl_validity(&self, znode: &str) -> Duration {
+        self.mirror.entry(znode).map_or(ACL_VALIDITY, |entry| self.mirror.validity(entry, self.now))
     }
 
     /// Records a reply from memory: neither it nor earlier pending replies may be cached.
@@ -95,8 +115,13 @@ impl Answers {
 
     /// Caches a value requested at a moment, unless it has changed since.
     pub(crate) fn keep_value(&mut self, asked: Moment, inode: &Inode, value: Content) {
-        if self.may_keep(asked, &inode.path) {
-            self.values.insert(inode.path.clone(), value, self.now);
+        self.keep_value_at(asked, inode.path.clone(), value);
+    }
+
+    pub(super) fn keep_value_at(&mut self, asked: Moment, znode: Arc<str>, value: Content) {
+        if self.may_keep(asked, &znode) {
+            self.mirror.keep_content(&znode, &value, self.now);
+            self.values.insert(znode, value, self.now);
         }
     }
 
@@ -108,17 +133,29 @@ impl Answers {
         if removed.is_some_and(|removed| removed.stat.mzxid < value.stat.mzxid) {
             self.removed.insert(inode.number.into(), value.clone(), self.now);
         }
-        if self.is_caching && self.journal.after_own(asked, &inode.path).is_some() {
-            self.values.insert(inode.path.clone(), value, self.now);
+        if let Some(as_of) = self.journal.after_own(asked, &inode.path) {
+            self.keep_value(as_of, inode, value);
         }
     }
 
     /// Returns the cached value of an inode's znode. With `needs_acl` it must be so recent that the
     /// ACL counts as known too.
     pub(crate) fn known_value(&mut self, inode: &Inode, needs_acl: bool) -> Option<Content> {
-        let age_max = if needs_acl { ACL_VALIDITY } else { value_cache::AGE_MAX };
-        let value = self.values.get(&inode.path, self.now, age_max)?;
+        let value = self.value_at(&inode.path, needs_acl)?;
         (self.is_caching && value.stat.czxid == inode.czxid()).then_some(value)
+    }
+
+    fn value_at(&mut self, znode: &str, needs_acl: bool) -> Option<Content> {
+        let present = self.mirror.state(znode, self.now).map(|state| state.stat);
+        let last = self.values.peek(znode)?.stat;
+        let present = present.filter(|it| (it.czxid, it.mzxid) == (last.czxid, last.mzxid));
+        let age_max = match present {
+            _ if needs_acl => ACL_VALIDITY,
+            Some(_) => Duration::MAX,
+            None => value_cache::AGE_MAX,
+        };
+        let value = self.values.get(znode, self.now, age_max)?;
+        Some(Content { stat: present.unwrap_or(last), ..value })
     }
 
     /// Returns what was last read of an inode's znode, however old.

@@ -500,6 +500,19 @@ impl InodeTable {
         replaced
     }
 
+    /// Records the ACL in a state of a znode, unless a newer one is known.
+    pub(super) fn note_acl(&mut self, path: &str, state: &Znode) {
+        for number in self.paths.get(path).into_iter().flatten() {
+            if let Some(Inode { znode, .. }) = self.inodes.get_mut(number)
+                && znode.stat.czxid == state.stat.czxid
+                && znode.stat.aversion < state.stat.aversion
+            {
+                znode.acl = state.acl.clone();
+                znode.stat.aversion = state.stat.aversion;
+            }
+        }
+    }
+
     /// Sets the ACL of a znode.
     pub(crate) fn set_acl(&mut self, path: &str, acl: &Arc<[Acl]>) {
         for number in self.paths.get(path).into_iter().flatten() {

@@ -19,7 +19,14 @@ struct Touched {
     /// Hashes of the znode and of the two directories above it, since names and listings depend on
     /// them.
     paths: [u64; 3],
-    is_deleted: bool,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Written,
+    Deleted,
+    Acl,
 }
 
 /// The latest changes.
@@ -43,22 +50,28 @@ impl Journal {
 
     /// Records that a znode was created or set.
     pub(crate) fn note(&mut self, znode: &str) {
-        self.push(znode, false);
+        self.push(znode, Kind::Written);
     }
 
     /// Records a deletion, which counts as a change of all names in the znode: a filtered watch
     /// does not report those of its successor.
     pub(crate) fn note_deleted(&mut self, znode: &str) {
-        self.push(znode, true);
+        self.push(znode, Kind::Deleted);
     }
 
-    fn push(&mut self, znode: &str, is_deleted: bool) {
+    /// Records that an ACL was set, which affects no other znode.
+    pub(crate) fn note_acl(&mut self, znode: &str) {
+        self.push(znode, Kind::Acl);
+    }
+
+    fn push(&mut self, znode: &str, kind: Kind) {
         let parent = path::parent(znode).unwrap_or(znode);
         let above = path::parent(parent).unwrap_or(parent);
         if self.latest.len() == LENGTH_MAX {
             self.latest.pop_front();
         }
-        self.latest.push_back(Touched { paths: [znode, parent, above].map(hash), is_deleted });
+        let paths = if kind == Kind::Acl { [znode; 3] } else { [znode, parent, above] };
+        self.latest.push_back(Touched { paths: paths.map(hash), kind });
         self.clock += 1;
     }
 
@@ -76,28 +89,37 @@ impl Journal {
 
     /// Returns whether a znode, its children or grandchildren may have changed since.
     pub(crate) fn has_changed(&self, since: Moment, znode: &str) -> bool {
-        self.changes(since, znode) != Some(0)
+        self.changes(since, znode).is_none_or(|mut changes| changes.next().is_some())
+    }
+
+    /// Returns whether a directory was certainly not deleted since.
+    pub(crate) fn has_survived(&self, since: Moment, directory: &str) -> bool {
+        let wanted = hash(directory);
+        let deletes = |it: &Touched| it.kind == Kind::Deleted && it.paths[0] == wanted;
+        self.changes(since, directory).is_some_and(|mut changes| !changes.any(deletes))
     }
 
     /// Returns the current moment if the only change since was the caller's own, whose event
-    /// precedes its reply. The znode is known as of that moment.
+    /// precedes its reply. The znode is known as of that moment. Earlier ACLs do not matter.
     pub(crate) fn after_own(&self, since: Moment, znode: &str) -> Option<Moment> {
-        (self.changes(since, znode) == Some(1)).then_some(self.now())
+        let changes = self.changes(since, znode)?.skip_while(|it| it.kind == Kind::Acl);
+        (changes.count() == 1).then_some(self.now())
     }
 
-    /// Returns the number of changes of a znode, its children and grandchildren, if known.
-    fn changes(&self, since: Moment, znode: &str) -> Option<usize> {
+    /// Like [`Journal::after_own`], for a caller that has set the ACL.
+    pub(crate) fn after_own_acl(&self, since: Moment, znode: &str) -> Option<Moment> {
+        self.changes(since, znode)?.map(|it| it.kind).eq([Kind::Acl]).then_some(self.now())
+    }
+
+    /// Returns the changes of a znode, its children and grandchildren, if they are known.
+    fn changes(&self, since: Moment, znode: &str) -> Option<impl Iterator<Item = &Touched>> {
         let passed = usize::try_from(self.clock - since.0).ok().filter(|_| !self.is_stale)?;
-        if passed == 0 {
-            return Some(0);
-        }
-        let remembered = (passed <= self.latest.len()).then_some(passed)?;
+        let first = self.latest.len().checked_sub(passed)?;
         let wanted = hash(znode);
         let directory = path::parent(znode).map(hash);
-        let concerns = |Touched { paths, is_deleted }: &&Touched| {
-            paths.contains(&wanted) || *is_deleted && Some(paths[0]) == directory
-        };
-        Some(self.latest.iter().rev().take(remembered).filter(concerns).count())
+        Some(self.latest.range(first..).filter(move |Touched { paths, kind }| {
+            paths.contains(&wanted) || *kind == Kind::Deleted && Some(paths[0]) == directory
+        }))
     }
 
     /// Creates the journal that follows another one, whose moments count as outdated.

@@ -23,8 +23,11 @@ impl DirectoryEntry {
     }
 }
 
-/// The number of entries whose types are requested at once.
-pub(crate) const BATCH: usize = 512;
+/// The number of entries whose types are requested first. A program may read no further.
+const FIRST_BATCH: usize = 512;
+
+/// The number of entries whose types are requested at once after that.
+const BATCH: usize = 1 << 14;
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -84,7 +87,8 @@ impl DirectoryListing {
     pub(crate) fn unknown_from(&self, start: usize) -> std::ops::Range<usize> {
         match self.items.get(start) {
             Some(Item { kind: EntryKind::Unknown, .. }) => {
-                start..start.saturating_add(BATCH).min(self.items.len())
+                let batch = if start == 0 { FIRST_BATCH } else { BATCH };
+                start..start.saturating_add(batch).min(self.items.len())
             }
             _ => start..start,
         }
@@ -106,14 +110,14 @@ mod tests {
 
     #[test]
     fn kinds_are_found_out_in_batches() {
-        let children = (0..BATCH + 10).map(|number| number.to_string()).collect();
+        let children = (0..FIRST_BATCH + 10).map(|number| number.to_string()).collect();
         let (mut listing, _) = DirectoryListing::new(children, false, false);
-        assert_eq!(listing.unknown_from(0), 0..BATCH);
-        for item in &mut listing.items[..BATCH] {
+        assert_eq!(listing.unknown_from(0), 0..FIRST_BATCH);
+        for item in &mut listing.items[..FIRST_BATCH] {
             item.kind = EntryKind::Gone;
         }
         assert!(listing.unknown_from(5).is_empty());
-        assert_eq!(listing.unknown_from(BATCH), BATCH..BATCH + 10);
-        assert!(listing.unknown_from(BATCH + 10).is_empty());
+        assert_eq!(listing.unknown_from(FIRST_BATCH), FIRST_BATCH..FIRST_BATCH + 10);
+        assert!(listing.unknown_from(FIRST_BATCH + 10).is_empty());
     }
 }

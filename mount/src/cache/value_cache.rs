@@ -25,6 +25,12 @@ struct Kept {
     is_current: bool,
 }
 
+impl Kept {
+    fn is_recent(&self, now: Duration, age_max: Duration) -> bool {
+        self.is_current && now.saturating_sub(self.since) <= age_max
+    }
+}
+
 /// Values by the path of their znode or another key.
 pub(crate) struct ValueCache<K: Hash + Eq + ?Sized> {
     values: LruCache<Arc<K>, Kept>,
@@ -60,8 +66,12 @@ impl<K: Hash + Eq + ?Sized> ValueCache<K> {
     /// Returns a value that is up to date and not older than `age_max`.
     pub(crate) fn get(&mut self, key: &K, now: Duration, age_max: Duration) -> Option<Content> {
         let kept = self.values.get(key)?;
-        let is_recent = kept.is_current && now.saturating_sub(kept.since) <= age_max;
-        is_recent.then(|| kept.value.clone())
+        kept.is_recent(now, age_max).then(|| kept.value.clone())
+    }
+
+    /// Returns whether [`ValueCache::get`] would return a value, without updating the LRU order.
+    pub(crate) fn has(&self, key: &K, now: Duration, age_max: Duration) -> bool {
+        self.values.peek(key).is_some_and(|kept| kept.is_recent(now, age_max))
     }
 
     /// Returns the last known value of any age without updating the LRU order.
@@ -91,6 +101,10 @@ impl<K: Hash + Eq + ?Sized> ValueCache<K> {
         let kept = self.values.pop(key)?;
         self.size -= cost(&kept.value);
         Some(kept.value)
+    }
+
+    pub(crate) fn size_max(&self) -> usize {
+        self.size_max
     }
 
     /// Returns the number of bytes used.

@@ -6,6 +6,7 @@
 //! It owns all of this state, so one step checks a reply against all reported changes and records
 //! that the kernel knows it.
 
+mod attributes;
 mod invalidation;
 mod lookups;
 mod moved;
@@ -85,6 +86,7 @@ pub(crate) struct KernelView {
     echoes: EchoFilter,
     renames: RenameDetector,
     described: Described,
+    attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
     expiring: Expiring,
     /// The inodes of files that remote renames have just given another value.
@@ -119,6 +121,7 @@ impl KernelView {
             echoes: EchoFilter::default(),
             renames: RenameDetector::default(),
             described: Described::new(),
+            attributes: Default::default(),
             directory_times: DirectoryTimes::new(),
             expiring: Expiring::default(),
             replaced: Vec::new(),
@@ -166,9 +169,13 @@ impl KernelView {
         let mut decided = Vec::new();
         match event {
             ViewInput::Submitted { request_id, request } => {
+                if let Request::SetAcl { path, .. } = request {
+                    self.attributes.own.push((request_id, path.to_string()));
+                }
                 self.echoes.submitted(request_id, request)
             }
             ViewInput::Answered { request_id, zxid } => {
+                self.end_own_acl(request_id);
                 self.echoes.answered(request_id, zxid, &mut decided);
             }
             ViewInput::Reported { event, answered } => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use znodefs::client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs::recipe::EventHub;
+use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
@@ -185,6 +186,13 @@ impl EventStream {
         let input = match delivery {
             // Every change of every mount sets a marker.
             Delivery::Event(event) if filesystem.tree.is_marker_change(event) => return,
+            Delivery::Event(event) if event.event_type == ACL_CHANGED => {
+                let zxid = event.zxid.unwrap_or(answered);
+                return filesystem.cache.lock().acl_changed(&event.path, zxid);
+            }
+            Delivery::Event(event) if event.event_type == HIDDEN_CHILD => {
+                return filesystem.cache.lock().hidden_child_changed(&event.path);
+            }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());
                 lifetimes::note_event(&filesystem, event);
@@ -192,6 +200,7 @@ impl EventStream {
             }
             Delivery::Reply { request_id, zxid, result, .. } => {
                 note_progress(&filesystem, zxid);
+                filesystem.cache.lock().note_reply();
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
                         results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
@@ -221,7 +230,12 @@ impl EventStream {
     pub fn note_filter(&self, news: FilterNews<'_>) {
         let Some(filesystem) = self.filesystem() else { return };
         match news {
-            FilterNews::Detail(detail) => filesystem.cache.lock().note_detail(detail),
+            FilterNews::Detail(detail) => {
+                let mut view = filesystem.cache.lock();
+                view.note_detail(detail);
+                view.note_described(filesystem.tree.described(&detail.znode).flatten());
+            }
+            FilterNews::IsFiltered(false) => filesystem.cache.lock().restart_mirror(),
             FilterNews::Progress(zxid) => note_progress(&filesystem, zxid),
             _ => {}
         }
@@ -257,7 +271,8 @@ impl EventStream {
             Some(stale) => stale.track(request, send),
             None => send(),
         };
-        let filesystem = EchoFilter::is_write(request).then(|| self.filesystem()).flatten();
+        let is_write = EchoFilter::is_write(request) || matches!(request, Request::SetAcl { .. });
+        let filesystem = is_write.then(|| self.filesystem()).flatten();
         let Some(filesystem) = filesystem else { return Box::pin(send().1) };
         // Sent under the view's lock, so that the view records it before its reply.
         let mut view = filesystem.cache.lock();
@@ -293,6 +308,7 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
     let mut znodes = filesystem.cache.announcer().announced().directories();
     znodes.extend(filesystem.holdings.claims().held_paths().map(Arc::from));
     drop(filesystem.tree.follow(&znodes));
+    filesystem.cache.lock().want_attribute_events();
 }
 
 fn note_progress(filesystem: &Filesystem, zxid: Zxid) {

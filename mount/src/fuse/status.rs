@@ -158,7 +158,7 @@ impl Status {
                 let counts = [
                     ("requests", self.requests.load(Ordering::Relaxed) as usize),
                     ("requests_sent", fs.tree.requests_sent() as usize),
-                    ("values_requested_ahead", fs.listings.prefetcher().values_requested()),
+                    ("values_requested_ahead", fs.prefetcher.values_requested()),
                     ("commits", fs.committer.commits() as usize),
                     ("inodes", view.inodes().len()),
                     ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),

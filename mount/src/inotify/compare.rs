@@ -136,11 +136,11 @@ impl Replayer {
         directory: &str,
         begun: Moment,
     ) -> Result<Option<Vec<(String, Child)>>> {
-        let stat = self.followed.probe(directory).await?;
-        if stat.is_none_or(|stat| stat.num_children > SURVEY_NAMES_MAX) {
+        let found = self.reader.fetch(directory, None).await?;
+        if found.is_none_or(|found| found.stat.num_children > SURVEY_NAMES_MAX) {
             return Ok(None);
         }
-        let (names, _) = self.followed.get_children(directory, false).await?;
+        let (names, _) = self.reader.names(directory).await?;
         let asks_kinds = names.len() <= KINDS_MAX;
         let mut children: Vec<_> = names.into_iter().map(|name| (name, Child::default())).collect();
         for window in children.chunks_mut(self.window()).filter(|_| asks_kinds) {
@@ -148,9 +148,9 @@ impl Replayer {
                 return Ok(None);
             }
             let znodes: Vec<_> =
-                window.iter().map(|(name, _)| (path::join(directory, name), None)).collect();
+                window.iter().map(|(name, _)| path::join(directory, name)).collect();
             for ((_, child), znode) in
-                window.iter_mut().zip(self.tree.classify(&znodes, false).await?)
+                window.iter_mut().zip(self.reader.kinds(directory, &znodes).await?)
             {
                 let Some(znode) = znode else { continue };
                 let kind = AnnouncedKind::of(znode.shape(None));

@@ -110,6 +110,10 @@ fn perform(
                 result => result,
             }
         }
+        ReplayAction::Touch => {
+            let now = TimeSpec::UTIME_NOW;
+            utimensat(&directory, name, &now, &now, UtimensatFlags::NoFollowSymlink)
+        }
         ReplayAction::Unlink => unlinkat(&directory, name, UnlinkatFlags::NoRemoveDir),
         ReplayAction::RemoveDirectory => unlinkat(&directory, name, UnlinkatFlags::RemoveDir),
     }

@@ -7,7 +7,7 @@ use znodefs::{Zxid, path};
 use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Step, decide};
-use crate::cache::{Inode, KernelView};
+use crate::cache::{Inode, KernelView, ROOT};
 use crate::events::announced::AnnouncedKind;
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::rename_detector::Rename;
@@ -127,6 +127,14 @@ fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         }));
     }
     steps
+}
+
+/// Returns the steps that report new attributes of a znode.
+pub(super) fn attributes(view: &KernelView, znode: &str, now: &Znode) -> Vec<ReplayStep> {
+    let root = || Place { parent: ROOT, directory: String::new(), name: ".".into() };
+    let places = places(view, znode, false).into_iter().chain((znode == "/").then(root));
+    let intent = Intent::Modify { shape: now.shape(None), path: znode.into(), znode: now.clone() };
+    places.map(|place| place.step(ReplayAction::Touch, intent.clone())).collect()
 }
 
 /// Returns the steps for a znode's own name and for `NAME@dir`.

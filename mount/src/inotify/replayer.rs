@@ -14,6 +14,7 @@ use super::WORKERS;
 use super::case::Case;
 use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
+use crate::cache::reader::Reader;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView};
 use crate::events::announcer::Replayed;
@@ -52,6 +53,7 @@ pub(crate) struct Replayer {
     pub(super) tree: Tree,
     /// For the directories that programs have accessed.
     pub(super) followed: Tree,
+    pub(super) reader: Reader,
     pub(super) cache: Arc<Cache>,
     intents: Mutex<Intents>,
     /// Serializes comparisons.
@@ -64,6 +66,7 @@ impl Replayer {
     pub(crate) fn new(tree: Tree, cache: Arc<Cache>) -> Replayer {
         Replayer {
             tree: tree.unfollowed(),
+            reader: Reader::new(tree.clone(), cache.clone()),
             followed: tree,
             cache,
             intents: Mutex::default(),
@@ -85,6 +88,7 @@ impl Replayer {
     /// Replays changes until it is dropped. The cache must have a kernel.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
+        self.cache.lock().want_attribute_events();
         let slots = [WORKERS, SURVEYS_MAX].map(|count| Arc::new(Semaphore::new(count)));
         loop {
             let [replay, survey] = slots.clone().map(|slots| slots.try_acquire_owned().ok());
@@ -126,6 +130,7 @@ impl Replayer {
                     tracing::debug!(%error, "cannot replay the change of a status file");
                 }
             }
+            Task::RequestAttributeEvents => self.reader.request_attribute_events().await,
             Task::Compare => {
                 let _turn = self.comparing.lock().await;
                 let compared = self.compare().await;
@@ -186,6 +191,7 @@ impl Replayer {
                 self.cache.announcer().changes_mut().note_attempt(*number);
                 return false;
             }
+            self.replay_attributes(kernel, znode, reading.now.as_ref()).await;
             self.cache.announcer().finish(znode, *number);
         }
         true
@@ -351,19 +357,33 @@ impl Replayer {
         true
     }
 
+    /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.
+    async fn replay_attributes(&self, kernel: &dyn Kernel, znode: &str, now: Option<&Znode>) {
+        let is_due = self.cache.lock().take_unannounced_attributes(znode);
+        let Some(now) = now.filter(|_| is_due) else { return };
+        let steps = plan::attributes(&self.cache.lock(), znode, now);
+        for step in &steps {
+            self.execute_patiently(kernel, step).await;
+        }
+    }
+
     /// Removes the deleted inodes at a path that a lookup or a successor has overtaken.
     async fn remove_displaced(&self, kernel: &dyn Kernel, znode: &str) {
         let displaced = self.cache.inodes().take_displaced(znode);
         for (number, shape) in displaced {
-            let step = plan::remove_displaced(number, shape);
-            for _ in 0..ATTEMPTS_MAX {
-                match self.execute(kernel, &step).await {
-                    // The kernel cannot move a directory's entry while its parent is locked.
-                    Err(ReplayError::Lost | ReplayError::Refused(Errno::ESTALE)) => {
-                        self.tree.sleep(RETRY_PAUSE).await;
-                    }
-                    _ => break,
+            self.execute_patiently(kernel, &plan::remove_displaced(number, shape)).await;
+        }
+    }
+
+    /// Executes a step that the kernel refuses while a local change of its file or directory is
+    /// pending.
+    async fn execute_patiently(&self, kernel: &dyn Kernel, step: &ReplayStep) {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.execute(kernel, step).await {
+                Err(ReplayError::Lost | ReplayError::Refused(Errno::ESTALE)) => {
+                    self.tree.sleep(RETRY_PAUSE).await;
                 }
+                _ => break,
             }
         }
     }

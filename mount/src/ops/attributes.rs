@@ -239,7 +239,9 @@ pub(super) async fn store(
     change: impl Fn(&Znode) -> Vec<Acl>,
 ) -> Result<()> {
     let inode = fs.cache.inode(number)?;
-    let mut known = inode.znode.clone();
+    let reported = fs.cache.answers().reported_state(&inode.path).cloned();
+    let mut known =
+        reported.filter(|it| it.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());
     while inode.is_live() {
         // The ACL may not even be readable.
         require(!known.acl.is_empty(), Errno::EACCES)?;
@@ -250,7 +252,7 @@ pub(super) async fn store(
             own.acl = Metadata { times: None, ..metadata }.stored_in(&known.acl).into();
         }
         let acl = fs.access.storable(change(&own), &known.acl);
-        if *acl == *own.acl {
+        if without_spent_mark(&acl, &known) == without_spent_mark(&own.acl, &known) {
             break;
         }
         let was_set = set_acl(fs, &inode, acl, Some(known.stat.aversion)).await?;
@@ -264,6 +266,16 @@ pub(super) async fn store(
     Ok(())
 }
 
+/// The mark of a new file means nothing once its data was set.
+fn without_spent_mark(acl: &[Acl], znode: &Znode) -> Vec<Acl> {
+    match Metadata::of(acl) {
+        spent if spent.created.is_some() && znode.stat.version != 0 => {
+            Metadata { created: None, ..spent }.stored_in(acl)
+        }
+        _ => acl.to_vec(),
+    }
+}
+
 /// Sets an ACL, on condition of its version if one is given. Returns false after a concurrent
 /// change.
 pub(super) async fn set_acl(
@@ -272,12 +284,8 @@ pub(super) async fn set_acl(
     acl: Vec<Acl>,
     aversion: Option<i32>,
 ) -> Result<bool> {
-    let acl = match Metadata::of(&acl) {
-        spent if spent.created.is_some() && inode.znode.stat.version != 0 => {
-            Metadata { created: None, ..spent }.stored_in(&acl)
-        }
-        _ => acl,
-    };
+    let acl = without_spent_mark(&acl, &inode.znode);
+    let asked = fs.cache.moment();
     let Some(stat) = fs.tree.update_acl(&inode.path, &acl, aversion).await? else {
         return Ok(false);
     };
@@ -285,7 +293,13 @@ pub(super) async fn set_acl(
     let null_data = view.inodes().get(inode.number).and_then(|known| known.znode.null_data);
     // It is unknown how the servers have expanded an `auth` entry.
     if acl.iter().all(|acl| acl.scheme != "auth") {
-        view.inodes_mut().update(inode.number, Some(Znode { stat, acl: acl.into(), null_data }));
+        let mut znode = Znode { stat, acl: acl.into(), null_data };
+        if let Some(as_of) = view.answers().after_own_acl(asked, &inode.path)
+            && stat.mzxid == inode.znode.stat.mzxid
+        {
+            view.keep_state(as_of, &inode.path, &mut znode, false);
+        }
+        view.inodes_mut().update(inode.number, Some(znode));
     }
     view.forget_attributes(&inode.path);
     Ok(true)

@@ -10,7 +10,6 @@ use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
 use super::{Filesystem, create};
-use crate::cache::answers::ACL_VALIDITY;
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment};
 use crate::caller::Caller;
@@ -117,8 +116,8 @@ pub(crate) fn attributes_validity(
     number: u64,
 ) -> Duration {
     let inode = view.inodes().get(number).filter(|_| view.may_keep_attributes(asked, number));
-    let is_shared = inode.is_some_and(|inode| !fs.files.has_own_length(number, inode.length()));
-    if is_shared { ACL_VALIDITY } else { Duration::ZERO }
+    let shared = inode.filter(|inode| !fs.files.has_own_length(number, inode.length()));
+    shared.map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
 }
 
 /// `GETATTR`.
@@ -166,6 +165,7 @@ pub(crate) async fn attributes(
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
     let asked = fs.cache.moment();
+    fs.prefetcher.note_lookup(caller.thread, &fs.cache.inode(inode)?.path);
     let attributes = seen_by(fs, caller, handle, lookup::getattr(fs, inode).await?).await;
     // fstat(2) does not name its file either, and is not repeated.
     if handle.is_none()
@@ -203,6 +203,11 @@ pub(crate) async fn open(
 ) -> Result<Opened> {
     let open = async {
         let is_repeated = fs.recent.end(caller.thread, Act::FoundStale, inode);
+        if fs.access.open_mode(flags).is_plain_read()
+            && let Ok(file) = fs.cache.live_inode(inode)
+        {
+            fs.prefetcher.note_read(caller.thread, &file.path);
+        }
         let opened = files::open(fs, caller, inode, flags).await;
         if opened.as_ref().is_err_and(|failure| failure.errno() == Errno::ESTALE) {
             if is_repeated {
@@ -245,6 +250,7 @@ pub(crate) async fn opendir(
         check_name(fs, caller, number)?;
         crate::failure::require(inode.shape.is_directory(), Errno::ENOTDIR)?;
         fs.access.check(caller, &inode, super::access::want::READ).await?;
+        fs.prefetcher.note_opened(caller.thread, &inode.path);
         Ok(fs.listings.open(&inode))
     };
     note_open(fs, caller, number, open).await

@@ -250,6 +250,9 @@ async fn create_znode(
     if shape.is_directory() && as_of.is_some() {
         view.note_empty(&path);
     }
+    if let Some(as_of) = as_of {
+        view.keep_created(as_of, &path, &znode);
+    }
     let inode = view.add_lookup(Dentry::new(directory.number, &shown), shape, &path, znode);
     if new.requested != &*shown {
         view.note_other_name(&inode, fs.tree.service().last_zxid());
@@ -265,13 +268,18 @@ async fn create_znode(
     Ok(Some(NewEntry { entry, inode, claimant, znode }))
 }
 
-/// Returns the ACL that a directory hands down. Servers do not report changes of ACLs, and what a
-/// mount with credentials creates must not be more public than its directory is now.
+/// Returns the ACL that a directory hands down. What a mount with credentials creates must not be
+/// more public than its directory is now.
 pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Arc<[Acl]>> {
     if !fs.access.has_credentials() {
         return Ok(directory.znode.acl.clone());
     }
-    match fs.tree.fetch(&directory.path, Some(&directory.znode)).await.unless(ErrorCode::NoAuth)? {
+    match fs
+        .reader
+        .fetch_exactly(&directory.path, Some(&directory.znode))
+        .await
+        .unless(ErrorCode::NoAuth)?
+    {
         Some(znode) => Ok(znode.ok_or(Errno::ENOENT)?.acl),
         None => Ok(Arc::default()),
     }

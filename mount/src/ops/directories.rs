@@ -2,27 +2,22 @@
 
 pub(super) mod saved;
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use fuser::{Errno, FileType};
-use lru::LruCache;
 use parking_lot::Mutex;
-use znodefs::client::Operations;
 use znodefs::{ErrorCode, path};
 
-use crate::cache::listing::{BATCH, DirectoryEntry, DirectoryListing, EntryKind, Item};
-use crate::cache::prefetch::{PrefetchEntry, Prefetcher};
+use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
+use crate::cache::prefetch::Prefetcher;
+use crate::cache::reader::Reader;
 use crate::cache::{Cache, Inode, Moment};
 use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
 use crate::tree::stale::Read;
 use crate::tree::{Shape, Tree};
-
-/// The number of cached listings of closed directories.
-const LISTINGS_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 
 /// How the kernel may cache the listing of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,22 +43,22 @@ pub(crate) struct Listings {
     tree: Tree,
     cache: Arc<Cache>,
     open: Handles<OpenDirectory>,
-    /// The last listings of small closed directories, by inode: `rm -r` opens each twice.
-    closed: Mutex<LruCache<u64, DirectoryListing>>,
-    prefetcher: Prefetcher,
+    reader: Reader,
+    prefetcher: Arc<Prefetcher>,
     is_unshown_logged: AtomicBool,
 }
 
 impl Listings {
-    pub(super) fn new(tree: Tree, cache: Arc<Cache>) -> Listings {
-        let prefetcher = Prefetcher::new(tree.clone(), cache.clone());
-        let (open, is_unshown_logged) = Default::default();
-        let closed = Mutex::new(LruCache::new(LISTINGS_MAX));
-        Listings { tree, cache, open, closed, prefetcher, is_unshown_logged }
-    }
-
-    pub(crate) fn prefetcher(&self) -> &Prefetcher {
-        &self.prefetcher
+    pub(super) fn new(tree: Tree, cache: Arc<Cache>, prefetcher: Arc<Prefetcher>) -> Listings {
+        let reader = Reader::new(tree.clone(), cache.clone());
+        Listings {
+            tree,
+            cache,
+            open: Handles::default(),
+            reader,
+            prefetcher,
+            is_unshown_logged: false.into(),
+        }
     }
 
     pub(crate) fn open_count(&self) -> usize {
@@ -145,11 +140,8 @@ impl Listings {
     }
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
-        let last = open.is_kept.then(|| self.closed.lock().pop(&directory.number)).flatten();
-        let listing = match last {
-            Some(last) if last.taken.is_some_and(|taken| !self.is_stale(taken, directory)) => last,
-            _ => self.request_names(directory).await?,
-        };
+        self.prefetcher.note_listing(&directory.path);
+        let listing = self.request_names(directory).await?;
         *open.given.lock() = listing.taken;
         self.cache.inodes().listed(directory.number, listing.taken);
         Ok(listing)
@@ -157,8 +149,7 @@ impl Listings {
 
     async fn request_names(&self, directory: &Inode) -> Result<DirectoryListing> {
         let taken = Some(self.cache.moment());
-        self.prefetcher.forget_listed(&directory.path);
-        let listed = self.tree.get_children(&directory.path, false).await;
+        let listed = self.reader.names(&directory.path).await;
         let (mut children, stat) = listed.unless(ErrorCode::NoNode)?.unwrap_or_default();
         let view = self.cache.lock();
         children.retain(|name| !view.is_hidden(&directory.path, name));
@@ -184,49 +175,40 @@ impl Listings {
         items: &mut [Item],
         is_small: bool,
     ) -> Result<()> {
-        let known = |item: &Item| match &item.znode_name {
-            Some(name) => {
-                let held = self.cache.find(directory.number, &item.name);
-                (path::join(&directory.path, name), held.map(|inode| inode.znode))
+        let mut children = Vec::new();
+        let mut paths = Vec::new();
+        for item in items {
+            if let Some(name) = &item.znode_name {
+                paths.push(path::join(&directory.path, name));
+                children.push(item);
+            } else {
+                let inodes = self.cache.inodes();
+                let number =
+                    inodes.number(directory.number, &item.name, Shape::Data, directory.czxid());
+                item.kind = EntryKind::Known(Shape::Data, number);
             }
-            None => (directory.path.to_string(), Some(directory.znode.clone())),
-        };
-        let znodes: Vec<_> = items.iter().map(known).collect();
+        }
         let asked = self.cache.moment();
-        let found = self.tree.classify(&znodes, true).await?;
-        let mut listed = Vec::new();
-        let mut view = self.cache.lock();
-        for ((item, znode), (path, _)) in items.iter_mut().zip(found).zip(&znodes) {
+        let found = self.reader.kinds(&directory.path, &paths).await?;
+        for ((item, znode), path) in children.into_iter().zip(found).zip(&paths) {
+            let mut view = self.cache.lock();
             let znode = znode.filter(|znode| !znode.is_abandoned());
             item.kind = znode.map_or(EntryKind::Gone, |znode| {
-                let shape = match item.znode_name {
-                    Some(_) => view.inodes().shape_of(directory.number, &item.name, &znode),
-                    None => Shape::Data,
-                };
+                let shape = view.inodes().shape_of(directory.number, &item.name, &znode);
                 if is_small && !view.answers().has_changed(asked, path) {
                     view.note_listed(path, shape, &znode);
                 }
                 let number =
                     view.inodes().number(directory.number, &item.name, shape, znode.stat.czxid);
-                let entry = |name| PrefetchEntry::new(name, &znode, shape, number);
-                listed.extend(item.znode_name.as_deref().map(entry));
                 EntryKind::Known(shape, number)
             });
         }
-        drop(view);
-        self.prefetcher.note_listed(&directory.path, listed);
         Ok(())
     }
 
     pub(crate) fn release(&self, handle: u64) {
         let Some(closed) = self.open.remove(handle) else { return };
         self.cache.lock().note_listing(closed.inode, false);
-        if closed.is_kept
-            && let Ok(mut listing) = closed.listing.try_lock()
-            && let Some(listing) = listing.take_if(|listing| listing.items.len() <= BATCH)
-        {
-            self.closed.lock().put(closed.inode, listing);
-        }
         if self.gives_old_listing(&closed) {
             // The kernel may have cached it after a newer one.
             self.cache.inodes().listed(closed.inode, None);

@@ -131,7 +131,7 @@ async fn content_to_open(
         return Ok((Some(znode), (!mode.truncate).then_some(recent)));
     }
     if !mode.truncate {
-        match read_content(fs, inode, mode).await.unless(ErrorCode::NoNode) {
+        match request_content(fs, inode, mode.is_plain_read()).await.unless(ErrorCode::NoNode) {
             Ok(Some(content)) => {
                 let null_data = Some(content.data.is_none());
                 let tree = if mode.is_plain_read() { &fs.reads } else { &fs.tree };
@@ -145,16 +145,6 @@ async fn content_to_open(
         }
     }
     Ok((fs.tree.fetch(&inode.path, Some(&inode.znode)).await?, None))
-}
-
-/// Requests the value of a file that is being opened. Plain readers often go on to the next file.
-async fn read_content(fs: &Filesystem, inode: &Inode, mode: OpenMode) -> Result<Content> {
-    if mode.is_plain_read()
-        && let Some(content) = fs.listings.prefetcher().content(inode).await
-    {
-        return Ok(content);
-    }
-    request_content(fs, inode, mode.is_plain_read()).await
 }
 
 /// Opens a removed file that a program holds through a descriptor, a bind mount or as its

@@ -77,7 +77,8 @@ async fn request_entry(
             let path = path::join(&directory.path, &znode_name);
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             let known = settled_znode(fs, dentry).await;
-            let znode = fs.listings.prefetcher().fetch(&path, known.as_ref()).await?;
+            fs.prefetcher.note_lookup(caller.thread, &path);
+            let znode = fs.prefetcher.fetch(&path, known.as_ref()).await?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
             {
                 // A successor must not displace a file while this mount is still removing it.
@@ -151,7 +152,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
         fs.barriers.settle(number).await;
         let inode = fs.cache.inode(number)?;
         if inode.is_live() {
-            let znode = fs.listings.prefetcher().fetch(&inode.path, Some(&inode.znode)).await?;
+            let znode = fs.prefetcher.fetch(&inode.path, Some(&inode.znode)).await?;
             // Without the mount's root znode there is nothing to show.
             require(znode.is_some() || !inode.is_root(), Errno::ENOENT)?;
             note_found(fs, &inode, znode).await;

@@ -69,7 +69,9 @@ impl Place {
     /// Reads the znode, and returns it with its shape.
     async fn fetch(&self, fs: &Filesystem) -> Result<Option<(Znode, Shape)>> {
         let known = settled_znode(fs, self.dentry()).await;
-        let Some(znode) = fs.tree.fetch(&self.path, known.as_ref()).await? else { return Ok(None) };
+        let Some(znode) = fs.reader.fetch_exactly(&self.path, known.as_ref()).await? else {
+            return Ok(None);
+        };
         let shape = fs.cache.inodes().shape_of(self.parent, &self.shown, &znode);
         Ok(Some((znode, shape)))
     }
@@ -199,7 +201,9 @@ async fn try_rename(
     is_first: bool,
 ) -> Result<bool> {
     let shape = from.shape(fs).await?;
-    let mut target = to.fetch(fs).await?;
+    // The multi fails if the name is taken after all.
+    let is_free = is_first && fs.cache.lock().is_known_absent(&to.path);
+    let mut target = if is_free { None } else { to.fetch(fs).await? };
     if let Some((target, target_shape)) = &target {
         if target.is_abandoned() {
             return fs.tree.reap(&to.path, None).await.map(|_| false);
@@ -207,7 +211,9 @@ async fn try_rename(
         require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
         check_kinds(shape, *target_shape, &target.stat)?;
     }
-    let recalled = (is_first && target.is_some()).then(|| from.recall(fs)).flatten();
+    // A new znode gets a copy of the ACL, which must be the present one.
+    let may_recall = target.is_some() || fs.cache.answers().reported_state(&from.path).is_some();
+    let recalled = (is_first && may_recall).then(|| from.recall(fs)).flatten();
     let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
     let Some(mut sources) = sources else { return Ok(false) };
     to.confine(fs, &mut sources).await?;

@@ -48,7 +48,7 @@ fn stored(fs: &Filesystem, number: u64) -> Metadata {
     fs.cache.inodes().get(number).map(|inode| Metadata::of(&inode.znode.acl)).unwrap_or_default()
 }
 
-/// Only the stat and the ACL need a request: the kernel and `ls` ask for many attributes that do
+/// Only the stat and the ACL may need a request: the kernel and `ls` ask for many attributes that do
 /// not exist.
 pub(crate) async fn get(
     fs: &Filesystem,

@@ -5,9 +5,9 @@
 //! Nothing here has an effect on other servers, which report every change.
 
 use znodefs::client::{Operations, Reply};
-use znodefs::wire::filter::{Description, request_path};
-use znodefs::wire::{MultiResult, Request, Response};
-use znodefs::{Stat, Zxid};
+use znodefs::wire::filter::{ATTRIBUTES_PATH, Description, request_path};
+use znodefs::wire::{MultiResult, Request, Response, WatcherType};
+use znodefs::{Stat, Zxid, path};
 
 use super::{PendingReply, Tree, Znode};
 use crate::failure::Result;
@@ -35,6 +35,17 @@ impl Tree {
                 let _ = reply.await;
             }
         }
+    }
+
+    /// Asks a filtered watch to report changes of ACLs and of hidden children too. The reply is an
+    /// error if it will not.
+    pub(crate) fn request_attribute_events(&self) -> Option<PendingReply> {
+        let watcher_type = WatcherType::Any.code();
+        let request = Request::CheckWatches { path: ATTRIBUTES_PATH, watcher_type };
+        // Markers and the statistics of quotas change without events.
+        let is_possible =
+            self.service.is_filtered() && !path::is_within(&self.absolute("/"), "/zookeeper");
+        is_possible.then(|| self.at_real_root().submit(&request))
     }
 
     /// Converts a description like [`Tree::fetch`] would return it; `None` if it was withheld.

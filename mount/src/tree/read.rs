@@ -98,74 +98,43 @@ impl Tree {
         async { Ok(stat.await.unless(NoAuth).unless(NoNode)?.map(Option::unwrap_or_default)) }
     }
 
-    /// Reads as much of each znode as determines its file type, starting from what is known of it;
-    /// `None` if it does not exist. Links are only distinguished from files with `finds_links`.
-    pub(crate) async fn classify(
-        &self,
-        znodes: &[(String, Option<Znode>)],
-        finds_links: bool,
-    ) -> Result<Vec<Option<Znode>>> {
-        let paths: Vec<_> = znodes.iter().map(|(path, _)| path.as_str()).collect();
-        let described = super::filter::describe(self, &paths).await?;
+    /// Like [`Tree::fetch`] for many znodes, without following them. One that the mount may not
+    /// read has no ACL.
+    pub(crate) async fn classify(&self, paths: &[&str]) -> Result<Vec<Option<Znode>>> {
+        let described = super::filter::describe(self, paths).await?;
         let described: Vec<_> = described.iter().map(|it| self.described(it)).collect();
-        let withheld = znodes.iter().zip(&described).filter(|(_, described)| described.is_none());
-        let withheld: Vec<_> = withheld.map(|(znode, _)| znode.clone()).collect();
-        let mut asked = self.unfollowed().classify_each(&withheld, finds_links).await?.into_iter();
+        let withheld = paths.iter().zip(&described).filter(|(_, described)| described.is_none());
+        let withheld: Vec<_> = withheld.map(|(path, _)| *path).collect();
+        let mut asked = self.unfollowed().classify_each(&withheld).await?.into_iter();
         Ok(described.into_iter().map(|znode| znode.or_else(|| asked.next()).flatten()).collect())
     }
 
     /// Like [`Tree::classify`], with standard requests.
-    async fn classify_each(
-        &self,
-        znodes: &[(String, Option<Znode>)],
-        finds_links: bool,
-    ) -> Result<Vec<Option<Znode>>> {
+    async fn classify_each(&self, paths: &[&str]) -> Result<Vec<Option<Znode>>> {
         // Only the ACL tells a link from a file, and it comes with a stat.
-        let ask = |(path, known): &(String, Option<Znode>)| {
-            (finds_links && known.is_none()).then(|| self.get_acl(path))
-        };
+        let acls: Vec<_> = paths.iter().map(|path| self.get_acl(path)).collect();
         let mut stats = Vec::new();
-        for ((path, _), acl) in znodes.iter().zip(znodes.iter().map(ask).collect::<Vec<_>>()) {
-            let read = match acl {
-                Some(acl) => acl.await.unless(NoAuth).unless(NoNode)?.flatten(),
-                None => None,
-            };
+        for (path, acl) in paths.iter().zip(acls) {
+            let read = acl.await.unless(NoNode).unless(NoAuth)?;
             stats.push(read.ok_or_else(|| self.probe(path)));
         }
-        let (mut found, mut values, mut acls) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, ((path, known), stat)) in znodes.iter().zip(stats).enumerate() {
-            let (stat, acl) = match stat {
-                Ok((acl, stat)) => (Some(stat), Some(acl)),
-                Err(probe) => (probe.await?, None),
+        let mut found = Vec::new();
+        let mut values = Vec::new();
+        for (index, (path, stat)) in paths.iter().zip(stats).enumerate() {
+            let read = match stat {
+                Ok(read) => read,
+                Err(probe) => probe.await?.map(|stat| (Vec::new(), stat)),
             };
-            found.push(stat.map(|stat| {
-                let (mut znode, mut has_acl) = inherit(stat, known.as_ref());
-                if let Some(acl) = acl {
-                    (znode.acl, has_acl) = (acl.into(), true);
-                }
-                // A symbolic link has a target that the kernel accepts.
-                let fits = (1..libc::PATH_MAX).contains(&stat.data_length);
-                if znode.is_ambiguous() {
-                    values.push((index, self.get_data(path, false)));
-                }
-                let may_be_null = self.reads_empty_as_null && znode.is_blank();
-                if !has_acl && stat.num_children == 0 && (finds_links && fits || may_be_null) {
-                    acls.push((index, self.get_acl(path)));
-                }
-                znode
-            }));
+            let znode = read.map(|(acl, stat)| Znode { acl: acl.into(), ..inherit(stat, None).0 });
+            if znode.as_ref().is_some_and(Znode::is_ambiguous) {
+                values.push((index, self.get_data(path, false)));
+            }
+            found.push(znode);
         }
         for (index, value) in values {
             let read = value.await.unless(NoAuth).unless(NoNode)?;
             found[index] = found[index].take().zip(read).map(|(znode, read)| Znode {
                 null_data: read.map(|(data, _)| data.is_none()),
-                ..znode
-            });
-        }
-        for (index, acl) in acls {
-            let read = acl.await.unless(NoAuth).unless(NoNode)?;
-            found[index] = found[index].take().zip(read).map(|(znode, read)| Znode {
-                acl: read.map(|(acl, _)| acl.into()).unwrap_or_default(),
                 ..znode
             });
         }

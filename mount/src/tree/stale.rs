@@ -258,6 +258,16 @@ impl Tree {
         }
     }
 
+    /// Returns whether a cache may answer a read. `-o stale` must be able to answer it again.
+    pub(crate) fn may_skip(&self, read: Read, path: &str) -> bool {
+        let Some(stale) = self.stale().filter(|_| self.accepts_stale) else { return true };
+        let is_known = stale.state.lock().known.answer(read, path).is_some();
+        if is_known {
+            stale.change(|state| state.known.expect(read, path));
+        }
+        is_known
+    }
+
     /// Keeps the memory of `-o stale` up to date until it is dropped.
     pub(crate) async fn refresh_stale(self) {
         let Some(stale) = self.stale() else { return };

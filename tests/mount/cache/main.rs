@@ -9,6 +9,7 @@ mod reading_ahead;
 mod round_trips;
 mod stale;
 mod unchanged;
+mod warm;
 
 use std::path::Path;
 use std::time::Duration;

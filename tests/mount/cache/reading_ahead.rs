@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{Mount, Server, WireClient, Znoded};
 
-use crate::statistic;
+use crate::{sent_when_quiet, statistic};
 
 const FILES: u64 = 40;
 
@@ -63,4 +64,26 @@ fn a_value_that_has_changed_since_it_was_requested_is_not_used() {
         assert_eq!(fs::read_to_string(mount.join(&name)).unwrap(), expected, "{name}");
     }
     assert!(statistic(&mount, "values_requested_ahead") > 0);
+}
+
+#[test]
+fn directories_are_followed_ahead_of_a_walk_only_and_not_far() {
+    let server = Znoded::configured("", "");
+    let mut client = WireClient::connect(&server.address());
+    client.create("/hosts", None);
+    (100..900).for_each(|host| client.create(&format!("/hosts/{host}"), None));
+    client.create("/hosts/100/status", Some(b"up"));
+    let mount = Mount::of(&server.address(), &[]);
+    let followed_after = |script| -> usize {
+        mount.sh(script).ok();
+        sent_when_quiet(&mount);
+        let text = four_letter_word_to(&server.address(), "mntr").unwrap();
+        let line = text.lines().find(|line| line.contains("followed")).unwrap();
+        line.split_whitespace().last().unwrap().parse().unwrap()
+    };
+    assert_eq!(followed_after("ls; ls hosts; ls hosts/100; cat hosts/100/status"), 3);
+    client.create("/hosts/100/d", None);
+    assert_eq!(followed_after("sync .; cd hosts; find 100"), 4);
+    let followed = followed_after("find hosts -name 110 -quit");
+    assert!((100..700).contains(&followed), "{followed}");
 }

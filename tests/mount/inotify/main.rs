@@ -1,6 +1,7 @@
 //! Remote changes generate inotify events: inotifywait(1) runs on one mount while another mount,
 //! `znode` or the client library changes the tree.
 
+mod attributes;
 mod bursts;
 mod changes;
 mod differential;

@@ -358,6 +358,11 @@ impl Ensemble {
                 None => Ok(decode(op_code, out.freeze())),
                 Some(code) => Err(code),
             };
+            if op_code == OpCode::CheckWatches {
+                let is_granted = watches.report_attributes(number);
+                result =
+                    is_granted.then(|| decode(op_code, Bytes::new())).ok_or(ErrorCode::NoWatcher);
+            }
             if self.mutation == Some(Mutation::HideAcls)
                 && let Ok(Response::Acl { acl, .. }) = &mut result
             {

@@ -2,6 +2,8 @@
 //! only parts. Whenever everything is delivered, that mount must show the present state, and report
 //! the changes in a directory that a program watches.
 
+pub mod modes;
+
 use std::sync::Arc;
 
 use znodefs::path;

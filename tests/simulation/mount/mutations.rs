@@ -54,10 +54,12 @@ pub enum Mutation {
     NoStream,
     /// The mount has the option `sync`.
     SyncWrites,
+    /// A filtered watch reports no ACLs that others set, although it has agreed to.
+    FilterAcls,
 }
 
 impl Mutation {
-    pub const ALL: [Mutation; 25] = [
+    pub const ALL: [Mutation; 26] = [
         Mutation::ReplyBeforeEvents,
         Mutation::LoseAnEvent,
         Mutation::IgnoreDisconnections,
@@ -83,5 +85,6 @@ impl Mutation {
         Mutation::SkipRepeatedEvents,
         Mutation::NoStream,
         Mutation::SyncWrites,
+        Mutation::FilterAcls,
     ];
 }

@@ -227,7 +227,10 @@ impl Session {
 
     fn receive(&self, packet: Packet) {
         match packet {
-            Packet::Unfiltered => self.line.lock().is_filtered = false,
+            Packet::Unfiltered => {
+                self.line.lock().is_filtered = false;
+                self.stream().note_filter(FilterNews::IsFiltered(false));
+            }
             Packet::Event(event, detail) => {
                 {
                     let mut line = self.line.lock();

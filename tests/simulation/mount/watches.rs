@@ -34,6 +34,7 @@ impl Filtering {
 pub struct Watches {
     table: WatchManager,
     filters: bool,
+    is_mixed: bool,
     sends_zxids: bool,
     mutation: Option<Mutation>,
 }
@@ -50,13 +51,20 @@ impl Watches {
         }
         let filters = filtering == Filtering::All || filtering == Filtering::Some && server > 0;
         let sends_zxids = filtering != Filtering::NoneWithoutZxids;
-        Watches { table, filters, sends_zxids, mutation }
+        Watches { table, filters, is_mixed: filtering == Filtering::Some, sends_zxids, mutation }
     }
 
     /// Sets the watch of a mount, and returns whether it is filtered.
     pub fn connect(&mut self, connection: u64) -> bool {
         self.table.add("/", watcher(connection), WatchKind::PersistentRecursive);
         self.filters && self.table.start_filter("/", watcher(connection))
+    }
+
+    /// Returns whether the connection gets events about attributes from now on. With some filters,
+    /// every third connection reaches a replica that does not know the request.
+    pub fn report_attributes(&mut self, connection: u64) -> bool {
+        let is_older = self.is_mixed && connection.is_multiple_of(3);
+        !is_older && self.table.report_attributes(watcher(connection))
     }
 
     pub fn disconnect(&mut self, connection: u64) {
@@ -86,6 +94,7 @@ impl Watches {
         writer: Option<u64>,
     ) -> (Applied, BTreeMap<u64, Vec<Packet>>) {
         let mut packets = BTreeMap::<u64, Vec<Packet>>::new();
+        self.table.begin(tree, txn);
         let applied = tree.apply(txn, &mut |event| {
             self.table.raise(&event, &mut |watcher| {
                 let event = WatchedEvent {
@@ -100,6 +109,7 @@ impl Watches {
         let dropped = match self.mutation {
             Some(Mutation::FilterValues) => EventType::NodeDataChanged,
             Some(Mutation::FilterDeletions) => EventType::NodeDeleted,
+            Some(Mutation::FilterAcls) => filter::ACL_CHANGED,
             _ => EventType::None,
         };
         let finished = self.table.finish(tree, writer.map(watcher), &mut |watcher, notices| {

@@ -1,187 +1,210 @@
-//! A program's way through the entries of a directory. From the second entry on, the next ones are
-//! requested too, and more of them with every access. No I/O; time is an input.
+//! Recognizes programs that access one entry of a listed directory after another. From the second
+//! entry on, each access that has needed a request allows some more in advance. Accesses to what
+//! was cached anyway count for nothing. No I/O; time is an input.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::listed::{Cursor, Listed, PrefetchEntry};
+use lru::LruCache;
+use znodefs::path;
 
-/// The maximum number of concurrent requests.
+use super::plan::{Need, Scope, missing};
+use crate::cache::answers::Answers;
+
+/// The number of znodes in one round.
 const WINDOW: usize = 256;
 
-/// The maximum number of attributes to keep for programs that use an unknown order.
-const ASKED_MAX: usize = 16 * WINDOW;
+/// The number of unused answers that a walk keeps track of.
+const AHEAD_MAX: usize = 32 * WINDOW;
 
-/// The maximum age of an answer, since servers do not report changes of ACLs.
-const AGE_MAX: Duration = Duration::from_secs(1);
+/// The number of directories that the mount may follow although no program has accessed them.
+const UNENTERED_MAX: usize = 1024;
 
-/// The longest value to request. Longer ones would delay the replies that programs wait for.
-pub(super) const VALUE_LENGTH_MAX: usize = 16 * 1024;
+/// The number of concurrent walks, and of opened directories to remember.
+const WALKS_MAX: usize = 16;
+const OPENED_MAX: usize = 4096;
 
-/// The greatest distance between two files that a program reads one after another.
-const DISTANCE_MAX: usize = 4;
+/// The pause that ends a walk.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Attributes,
-    /// Values cost more, so they are only requested in a known order.
-    Values,
+/// The number of znodes that one access allows. A directory stays followed, so it needs better
+/// evidence than a file: an access by the thread that has listed its parent.
+const FOR_FILE: usize = 16;
+const FOR_DIRECTORY: usize = 2;
+const FOR_OWN_DIRECTORY: usize = 128;
+
+/// A directory that a program has opened.
+struct Opened {
+    thread: u32,
+    /// The top of the tree, if the thread has also opened its parent or one of its entries.
+    top: Option<Arc<str>>,
+    /// Whether the thread has opened it for its entries. `find` opens its working directory only to
+    /// return there, and the kernel may answer a listing without a request.
+    is_listed: bool,
 }
 
-/// `T` is a pending request or its answer.
-pub(super) struct Walk<T> {
-    purpose: Purpose,
-    /// The next entry to request.
-    cursor: Cursor,
-    /// By name, with the time of the request.
-    asked: HashMap<Arc<str>, (Duration, T)>,
-    /// No request is older.
-    oldest: Duration,
-    /// The number of answers that should be pending or available.
-    window: usize,
-    last_look: Option<(Box<str>, Duration)>,
+struct Walk {
+    id: u64,
+    need: Need,
+    scope: Scope,
+    /// The last znode that was accessed, and when.
+    last: String,
+    time: Duration,
+    /// The number of znodes that may be requested.
+    allowed: usize,
+    /// The znodes that were requested and not accessed yet.
+    ahead: HashSet<String>,
+    /// Whether the program has waited for a znode that no round has requested.
+    has_waited: bool,
+    /// Whether a task calls [`Walks::next_round`].
+    is_running: bool,
 }
 
-impl<T> Walk<T> {
-    pub(super) fn new(purpose: Purpose) -> Walk<T> {
-        let (cursor, asked, oldest, last_look) = Default::default();
-        Walk { purpose, cursor, asked, oldest, window: 1, last_look }
+impl Walk {
+    fn advance(&mut self, znode: &str, allowed: usize, now: Duration) {
+        self.allowed = WINDOW.min(self.allowed + allowed);
+        self.last = znode.into();
+        self.time = now;
     }
 
-    /// Records an access, calls `ask` for the entries to request, and returns what it has returned
-    /// for this entry before.
-    pub(super) fn look(
+    /// Returns the ID if a task must be started.
+    fn start(&mut self) -> Option<u64> {
+        self.has_waited = true;
+        (!std::mem::replace(&mut self.is_running, true)).then_some(self.id)
+    }
+}
+
+pub(super) struct Walks {
+    opened: LruCache<Arc<str>, Opened>,
+    walks: Vec<Walk>,
+    last_id: u64,
+    unentered: HashSet<String>,
+}
+
+impl Walks {
+    pub(super) fn new() -> Walks {
+        let opened = LruCache::unbounded();
+        Walks { opened, walks: Vec::new(), last_id: 0, unentered: HashSet::new() }
+    }
+
+    /// Records that a thread opens a directory. If it has opened the parent too, a third
+    /// directory makes a walk through the tree evident.
+    pub(super) fn open(&mut self, thread: u32, directory: &Arc<str>, now: Duration) {
+        let mut opened = Opened { thread, top: None, is_listed: false };
+        if let Some(parent) = path::parent(directory)
+            && let Some(above) = self.opened.get_mut(parent).filter(|it| it.thread == thread)
+        {
+            opened.is_listed = true;
+            opened.top =
+                above.is_listed.then(|| above.top.get_or_insert_with(|| parent.into()).clone());
+        }
+        let top = opened.top.clone();
+        self.opened.put(directory.clone(), opened);
+        if self.opened.len() > OPENED_MAX {
+            self.opened.pop_lru();
+        }
+        if let Some(top) = top {
+            self.walk(Need::Directory, Scope::Tree(top), directory, now).advance(directory, 0, now);
+        }
+    }
+
+    /// Records that an open directory is read.
+    pub(super) fn list(&mut self, directory: &str) {
+        if let Some(opened) = self.opened.peek_mut(directory) {
+            opened.is_listed = true;
+        }
+    }
+
+    /// Records an access. Returns a walk whose rounds must be started.
+    pub(super) fn access(
         &mut self,
-        listed: &Listed,
-        name: &str,
+        thread: u32,
+        need: Need,
+        znode: &str,
+        is_missing: bool,
         now: Duration,
-        mut ask: impl FnMut(&PrefetchEntry) -> T,
-    ) -> Option<T> {
-        let has_expired = self.expire(now);
-        let found = self.asked.remove(name).map(|(_, found)| found);
-        let previous = self.last_look.replace((name.into(), now));
-        let previous = previous.filter(|(last, since)| **last != *name && is_recent(*since, now));
-        let Some((previous, _)) = previous else {
-            self.window = 1;
-            return found;
+    ) -> Option<u64> {
+        self.unentered.remove(znode);
+        self.walks.retain(|walk| now < walk.time + PAUSE_MAX);
+        let has_requested = |walk: &Walk| walk.need == need && walk.ahead.contains(znode);
+        if !is_missing && !self.walks.iter().any(has_requested) {
+            return None;
+        }
+        let (scope, opener) = self.scope(znode)?;
+        let allowed = match need {
+            Need::Directory if thread == opener => FOR_OWN_DIRECTORY,
+            Need::Directory => FOR_DIRECTORY,
+            Need::Attributes | Need::Value => FOR_FILE,
         };
-        // Unused answers have expired: the program is slower, or accesses other entries.
-        self.window = if has_expired { self.window / 4 } else { self.window * 2 }.clamp(1, WINDOW);
-        let count = match found {
-            // Refill in batches: each one costs a write and a wakeup on both sides.
-            Some(_) if self.asked.len() > self.window / 2 => 0,
-            Some(_) => self.window.saturating_sub(self.asked.len()),
-            None => self.resume(listed.after(&previous, name)),
-        };
-        let is_small = |length: u32| length as usize <= VALUE_LENGTH_MAX;
-        for entry in std::iter::from_fn(|| listed.next(&mut self.cursor)).take(count) {
-            if self.purpose == Purpose::Attributes || entry.length.is_some_and(is_small) {
-                self.asked.entry(entry.name.clone()).or_insert_with(|| (now, ask(entry)));
+        let walk = Some(self.walk(need, scope, znode, now)).filter(|walk| walk.last != znode)?;
+        let was_requested = walk.ahead.remove(znode);
+        let is_on_its_way = was_requested && walk.is_running;
+        if was_requested && is_missing && !is_on_its_way || walk.ahead.len() > AHEAD_MAX {
+            // The program is slower than its answers expire, or skips most of them.
+            walk.ahead.clear();
+            walk.allowed = 0;
+        }
+        walk.advance(znode, allowed, now);
+        if is_missing && !is_on_its_way { walk.start() } else { None }
+    }
+
+    /// Returns what a program may be walking through if it accesses a znode, and the thread that
+    /// has listed it.
+    fn scope(&self, znode: &str) -> Option<(Scope, u32)> {
+        std::iter::successors(Some(znode), |it| path::parent(it)).find_map(|entry| {
+            let directory = path::parent(entry)?;
+            let Opened { thread, top, .. } = self.opened.peek(directory)?;
+            let scope = match (top, &znode[entry.len()..]) {
+                (Some(top), "") => Scope::Tree(top.clone()),
+                (_, rest) => Scope::Pattern { directory: directory.into(), rest: rest.into() },
+            };
+            Some((scope, *thread))
+        })
+    }
+
+    /// Returns the walk through a scope, or a new one that begins at a znode.
+    fn walk(&mut self, need: Need, scope: Scope, znode: &str, now: Duration) -> &mut Walk {
+        let known = self.walks.iter().position(|walk| walk.need == need && walk.scope == scope);
+        let walk = known.map(|index| self.walks.remove(index)).unwrap_or_else(|| {
+            self.last_id += 1;
+            Walk {
+                id: self.last_id,
+                need,
+                scope,
+                last: znode.into(),
+                time: now,
+                allowed: 0,
+                ahead: HashSet::new(),
+                has_waited: false,
+                is_running: false,
             }
-        }
-        found
+        });
+        self.walks.insert(0, walk);
+        self.walks.truncate(WALKS_MAX);
+        &mut self.walks[0]
     }
 
-    /// Drops old answers, and returns whether there were any.
-    fn expire(&mut self, now: Duration) -> bool {
-        let before = self.asked.len();
-        if !is_recent(self.oldest, now) {
-            self.asked.retain(|_, (since, _)| is_recent(*since, now));
-            self.oldest = self.asked.values().map(|(since, _)| *since).min().unwrap_or(now);
+    /// Returns the znodes to request now. `None` ends the task of the walk.
+    pub(super) fn next_round(&mut self, id: u64, answers: &Answers) -> Option<Vec<String>> {
+        let walk = self.walks.iter_mut().find(|walk| walk.id == id)?;
+        let is_due = std::mem::take(&mut walk.has_waited) || walk.ahead.len() < WINDOW;
+        let unentered = &mut self.unentered;
+        if unentered.len() >= UNENTERED_MAX {
+            // A deletion and a new connection end the following.
+            unentered.retain(|directory| answers.mirror.entry(directory).is_some());
         }
-        self.asked.len() < before
-    }
-
-    /// Continues after an entry that was not requested. Returns how many entries to request.
-    fn resume(&mut self, after: Option<(Cursor, usize)>) -> usize {
-        let Some((cursor, distance)) = after else { return 0 };
-        if self.purpose == Purpose::Values {
-            if distance > DISTANCE_MAX {
-                self.window = 1;
-                return 0;
-            }
-            self.asked.clear();
-        }
-        self.cursor = cursor;
-        self.window.min(ASKED_MAX.saturating_sub(self.asked.len()))
-    }
-}
-
-fn is_recent(since: Duration, now: Duration) -> bool {
-    now.saturating_sub(since) < AGE_MAX
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILES: u64 = 2000;
-
-    /// Returns files whose inode numbers are in the opposite order.
-    fn files(length: usize) -> Listed {
-        let mut listed = Listed::default();
-        let entry = |index: u64| PrefetchEntry {
-            name: format!("{index:04}").into(),
-            number: FILES - index,
-            length: Some(length as u32),
-            null_data: None,
+        let mut may_follow = |znode: &String| {
+            answers.mirror.entry(znode).is_some_and(|it| it.is_followed || !it.is_directory)
+                || unentered.len() < UNENTERED_MAX && unentered.insert(znode.clone())
         };
-        listed.add((0..FILES).map(entry).collect());
-        listed
-    }
-
-    /// Returns the numbers of requests, and of accesses without an answer.
-    fn count(
-        purpose: Purpose,
-        listed: &Listed,
-        pause_ms: u64,
-        indices: impl Iterator<Item = u64>,
-    ) -> (u64, u64) {
-        let (mut walk, mut requests, mut misses) = (Walk::new(purpose), 0, 0);
-        for (step, index) in (0..).zip(indices) {
-            let now = Duration::from_millis(100_000 + step * pause_ms);
-            let found = walk.look(listed, &format!("{index:04}"), now, |_| requests += 1);
-            misses += u64::from(found.is_none());
-            assert!(
-                walk.asked.len() <= if purpose == Purpose::Values { WINDOW } else { ASKED_MAX }
-            );
-        }
-        (requests, misses)
-    }
-
-    #[test]
-    fn a_program_waits_for_the_first_two_entries_only() {
-        for purpose in [Purpose::Attributes, Purpose::Values] {
-            assert_eq!(count(purpose, &files(10), 1, 0..FILES), (FILES - 2, 2));
-            assert_eq!(count(purpose, &files(10), 1, (0..FILES).rev()), (FILES - 2, 2));
-        }
-    }
-
-    #[test]
-    fn the_number_of_requests_grows_with_each_access() {
-        let requests = |accesses| count(Purpose::Attributes, &files(10), 1, 0..accesses).0;
-        assert_eq!([1, 2, 3, 4].map(requests), [0, 2, 5, 10]);
-    }
-
-    #[test]
-    fn repeated_and_slow_accesses_request_nothing() {
-        assert_eq!(count(Purpose::Attributes, &files(10), 1, [7; 100].into_iter()), (0, 100));
-        assert_eq!(count(Purpose::Attributes, &files(10), 1000, 0..100), (0, 100));
-    }
-
-    #[test]
-    fn large_values_and_those_of_scattered_reads_are_not_requested() {
-        assert_eq!(count(Purpose::Values, &files(VALUE_LENGTH_MAX + 1), 1, 0..100), (0, 100));
-        let scattered = (0..100).map(|step| step * 617 % FILES);
-        assert_eq!(count(Purpose::Values, &files(10), 1, scattered), (0, 100));
-    }
-
-    #[test]
-    fn old_answers_are_not_used() {
-        let (mut walk, listed) = (Walk::new(Purpose::Values), files(10));
-        let mut look = |name, ms| walk.look(&listed, name, Duration::from_millis(ms), |_| ms);
-        assert_eq!([look("0000", 0), look("0001", 1), look("0002", 900)], [None, None, Some(1)]);
-        assert_eq!(look("0003", 1001), None);
+        let round: Vec<_> = missing(answers, walk.need, &walk.scope, &walk.last)
+            .filter(|znode| !walk.ahead.contains(znode) && may_follow(znode))
+            .take(if is_due { walk.allowed } else { 0 })
+            .collect();
+        walk.allowed -= round.len();
+        walk.ahead.extend(round.iter().cloned());
+        walk.is_running = !round.is_empty();
+        walk.is_running.then_some(round)
     }
 }

@@ -14,6 +14,8 @@ pub(crate) enum Task {
     Replay(ReplayBatch),
     /// Announce in `@status/state` that the session's state has changed.
     Status,
+    /// Ask the server for events about attributes.
+    RequestAttributeEvents,
     /// Compare everything that was reported with the servers.
     Compare,
     /// List the children of this directory.
@@ -35,6 +37,9 @@ impl KernelView {
     /// Returns the next task that can be started. `batch_max` limits the number of changes in a
     /// batch.
     pub(crate) fn next_task(&mut self, batch_max: usize, capacity: TaskCapacity) -> Option<Task> {
+        if std::mem::take(&mut self.attributes.is_wanted) {
+            return Some(Task::RequestAttributeEvents);
+        }
         if let Some(directory) = self.expiring.next() {
             return Some(Task::ExpireNames(directory));
         }

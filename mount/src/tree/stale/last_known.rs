@@ -14,6 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lru::LruCache;
+use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
 
@@ -179,7 +180,7 @@ impl LastKnown {
         let (kind, znode) = (event.event_type, event.path.as_str());
         let parent = match kind {
             EventType::NodeCreated | EventType::NodeDeleted => path::parent(znode),
-            EventType::NodeDataChanged => None,
+            EventType::NodeDataChanged | ACL_CHANGED | HIDDEN_CHILD => None,
             _ => return,
         };
         if kind == EventType::NodeDeleted {
@@ -201,6 +202,8 @@ impl LastKnown {
             (None, Some((parent, _))) => self.request(parent, Parts::of(Read::Acl)),
             (None, None) => return,
         }
+        // The events that only `znoded` sends also mean that the znode must be read again.
+        let kind = if let EventType::Unknown(_) = kind { EventType::NodeDataChanged } else { kind };
         self.events.push((kind, znode.into(), event.zxid));
         if self.events.len() >= EVENTS_MAX {
             self.apply_events();

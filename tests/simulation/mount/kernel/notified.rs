@@ -25,6 +25,7 @@ impl Machine {
         if let ReplayAction::Modify
         | ReplayAction::ModifyLink
         | ReplayAction::Close
+        | ReplayAction::Touch
         | ReplayAction::Write = command.action
         {
             let inode = self.look_up(by, parent, name, false, false).await?;

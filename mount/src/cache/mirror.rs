@@ -1,0 +1,287 @@
+//! The states of znodes and the names in directories, which events keep up to date. It answers only
+//! what a request would have returned at the time of the last reply. A state machine without I/O,
+//! bounded in entries, least recently used directory first out.
+//!
+//! It holds only znodes that the mount may read, in directories that the connection follows. What an
+//! event has changed is answered after the next reply, which proves that all events of the
+//! transaction have arrived.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::time::Duration;
+
+use lru::LruCache;
+use znodefs::{Acl, Stat, path};
+
+use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
+use crate::tree::{Content, Znode};
+
+/// How long an ACL counts as current if no event reports its changes.
+pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
+
+/// The maximum number of names in all directories.
+const ENTRIES_MAX: usize = 1 << 18;
+
+/// The memory of a directory, as a number of names.
+const DIRECTORY_COST: usize = 4;
+
+/// The last known state of a znode.
+pub(super) struct Entry {
+    pub znode: Znode,
+    /// When a server has last shown its ACL.
+    seen: Duration,
+    /// The number of replies from which it may be answered.
+    confirmed_by: u64,
+    pub is_directory: bool,
+    /// Whether its children are reported. Otherwise only a change of its file type is.
+    pub is_followed: bool,
+    /// Whether an event has reported a change without describing it.
+    is_outdated: bool,
+}
+
+#[derive(Default)]
+struct Directory {
+    entries: BTreeMap<Box<str>, Option<Box<Entry>>>,
+    /// The cversion at which these are all names. A missed change leaves it too low for good.
+    listed: Option<i32>,
+}
+
+pub(crate) struct Mirror {
+    directories: LruCache<Box<str>, Directory>,
+    entries: usize,
+    replies: u64,
+    /// Whether the server reports changes of ACLs and of hidden children.
+    pub(super) has_all_events: bool,
+    /// Most znodes have the same ACL as their neighbors, and share its memory.
+    last_acl: Arc<[Acl]>,
+}
+
+/// Returns the directory and the name of a znode. The root has a directory of its own.
+fn place(znode: &str) -> (&str, &str) {
+    (path::parent(znode).unwrap_or_default(), path::name(znode))
+}
+
+impl Mirror {
+    pub(super) fn new() -> Mirror {
+        Mirror {
+            directories: LruCache::unbounded(),
+            entries: 0,
+            replies: 0,
+            has_all_events: false,
+            last_acl: Arc::default(),
+        }
+    }
+
+    /// Returns what is known of a znode, however old.
+    pub(super) fn entry(&self, znode: &str) -> Option<&Entry> {
+        let (directory, name) = place(znode);
+        self.directories.peek(directory)?.entries.get(name)?.as_deref()
+    }
+
+    fn slot(&mut self, znode: &str) -> Option<&mut Option<Box<Entry>>> {
+        let (directory, name) = place(znode);
+        self.directories.peek_mut(directory)?.entries.get_mut(name)
+    }
+
+    /// Returns how much longer the ACL of an entry counts as current.
+    pub(super) fn validity(&self, entry: &Entry, now: Duration) -> Duration {
+        let seen = if self.has_all_events { now } else { entry.seen };
+        (seen + ACL_VALIDITY).saturating_sub(now)
+    }
+
+    /// Returns whether a request would add nothing to an entry.
+    pub(super) fn is_current(&self, entry: &Entry, now: Duration) -> bool {
+        !entry.is_outdated
+            && (entry.is_followed || !entry.is_directory)
+            && !self.validity(entry, now).is_zero()
+    }
+
+    /// Returns the present state of a znode.
+    pub(super) fn state(&mut self, znode: &str, now: Duration) -> Option<&Znode> {
+        self.directories.promote(place(znode).0);
+        let entry = self.confirmed(znode)?;
+        self.is_current(entry, now).then_some(&entry.znode)
+    }
+
+    /// Returns a state of a znode that has its present data and file type.
+    pub(super) fn kind(&self, znode: &str) -> Option<&Znode> {
+        Some(&self.confirmed(znode)?.znode)
+    }
+
+    fn confirmed(&self, znode: &str) -> Option<&Entry> {
+        self.entry(znode).filter(|entry| !entry.is_outdated && entry.confirmed_by <= self.replies)
+    }
+
+    /// Returns the present children of a directory in the order of their names, and its stat.
+    pub(super) fn names(&mut self, directory: &str, now: Duration) -> Option<(Vec<String>, Stat)> {
+        let stat = self.state(directory, now)?.stat;
+        if stat.num_children == 0 && self.entry(directory)?.is_followed {
+            return Some((Vec::new(), stat));
+        }
+        let known = self.directories.get(directory)?;
+        let is_complete = known.listed == Some(stat.cversion)
+            && known.entries.len() == stat.num_children as usize;
+        is_complete.then(|| (known.entries.keys().map(|name| name.to_string()).collect(), stat))
+    }
+
+    /// Returns the number of names in a directory if it was listed.
+    pub(super) fn listed(&self, directory: &str) -> Option<usize> {
+        let known = self.directories.peek(directory)?;
+        known.listed.map(|_| known.entries.len())
+    }
+
+    /// Returns the names in a directory that follow a name, and then those that precede it.
+    pub(super) fn around<'a>(
+        &'a self,
+        directory: &str,
+        name: &'a str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.directories.peek(directory).into_iter().flat_map(move |known| {
+            let after = known.entries.range::<str, _>((Excluded(name), Unbounded));
+            let before = known.entries.range::<str, _>((Unbounded, Excluded(name)));
+            after.chain(before).map(|(name, _)| &**name)
+        })
+    }
+
+    /// Records the present state of a znode in a followed directory. `follows` says whether the
+    /// request has followed the znode too.
+    pub(super) fn keep(&mut self, path: &str, znode: &mut Znode, follows: bool, now: Duration) {
+        if znode.acl != self.last_acl {
+            self.last_acl = znode.acl.clone();
+        }
+        znode.acl = self.last_acl.clone();
+        let is_directory = znode.shape(None).is_directory();
+        let was_followed =
+            |old: &Entry| old.is_followed && old.znode.stat.czxid == znode.stat.czxid;
+        let entry = Entry {
+            znode: znode.clone(),
+            seen: now,
+            confirmed_by: self.replies,
+            is_directory,
+            is_followed: follows && is_directory || self.entry(path).is_some_and(was_followed),
+            is_outdated: false,
+        };
+        self.insert(path, Some(Box::new(entry)));
+    }
+
+    /// Records the present value of a file, whose stat may prove that the ACL is unchanged.
+    pub(super) fn keep_content(&mut self, path: &str, content: &Content, now: Duration) {
+        let stat = content.stat;
+        if let Some(Entry { znode: old, .. }) = self.entry(path)
+            && (old.stat.czxid, old.stat.aversion) == (stat.czxid, stat.aversion)
+            && stat.data_length > 0
+        {
+            let mut znode = Znode { stat, acl: old.acl.clone(), null_data: Some(false) };
+            self.keep(path, &mut znode, false, now);
+        }
+    }
+
+    /// Records the children that a followed directory had at a cversion.
+    pub(super) fn keep_names(&mut self, directory: &str, names: &[String], cversion: i32) {
+        let mut old = self.remove_directory(directory).entries;
+        if names.len() > ENTRIES_MAX - DIRECTORY_COST {
+            return;
+        }
+        let entry = |name: &String| (name.as_str().into(), old.remove(name.as_str()).flatten());
+        let listed =
+            Directory { entries: names.iter().map(entry).collect(), listed: Some(cversion) };
+        self.entries += listed.entries.len();
+        self.directories.put(directory.into(), listed);
+        self.shrink();
+    }
+
+    fn insert(&mut self, znode: &str, entry: Option<Box<Entry>>) {
+        if let Some(slot) = self.slot(znode) {
+            *slot = entry;
+            return;
+        }
+        let (directory, name) = place(znode);
+        let known = self.directories.get_or_insert_mut(directory.into(), Directory::default);
+        known.entries.insert(name.into(), entry);
+        self.entries += 1;
+        self.shrink();
+    }
+
+    fn remove_directory(&mut self, directory: &str) -> Directory {
+        let removed = self.directories.pop(directory).unwrap_or_default();
+        self.entries -= removed.entries.len();
+        removed
+    }
+
+    fn shrink(&mut self) {
+        while self.entries + self.directories.len() * DIRECTORY_COST > ENTRIES_MAX
+            && let Some((_, oldest)) = self.directories.pop_lru()
+        {
+            self.entries -= oldest.entries.len();
+        }
+    }
+
+    /// Records that a reply has arrived.
+    pub(super) fn confirm(&mut self) {
+        self.replies += 1;
+    }
+
+    /// Records that a znode has changed in an unknown way.
+    pub(super) fn outdate(&mut self, znode: &str) {
+        if let Some(Some(entry)) = self.slot(znode) {
+            entry.is_outdated = true;
+        }
+    }
+
+    /// Forgets a znode whose changes, even its deletion, may not be reported.
+    pub(super) fn forget(&mut self, znode: &str) {
+        self.remove_directory(znode);
+        if let Some(slot) = self.slot(znode) {
+            *slot = None;
+        }
+    }
+
+    /// Processes an event, which may describe the znode after the whole transaction.
+    pub(super) fn reported(&mut self, change: &ZnodeChange, state: Option<Znode>, now: Duration) {
+        let (directory, name) = place(&change.path);
+        if change.is_of_names() {
+            self.forget(&change.path);
+            self.count_child(directory, change);
+        }
+        // A transaction may also change directories that the connection does not follow.
+        let Some(known) = self.directories.peek_mut(directory) else { return };
+        if change.is_of_names() {
+            known.listed = known.listed.map(|cversion| cversion.wrapping_add(1));
+        }
+        match (change.kind, state) {
+            (ZnodeChangeKind::Deleted, _) => {
+                self.entries -= usize::from(known.entries.remove(name).is_some());
+            }
+            (ZnodeChangeKind::Created, None) => self.insert(&change.path, None),
+            (ZnodeChangeKind::Changed, None) => self.outdate(&change.path),
+            (_, Some(mut state)) => {
+                self.keep(&change.path, &mut state, false, now);
+                if let Some(Some(entry)) = self.slot(&change.path) {
+                    entry.confirmed_by += 1;
+                }
+            }
+        }
+    }
+
+    /// Updates the stat of a directory for a child that was created or deleted.
+    fn count_child(&mut self, directory: &str, change: &ZnodeChange) {
+        let next_reply = self.replies + 1;
+        let Some(Some(entry)) = self.slot(directory) else { return };
+        let stat = &mut entry.znode.stat;
+        // A description from the same transaction has counted the child already.
+        match change.zxid.filter(|zxid| entry.is_followed && stat.mzxid < *zxid) {
+            Some(zxid) => {
+                let added = if change.kind == ZnodeChangeKind::Created { 1 } else { -1 };
+                stat.num_children = stat.num_children.saturating_add(added);
+                stat.cversion = stat.cversion.wrapping_add(1);
+                stat.pzxid = zxid;
+                entry.confirmed_by = next_reply;
+            }
+            None => entry.is_outdated = true,
+        }
+    }
+}

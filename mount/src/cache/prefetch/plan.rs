@@ -1,0 +1,126 @@
+//! Finds the znodes that a walk will probably need next, among those that listings have shown.
+//! No I/O.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use znodefs::path;
+
+use crate::cache::answers::Answers;
+use crate::cache::mirror::Mirror;
+use crate::cache::value_cache::AGE_MAX;
+
+/// The longest value to request. Longer ones would delay the replies that programs wait for.
+const VALUE_LENGTH_MAX: usize = 16 << 10;
+
+/// The largest directory to list.
+pub(super) const CHILDREN_MAX: usize = 1024;
+
+/// The size of the replies of one round in bytes.
+const ROUND_BYTES_MAX: usize = 1 << 20;
+
+/// The estimated size of a name, a stat and an ACL in bytes.
+const ZNODE_BYTES: usize = 256;
+
+/// The number of znodes to consider for one round.
+const VISITS_MAX: usize = 4096;
+
+/// What a program needs of a znode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// The attributes of a directory, and its entries.
+    Directory,
+    /// The attributes of a file.
+    Attributes,
+    Value,
+}
+
+/// The znodes that a walk visits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Everything below a directory.
+    Tree(Arc<str>),
+    /// The same path, which may be empty, below each entry of a directory: `DIRECTORY/*REST`.
+    Pattern { directory: String, rest: String },
+}
+
+pub(super) fn is_worth_listing(mirror: &Mirror, directory: &str) -> bool {
+    let children = mirror.entry(directory).map_or(0, |it| it.znode.stat.num_children as usize);
+    (1..=CHILDREN_MAX).contains(&children) && mirror.listed(directory).is_none()
+}
+
+/// Returns whether a program would wait for something that can be requested in advance.
+pub(super) fn is_missing(answers: &Answers, need: Need, znode: &str) -> bool {
+    missing_bytes(answers, need, znode).is_some()
+}
+
+fn missing_bytes(answers: &Answers, need: Need, znode: &str) -> Option<usize> {
+    let Answers { mirror, values, now, .. } = answers;
+    let entry = mirror.entry(znode).filter(|it| it.is_directory == (need == Need::Directory))?;
+    let is_current = mirror.is_current(entry, *now);
+    match need {
+        Need::Value => {
+            let length = entry.znode.stat.data_length as usize;
+            let is_cached =
+                values.has(znode, *now, if is_current { Duration::MAX } else { AGE_MAX });
+            (length <= VALUE_LENGTH_MAX && !is_cached).then(|| ZNODE_BYTES + length)
+        }
+        Need::Directory if is_worth_listing(mirror, znode) => {
+            Some(ZNODE_BYTES * (1 + entry.znode.stat.num_children as usize))
+        }
+        _ => (!is_current).then_some(ZNODE_BYTES),
+    }
+}
+
+/// Returns the missing znodes of a scope that fit into one round, the nearest to `last` first.
+pub(super) fn missing<'a>(
+    answers: &'a Answers,
+    need: Need,
+    scope: &'a Scope,
+    last: &'a str,
+) -> impl Iterator<Item = String> {
+    let mut room = match need {
+        // Values must stay in the cache until they are read.
+        Need::Value => ROUND_BYTES_MAX.min(answers.values.size_max() / 4),
+        _ => ROUND_BYTES_MAX,
+    };
+    let visited = visit(&answers.mirror, scope, last).take(VISITS_MAX);
+    let missing = visited.filter_map(move |it| Some((missing_bytes(answers, need, &it)?, it)));
+    missing.map_while(move |(bytes, znode)| {
+        room = room.checked_sub(bytes)?;
+        Some(znode)
+    })
+}
+
+type Paths<'a> = Box<dyn Iterator<Item = String> + 'a>;
+
+/// Returns the znodes of a scope depth first and by name, from `last` on and around. So a program
+/// with another order finds more of its answers after each round too.
+fn visit<'a>(mirror: &'a Mirror, scope: &'a Scope, last: &'a str) -> Paths<'a> {
+    let entries = move |directory: &str, after: &'a str| -> Paths<'a> {
+        let names = mirror.around(directory, after);
+        let directory = directory.to_string();
+        Box::new(names.map(move |name| path::join(&directory, name)))
+    };
+    let top = match scope {
+        Scope::Tree(top) => &**top,
+        Scope::Pattern { directory, rest } => {
+            let name = path::name(last.strip_suffix(rest).unwrap_or(last));
+            return Box::new(entries(directory, name).map(move |entry| entry + rest));
+        }
+    };
+    let upward = std::iter::successors(Some(last), |it| path::parent(it));
+    let siblings = |it: &'a str| Some(entries(path::parent(it)?, path::name(it)));
+    let mut levels: Vec<_> = upward.take_while(|it| *it != top).filter_map(siblings).collect();
+    levels.reverse();
+    levels.push(entries(last, ""));
+    Box::new(std::iter::from_fn(move || {
+        loop {
+            if let Some(znode) = levels.last_mut()?.next() {
+                levels.extend(mirror.listed(&znode).map(|_| entries(&znode, "")));
+                return Some(znode);
+            }
+            levels.pop();
+        }
+    }))
+}

@@ -1,0 +1,166 @@
+//! Reads znodes and directories from the [mirror](super::mirror) if it has them, and otherwise
+//! from the servers, whose answers it keeps.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use znodefs::Stat;
+use znodefs::client::Operations;
+
+use super::Cache;
+use crate::failure::Result;
+use crate::tree::stale::Read;
+use crate::tree::{Tree, Znode};
+
+/// How long a task waits for another one that lists the same directory. In an outage their timeouts
+/// must not add up.
+const TURN_PATIENCE: Duration = Duration::from_millis(500);
+
+/// The number of names from which a round trip is worth the chance of not listing them again.
+const LARGE: usize = 256;
+
+/// Lets one task at a time list a directory, so that the others find its answers.
+#[derive(Default)]
+pub(super) struct Turns(Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Turns {
+    fn of(&self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.0.lock();
+        turns.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = Arc::default();
+            turns.insert(directory.into(), Arc::downgrade(&turn));
+            turn
+        })
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Reader {
+    /// Its requests must follow their directories.
+    pub(super) tree: Tree,
+    pub(super) cache: Arc<Cache>,
+}
+
+impl Reader {
+    pub(crate) fn new(tree: Tree, cache: Arc<Cache>) -> Reader {
+        Reader { tree, cache }
+    }
+
+    /// Asks the server to report every change of attributes, so that they need no more requests.
+    pub(crate) async fn request_attribute_events(&self) {
+        let (granted, asked) = {
+            let mut view = self.cache.lock();
+            let Some(granted) = self.tree.request_attribute_events() else { return };
+            (granted, view.note_attribute_request())
+        };
+        if granted.await.is_ok() {
+            self.cache.lock().note_attribute_events(asked);
+        }
+    }
+
+    /// Returns the present state of a znode if that needs no request.
+    pub(super) fn recall(&self, path: &str) -> Option<Znode> {
+        let answers = &mut *self.cache.answers();
+        let state = answers.mirror.state(path, answers.now)?;
+        self.tree.may_skip(Read::Acl, path).then(|| state.clone())
+    }
+
+    /// Like [`Tree::fetch`].
+    pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
+        match self.recall(path) {
+            Some(state) => Ok(Some(state)),
+            None => self.request(path, known).await,
+        }
+    }
+
+    /// Like [`Reader::fetch`], for a change that must not depend on an old ACL.
+    pub(crate) async fn fetch_exactly(
+        &self,
+        path: &str,
+        known: Option<&Znode>,
+    ) -> Result<Option<Znode>> {
+        let reported = self.cache.answers().reported_state(path).cloned();
+        match reported {
+            Some(state) => Ok(Some(state)),
+            None => self.request(path, known).await,
+        }
+    }
+
+    /// Like [`Reader::fetch`], always with a request.
+    pub(crate) async fn request(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
+        let asked = self.cache.moment();
+        let last = self.cache.answers().mirror.entry(path).map(|entry| entry.znode.clone());
+        let mut found = self.tree.fetch(path, last.as_ref().or(known)).await;
+        match &mut found {
+            Ok(Some(znode)) => self.cache.lock().keep_state(asked, path, znode, true),
+            _ => self.cache.answers().mirror.forget(path),
+        }
+        found
+    }
+
+    /// Returns the children of a directory in the order of their names, and its stat.
+    pub(crate) async fn names(&self, directory: &str) -> Result<(Vec<String>, Stat)> {
+        let recall = || {
+            let answers = &mut *self.cache.answers();
+            let known = answers.mirror.names(directory, answers.now)?;
+            self.tree.may_skip(Read::Children, directory).then_some(known)
+        };
+        if let Some(known) = recall() {
+            return Ok(known);
+        }
+        let _turn = self.turn(directory).await;
+        if self.cache.answers().mirror.listed(directory) >= Some(LARGE) {
+            self.fetch(directory, None).await?;
+        }
+        if let Some(known) = recall() {
+            return Ok(known);
+        }
+        let asked = self.cache.moment();
+        let (mut names, stat) = self.tree.get_children(directory, false).await?;
+        names.sort_unstable();
+        self.cache.lock().keep_names(asked, directory, &names, stat.cversion);
+        Ok((names, stat))
+    }
+
+    /// Like [`Tree::classify`], for children that [`Reader::names`] has returned.
+    pub(crate) async fn kinds(
+        &self,
+        directory: &str,
+        znodes: &[String],
+    ) -> Result<Vec<Option<Znode>>> {
+        let _turn = self.turn(directory).await;
+        let asked = self.cache.moment();
+        let is_followed = self.cache.answers().mirror.listed(directory).is_some();
+        let recall = |path: &String| {
+            let known = self.cache.answers().mirror.kind(path).cloned();
+            known.filter(|_| self.tree.may_skip(Read::Acl, path))
+        };
+        let mut kinds: Vec<_> = znodes.iter().map(recall).collect();
+        let unknown = znodes.iter().zip(&mut kinds).filter(|(_, kind)| kind.is_none());
+        let (paths, unknown): (Vec<_>, Vec<_>) =
+            unknown.map(|(path, kind)| (path.as_str(), kind)).unzip();
+        let found = self.tree.classify(&paths).await?;
+        for ((path, kind), found) in paths.into_iter().zip(unknown).zip(found) {
+            *kind = found;
+            if let Some(znode) = kind.as_mut().filter(|_| is_followed) {
+                self.cache.lock().keep_state(asked, path, znode, false);
+            }
+        }
+        Ok(kinds)
+    }
+
+    async fn turn(&self, directory: &str) -> Option<OwnedMutexGuard<()>> {
+        if !self.tree.is_connected() || !self.cache.answers().is_caching() {
+            return None;
+        }
+        tokio::select! {
+            biased;
+            turn = self.cache.turns.of(directory).lock_owned() => Some(turn),
+            () = async { self.tree.sleep(TURN_PATIENCE).await } => None,
+        }
+    }
+}

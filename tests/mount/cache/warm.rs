@@ -1,0 +1,140 @@
+//! On `znoded`, which reports ACLs, a mount asks for nothing that it has been told, and still shows
+//! every change.
+
+use std::time::Duration;
+
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode, Permissions};
+use znodefs_tests::deadline::pause;
+use znodefs_tests::{
+    LastRelease, Mount, Production, Proxy, Server, WireClient, Znoded, wait_until,
+};
+
+use crate::{LIMIT, sent_when_quiet};
+
+const TREE: &str = "mkdir -p t/a/b/c/d/e/f t/hosts/{1..9}
+    for d in $(find t -type d); do echo up > $d/status; : > $d/empty; done";
+
+const READS: &str = "cat t/a/b/c/d/e/f/status t/hosts/*/status; find t; ls -lR t; grep -r up t
+    for _ in 1 2 3; do test -f t/status; test -r t/status; cat t/status; done";
+
+/// Longer than the kernel keeps attributes.
+const EXPIRY: Duration = Duration::from_millis(1200);
+
+/// Returns the number of requests that a script causes.
+fn requests_of(mount: &Mount, script: &str) -> u64 {
+    let before = sent_when_quiet(mount);
+    mount.sh(script).ok();
+    sent_when_quiet(mount) - before
+}
+
+#[track_caller]
+fn assert_warm(mount: &Mount) {
+    requests_of(mount, READS);
+    pause(EXPIRY);
+    assert_eq!(requests_of(mount, READS), 0);
+}
+
+#[test]
+fn reading_again_sends_no_requests() {
+    let server = Znoded::start();
+    Mount::of(&server.address(), &[]).sh(TREE).ok();
+    for options in ["rw", "allow_other", "allow_other,stale=1h"] {
+        assert_warm(&Mount::of(&server.address(), &["-o", options]));
+    }
+}
+
+#[test]
+fn in_production_reading_again_sends_no_requests_and_a_chmod_shuts_a_reader_out() {
+    let production = Production::start();
+    let writer = production.host("web1").mount(&[]);
+    writer.sh(TREE).ok();
+    let reader = production.host("reader").mount(&[]);
+    assert_warm(&reader);
+    writer.sh("chmod 600 t/status; chmod 700 t/hosts/1").ok();
+    for script in ["cat t/status", "cat t/hosts/1/status", "ls t/hosts/1"] {
+        reader.sh(&format!("sync t; {script}")).fails("Permission denied");
+    }
+    writer.sh("echo down > t/status; chmod 644 t/status").ok();
+    assert_eq!(reader.sh("sync t; cat t/status").ok(), "down\n");
+}
+
+#[test]
+fn a_mount_becomes_warm_again_after_a_take_over_and_an_outage() {
+    let server = Znoded::start();
+    let there = Mount::of(&server.address(), &[]);
+    there.sh(TREE).ok();
+    let proxy = Proxy::of(&server.address());
+    let mut mount = match LastRelease::find() {
+        Some(release) => release.mount(proxy.address(), &[]),
+        None => Mount::of(proxy.address(), &[]),
+    };
+    mount.sh(READS).ok();
+    mount.take_over(&[proxy.address()]);
+    assert_warm(&mount);
+    proxy.cut();
+    wait_for_output(&mount, "grep -cx connected @status/state", "0");
+    there.sh("chmod 600 t/status").ok();
+    proxy.mend();
+    wait_for_output(&mount, "stat -c %a t/status", "600");
+    assert_warm(&mount);
+}
+
+#[test]
+fn the_comparison_after_an_outage_needs_no_request_for_each_directory() {
+    let server = Znoded::start();
+    let proxy = Proxy::of(&server.address());
+    let mut mount = Mount::of(proxy.address(), &[]);
+    mount.sh("for d in {1..30}; do mkdir $d; echo up > $d/status; done").ok();
+    let before = sent_when_quiet(&mount);
+    proxy.cut();
+    wait_for_output(&mount, "grep -cx connected @status/state", "0");
+    proxy.mend();
+    wait_until("the comparison ends", LIMIT, || {
+        mount.process().log_text().contains("searched for")
+    });
+    let sent = sent_when_quiet(&mount) - before;
+    assert!(sent < 30, "{sent}");
+}
+
+#[track_caller]
+fn wait_for_output(mount: &Mount, script: &str, expected: &str) {
+    let what = format!("`{script}` prints {expected:?}");
+    wait_until(&what, LIMIT, || mount.shell().sh(script).output().trim().ends_with(expected));
+}
+
+#[test]
+fn a_queue_is_not_listed_again_for_each_item() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/q", None);
+    (100..700).for_each(|item| client.create(&format!("/q/{item}"), Some(b"x")));
+    let mount = Mount::of(&server.address(), &[]);
+    let take = "items=(q/*); cat $items; rm $items";
+    mount.sh(take).ok();
+    client.delete("/q/101").unwrap();
+    // Any reply confirms the event.
+    assert_eq!(requests_of(&mount, "sync q; test $(ls q | wc -l) = 598"), 1);
+    pause(EXPIRY);
+    assert_eq!(requests_of(&mount, take), 2);
+}
+
+#[test]
+fn a_warm_mount_follows_what_acls_hide_and_reveal() {
+    let server = Znoded::start();
+    let mount = Mount::of(&server.address(), &[]);
+    mount.sh("mkdir d; echo one > d/f; ls -l d; cat d/f").ok();
+    let mut client = WireClient::connect(&server.address());
+    let hidden = || vec![Acl::world(Permissions::ADMIN.union(Permissions::WRITE))];
+    client.call(&Request::SetAcl { path: "/d/f", acl: hidden(), version: -1 }).unwrap();
+    mount.sh("sync d; cat d/f").fails("Permission denied");
+    client.set("/d/f", Some(b"two"));
+    client.call(&Request::SetAcl { path: "/d/f", acl: Acl::open(), version: -1 }).unwrap();
+    assert_eq!(mount.sh("sync d; stat -c %s d/f; cat d/f").ok(), "3\ntwo");
+    let new = CreateRequest::new("/d/g", Some("x".into()), hidden(), CreateMode::Persistent, 0);
+    client.call(&Request::Create(new)).unwrap();
+    assert_eq!(mount.sh("sync d; stat -c %s d; echo d/*").ok(), "2\nd/f d/g\n");
+    client.delete("/d/g").unwrap();
+    assert_eq!(mount.sh("sync d; stat -c %s d; echo d/*").ok(), "1\nd/f\n");
+}

@@ -1,0 +1,30 @@
+//! `IN_ATTRIB` for remote changes of modes, owners, times and extended attributes.
+
+use crate::fixture::{Inotifywait, TwoMounts, on_steady_znoded};
+
+on_steady_znoded![each_change_of_attributes_is_reported_once_on_every_mount];
+
+fn each_change_of_attributes_is_reported_once_on_every_mount(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p top/d; echo x > top/f; ln -s f top/l").ok();
+    mounts.here.sh("sync .").ok();
+    let watchers = [&mounts.here, &mounts.there]
+        .map(|mount| Inotifywait::without_subdirectories(&mount.join("top")));
+    let mut expected = Vec::new();
+    for (script, event) in [
+        ("chmod 600 top/f", "ATTRIB f"),
+        ("chmod 700 top/d", "ATTRIB,ISDIR d"),
+        ("chown -h 7 top/l", "ATTRIB l"),
+        ("setfattr -n user.a -v b top/f", "ATTRIB f"),
+        ("touch -h -d 2020-01-01 top/f", "ATTRIB f"),
+        ("setfattr -n user.znode.acl -v world:anyone:a top/f", "ATTRIB f"),
+        ("mkdir top/end", "CREATE,ISDIR end"),
+    ] {
+        mounts.there.sh(script).ok();
+        expected.push(event);
+        watchers.iter().for_each(|watcher| watcher.expect(&expected));
+    }
+    assert_eq!(mounts.here.sh("stat -c '%a %u' top/d top/l").ok(), "700 0\n777 7\n");
+    let root = Inotifywait::without_subdirectories(&mounts.here);
+    mounts.there.sh("chmod 711 .").ok();
+    root.expect(&["ATTRIB,ISDIR "]);
+}
