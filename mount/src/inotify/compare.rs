@@ -1,15 +1,14 @@
-//! Searches for missed changes: compares what was reported to local programs with the servers, one
-//! directory at a time, and replays the differences. ZooKeeper does not repeat missed events of
+//! Searches for missed changes: compares what was reported to local programs with the servers,
+//! and replays the differences. ZooKeeper does not repeat missed events of
 //! persistent watches after a reconnection.
 //!
-//! Requests are pipelined in windows, so that memory remains bounded on both sides.
+//! One window of requests is pending at a time, whatever its directories. So memory remains bounded
+//! on both sides, and a program's request waits behind no more than that.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuser::Errno;
-use tokio::task::JoinSet;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
@@ -20,10 +19,18 @@ use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless};
 use crate::tree::filter::probe_all;
 
-/// The number of directories to compare concurrently.
+/// The number of directories to list concurrently.
 const DIRECTORIES_AT_ONCE: usize = 8;
 
-/// The number of concurrent requests per directory.
+/// The number of znodes to compare at once.
+const COMPARED_AT_ONCE: usize = 1024;
+
+/// How long a comparison leaves the servers to programs: a multiple of the time that its first
+/// request has taken, up to a maximum. After an election all mounts of a fleet return at once.
+const DELAY_FACTOR: u32 = 4;
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// The number of concurrent requests of a survey.
 const WINDOW: usize = 128;
 
 /// The number of znodes that a server with a filtered watch is asked to describe at once.
@@ -41,59 +48,92 @@ impl Replayer {
     pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
         let Some(missed) = self.cache.announcer().announced().missed() else { return Ok(true) };
         let reported_up_to = missed.reported_up_to;
+        let begun = self.tree.now();
         // The root's data is not an entry of any other directory.
         if self.tree.probe("/").await?.is_some_and(|stat| stat.mzxid > reported_up_to) {
             self.hand_to_replay("/", reported_up_to).await;
         }
+        self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
         // If these were deleted meanwhile, neither a listing nor the reported state names them.
         let unreported = self.cache.lock().unreported();
         for znode in unreported {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
         let directories = self.cache.announcer().announced().directories();
-        let count = directories.len();
-        let mut directories = directories.into_iter();
-        let mut comparing = JoinSet::new();
-        loop {
-            for directory in directories.by_ref().take(DIRECTORIES_AT_ONCE - comparing.len()) {
-                let this = self.clone();
-                comparing
-                    .spawn(async move { this.compare_directory(&directory, reported_up_to).await });
-            }
-            let Some(compared) = comparing.join_next().await else { break };
-            // A task fails only at shutdown.
-            compared.map_err(|_| Errno::EIO)??;
+        for window in directories.chunks(COMPARED_AT_ONCE) {
+            self.compare_directories(window, reported_up_to).await?;
         }
-        tracing::info!(directories = count, "searched for missed changes");
+        tracing::info!(directories = directories.len(), "searched for missed changes");
         Ok(self.cache.announcer().announced_mut().caught_up(missed))
     }
 
-    async fn compare_directory(&self, directory: &str, reported_up_to: Zxid) -> Result<()> {
+    async fn compare_directories(
+        &self,
+        directories: &[Arc<str>],
+        reported_up_to: Zxid,
+    ) -> Result<()> {
+        let paths: Vec<&str> = directories.iter().map(|directory| &**directory).collect();
+        drop(self.followed.follow(&paths));
+        let stats = probe_all(&self.tree, &paths).await?;
         // A deleted directory is reported by its parent.
-        let Some(stat) = self.followed.probe(directory).await? else { return Ok(()) };
-        let Some((mut names, is_complete)) = self.cache.announcer().announced().names(directory)
-        else {
-            return Ok(());
-        };
-        if stat.pzxid > reported_up_to || self.cache.announcer().announced().may_be_restored() {
-            let listed = self.tree.get_children(directory, false).await.unless(NoAuth);
-            let Some(listed) = listed.unless(NoNode)? else { return Ok(()) };
-            // An unreadable directory has no names that a local program has seen.
-            let listed: BTreeSet<_> =
-                listed.unwrap_or_default().0.into_iter().map(Box::from).collect();
-            for name in names.iter().filter(|name| !listed.contains(*name)) {
-                self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
+        let existing: Vec<_> =
+            paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();
+        let mut due = Vec::new();
+        for some in existing.chunks(DIRECTORIES_AT_ONCE) {
+            let list = |&(directory, stat)| self.compare_names(directory, stat, reported_up_to);
+            for children in some.iter().map(list).collect::<Vec<_>>() {
+                due.extend(children.await?);
             }
-            names = listed.into_iter().collect();
+            if due.len() >= COMPARED_AT_ONCE {
+                self.compare_children(std::mem::take(&mut due), reported_up_to).await?;
+            }
         }
-        for window in names.chunks(self.window()) {
-            let paths: Vec<_> = window.iter().map(|name| path::join(directory, name)).collect();
-            let paths: Vec<_> = paths.iter().map(String::as_str).collect();
-            for (stat, znode) in probe_all(&self.tree, &paths).await?.into_iter().zip(paths) {
+        self.compare_children(due, reported_up_to).await
+    }
+
+    /// Finds the deleted children of a directory. Returns the others, each with whether all names
+    /// of the directory were reported. The request is sent at once.
+    fn compare_names(
+        &self,
+        directory: &str,
+        stat: Stat,
+        reported_up_to: Zxid,
+    ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
+        let reported = self.cache.announcer().announced().names(directory);
+        let may_differ =
+            stat.pzxid > reported_up_to || self.cache.announcer().announced().may_be_restored();
+        let listed = may_differ.then(|| self.tree.get_children(directory, false));
+        async move {
+            let Some((mut names, is_complete)) = reported else { return Ok(Vec::new()) };
+            if let Some(listed) = listed {
+                let Some(listed) = listed.await.unless(NoAuth).unless(NoNode)? else {
+                    return Ok(Vec::new());
+                };
+                // An unreadable directory has no names that a local program has seen.
+                let listed: BTreeSet<_> =
+                    listed.unwrap_or_default().0.into_iter().map(Box::from).collect();
+                for name in names.iter().filter(|name| !listed.contains(*name)) {
+                    self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
+                }
+                names = listed.into_iter().collect();
+            }
+            Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
+        }
+    }
+
+    async fn compare_children(
+        &self,
+        children: Vec<(String, bool)>,
+        reported_up_to: Zxid,
+    ) -> Result<()> {
+        for window in children.chunks(COMPARED_AT_ONCE) {
+            let paths: Vec<_> = window.iter().map(|(znode, _)| znode.as_str()).collect();
+            let stats = probe_all(&self.tree, &paths).await?;
+            for ((znode, is_complete), stat) in window.iter().zip(stats) {
                 let reported = self.cache.announcer().announced().child(znode);
                 // The replay of an older change will alter what was reported.
                 let is_pending = self.cache.announcer().changes().is_pending(znode);
-                if is_pending || differs(reported, stat.as_ref(), reported_up_to, is_complete) {
+                if is_pending || differs(reported, stat.as_ref(), reported_up_to, *is_complete) {
                     self.hand_to_replay(znode, reported_up_to).await;
                 }
             }
