@@ -66,7 +66,11 @@ pub fn measure(system: System, count: usize, waiters: &[usize], column: &mut Col
         let label = format!("`flock` with {waiters} waiters: handovers per second");
         add(column, &label, fleet.handovers(*waiters)?);
     }
-    fleet.failover(column)
+    let requests = fleet.requests()?;
+    let killed = fleet.failover("leader killed", &requests, column)?;
+    fleet.system.servers.start_again(killed);
+    let requests = fleet.register_and_read()?;
+    fleet.failover("leader killed while busy", &requests, column).map(drop)
 }
 
 /// Does something on every mount.
@@ -97,10 +101,14 @@ fn memory_kib(pid: u32) -> f64 {
 }
 
 impl Fleet {
+    fn requests_so_far(&self) -> Result<Vec<f64>> {
+        let of = |mount| Ok(status(mount, "stats", "requests_sent ")?.parse()?);
+        self.mounts.iter().map(of).collect()
+    }
+
     /// Returns the requests of each mount, once they no longer change.
     fn requests(&self) -> Result<Vec<f64>> {
-        let of = |mount| Ok(status(mount, "stats", "requests_sent ")?.parse()?);
-        let read = || self.mounts.iter().map(of).collect::<Result<Vec<f64>>>();
+        let read = || self.requests_so_far();
         let (start, mut last) = (Instant::now(), read()?);
         loop {
             thread::sleep(Duration::from_millis(200));
@@ -251,10 +259,23 @@ impl Fleet {
         })
     }
 
-    fn failover(&mut self, column: &mut Column) -> Result<()> {
+    /// Each host registers in one directory and reads 100 files. Returns their requests 3 s later.
+    fn register_and_read(&self) -> Result<Vec<f64>> {
+        let others = self.mounts.len().min(100);
+        each(&self.mounts, |host, mount| {
+            fs::write(mount.join(format!("members/up-{host}@eph")), "up\n")?;
+            let read = |other| fs::read(mount.join(format!("hosts/{other}/status"))).map(drop);
+            Ok((0..others).try_for_each(read)?)
+        })?;
+        thread::sleep(Duration::from_secs(3));
+        self.requests_so_far()
+    }
+
+    /// Kills the leader, and returns its ID.
+    fn failover(&mut self, label: &str, requests: &[f64], column: &mut Column) -> Result<u8> {
         let sessions = || self.mounts.iter().map(|mount| status(mount, "session", "id "));
         let before = sessions().collect::<Result<Vec<_>>>()?;
-        let requests_before: f64 = self.requests()?.iter().sum();
+        let requests_before: f64 = requests.iter().sum();
         let leader = self.system.servers.leader();
         let survivor = &self.system.addresses[usize::from(leader) % 3];
         let write = |value: &str| {
@@ -278,10 +299,11 @@ impl Fleet {
         let seconds = start.elapsed().as_secs_f64();
         let requests = self.requests()?.iter().sum::<f64>() - requests_before;
         let lost = sessions().zip(before).filter(|(now, before)| now.as_ref().ok() != Some(before));
-        add(column, "leader killed: until all have read a new value, s", seconds);
-        add(column, "leader killed: requests of each mount", requests / self.mounts.len() as f64);
-        add(column, "leader killed: sessions lost", lost.count() as f64);
-        add(column, "leader killed: elections", (epoch("last\n")? - epoch_before) as f64);
-        Ok(())
+        let mut row = |name, value| add(column, &format!("{label}: {name}"), value);
+        row("until all have read a new value, s", seconds);
+        row("requests of each mount", requests / self.mounts.len() as f64);
+        row("sessions lost", lost.count() as f64);
+        row("elections", (epoch("last\n")? - epoch_before) as f64);
+        Ok(leader)
     }
 }

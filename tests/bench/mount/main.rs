@@ -6,6 +6,7 @@
 
 mod chart;
 mod memory_fs;
+mod round_trips;
 mod take_over;
 mod workloads;
 
@@ -18,11 +19,13 @@ use znodefs_tests::{Mount, Server, WireClient, Znoded, binary};
 
 use workloads::{Sizes, Tree, WORKLOADS, Workload};
 
-const USAGE: &str = "usage: scripts/bench mount [--full] [--reads] [--take-over] [ZNODE-MOUNT...]
+const USAGE: &str = "usage: scripts/bench mount [OPTION...] [ZNODE-MOUNT...]
   --full        50,000 files, 100,000 to search and 3,000 levels of directories, where costs that
                 grow show
   --reads       only grep -r and listings
   --take-over   only the pause of a take-over
+  --round-trips only the round trips of commands, and their times with distant servers. With
+                --servers=plain,production (or zookeeper) --delays=1,20 (ms) --rounds=3 --rows=TEXT
   ZNODE-MOUNT   other builds of znode-mount to compare";
 
 /// The root of the files to search.
@@ -81,7 +84,9 @@ fn main() -> Result<()> {
     }
     let (flags, others): (Vec<_>, Vec<_>) =
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
-    if flags.iter().any(|flag| !["--full", "--reads", "--take-over"].contains(flag)) {
+    let mut trips = round_trips::Options::default();
+    let is_mode = |flag| ["--full", "--reads", "--take-over", "--round-trips"].contains(flag);
+    if flags.iter().any(|flag| !is_mode(flag) && trips.set(flag).is_none()) {
         eprintln!("{USAGE}");
         std::process::exit(2);
     }
@@ -94,11 +99,14 @@ fn main() -> Result<()> {
         Sizes { rounds: 7, files: 2000, searched: 2000, levels: 300 }
     };
     let others = others.into_iter().map(PathBuf::from);
-    let programs = std::iter::once(binary("znode-mount")).chain(others);
+    let programs: Vec<_> = std::iter::once(binary("znode-mount")).chain(others).collect();
+    if flags.contains(&"--round-trips") {
+        return round_trips::measure(&programs, &trips);
+    }
     let server = Znoded::start();
     workloads::create_searched(&mut WireClient::connect(&server.address()), UNREAD, sizes.searched);
     let is_wanted = |work: &Workload| work.tree != Tree::Own || !flags.contains(&"--reads");
-    let mut subjects = subjects(&server.address(), programs)?;
+    let mut subjects = subjects(&server.address(), programs.iter().cloned())?;
     let source = workloads::source_files()?;
     for round in 1..=sizes.rounds {
         for (index, work) in WORKLOADS.iter().enumerate().filter(|(_, work)| is_wanted(work)) {
@@ -118,7 +126,11 @@ fn main() -> Result<()> {
     chart::draw(&directory.join("mount.svg"), &subjects)?;
     println!("\nall samples: {0}/mount.csv, chart: {0}/mount.svg", directory.display());
     drop(subjects);
-    if flags.contains(&"--reads") { Ok(()) } else { take_over::measure() }
+    if flags.contains(&"--reads") {
+        return Ok(());
+    }
+    take_over::measure()?;
+    round_trips::measure(&programs, &trips)
 }
 
 fn subjects(address: &str, programs: impl Iterator<Item = PathBuf>) -> Result<Vec<Subject>> {

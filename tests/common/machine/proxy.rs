@@ -39,6 +39,17 @@ struct Flags {
     multis: AtomicUsize,
     has_answered: AtomicBool,
     allows_filters: AtomicBool,
+    /// The depth of the deepest data that has reached a server, and a client.
+    asked: AtomicU64,
+    answered: AtomicU64,
+}
+
+/// Data on its way.
+struct Piece {
+    arrival: Deadline,
+    /// See [`Proxy::round_trips`].
+    depth: u64,
+    bytes: Vec<u8>,
 }
 
 /// How to handle requests for persistent watches.
@@ -147,6 +158,13 @@ impl Proxy {
         self.flags.delay_us.store(each_way, Ordering::Relaxed);
     }
 
+    /// Returns the number of serial round trips so far. A request is one deeper than the deepest
+    /// reply that the client had received when it sent it. Bytes are enough to tell, so it works
+    /// with TLS; pings count too.
+    pub fn round_trips(&self) -> u64 {
+        self.flags.answered.load(Ordering::Relaxed)
+    }
+
     /// Stops forwarding without closing connections.
     pub fn fall_silent(&self) {
         self.flags.is_silent.store(true, Ordering::Relaxed);
@@ -206,7 +224,14 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server:
                 Ok(length) => {
                     let delay = flags.delay_us.load(Ordering::Relaxed);
                     let arrival = Deadline::after(Duration::from_micros(delay));
-                    if sender.send((arrival, buffer[..length].to_vec())).is_err() {
+                    let depth = match is_from_server {
+                        true => flags.asked.load(Ordering::Relaxed),
+                        false => flags.answered.load(Ordering::Relaxed) + 1,
+                    };
+                    if sender
+                        .send(Piece { arrival, depth, bytes: buffer[..length].to_vec() })
+                        .is_err()
+                    {
                         break;
                     }
                 }
@@ -219,7 +244,7 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server:
 
 /// Writes each piece at its time, and closes both connections after the last one.
 fn deliver(
-    in_flight: Receiver<(Deadline, Vec<u8>)>,
+    in_flight: Receiver<Piece>,
     [from, mut to]: [TcpStream; 2],
     flags: Arc<Flags>,
     is_from_server: bool,
@@ -227,12 +252,14 @@ fn deliver(
     // Fails only for a connection that has ended.
     let _ = to.set_nodelay(true);
     std::thread::spawn(move || {
-        for (arrival, piece) in in_flight {
+        for Piece { arrival, depth, bytes } in in_flight {
             std::thread::sleep(arrival.remaining());
             while flags.is_silent.load(Ordering::Relaxed) {
                 std::thread::sleep(READ_TIMEOUT);
             }
-            if to.write_all(&piece).is_err() {
+            let deepest = if is_from_server { &flags.answered } else { &flags.asked };
+            deepest.fetch_max(depth, Ordering::Relaxed);
+            if to.write_all(&bytes).is_err() {
                 break;
             }
             flags.has_answered.fetch_or(is_from_server, Ordering::Relaxed);

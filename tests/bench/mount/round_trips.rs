@@ -1,0 +1,221 @@
+//! How often commands wait for the servers, and how long they take when those are far away. Several
+//! programs are measured in alternating rounds, behind a [`Proxy`].
+
+mod rows;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode};
+use znodefs_tests::{
+    DebianZooKeeper, Directory, Mount, Production, Proxy, Server, Shell, Spread, WireClient, Znoded,
+};
+
+use crate::requests_sent;
+use rows::{GROUPS, PRELUDE, Row};
+
+pub struct Options {
+    servers: String,
+    delays_ms: Vec<u64>,
+    rounds: usize,
+    /// Only the groups whose first name contains one of these comma-separated texts.
+    rows: String,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            servers: "plain,production".into(),
+            delays_ms: vec![1, 20],
+            rounds: 3,
+            rows: String::new(),
+        }
+    }
+}
+
+impl Options {
+    /// Applies `--NAME=VALUE`. Returns `None` if that is invalid.
+    pub fn set(&mut self, flag: &str) -> Option<()> {
+        match flag.split_once('=')? {
+            ("--servers", names) => self.servers = names.into(),
+            ("--delays", all) => {
+                self.delays_ms = all.split(',').map(|it| it.parse().ok()).collect::<Option<_>>()?
+            }
+            ("--rounds", count) => self.rounds = count.parse().ok().filter(|count| *count > 0)?,
+            ("--rows", texts) => self.rows = texts.into(),
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+enum Servers {
+    Single(Proxy, Box<dyn Server>),
+    Production(Box<Production>),
+}
+
+impl Servers {
+    fn start(name: &str) -> Result<Servers> {
+        let server: Box<dyn Server> = match name {
+            "plain" => Box::new(Znoded::start()),
+            "zookeeper" => Box::new(DebianZooKeeper::start()),
+            "production" => return Ok(Servers::Production(Box::new(Production::start()))),
+            _ => bail!("unknown servers {name:?}: expected plain, production or zookeeper"),
+        };
+        Ok(Servers::Single(Proxy::of(&server.address()), server))
+    }
+
+    fn address(&self) -> String {
+        match self {
+            Servers::Single(_, server) => server.address(),
+            Servers::Production(production) => production.address(),
+        }
+    }
+
+    fn links(&self) -> &[Proxy] {
+        match self {
+            Servers::Single(proxy, _) => std::slice::from_ref(proxy),
+            Servers::Production(production) => production.host("web1").links(),
+        }
+    }
+
+    fn mount(&self, program: &Path, delay: Duration) -> Mount {
+        self.links().iter().for_each(|link| link.delay(delay));
+        // Pings would count as round trips, so they must be rare.
+        let options = "allow_other,timeout=40";
+        match self {
+            Servers::Single(proxy, _) => {
+                Mount::by_program(program, &["-o", options, proxy.address()])
+            }
+            Servers::Production(production) => {
+                production.host("web1").mount_by(program, "", &["-o", options])
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Sample {
+    round_trips: f64,
+    requests: f64,
+    milliseconds: f64,
+}
+
+struct Bench {
+    there: Mount,
+    servers: Servers,
+    local: Directory,
+}
+
+pub fn measure(programs: &[PathBuf], options: &Options) -> Result<()> {
+    let subjects: Vec<_> = programs
+        .iter()
+        .flat_map(|program| options.delays_ms.iter().map(move |ms| (program, *ms)))
+        .collect();
+    println!(
+        "\nSerial round trips (requests) and ms, as medians of {} rounds. The columns:",
+        options.rounds
+    );
+    subjects.iter().for_each(|(program, ms)| println!("  {} at {ms} ms", program.display()));
+    let is_wanted = |group: &&&[Row]| options.rows.split(',').any(|it| group[0].name.contains(it));
+    for name in options.servers.split(',') {
+        println!("\n{name}");
+        let bench = Bench::start(name)?;
+        for group in GROUPS.iter().filter(is_wanted) {
+            // By subject, round and row.
+            let mut samples = vec![Vec::new(); subjects.len()];
+            for _ in 0..options.rounds {
+                for ((program, ms), rounds) in subjects.iter().zip(&mut samples) {
+                    rounds.push(bench.run(program, Duration::from_millis(*ms), group)?);
+                }
+            }
+            for (index, row) in group.iter().enumerate() {
+                let cells: String = samples.iter().map(|rounds| cell(rounds, index)).collect();
+                println!("{:<28}{cells}", row.name);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn cell(rounds: &[Vec<Sample>], row: usize) -> String {
+    let median = |part: fn(Sample) -> f64| {
+        Spread::of(rounds.iter().map(|round| part(round[row])).collect::<Vec<_>>()).median
+    };
+    let requests = format!("({:.0})", median(|it| it.requests));
+    format!(
+        "{:>9.0} {requests:<7}{:>6.0}",
+        median(|it| it.round_trips),
+        median(|it| it.milliseconds)
+    )
+}
+
+impl Bench {
+    fn start(name: &str) -> Result<Bench> {
+        let servers = Servers::start(name)?;
+        let mut client = WireClient::connect(&servers.address());
+        for batch in rows::znodes().chunks(500) {
+            let creations = batch.iter().map(|(path, is_file)| {
+                let data = is_file.then(|| "x\n".into());
+                Request::Create(CreateRequest::new(
+                    path,
+                    data,
+                    Acl::open(),
+                    CreateMode::Persistent,
+                    0,
+                ))
+            });
+            client.multi(creations.collect());
+        }
+        let local = Directory::new();
+        for (path, is_file) in rows::tree(&local.join("tree").to_string_lossy(), 5) {
+            if is_file { fs::write(path, "x\n")? } else { fs::create_dir(path)? }
+        }
+        let there = match &servers {
+            Servers::Single(_, server) => server.mount(&[]),
+            Servers::Production(production) => production.host("web2").mount(&[]),
+        };
+        Ok(Bench { there, servers, local })
+    }
+
+    fn run(&self, program: &Path, delay: Duration, group: &[Row]) -> Result<Vec<Sample>> {
+        let shell = |mount: &Mount| {
+            Shell::new(mount)
+                .variable("THERE", self.there.display())
+                .variable("SOURCE", self.local.join("tree").display())
+                .time_limit(Duration::from_secs(600))
+        };
+        shell(&self.there).sh("sync .; rm -rf work; mkdir work").ok();
+        let mount = self.servers.mount(program, delay);
+        let round_trips = || self.servers.links().iter().map(Proxy::round_trips).sum::<u64>();
+        let measure = |row: &Row| {
+            shell(&mount).sh(&format!("sync .; {}", row.prepare)).ok();
+            let requests_before = requests_when_idle(&mount, delay)?;
+            std::thread::sleep(row.pause);
+            let before = round_trips();
+            let timed = format!("{PRELUDE}\nTIMEFORMAT=%R; time {{ {}; }} >/dev/null", row.script);
+            let ran = shell(&mount).sh(&timed);
+            let round_trips = (round_trips() - before) as f64;
+            let seconds = ran.stderr.lines().last().and_then(|line| line.parse::<f64>().ok());
+            ran.ok();
+            let requests = requests_when_idle(&mount, delay)? - requests_before;
+            Ok(Sample { round_trips, requests, milliseconds: 1e3 * seconds.context("no time")? })
+        };
+        group.iter().map(measure).collect()
+    }
+}
+
+/// Returns the number of requests once it no longer changes.
+fn requests_when_idle(mount: &Mount, delay: Duration) -> Result<f64> {
+    loop {
+        let before = requests_sent(mount).context("no statistics")?;
+        std::thread::sleep(Duration::from_millis(100) + 2 * delay);
+        if requests_sent(mount) == Some(before) {
+            return Ok(before);
+        }
+    }
+}

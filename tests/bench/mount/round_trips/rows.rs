@@ -1,0 +1,103 @@
+//! The commands whose round trips are counted, and the znodes that they find.
+
+use std::time::Duration;
+
+use znodefs::path;
+
+/// A command, which runs after its preparation on the same mount. `$THERE` is another mount of the
+/// tree, and `$SOURCE` a local copy of `tree`.
+pub struct Row {
+    pub name: &'static str,
+    pub prepare: &'static str,
+    pub pause: Duration,
+    pub script: &'static str,
+}
+
+const fn row(name: &'static str, prepare: &'static str, script: &'static str) -> Row {
+    Row { name, prepare, pause: Duration::ZERO, script }
+}
+
+/// Returns a row that begins when the kernel's attributes have expired.
+const fn later(name: &'static str, prepare: &'static str, script: &'static str) -> Row {
+    Row { name, prepare, pause: Duration::from_millis(1200), script }
+}
+
+const DEEP: &str = "cat deep/2/3/4/5/6/7/f";
+
+/// Each group gets a new mount. The directory `work` is empty at first.
+pub const GROUPS: &[&[Row]] = &[
+    &[row("cat, 8 names", "", DEEP), later("cat, 8 names, again", "", DEEP)],
+    &[
+        row("20 × test -f, cat", "cat f", "for _ in {1..20}; do test -f f; cat f; done"),
+        row(
+            "20 × Python's read",
+            "",
+            "/usr/bin/python3 -I -c 'for _ in range(20): open(\"f\").read()'",
+        ),
+    ],
+    &[
+        row("cat hosts/*/status", "", "cat hosts/*/status"),
+        later("cat hosts/*/status, again", "", "cat hosts/*/status"),
+    ],
+    &[row("find", "", "find tree"), later("find, again", "", "find tree")],
+    &[row("ls -lR", "", "ls -lR tree"), later("ls -lR, again", "", "ls -lR tree")],
+    &[row("grep -r", "", "grep -r x tree"), later("grep -r, again", "", "grep -r x tree")],
+    &[row("inotifywait -r", "", "watch -r tree; kill $!")],
+    &[
+        row("ls of 10,000", "", "ls large"),
+        row("ls of 10,000 after a change", "mktemp -p $THERE/large", "ls large"),
+        row("take an item of 10,000", "", "item=large/$(ls large | tail -1); cat $item; rm $item"),
+    ],
+    &[row("ls -l of 10,000", "", "ls -l large")],
+    &[
+        later("write and mv", "echo a > work/f", "echo b > work/new; mv work/new work/f"),
+        later("sed -i", "", "sed -i s/b/c/ work/f"),
+        later("a save in vim", "", "vim -N -u NONE -i NONE -e -c s/c/d/ -c wq work/f"),
+    ],
+    &[row("cp -r", "", "cp -r $SOURCE work")],
+    &[row("cp -a", "", "cp -a $SOURCE work")],
+    &[row("rsync -a", "", "rsync -a $SOURCE work")],
+    &[
+        row("flock", "flock f true; mktemp -p work > $SOURCE.name", "flock $(< $SOURCE.name) true"),
+        row("flock, again", "", "flock $(< $SOURCE.name) true"),
+    ],
+    &[row(
+        "1,000 remote renames",
+        "mkdir $THERE/work/{1..1000}; ls work",
+        "watch -e moved_to work; /usr/bin/python3 -I -c \"import os; os.chdir('$THERE/work')
+for n in range(1, 1001): os.rename(str(n), f'to{n}')\"; grep -qm1 to1000 <&3; kill $!",
+    )],
+    &[row(
+        "10,000 remote creations",
+        "ls work",
+        "watch -e create work; mkdir $THERE/work/{1..10000}; grep -qm1 10000 <&3; kill $!",
+    )],
+];
+
+/// Defines `watch`, which returns when `inotifywait` prints events to descriptor 3.
+pub const PRELUDE: &str = "set -e
+watch() { exec 3< <(exec inotifywait -m \"$@\" 2>&1); grep -qm1 established <&3; }";
+
+/// Returns a binary tree with 3 files in each directory, as paths with whether they are files.
+pub fn tree(top: &str, levels: u32) -> Vec<(String, bool)> {
+    let files = ["a", "m", "z"].map(|name| (path::join(top, name), true));
+    let directories = ["left", "right"].into_iter().filter(|_| levels > 1);
+    let below = directories.flat_map(|name| tree(&path::join(top, name), levels - 1));
+    [(top.to_string(), false)].into_iter().chain(files).chain(below).collect()
+}
+
+/// Returns all znodes that the rows read, parents first.
+pub fn znodes() -> Vec<(String, bool)> {
+    let deep = "/deep/2/3/4/5/6/7/f";
+    let above = deep.match_indices('/').skip(1).map(|(end, _)| &deep[..end]);
+    let directories = above.chain(["/hosts", "/large"]).map(|path| (path.to_string(), false));
+    let files = ["/f", deep].map(|path| (path.to_string(), true));
+    let host = |host| [(format!("/hosts/{host}"), false), (format!("/hosts/{host}/status"), true)];
+    let large = (0..10_000).map(|item| (format!("/large/item{item:05}"), true));
+    directories
+        .chain(files)
+        .chain((0..100).flat_map(host))
+        .chain(large)
+        .chain(tree("/tree", 5))
+        .collect()
+}
