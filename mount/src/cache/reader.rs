@@ -126,6 +126,14 @@ impl Reader {
         Ok((names, stat))
     }
 
+    /// Like [`Reader::names`], for a change that must not miss a child. The order may be any.
+    pub(crate) async fn names_exactly(&self, directory: &str) -> Result<(Vec<String>, Stat)> {
+        if self.cache.answers().mirror.has_all_events {
+            return self.names(directory).await;
+        }
+        Ok(self.tree.get_children(directory, false).await?)
+    }
+
     /// Like [`Tree::classify`], for children that [`Reader::names`] has returned.
     pub(crate) async fn kinds(
         &self,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use znodefs::ErrorCode::{NoAuth, NoNode};
-use znodefs::client::Operations;
 use znodefs::{Acl, path};
 
 use super::Filesystem;
@@ -56,7 +55,7 @@ async fn adapt(
     path: &str,
     [before, after]: &AclChange,
 ) -> Result<Vec<(String, AclChange)>> {
-    while let Some(znode) = fs.tree.fetch(path, None).await? {
+    while let Some(znode) = fs.reader.fetch_exactly(path, None).await? {
         let is_directory = znode.shape(None).is_directory();
         let mut acl = znode.acl.clone();
         if let Some(new) = fs.access.rehomed([before, after], &acl, is_directory) {
@@ -85,7 +84,7 @@ async fn entries(
     path: &str,
     change: AclChange,
 ) -> Result<Vec<(String, AclChange)>> {
-    let listed = fs.tree.get_children(path, false).await.unless(NoAuth)?;
+    let listed = fs.reader.names_exactly(path).await.unless(NoAuth)?;
     let paths = listed.into_iter().flat_map(|(names, _)| names).map(|name| path::join(path, &name));
     Ok(paths.map(|path| (path, change.clone())).collect())
 }

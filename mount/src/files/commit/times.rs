@@ -3,6 +3,8 @@
 //! file that they may not read, and get no further event.
 
 use fuser::Errno;
+use futures_util::future::join;
+use znodefs::Permissions;
 
 use super::{Committer, Stage};
 use crate::failure::Result;
@@ -42,8 +44,16 @@ impl Committer {
         };
         let znode = self.cache.inode(file.inode)?.znode;
         let expected = next_version(znode.stat.version);
-        Box::pin(self.store_times(file.inode, Some(times.of_version(expected)))).await;
-        let sent = self.send_as_creator(file, path, commit, stage).await;
+        let stored = Box::pin(self.store_times(file.inode, Some(times.of_version(expected))));
+        let sent = Box::pin(self.send_as_creator(file, path, commit, stage));
+        // Servers keep the order, so only a commit that changes the ACL itself must wait.
+        let may_write = self.identities.rights(&znode.acl).owner.intersects(Permissions::WRITE);
+        let sent = if may_write && matches!(stage, Stage::Complete) {
+            join(stored, sent).await.1
+        } else {
+            stored.await;
+            sent.await
+        };
         let correction = match &sent {
             Ok(content) if content.stat.version == expected => None,
             Ok(content) => Some(Some(times.of_version(content.stat.version))),
