@@ -117,7 +117,7 @@ impl Timeline {
         for (number, mut files) in generations.into_iter().rev() {
             // Until a replaced segment is in the history, it may end with proposals.
             files.segments.retain(|(_, name)| disks.log.exists(name).is_ok_and(|exists| !exists));
-            spans.extend(span(number, files));
+            spans.extend(span(number, files).and_then(Span::up_to_end_of_log));
         }
         let warning = standing.and_then(|standing| standing.warning("left out"));
         Ok(Timeline { ensemble_id, spans, warning })

@@ -77,6 +77,18 @@ impl Span {
         self.end = committed.max(self.starts[self.starts.len() - 1].exact_from);
     }
 
+    /// Leaves out the snapshots that the log does not reach, since a crash has cost its end.
+    pub(super) fn up_to_end_of_log(mut self) -> Option<Span> {
+        let base = self.segments.first().map_or(Zxid(i64::MAX), |(previous, _)| *previous);
+        loop {
+            let last = self.starts.last()?.exact_from;
+            if last <= base || !self.ends_with(Zxid(last.0 - 1)) {
+                return Some(self);
+            }
+            self.starts.pop();
+        }
+    }
+
     /// Returns ranges that cover the history, each with its own snapshot, newest first. A range has
     /// the transactions after its first zxid up to its second.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Zxid, Zxid)> + '_ {
