@@ -87,6 +87,11 @@ impl Archive<'_> {
         }
     }
 
+    /// Like [`Archive::new`], but never uses a temporary file.
+    pub fn in_memory(top: &str) -> Self {
+        Archive { values: Mutex::new(SpooledTempFile::new(usize::MAX)), ..Archive::new(top) }
+    }
+
     /// Returns whether an entry lies below `path`.
     pub fn has_children(&self, path: &str) -> bool {
         let prefix = format!("{}/", path.trim_end_matches('/'));

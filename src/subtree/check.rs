@@ -44,24 +44,38 @@ pub(super) async fn takes_length(client: &Client, length: usize) -> Result<bool,
     // The header, the path, the length of the data and the version.
     let data = vec![0; length.saturating_sub(8 + 5 + 4 + 4)];
     let request = Request::SetData { path: "/", data: Some(data.into()), version: NO_VERSION };
-    for _ in 0..LOSSES_MAX {
-        match verdict(client.submit_absolute(&request)).await {
-            Err(error) if error.is_outcome_unknown() => client.sync("/").await?,
-            answer => return answer.map(|_| true),
-        }
-    }
-    Ok(false)
+    Ok(insist(client, &request).await? != Some(ErrorCode::ConnectionLoss))
 }
 
-/// Returns the hard quotas of the subtree, unless one proves that the servers do not enforce them.
-pub(super) async fn binding_quotas(client: &Client, top: &str) -> Result<HardQuotas, Error> {
+/// Returns the [`verdict`] on a request with absolute paths, which may be too long.
+async fn insist(client: &Client, request: &Request<'_>) -> Result<Option<ErrorCode>, Error> {
+    for _ in 0..LOSSES_MAX {
+        match verdict(client.submit_absolute(request)).await {
+            Err(Error::RequestTooLarge { .. }) => break,
+            Err(error) if error.is_outcome_unknown() => client.sync("/").await?,
+            answer => return answer,
+        }
+    }
+    Ok(Some(ErrorCode::ConnectionLoss))
+}
+
+/// Returns the hard quotas of the subtree, unless the servers accept a znode that passes one. That
+/// znode has at most `length_max` bytes.
+pub(super) async fn binding_quotas(
+    client: &Client,
+    top: &str,
+    length_max: usize,
+) -> Result<HardQuotas, Error> {
     let quotas = HardQuotas::read(client, top).await?;
-    for limited in quotas.exhausted() {
-        let path = &path::join(limited, ABSENT);
-        let one_more =
-            CreateRequest::new(path, Some("1".into()), Acl::open(), CreateMode::Persistent, 0);
-        if verdict(client.submit_absolute(&rehearsal(Request::Create(one_more)))).await?.is_none() {
-            return Ok(HardQuotas::default());
+    for (limited, length) in quotas.shortest_rejected().filter(|(_, length)| *length <= length_max)
+    {
+        // The znode with the quota may be missing.
+        for path in [&path::join(limited, ABSENT), limited] {
+            let data = Some(vec![0; length].into());
+            let create = CreateRequest::new(path, data, Acl::open(), CreateMode::Persistent, 0);
+            if insist(client, &rehearsal(Request::Create(create))).await?.is_none() {
+                return Ok(HardQuotas::default());
+            }
         }
     }
     Ok(quotas)

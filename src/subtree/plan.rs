@@ -116,7 +116,8 @@ impl<'a> Plan<'a> {
                 Author::of(client).await.map_err(|error| WriteError::request(top, error))?;
         }
         let is_wanted = |path: &str| existing != Existing::Reset || entries.contains_key(path);
-        let mut reader = TreeReader::new(client, top, is_wanted);
+        let mut reader =
+            TreeReader::new(client, top, is_wanted).data_only_of(|path| entries.contains_key(path));
         loop {
             match reader.next().await {
                 Ok(None) => break,
@@ -191,7 +192,7 @@ impl<'a> Plan<'a> {
         self.seen.insert(znode.path.clone(), Seen::of(&znode));
         let obsolete = Obsolete {
             version: znode.stat.version,
-            length: znode.data.as_ref().map_or(0, |data| data.len()),
+            length: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_empty_directory: znode.data.is_none() && znode.stat.num_children == 0,
         };
         let Some(entry) = entry else {

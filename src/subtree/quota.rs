@@ -95,9 +95,15 @@ impl HardQuotas {
         self.0.is_empty()
     }
 
-    /// Returns the paths whose quotas leave no room for a znode of one byte.
-    pub(super) fn exhausted(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter(|(_, quota)| quota.rejects(1, 1)).map(|(path, _)| path.as_str())
+    /// Returns the paths whose quotas one more znode can pass, each with the length of its data.
+    pub(super) fn shortest_rejected(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.0.iter().filter_map(|(path, quota)| {
+            let room = match quota.rejects(1, 0) {
+                true => 0,
+                false => quota.hard_bytes?.saturating_sub(quota.bytes.unwrap_or_default()),
+            };
+            Some((path.as_str(), usize::try_from(room).ok()?.checked_add(1)?))
+        })
     }
 
     /// Fails if servers that enforce the quotas would reject one of these consecutive transactions.

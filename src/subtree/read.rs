@@ -33,10 +33,12 @@ impl Znode {
     }
 }
 
+type DataReply = ReplyFuture<PendingResponse, (Option<Bytes>, Stat)>;
+
 struct PendingRead {
     path: String,
     length: usize,
-    data: ReplyFuture<PendingResponse, (Option<Bytes>, Stat)>,
+    data: Option<DataReply>,
     acl: ReplyFuture<PendingResponse, (Vec<Acl>, Stat)>,
 }
 
@@ -44,6 +46,7 @@ pub struct TreeReader<'a> {
     client: &'a Client,
     top: &'a str,
     walk: TreeWalk<'a>,
+    needs_data: Box<dyn Fn(&str) -> bool + Send + Sync + 'a>,
     sent: VecDeque<PendingRead>,
     sent_bytes: usize,
 }
@@ -59,7 +62,13 @@ impl<'a> TreeReader<'a> {
         drop(client.sync(top));
         let walk = TreeWalk::new(client, top);
         let walk = walk.only(move |path| !is_reserved(client, top, path) && is_wanted(path));
-        TreeReader { client, top, walk, sent: VecDeque::new(), sent_bytes: 0 }
+        let needs_data = Box::new(|_: &str| true);
+        TreeReader { client, top, walk, needs_data, sent: VecDeque::new(), sent_bytes: 0 }
+    }
+
+    /// Returns the znodes that `needs_data` rejects with empty data, unless it is null.
+    pub fn data_only_of(self, needs_data: impl Fn(&str) -> bool + Send + Sync + 'a) -> Self {
+        TreeReader { needs_data: Box::new(needs_data), ..self }
     }
 
     /// Returns the next znode; `None` at the end. Skips descendants that are deleted meanwhile. An
@@ -71,7 +80,8 @@ impl<'a> TreeReader<'a> {
                 && let Some(visit) = self.walk.next().await?
             {
                 let length = usize::try_from(visit.stat.data_length).unwrap_or(0);
-                let data = self.client.get_data(&visit.path, false);
+                let is_read = length == 0 || (self.needs_data)(&visit.path);
+                let data = is_read.then(|| self.client.get_data(&visit.path, false));
                 let acl = self.client.get_acl(&visit.path);
                 self.sent_bytes += length;
                 self.sent.push_back(PendingRead { path: visit.path, length, data, acl });
@@ -80,7 +90,14 @@ impl<'a> TreeReader<'a> {
                 return Ok(None);
             };
             self.sent_bytes -= length;
-            match (data.await, acl.await) {
+            let acl = acl.await;
+            let data = match data {
+                Some(data) => data.await,
+                None => {
+                    acl.as_ref().map(|(_, stat)| (Some(Bytes::new()), *stat)).map_err(Error::clone)
+                }
+            };
+            match (data, acl) {
                 (Ok((data, stat)), Ok((acl, Stat { aversion, .. }))) => {
                     return Ok(Some(Znode { path, data, acl, stat: Stat { aversion, ..stat } }));
                 }

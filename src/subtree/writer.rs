@@ -105,7 +105,7 @@ impl<'c> Writer<'c> {
             );
             return Err(WriteError::refused(path, reason));
         }
-        let quotas = check::binding_quotas(client, &archive.top).await.map_err(failed)?;
+        let quotas = check::binding_quotas(client, &archive.top, needed).await.map_err(failed)?;
         if !quotas.is_empty() {
             // Values that shrink make room for the others.
             writes.all[writes.deletions.end..].sort_by_key(|write| write.growth().1 >= 0);
@@ -150,16 +150,12 @@ impl<'c> Writer<'c> {
             }
             Ok(phases)
         };
-        let whole = || phase(start..writes.all.len(), limit);
-        let is_atomic = whole().requests.len() <= 1;
-        let best =
-            if is_atomic { vec![acls(), whole()] } else { vec![acls(), others(), deletions()] };
-        match admitted(best).or_else(|_: WriteError| admitted(vec![acls(), deletions(), others()]))
-        {
-            // The servers may not enforce the quota, and one transaction cannot fail halfway.
-            Err(_) if is_atomic && start == 0 => Ok(vec![whole()]),
-            phases => phases,
-        }
+        let whole = phase(start..writes.all.len(), limit);
+        let best = match whole.requests.len() {
+            0 | 1 => vec![acls(), whole],
+            _ => vec![acls(), others(), deletions()],
+        };
+        admitted(best).or_else(|_: WriteError| admitted(vec![acls(), deletions(), others()]))
     }
 
     /// Changes the tree. Calls `progress` for each operation.

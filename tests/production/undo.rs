@@ -65,7 +65,9 @@ fn a_restore_below_a_chroot_checks_first_and_raises_counters_quietly() {
            znoded backup $DATA file && znode rm -r /prod/app && znode quota set /prod --hard-count 1")
     .ok();
     let restore = "znoded restore file --servers $ZNODE_SERVERS/prod --path /app --replace";
-    admin(restore).ends_saying(1, &["quota", "nothing was changed"]);
+    for options in ["--dry-run", ""] {
+        admin(&format!("{restore} {options}")).ends_saying(1, &["quota", "nothing was changed"]);
+    }
     let lines = || admin("znoded history $DATA /prod").ok().lines().count();
     let before = lines();
     admin(&format!("znode quota rm /prod && {restore}")).ok();

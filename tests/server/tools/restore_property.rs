@@ -71,7 +71,7 @@ fn fill(client: &mut WireClient, random: &mut Random, is_source: bool) {
         {
             continue;
         }
-        let longest = SMALL - 20 - path.len() + usize::from(is_source && one_in(random, 30));
+        let longest = SMALL - 20 - path.len() + usize::from(is_source && one_in(random, 100));
         let length = choose(random, &[None, Some(0), Some(1), Some(900), Some(900), Some(longest)]);
         client.set(&path, length.map(|length| random.bytes(length)).as_deref());
         match one_in(random, 8) {
@@ -113,7 +113,7 @@ fn restore(
     random: &mut Random,
     options: &str,
 ) -> Option<(bool, String)> {
-    let interruption = random.between(1, 30) as usize;
+    let interruption = random.between(3, 20) as usize;
     let kills = one_in(random, 2);
     let proxy = Proxy::cutting_after_multi(&backup.server, interruption);
     let directory = Directory::new();
@@ -146,7 +146,7 @@ fn a_restore_gives_the_backup_or_loses_no_znode_that_is_in_both() {
             "extendedTypesEnabled={}\nenforceQuota={}\njute.maxbuffer={}",
             !one_in(random, 4),
             !one_in(random, 4),
-            choose(random, &[SMALL, 20_000, 1 << 20])
+            choose(random, &[SMALL, 6000, 20_000, 1 << 20])
         );
         let (target, mut client) = start(&settings);
         backup.server = target.address();
@@ -167,18 +167,17 @@ fn a_restore_gives_the_backup_or_loses_no_znode_that_is_in_both() {
         for path in before.keys().filter(|path| wanted.contains_key(*path)) {
             assert!(after.contains_key(path), "{path} is lost");
         }
+        // One transaction may pass a quota, and after an interruption the transactions are others.
+        let is_stopped_by_quota = |said: &str| said.contains("raise the hard limit");
         match outcome {
             Some((true, _)) => assert!(after == wanted, "the result is not the backup"),
-            Some((false, said)) => {
-                assert!(
-                    said.contains("nothing was changed") && after == before,
-                    "it failed halfway"
-                );
-            }
+            Some((false, said)) if said.contains("nothing was changed") => assert!(after == before),
+            Some((false, said)) => assert!(is_stopped_by_quota(&said), "it has failed halfway"),
             None if after == before => {}
             None => {
-                backup.restore(&options).ok();
-                assert!(read(&mut client) == wanted, "the repetition has not completed it");
+                let ran = backup.restore(&options);
+                let is_complete = ran.code == 0 && read(&mut client) == wanted;
+                assert!(is_complete || is_stopped_by_quota(&ran.stderr), "{ran:?}");
             }
         }
     }

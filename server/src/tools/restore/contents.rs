@@ -17,7 +17,7 @@ pub(super) struct Contents<'a> {
 
 impl<'a> Contents<'a> {
     pub(super) fn of(backup: &'a DataTree, chroot: &str, top: &str) -> Contents<'a> {
-        let mut archive = Archive::new(top);
+        let mut archive = Archive::in_memory(top);
         for (path, ancestor) in &mut archive.ancestors {
             if let Some(node) = backup.node(&absolute(chroot, path)) {
                 *ancestor = entry(node);
