@@ -91,7 +91,8 @@ fn an_import_with_the_scheme_auth_differs_only_for_another_host() {
 
 #[test]
 fn a_leader_that_is_cut_off_shows_only_commits_and_keeps_them_before_a_gap() {
-    let mut production = Production::start_with("snapCount=20\npreAllocSize=64\n");
+    let mut production =
+        Production::start_with("snapCount=20\npreAllocSize=64\nquorum.peerTimeout=10000\n");
     let leader = production.ensemble.leader();
     let others: Vec<u8> = (1..=3).filter(|id| *id != leader).collect();
     let mut client = WireClient::connect(&production.ensemble.address(leader));
