@@ -6,4 +6,5 @@ mod certificates;
 mod commands;
 mod members;
 mod setup;
+mod take_over;
 mod undo;

@@ -7,7 +7,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{
-    Background, Directory, Feature, Mount, Server, Shell, WireClient, Znoded, binary, wait_until,
+    Background, Directory, Feature, Mount, Production, Server, Shell, WireClient, Znoded, binary,
+    wait_until,
 };
 
 use crate::{LIMIT, Place, process, send};
@@ -120,13 +121,13 @@ fn a_reload_of_the_unit_names_the_successor_as_its_main_process() {
 }
 
 /// Runs the script of the DaemonSet's container until it has mounted.
-fn start_pod(place: &Place, server: &Znoded, name: &str) -> Background {
+fn start_pod(place: &Place, source: &str, name: &str) -> Background {
     let manifest =
         std::fs::read_to_string(source_directory().join("docs/kubernetes/mount.yaml")).unwrap();
     let lines = manifest.lines().skip_while(|line| line.trim() != "- |").skip(1);
     let script: Vec<_> = lines.take_while(|line| !line.contains("readinessProbe")).collect();
     let script = script.join("\n").replace("znode-mount", binary("znode-mount").to_str().unwrap());
-    let script = script.replace("znodefs:2181", &server.address());
+    let script = script.replace("znodefs:2181", source);
     let script = script.replace("/mnt/znodefs/tree", place.mountpoint.to_str().unwrap());
     let script = script.replace("/tmp/mount.pid", &format!("{name}.pid"));
     std::fs::write(place.directory.join(name), script).unwrap();
@@ -144,9 +145,9 @@ fn wait_until_standing_by(place: &Place, pod: &mut Background) {
 fn the_pod_of_a_mount_that_was_taken_over_waits_for_its_end() {
     let server = Znoded::start();
     let place = Place::new();
-    let mut old = start_pod(&place, &server, "old");
+    let mut old = start_pod(&place, &server.address(), "old");
     place.sh("mkdir $MNT/member@eph").ok();
-    let mut new = start_pod(&place, &server, "new");
+    let mut new = start_pod(&place, &server.address(), "new");
     wait_until_standing_by(&place, &mut old);
     old.process().terminate(LIMIT);
     place.sh("rmdir $MNT/member@eph").ok();
@@ -159,12 +160,13 @@ fn the_old_pod_mounts_again_when_the_new_one_is_deleted_or_crashes() {
     if !Feature::ImmutableFiles.is_available() {
         return;
     }
-    let server = Znoded::start();
+    let production = Production::start();
+    let host = production.host("web1");
+    let source = format!("-o {} {}", host.mount_options(), host.servers());
     let place = Place::new();
-    let mut client = WireClient::connect(&server.address());
-    let mut old = start_pod(&place, &server, "old");
+    let mut old = start_pod(&place, &source, "old");
     for name in ["deleted", "crashed"] {
-        let mut new = start_pod(&place, &server, name);
+        let mut new = start_pod(&place, &source, name);
         wait_until_standing_by(&place, &mut old);
         match name {
             "deleted" => new.process().signal(Signal::SIGTERM),
@@ -173,7 +175,7 @@ fn the_old_pod_mounts_again_when_the_new_one_is_deleted_or_crashes() {
         new.code();
         let lock = place.mountpoint.join(name);
         wait_until("the lock is taken", LIMIT, || std::fs::create_dir(&lock).is_ok());
-        assert!(client.stat(&format!("/{name}")).is_some(), "it is on the local disk");
+        host.sh(&format!("znode stat /{name}")).ok();
     }
     old.process().terminate(LIMIT);
     place.sh("mkdir $MNT/lock").fails("Operation not permitted");
