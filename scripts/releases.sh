@@ -24,7 +24,7 @@ build_release() {
     extract_release "$1" "$directory/sources"
     if [ "$2" = dev ]; then
         for crate in znodefs{,-client,-server,-mount}; do
-            options+=(--config "profile.dev.package.$crate."{opt-level=0,debug=false})
+            options+=("--config=profile.dev.package.$crate."{opt-level=0,debug=false})
         done
     else
         options+=(--exclude znodefs-tests --exclude znodefs-fuzz)
