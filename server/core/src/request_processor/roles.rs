@@ -57,7 +57,7 @@ impl RequestProcessor {
         let requests: Vec<_> = lists
             .into_iter()
             .filter(|(path, _)| tree.node(path).is_some_and(|node| node.stat().aversion == 0))
-            .map(|(path, acl)| Request::SetAcl { path, acl: acl.into(), version: 0 })
+            .map(|(path, acl)| Request::SetAcl { path, acl, version: 0 })
             .collect();
         if requests.is_empty() {
             return Ok(None);
