@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use znodefs_tests::restarts::settle;
-use znodefs_tests::{Production, Server};
+use znodefs_tests::{Background, Production, Server};
 
 #[test]
 fn writers_share_files_that_a_reader_cannot_change_and_a_stranger_cannot_read() {
@@ -132,4 +132,29 @@ fn modes_mean_the_same_in_a_directory_that_another_client_has_left_open() {
     assert_eq!(shown, "y\n755\n644\n640\n");
     assert_eq!(readable(&production, "reader", "open/0{22,27,77}"), "open/022");
     assert_eq!(readable(&production, "web2", "open/077"), "");
+}
+
+#[test]
+fn another_host_learns_of_files_that_began_as_private() {
+    let production = Production::start();
+    let [web1, reader] = ["web1", "reader"].map(|it| production.host(it).mount(&[]));
+    web1.sh("mkdir app ~/d; echo x | tee ~/d/f app/old app/sed").ok();
+    reader.sh("cd app; ls; cat old sed; ! cat d/f copied installed").ok();
+    let watch = "exec inotifywait -m -e create,close_write,moved_to --format '%e %f' app";
+    let mut watcher = Background::in_shell(&reader.shell(), watch);
+    watcher.wait_for("Watches established.");
+    let script = "set -e; cd app; cp -a ~/d .; cp -p ~/d/f copied; install ~/d/f installed
+        chmod 644 installed; sed -i s/x/y/ sed; chmod 600 old; echo y > old; chmod 644 old; mkdir end";
+    web1.sh(script).ok();
+    watcher.wait_for("CREATE,ISDIR end");
+    let mut expected = vec!["CREATE,ISDIR d".to_string(), "MOVED_TO sed".into()];
+    for name in ["copied", "installed"] {
+        expected.extend([format!("CREATE {name}"), format!("CLOSE_WRITE,CLOSE {name}")]);
+    }
+    let events = watcher.process().log_text();
+    for event in expected {
+        assert_eq!(events.lines().filter(|line| *line == event).count(), 1, "{event}:\n{events}");
+    }
+    let read = reader.shell().sh("cd app; cat d/f copied installed old sed").ok();
+    assert_eq!(read, "x\nx\nx\ny\ny\n");
 }

@@ -191,7 +191,7 @@ impl EventStream {
                 return filesystem.cache.lock().acl_changed(&event.path, zxid);
             }
             Delivery::Event(event) if event.event_type == HIDDEN_CHILD => {
-                return filesystem.cache.lock().hidden_child_changed(&event.path);
+                return filesystem.cache.lock().hidden_child_changed(&event.path, event.zxid);
             }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());

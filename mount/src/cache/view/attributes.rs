@@ -1,7 +1,7 @@
 //! Keeps stats and ACLs valid: which answers the mirror may keep, and the events that only `znoded`
 //! sends, on request, about ACLs and hidden children.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use znodefs::{Acl, Permissions, Zxid, path};
 
@@ -12,6 +12,9 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::metadata::Metadata;
 use crate::tree::Znode;
+
+/// How many transactions that have changed hidden children are remembered.
+const HIDDEN_MAX: usize = 4096;
 
 /// The events about attributes on the present connection.
 #[derive(Default)]
@@ -26,6 +29,8 @@ pub(super) struct AttributeEvents {
     pub own: Vec<(u64, String)>,
     /// The znodes whose next replay must raise `IN_ATTRIB`.
     unannounced: HashSet<Box<str>>,
+    /// The last transactions that have created or deleted a znode that the mount may not read.
+    hidden: BTreeSet<Zxid>,
 }
 
 impl KernelView {
@@ -141,8 +146,9 @@ impl KernelView {
         self.effects.extend(inodes.map(|it| ViewEffect::Forget(Forget::Attributes(it.number))));
     }
 
-    /// Queues `IN_ATTRIB` if another client has changed something that programs see.
-    fn announce_acl(&mut self, ZnodeChange { path: znode, after, .. }: &ZnodeChange) {
+    /// Queues `IN_ATTRIB` if another client has changed something that programs see, and the
+    /// creation of a znode that its first ACL has hidden: `install` and `cp -a` set the mode last.
+    fn announce_acl(&mut self, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
         let is_own = self.attributes.own.iter().any(|(_, own)| own == znode);
         let held = self.inodes.at_path(znode).next().map(|inode| &inode.znode);
         let before = self.answers.mirror.entry(znode).map(|entry| &entry.znode).or(held);
@@ -151,12 +157,17 @@ impl KernelView {
             // The replay of a hidden znode needs its last state.
             None => held.is_some(),
         };
-        if self.is_announcing
-            && !is_own
-            && is_visible
-            && self.concerns(znode)
-            && self.announcer.changes_mut().note_shape(znode, *after)
-        {
+        let created = self.attributes.described.as_ref().map(|state| state.stat.czxid);
+        let is_revealed = created.is_some_and(|czxid| self.attributes.hidden.remove(&czxid));
+        if !self.is_announcing || is_own || !self.concerns(znode) {
+            return;
+        }
+        let changes = self.announcer.changes_mut();
+        let is_queued = match is_revealed {
+            true => changes.note(znode, ZnodeChangeKind::Created, *zxid, *after),
+            false => is_visible && changes.note_shape(znode, *after),
+        };
+        if is_queued {
             self.attributes.unannounced.insert(znode.as_str().into());
             self.effects.push(ViewEffect::Wake);
         }
@@ -168,7 +179,11 @@ impl KernelView {
     }
 
     /// Processes the event for the creation or deletion of a child that the mount may not read.
-    pub(crate) fn hidden_child_changed(&mut self, directory: &str) {
+    pub(crate) fn hidden_child_changed(&mut self, directory: &str, zxid: Option<Zxid>) {
+        self.attributes.hidden.extend(zxid);
+        if self.attributes.hidden.len() > HIDDEN_MAX {
+            self.attributes.hidden.pop_first();
+        }
         self.answers.mirror.outdate(directory);
         self.forget_attributes(directory);
     }
