@@ -15,8 +15,9 @@ pub(crate) mod recent;
 mod value_cache;
 pub(crate) mod view;
 
+use std::collections::HashMap;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 
 use fuser::Errno;
@@ -34,12 +35,19 @@ pub(crate) use journal::Moment;
 pub(crate) use view::KernelView;
 use view::{ViewEffect, ViewOptions};
 
+/// How long a task waits for another one that lists the same directory. In an outage their timeouts
+/// must not add up.
+const TURN_PATIENCE: Duration = Duration::from_millis(500);
+
+type Turn = tokio::sync::OwnedMutexGuard<()>;
+
 pub(crate) struct Cache {
     view: Mutex<KernelView>,
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
     task_ready: Notify,
-    turns: reader::Turns,
+    /// The directories that are being listed.
+    turns: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 /// The locked view. Dropping it unlocks the view and then executes the effects.
@@ -174,6 +182,24 @@ impl Cache {
 
     pub(crate) fn since_epoch(&self) -> Duration {
         self.wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    }
+
+    /// Lets one task at a time list a directory, so that the others find its answers.
+    async fn turn(&self, directory: &str) -> Option<Turn> {
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
+                turns.retain(|_, turn| turn.strong_count() > 0);
+                let turn = Arc::default();
+                turns.insert(directory.into(), Arc::downgrade(&turn));
+                turn
+            })
+        };
+        tokio::select! {
+            biased;
+            turn = turn.lock_owned() => Some(turn),
+            () = async { self.clock.sleep(TURN_PATIENCE).await } => None,
+        }
     }
 
     pub(crate) fn wake_replayer(&self) {

@@ -1,6 +1,8 @@
 //! The answers of the servers that this process has cached, and whether a new one may be cached. A
 //! reply requested before a change and received after it may not, and none without a connection.
 
+mod states;
+
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use super::inode_table::{Inode, InodeTable};
 use super::journal::{Journal, Moment};
 use super::mirror::{ACL_VALIDITY, Mirror};
 use super::value_cache::{self, ValueCache};
+use crate::metadata::permission::ProvedIdentities;
 use crate::tree::{Content, Znode};
 
 /// The number of absent znodes to remember.
@@ -21,6 +24,10 @@ const ABSENT_MAX: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
 pub(crate) struct Answers {
     pub(super) journal: Journal,
     pub(super) mirror: Mirror,
+    /// The moment of the request for events about attributes, while its answer applies.
+    attributes_asked: Option<Moment>,
+    identities: ProvedIdentities,
+    is_whole_tree: bool,
     /// The values of recently read files, by path.
     pub(super) values: ValueCache<str>,
     /// The contents of removed files that the kernel still holds, by inode.
@@ -35,10 +42,17 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    pub(super) fn new(value_bytes_max: usize) -> Answers {
+    pub(super) fn new(
+        value_bytes_max: usize,
+        identities: ProvedIdentities,
+        is_whole_tree: bool,
+    ) -> Answers {
         Answers {
             journal: Journal::default(),
             mirror: Mirror::new(),
+            attributes_asked: None,
+            identities,
+            is_whole_tree,
             values: ValueCache::new(value_bytes_max),
             removed: ValueCache::new(value_bytes_max),
             absent: LruCache::new(ABSENT_MAX),

@@ -19,6 +19,7 @@ use znodefs::path;
 
 use super::reader::Reader;
 use crate::failure::Result;
+use crate::kernel::Waiting;
 use crate::tree::Znode;
 use plan::{Need, is_missing, is_worth_listing};
 use trails::Trails;
@@ -66,41 +67,32 @@ impl Prefetcher {
         self.walks.lock().list(directory);
     }
 
-    /// Records that a thread needs the attributes of a znode.
-    pub(crate) fn note_lookup(self: &Arc<Self>, thread: u32, znode: &str) {
-        let is_directory =
-            self.reader.cache.answers().mirror.entry(znode).map(|it| it.is_directory);
-        match is_directory {
-            Some(true) => self.note(thread, Need::Directory, znode),
-            Some(false) => self.note(thread, Need::Attributes, znode),
-            None => {}
-        }
+    /// Records that a thread needs the attributes of a znode. Returns a task to spawn.
+    #[must_use]
+    pub(crate) fn note_lookup(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
+        let is_directory = self.reader.cache.answers().mirror.entry(znode)?.is_directory;
+        self.note(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
     }
 
-    /// Records that a thread opens a file for reading.
-    pub(crate) fn note_read(self: &Arc<Self>, thread: u32, znode: &str) {
-        self.note(thread, Need::Value, znode);
+    /// Records that a thread opens a file for reading. Returns a task to spawn.
+    #[must_use]
+    pub(crate) fn note_read(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
+        self.note(thread, Need::Value, znode)
     }
 
-    fn note(self: &Arc<Self>, thread: u32, need: Need, znode: &str) {
+    fn note(self: &Arc<Self>, thread: u32, need: Need, znode: &str) -> Option<Waiting<()>> {
         let answers = self.reader.cache.answers();
         let is_missing = is_missing(&answers, need, znode);
-        let started = self.walks.lock().access(thread, need, znode, is_missing, answers.now);
-        drop(answers);
-        if let Some(walk) = started {
-            self.start(walk, need);
-        }
+        let walk = self.walks.lock().access(thread, need, znode, is_missing, answers.now)?;
+        Some(Box::pin(self.clone().run(walk, need)))
     }
 
     /// Sends the requests of a walk in rounds, since a listing shows what to request next.
-    fn start(self: &Arc<Self>, walk: u64, need: Need) {
-        let this = self.clone();
-        tokio::spawn(async move {
-            while let Some(znodes) = this.next_round(walk) {
-                // A program that needs an answer gets the error of its own request.
-                join_all(znodes.into_iter().map(|znode| this.request(need, znode))).await;
-            }
-        });
+    async fn run(self: Arc<Self>, walk: u64, need: Need) {
+        while let Some(znodes) = self.next_round(walk) {
+            // A program that needs an answer gets the error of its own request.
+            join_all(znodes.into_iter().map(|znode| self.request(need, znode))).await;
+        }
     }
 
     fn next_round(&self, walk: u64) -> Option<Vec<String>> {

@@ -1,42 +1,18 @@
 //! Reads znodes and directories from the [mirror](super::mirror) if it has them, and otherwise
 //! from the servers, whose answers it keeps.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
 use znodefs::Stat;
 use znodefs::client::Operations;
 
-use super::Cache;
+use super::{Cache, Turn};
 use crate::failure::Result;
 use crate::tree::stale::Read;
 use crate::tree::{Tree, Znode};
 
-/// How long a task waits for another one that lists the same directory. In an outage their timeouts
-/// must not add up.
-const TURN_PATIENCE: Duration = Duration::from_millis(500);
-
 /// The number of names from which a round trip is worth the chance of not listing them again.
 const LARGE: usize = 256;
-
-/// Lets one task at a time list a directory, so that the others find its answers.
-#[derive(Default)]
-pub(super) struct Turns(Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Turns {
-    fn of(&self, directory: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.0.lock();
-        turns.get(directory).and_then(Weak::upgrade).unwrap_or_else(|| {
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let turn = Arc::default();
-            turns.insert(directory.into(), Arc::downgrade(&turn));
-            turn
-        })
-    }
-}
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -55,10 +31,10 @@ impl Reader {
         let (granted, asked) = {
             let mut view = self.cache.lock();
             let Some(granted) = self.tree.request_attribute_events() else { return };
-            (granted, view.note_attribute_request())
+            (granted, view.answers_mut().note_attribute_request())
         };
         if granted.await.is_ok() {
-            self.cache.lock().note_attribute_events(asked);
+            self.cache.answers().note_attribute_events(asked);
         }
     }
 
@@ -96,7 +72,7 @@ impl Reader {
         let last = self.cache.answers().mirror.entry(path).map(|entry| entry.znode.clone());
         let mut found = self.tree.fetch(path, last.as_ref().or(known)).await;
         match &mut found {
-            Ok(Some(znode)) => self.cache.lock().keep_state(asked, path, znode, true),
+            Ok(Some(znode)) => self.cache.answers().keep_state(asked, path, znode, true),
             _ => self.cache.answers().mirror.forget(path),
         }
         found
@@ -122,7 +98,7 @@ impl Reader {
         let asked = self.cache.moment();
         let (mut names, stat) = self.tree.get_children(directory, false).await?;
         names.sort_unstable();
-        self.cache.lock().keep_names(asked, directory, &names, stat.cversion);
+        self.cache.answers().keep_names(asked, directory, &names, stat.cversion);
         Ok((names, stat))
     }
 
@@ -155,20 +131,16 @@ impl Reader {
         for ((path, kind), found) in paths.into_iter().zip(unknown).zip(found) {
             *kind = found;
             if let Some(znode) = kind.as_mut().filter(|_| is_followed) {
-                self.cache.lock().keep_state(asked, path, znode, false);
+                self.cache.answers().keep_state(asked, path, znode, false);
             }
         }
         Ok(kinds)
     }
 
-    async fn turn(&self, directory: &str) -> Option<OwnedMutexGuard<()>> {
+    async fn turn(&self, directory: &str) -> Option<Turn> {
         if !self.tree.is_connected() || !self.cache.answers().is_caching() {
             return None;
         }
-        tokio::select! {
-            biased;
-            turn = self.cache.turns.of(directory).lock_owned() => Some(turn),
-            () = async { self.tree.sleep(TURN_PATIENCE).await } => None,
-        }
+        self.cache.turn(directory).await
     }
 }

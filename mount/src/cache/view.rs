@@ -6,7 +6,7 @@
 //! It owns all of this state, so one step checks a reply against all reported changes and records
 //! that the kernel knows it.
 
-mod attributes;
+pub(crate) mod attributes;
 mod invalidation;
 mod lookups;
 mod moved;
@@ -116,7 +116,11 @@ impl KernelView {
     pub(crate) fn new(options: ViewOptions) -> KernelView {
         KernelView {
             inodes: InodeTable::new(),
-            answers: Answers::new(options.value_bytes_max),
+            answers: Answers::new(
+                options.value_bytes_max,
+                options.identities.clone(),
+                options.is_whole_tree,
+            ),
             announcer: Announcer::default(),
             echoes: EchoFilter::default(),
             renames: RenameDetector::default(),
@@ -161,6 +165,10 @@ impl KernelView {
         &mut self.announcer
     }
 
+    pub(crate) fn attributes_mut(&mut self) -> &mut attributes::AttributeEvents {
+        &mut self.attributes
+    }
+
     pub(crate) fn take_effects(&mut self) -> Vec<ViewEffect> {
         std::mem::take(&mut self.effects)
     }
@@ -175,7 +183,7 @@ impl KernelView {
                 self.echoes.submitted(request_id, request)
             }
             ViewInput::Answered { request_id, zxid } => {
-                self.end_own_acl(request_id);
+                self.attributes.end_own_acl(request_id, &mut self.answers);
                 self.echoes.answered(request_id, zxid, &mut decided);
             }
             ViewInput::Reported { event, answered } => {

@@ -11,7 +11,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::ViewInput;
+use crate::cache::view::{ViewInput, attributes};
 use crate::events::echo::EchoFilter;
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
@@ -188,10 +188,11 @@ impl EventStream {
             Delivery::Event(event) if filesystem.tree.is_marker_change(event) => return,
             Delivery::Event(event) if event.event_type == ACL_CHANGED => {
                 let zxid = event.zxid.unwrap_or(answered);
-                return filesystem.cache.lock().acl_changed(&event.path, zxid);
+                return attributes::acl_changed(&mut filesystem.cache.lock(), &event.path, zxid);
             }
             Delivery::Event(event) if event.event_type == HIDDEN_CHILD => {
-                return filesystem.cache.lock().hidden_child_changed(&event.path, event.zxid);
+                let view = &mut filesystem.cache.lock();
+                return attributes::hidden_child_changed(view, &event.path, event.zxid);
             }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());
@@ -200,7 +201,7 @@ impl EventStream {
             }
             Delivery::Reply { request_id, zxid, result, .. } => {
                 note_progress(&filesystem, zxid);
-                filesystem.cache.lock().note_reply();
+                filesystem.cache.answers().note_reply();
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
                         results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
@@ -233,9 +234,10 @@ impl EventStream {
             FilterNews::Detail(detail) => {
                 let mut view = filesystem.cache.lock();
                 view.note_detail(detail);
-                view.note_described(filesystem.tree.described(&detail.znode).flatten());
+                view.attributes_mut()
+                    .note_described(filesystem.tree.described(&detail.znode).flatten());
             }
-            FilterNews::IsFiltered(false) => filesystem.cache.lock().restart_mirror(),
+            FilterNews::IsFiltered(false) => filesystem.cache.answers().restart_mirror(),
             FilterNews::Progress(zxid) => note_progress(&filesystem, zxid),
             _ => {}
         }
@@ -308,7 +310,7 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
     let mut znodes = filesystem.cache.announcer().announced().directories();
     znodes.extend(filesystem.holdings.claims().held_paths().map(Arc::from));
     drop(filesystem.tree.follow(&znodes));
-    filesystem.cache.lock().want_attribute_events();
+    attributes::want_attribute_events(&mut filesystem.cache.lock());
 }
 
 fn note_progress(filesystem: &Filesystem, zxid: Zxid) {

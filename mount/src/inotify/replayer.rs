@@ -15,6 +15,7 @@ use super::case::Case;
 use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
+use crate::cache::view::attributes;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView};
 use crate::events::announcer::Replayed;
@@ -88,7 +89,7 @@ impl Replayer {
     /// Replays changes until it is dropped. The cache must have a kernel.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
-        self.cache.lock().want_attribute_events();
+        attributes::want_attribute_events(&mut self.cache.lock());
         let slots = [WORKERS, SURVEYS_MAX].map(|count| Arc::new(Semaphore::new(count)));
         loop {
             let [replay, survey] = slots.clone().map(|slots| slots.try_acquire_owned().ok());
@@ -359,7 +360,7 @@ impl Replayer {
 
     /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.
     async fn replay_attributes(&self, kernel: &dyn Kernel, znode: &str, now: Option<&Znode>) {
-        let is_due = self.cache.lock().take_unannounced_attributes(znode);
+        let is_due = self.cache.lock().attributes_mut().take_unannounced(znode);
         let Some(now) = now.filter(|_| is_due) else { return };
         let steps = plan::attributes(&self.cache.lock(), znode, now);
         for step in &steps {

@@ -297,7 +297,7 @@ pub(super) async fn set_acl(
         if let Some(as_of) = view.answers().after_own_acl(asked, &inode.path)
             && stat.mzxid == inode.znode.stat.mzxid
         {
-            view.keep_state(as_of, &inode.path, &mut znode, false);
+            view.answers_mut().keep_state(as_of, &inode.path, &mut znode, false);
         }
         view.inodes_mut().update(inode.number, Some(znode));
     }

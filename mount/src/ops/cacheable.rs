@@ -165,7 +165,7 @@ pub(crate) async fn attributes(
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
     let asked = fs.cache.moment();
-    fs.prefetcher.note_lookup(caller.thread, &fs.cache.inode(inode)?.path);
+    fs.prefetcher.note_lookup(caller.thread, &fs.cache.inode(inode)?.path).map(tokio::spawn);
     let attributes = seen_by(fs, caller, handle, lookup::getattr(fs, inode).await?).await;
     // fstat(2) does not name its file either, and is not repeated.
     if handle.is_none()
@@ -206,7 +206,7 @@ pub(crate) async fn open(
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
-            fs.prefetcher.note_read(caller.thread, &file.path);
+            fs.prefetcher.note_read(caller.thread, &file.path).map(tokio::spawn);
         }
         let opened = files::open(fs, caller, inode, flags).await;
         if opened.as_ref().is_err_and(|failure| failure.errno() == Errno::ESTALE) {

@@ -251,7 +251,7 @@ async fn create_znode(
         view.note_empty(&path);
     }
     if let Some(as_of) = as_of {
-        view.keep_created(as_of, &path, &znode);
+        view.answers_mut().keep_created(as_of, &path, &znode);
     }
     let inode = view.add_lookup(Dentry::new(directory.number, &shown), shape, &path, znode);
     if new.requested != &*shown {

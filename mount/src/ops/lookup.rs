@@ -77,7 +77,7 @@ async fn request_entry(
             let path = path::join(&directory.path, &znode_name);
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             let known = settled_znode(fs, dentry).await;
-            fs.prefetcher.note_lookup(caller.thread, &path);
+            fs.prefetcher.note_lookup(caller.thread, &path).map(tokio::spawn);
             let znode = fs.prefetcher.fetch(&path, known.as_ref()).await?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
             {

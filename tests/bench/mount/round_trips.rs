@@ -22,7 +22,7 @@ pub struct Options {
     servers: String,
     delays_ms: Vec<u64>,
     rounds: usize,
-    /// Only the groups whose first name contains one of these comma-separated texts.
+    /// Only the groups whose first name contains one of these texts, which `|` separates.
     rows: String,
 }
 
@@ -121,7 +121,7 @@ pub fn measure(programs: &[PathBuf], options: &Options) -> Result<()> {
         options.rounds
     );
     subjects.iter().for_each(|(program, ms)| println!("  {} at {ms} ms", program.display()));
-    let is_wanted = |group: &&&[Row]| options.rows.split(',').any(|it| group[0].name.contains(it));
+    let is_wanted = |group: &&&[Row]| options.rows.split('|').any(|it| group[0].name.contains(it));
     for name in options.servers.split(',') {
         println!("\n{name}");
         let bench = Bench::start(name)?;
@@ -189,7 +189,7 @@ impl Bench {
                 .variable("SOURCE", self.local.join("tree").display())
                 .time_limit(Duration::from_secs(600))
         };
-        shell(&self.there).sh("sync .; rm -rf work; mkdir work").ok();
+        shell(&self.there).sh("sync .; rm -rf out; mkdir out").ok();
         let mount = self.servers.mount(program, delay);
         let round_trips = || self.servers.links().iter().map(Proxy::round_trips).sum::<u64>();
         let measure = |row: &Row| {

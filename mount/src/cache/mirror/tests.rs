@@ -94,3 +94,13 @@ fn the_least_recently_used_directory_makes_room() {
     assert_eq!(mirror.listed("/d"), None);
     assert_eq!(mirror.entries, names.len());
 }
+
+#[test]
+fn the_root_of_a_chroot_can_be_deleted() {
+    let mut mirror = Mirror::new();
+    mirror.keep("/", &mut directory(1), true, NOW);
+    assert_eq!(mirror.state("/", NOW), Some(&directory(1)));
+    report(&mut mirror, Deleted, "/", None);
+    mirror.confirm();
+    assert_eq!(mirror.state("/", NOW), None);
+}

@@ -14,32 +14,63 @@ const TRAILS_MAX: usize = 8;
 /// The number of znodes to refresh on each.
 const LENGTH_MAX: usize = 32;
 
+/// How often a path is refreshed without being used. Other programs may need only its beginning.
+const REFRESHES_MAX: u8 = 3;
+
+struct Trail {
+    end: String,
+    refreshes: u8,
+}
+
 #[derive(Default)]
-pub(super) struct Trails(VecDeque<String>);
+pub(super) struct Trails(VecDeque<Trail>);
 
 impl Trails {
     /// Records an access. If the znode's state has expired, returns the znodes below it that were
-    /// accessed since the last time.
+    /// accessed recently.
     pub(super) fn visit(&mut self, answers: &Answers, znode: &str) -> BTreeSet<String> {
         let mut below = BTreeSet::new();
         if answers.mirror.has_all_events {
             return below;
         }
         if answers.acl_validity(znode).is_zero() {
-            for trail in self.0.iter().filter(|trail| path::is_within(trail, znode)) {
-                let upward = std::iter::successors(Some(trail.as_str()), |it| path::parent(it));
+            for trail in self.0.iter_mut().filter(|trail| path::is_within(&trail.end, znode)) {
+                trail.refreshes += 1;
+                let upward = std::iter::successors(Some(trail.end.as_str()), |it| path::parent(it));
                 let steps = upward.take_while(|step| *step != znode).take(LENGTH_MAX);
                 below.extend(
                     steps.filter(|it| answers.mirror.entry(it).is_some()).map(String::from),
                 );
             }
-            self.0.retain(|trail| !path::is_within(trail, znode));
         }
-        if !self.0.iter().any(|trail| path::is_within(trail, znode)) {
-            self.0.retain(|trail| !path::is_within(znode, trail));
-            self.0.push_front(znode.into());
+        self.0
+            .retain(|trail| trail.refreshes < REFRESHES_MAX && !path::is_within(znode, &trail.end));
+        if !self.0.iter().any(|trail| path::is_within(&trail.end, znode)) {
+            self.0.push_front(Trail { end: znode.into(), refreshes: 0 });
             self.0.truncate(TRAILS_MAX);
         }
         below
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cache::mirror::ACL_VALIDITY;
+    use crate::tree::Znode;
+
+    #[test]
+    fn a_path_is_refreshed_with_its_first_directory_while_it_is_in_use() {
+        let mut answers = Answers::new(0, Default::default(), true);
+        let mut trails = Trails::default();
+        for znode in ["/", "/a", "/a/f", "/b"] {
+            answers.mirror.keep(znode, &mut Znode::default(), true, answers.now);
+            assert!(trails.visit(&answers, znode).is_empty());
+        }
+        answers.now += ACL_VALIDITY;
+        for _ in 0..REFRESHES_MAX {
+            assert_eq!(Vec::from_iter(trails.visit(&answers, "/")), ["/a", "/a/f", "/b"]);
+        }
+        assert!(trails.visit(&answers, "/").is_empty());
     }
 }

@@ -18,7 +18,7 @@ impl KernelView {
             _ => self.answers.journal.note(&change.path),
         }
         self.answers.values.outdate(&*change.path);
-        self.mirror_change(change);
+        self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced_mut().outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
@@ -129,7 +129,7 @@ impl KernelView {
     /// Invalidates everything cached, since no server reports changes any more. Takes effect at
     /// once, because the first replies of the next server may be newer.
     pub(super) fn invalidate_all(&mut self) {
-        self.restart_mirror();
+        self.answers.restart_mirror();
         self.described.interrupt();
         self.answers.values.outdate_all();
         if self.answers.is_caching {

@@ -24,7 +24,7 @@ const fn later(name: &'static str, prepare: &'static str, script: &'static str) 
 
 const DEEP: &str = "cat deep/2/3/4/5/6/7/f";
 
-/// Each group gets a new mount. The directory `work` is empty at first.
+/// Each group gets a new mount. The directory `out` is empty at first.
 pub const GROUPS: &[&[Row]] = &[
     &[row("cat, 8 names", "", DEEP), later("cat, 8 names, again", "", DEEP)],
     &[
@@ -45,32 +45,36 @@ pub const GROUPS: &[&[Row]] = &[
     &[row("inotifywait -r", "", "watch -r tree; kill $!")],
     &[
         row("ls of 10,000", "", "ls large"),
-        row("ls of 10,000 after a change", "mktemp -p $THERE/large", "ls large"),
+        row("ls of 10,000 after a change", "echo x > $THERE/large/new", "ls large"),
         row("take an item of 10,000", "", "item=large/$(ls large | tail -1); cat $item; rm $item"),
     ],
     &[row("ls -l of 10,000", "", "ls -l large")],
     &[
-        later("write and mv", "echo a > work/f", "echo b > work/new; mv work/new work/f"),
-        later("sed -i", "", "sed -i s/b/c/ work/f"),
-        later("a save in vim", "", "vim -N -u NONE -i NONE -e -c s/c/d/ -c wq work/f"),
+        later("write and mv", "echo a > out/f", "echo b > out/new; mv out/new out/f"),
+        later("sed -i", "", "sed -i s/b/c/ out/f"),
+        later("a save in vim", "", "vim -N -u NONE -i NONE -e -c s/c/d/ -c wq out/f"),
     ],
-    &[row("cp -r", "", "cp -r $SOURCE work")],
-    &[row("cp -a", "", "cp -a $SOURCE work")],
-    &[row("rsync -a", "", "rsync -a $SOURCE work")],
+    &[row("cp -r", "", "cp -r $SOURCE out")],
+    &[row("cp -a", "", "cp -a $SOURCE out")],
+    &[row("rsync -a", "", "rsync -a $SOURCE out")],
     &[
-        row("flock", "flock f true; mktemp -p work > $SOURCE.name", "flock $(< $SOURCE.name) true"),
+        row(
+            "flock",
+            "flock f true; mktemp -up out > $SOURCE.name; touch $(< $SOURCE.name)",
+            "flock $(< $SOURCE.name) true",
+        ),
         row("flock, again", "", "flock $(< $SOURCE.name) true"),
     ],
     &[row(
         "1,000 remote renames",
-        "mkdir $THERE/work/{1..1000}; ls work",
-        "watch -e moved_to work; /usr/bin/python3 -I -c \"import os; os.chdir('$THERE/work')
+        "mkdir $THERE/out/{1..1000}; ls out",
+        "watch -e moved_to out; /usr/bin/python3 -I -c \"import os; os.chdir('$THERE/out')
 for n in range(1, 1001): os.rename(str(n), f'to{n}')\"; grep -qm1 to1000 <&3; kill $!",
     )],
     &[row(
         "10,000 remote creations",
-        "ls work",
-        "watch -e create work; mkdir $THERE/work/{1..10000}; grep -qm1 10000 <&3; kill $!",
+        "ls out",
+        "watch -e create out; mkdir $THERE/out/{1..10000}; grep -qm1 10000 <&3; kill $!",
     )],
 ];
 

@@ -1,0 +1,81 @@
+//! Decides which states and names the mirror may keep, and whether they expire.
+
+use znodefs::{Permissions, path};
+
+use super::Answers;
+use crate::cache::Moment;
+use crate::cache::mirror::Mirror;
+use crate::tree::Znode;
+
+impl Answers {
+    /// Records that the watch is another one, which may report other changes.
+    pub(crate) fn restart_mirror(&mut self) {
+        self.mirror = Mirror::new();
+        self.journal.interrupt();
+        self.attributes_asked = None;
+    }
+
+    /// Records the request for events about attributes. The ACLs in earlier replies may change
+    /// unreported.
+    pub(crate) fn note_attribute_request(&mut self) -> Moment {
+        self.restart_mirror();
+        *self.attributes_asked.insert(self.moment())
+    }
+
+    /// Records that the server has granted the request of that moment.
+    pub(crate) fn note_attribute_events(&mut self, asked: Moment) {
+        self.mirror.has_all_events |= self.attributes_asked == Some(asked);
+    }
+
+    /// Records that a reply has arrived.
+    pub(crate) fn note_reply(&mut self) {
+        self.mirror.confirm();
+    }
+
+    /// Caches the state of a znode that was requested at a moment, unless it has changed since.
+    /// `follows` says whether the request has followed the znode, and not only its directory.
+    pub(crate) fn keep_state(
+        &mut self,
+        asked: Moment,
+        path: &str,
+        znode: &mut Znode,
+        follows: bool,
+    ) {
+        let is_readable = self.identities.rights(&znode.acl).owner.intersects(Permissions::READ);
+        if !is_readable || znode.is_ambiguous() {
+            self.mirror.forget(path);
+        } else if self.is_mirrored(path) && self.may_keep(asked, path) {
+            self.mirror.keep(path, znode, follows, self.now);
+        }
+    }
+
+    /// Caches a znode that this mount has created. Its event shows the ACL as the server has stored
+    /// it, if it has a description.
+    pub(crate) fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
+        let mut state = self.mirror.kind(path).unwrap_or(znode).clone();
+        // A creation follows only a znode with null data.
+        let follows = znode.null_data == Some(true);
+        self.keep_state(as_of, path, &mut state, follows);
+        if follows {
+            self.keep_names(as_of, path, &[], 0);
+        }
+    }
+
+    /// Caches the children that a request of that moment has listed.
+    pub(crate) fn keep_names(
+        &mut self,
+        asked: Moment,
+        path: &str,
+        names: &[String],
+        cversion: i32,
+    ) {
+        if self.is_mirrored(path) && self.journal.has_survived(asked, path) {
+            self.mirror.keep_names(path, names, cversion);
+        }
+    }
+
+    /// Markers and the statistics of quotas change without events.
+    fn is_mirrored(&self, znode: &str) -> bool {
+        self.is_caching && !(self.is_whole_tree && path::is_within(znode, "/zookeeper"))
+    }
+}
