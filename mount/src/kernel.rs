@@ -83,6 +83,8 @@ pub enum ReplayAction {
     },
     Unlink,
     RemoveDirectory,
+    /// Resolves the name of a directory, which causes no event.
+    LookUp,
     /// A modification of a file without an `open`, and so without a close.
     Write,
     /// Sets both times, which the kernel reports as a change of attributes.

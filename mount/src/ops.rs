@@ -12,6 +12,7 @@ pub(crate) mod files;
 pub(crate) mod lifetimes;
 pub(crate) mod locking;
 pub(crate) mod lookup;
+pub(crate) mod moved;
 mod privacy;
 pub(crate) mod remove;
 pub(crate) mod rename;

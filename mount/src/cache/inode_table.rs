@@ -7,10 +7,12 @@
 //! mount. Only a rename keeps the number of an inode while the kernel holds it, because the kernel
 //! continues to use it.
 
-use std::collections::HashMap;
+mod moves;
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 use std::sync::Arc;
 
-use znodefs::path::is_within;
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
@@ -148,8 +150,8 @@ impl Inode {
     /// Returns whether the last known state lacks a change that was reported, or may lack some that
     /// were not.
     pub(crate) fn is_outdated(&self) -> bool {
-        let Stat { czxid, mzxid, pzxid, .. } = self.znode.stat;
-        self.changed_after.is_some_and(|after| after >= czxid.max(mzxid).max(pzxid))
+        self.changed_after.is_some_and(|after| after >= self.existed_at())
+            || self.znode.stat.aversion == moves::UNDESCRIBED
             || self.shape.is_directory() && !self.is_accessed
     }
 
@@ -178,6 +180,10 @@ pub(crate) struct InodeTable {
     names: FastMap<u64, FastMap<Arc<str>, u64>>,
     /// By path, the inodes that show a znode.
     paths: FastMap<Arc<str>, Vec<u64>>,
+    /// The same paths in order, to find those below a directory.
+    sorted_paths: BTreeSet<Arc<str>>,
+    /// By directory and name, the inodes whose [`moves`] from there are still to be replayed.
+    former: FastMap<(u64, Arc<str>), u64>,
 }
 
 impl InodeTable {
@@ -229,28 +235,32 @@ impl InodeTable {
 
     /// Returns the numbers of the inodes that show existing znodes at and below a path, sorted.
     pub(crate) fn within(&self, path: &str) -> Vec<u64> {
-        let is_within = |inode: &&Inode| inode.is_live() && is_within(&inode.path, path);
-        // Only directories need a search of all inodes.
-        let mut numbers: Vec<u64> = match self.at_path(path).any(|inode| inode.shape.is_directory())
-        {
-            true => self.iter().filter(is_within).map(|inode| inode.number).collect(),
-            false => self.at_path(path).map(|inode| inode.number).collect(),
-        };
+        let inodes = self.paths_within(path).flat_map(|path| self.at_path(path));
+        let mut numbers: Vec<u64> = inodes.map(|inode| inode.number).collect();
         numbers.sort_unstable();
         numbers
+    }
+
+    /// Returns the paths of inodes at and below a path other than the root, parents first.
+    pub(crate) fn paths_within(&self, path: &str) -> impl Iterator<Item = &Arc<str>> {
+        let prefix = format!("{path}/");
+        let later =
+            self.sorted_paths.range::<str, _>((Bound::Included(&*prefix), Bound::Unbounded));
+        let below = later.take_while(move |other| other.starts_with(&prefix));
+        self.sorted_paths.get(path).into_iter().chain(below)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Inode> {
         self.inodes.values()
     }
 
-    /// Returns the path from the root to an inode, without slashes at its ends, or `None` if it has
-    /// none.
+    /// Returns the path by which the replay helper reaches an inode, without slashes at its ends.
     pub(crate) fn shown_path(&self, number: u64) -> Option<String> {
         let mut names = Vec::new();
         let mut inode = self.get(number)?;
         while inode.number != ROOT {
-            if self.names.get(&inode.parent)?.get(&inode.name) != Some(&inode.number) {
+            // Former and present names together may form a circle.
+            if !(self.is_named(inode) || self.has_former_name(inode)) || names.len() > self.len() {
                 return None;
             }
             names.push(&*inode.name);
@@ -274,6 +284,31 @@ impl InodeTable {
         }
     }
 
+    /// Records that the znodes at and below a path were deleted no later than a transaction.
+    pub(crate) fn displace_within(&mut self, path: &str, zxid: Zxid) {
+        self.displace_older(self.within(path), zxid);
+    }
+
+    /// Like [`InodeTable::displace_within`], except for the inodes that the path's names lead to.
+    pub(crate) fn displace_unreachable(&mut self, path: &str, zxid: Zxid) {
+        let is_reachable = |it: &Inode| {
+            *it.path == *path && it.shape != Shape::Data && self.shown_path(it.number).is_some()
+        };
+        let mut numbers = self.within(path);
+        numbers.retain(|number| !self.get(*number).is_some_and(is_reachable));
+        self.displace_older(numbers, zxid);
+    }
+
+    fn displace_older(&mut self, numbers: Vec<u64>, zxid: Zxid) {
+        for number in numbers {
+            match self.get(number).filter(|inode| inode.existed_at() < zxid) {
+                Some(inode) if inode.is_accessed => self.displace(number),
+                Some(_) => self.vanish(number, false),
+                None => {}
+            }
+        }
+    }
+
     /// Returns the deleted inodes at a path that no replay has removed, each only once.
     pub(crate) fn take_displaced(&mut self, path: &str) -> Vec<(u64, Shape)> {
         let take = |number: &u64| {
@@ -290,11 +325,24 @@ impl InodeTable {
         Some(inode)
     }
 
+    fn index(&mut self, number: u64, path: Arc<str>) {
+        self.sorted_paths.insert(path.clone());
+        self.paths.entry(path).or_default().push(number);
+    }
+
+    fn set_path(&mut self, number: u64, path: Arc<str>) {
+        let Some(inode) = self.inodes.get_mut(&number) else { return };
+        let old_path = std::mem::replace(&mut inode.path, path.clone());
+        self.unindex(number, &old_path);
+        self.index(number, path);
+    }
+
     fn unindex(&mut self, number: u64, path: &str) {
         if let Some(numbers) = self.paths.get_mut(path) {
             numbers.retain(|known| *known != number);
             if numbers.is_empty() {
                 self.paths.remove(path);
+                self.sorted_paths.remove(path);
             }
         }
     }
@@ -325,7 +373,7 @@ impl InodeTable {
         znode: Znode,
     ) -> &Inode {
         let Dentry { parent, name } = dentry;
-        let number = self.number(parent, name, shape, znode.stat.czxid);
+        let mut number = self.number(parent, name, shape, znode.stat.czxid);
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
@@ -335,7 +383,13 @@ impl InodeTable {
                 Some(replaced) => self.displace(replaced.number),
                 None => {}
             }
-            self.insert(number, dentry, shape, path, znode.clone());
+            match self.departed(path, shape, &znode.stat) {
+                Some(departed) => {
+                    number = departed;
+                    self.arrive(number, dentry);
+                }
+                None => self.insert(number, dentry, shape, path, znode.clone()),
+            }
         }
         let inode = self.inodes.get_mut(&number).expect("found or inserted above");
         inode.see(znode);
@@ -346,7 +400,7 @@ impl InodeTable {
     fn insert(&mut self, number: u64, dentry: Dentry, shape: Shape, path: &str, znode: Znode) {
         let inode = Inode::new(number, dentry, shape, path.into(), znode);
         self.names.entry(inode.parent).or_default().insert(inode.name.clone(), number);
-        self.paths.entry(inode.path.clone()).or_default().push(number);
+        self.index(number, inode.path.clone());
         self.inodes.insert(number, inode);
     }
 
@@ -408,7 +462,12 @@ impl InodeTable {
         let inode = self.inodes.get_mut(&number)?;
         match seen {
             _ if inode.presence != Presence::Live => {}
-            Some(znode) if number == ROOT || znode.stat.czxid == inode.czxid() => inode.see(znode),
+            Some(znode) if number == ROOT || inode.is(&znode.stat) => inode.see(znode),
+            // A late answer about the path that it had before.
+            Some(znode)
+                if inode.was_renamed()
+                    && !inode.may_go_back
+                    && moves::last_zxid(&znode.stat) < inode.existed_at() => {}
             _ => self.displace(number),
         }
         self.inodes.get(&number)
@@ -448,6 +507,7 @@ impl InodeTable {
 
     /// Removes an inode's name, and its znode if that was deleted.
     fn detach(&mut self, number: u64, presence: Presence) {
+        self.drop_former_name(number);
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         if inode.is_live() && number != ROOT {
             inode.presence = presence;
@@ -493,9 +553,7 @@ impl InodeTable {
             if let Some(stat) = created.get(&*path) {
                 inode.znode.stat = *stat;
             }
-            let old_path = std::mem::replace(&mut inode.path, path.clone());
-            self.unindex(number, &old_path);
-            self.paths.entry(path).or_default().push(number);
+            self.set_path(number, path);
         }
         replaced
     }
@@ -532,7 +590,7 @@ impl InodeTable {
             let number = inode.number;
             let Inode { parent, name, path, znode, .. } = place;
             self.unindex(number, &inode.path);
-            self.paths.entry(path.clone()).or_default().push(number);
+            self.index(number, path.clone());
             self.names.entry(parent).or_default().insert(name.clone(), number);
             self.inodes.insert(number, Inode { parent, name, path, znode, ..inode });
         }
@@ -540,10 +598,7 @@ impl InodeTable {
 
     /// Returns the inodes, each with whether its name leads to it.
     pub(super) fn save(&self) -> Vec<(Inode, bool)> {
-        let is_named = |inode: &Inode| {
-            self.find(inode.parent, &inode.name).is_some_and(|found| found.number == inode.number)
-        };
-        self.iter().map(|inode| (inode.clone(), is_named(inode))).collect()
+        self.iter().map(|inode| (inode.clone(), self.is_named(inode))).collect()
     }
 
     pub(super) fn load(mut saved: Vec<(Inode, bool)>) -> InodeTable {
@@ -566,6 +621,7 @@ impl InodeTable {
             }
             table.inodes.insert(inode.number, inode);
         }
+        table.sorted_paths = table.paths.keys().cloned().collect();
         table
     }
 }
@@ -585,192 +641,4 @@ fn derive_number(parent: u64, name: &str, shape: Shape, czxid: Zxid) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn znode(czxid: i64) -> Znode {
-        let stat = Stat { czxid: Zxid(czxid), data_length: 1, ..Stat::default() };
-        Znode { stat, acl: Acl::open().into(), null_data: Some(false) }
-    }
-
-    fn directory(czxid: i64) -> Znode {
-        let mut znode = znode(czxid);
-        znode.stat.data_length = 0;
-        znode.null_data = Some(true);
-        znode
-    }
-
-    fn add(table: &mut InodeTable, parent: u64, path: &str, znode: Znode) -> u64 {
-        let shape = znode.shape(None);
-        table.add_lookup(Dentry::new(parent, znodefs::path::name(path)), shape, path, znode).number
-    }
-
-    #[test]
-    fn a_znode_keeps_its_inode_number_after_a_forget() {
-        let mut table = InodeTable::new();
-        let number = add(&mut table, ROOT, "/a", znode(5));
-        assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
-        table.forget(number, 1);
-        assert!(table.get(number).is_some(), "one lookup is left");
-        table.forget(number, 1);
-        assert!(table.get(number).is_none());
-        assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
-        assert!(number >= NUMBER_MIN);
-    }
-
-    #[test]
-    fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it() {
-        let mut table = InodeTable::new();
-        let successor = add(&mut table, ROOT, "/a", znode(6));
-        let late = add(&mut table, ROOT, "/a", znode(5));
-        assert_eq!(table.get(late).unwrap().presence, Presence::Gone);
-        table.forget(late, 1);
-        assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [successor]);
-        assert_eq!(table.find(ROOT, "a").unwrap().number, successor);
-        table.expect_restore();
-        let restored = add(&mut table, ROOT, "/a", znode(5));
-        assert_eq!(table.find(ROOT, "a").unwrap().number, restored);
-        assert_eq!(table.get(successor).unwrap().presence, Presence::Gone);
-    }
-
-    #[test]
-    fn a_recreated_znode_has_another_inode() {
-        let mut table = InodeTable::new();
-        let old = add(&mut table, ROOT, "/a", znode(5));
-        let new = add(&mut table, ROOT, "/a", znode(6));
-        assert_ne!(old, new);
-        assert_eq!(table.get(old).unwrap().presence, Presence::Gone);
-        assert_eq!(table.find(ROOT, "a").unwrap().number, new);
-        table.forget(old, 1);
-        assert_eq!(table.find(ROOT, "a").unwrap().number, new);
-    }
-
-    #[test]
-    fn outdated_answers_are_ignored() {
-        let mut table = InodeTable::new();
-        let at = |mzxid| {
-            let mut znode = znode(5);
-            znode.stat.mzxid = Zxid(mzxid);
-            znode
-        };
-        let number = add(&mut table, ROOT, "/a", at(8));
-        table.update(number, Some(at(7)));
-        assert_eq!(table.get(number).unwrap().znode, at(8));
-        assert_eq!(add(&mut table, ROOT, "/a", at(6)), number);
-        assert_eq!(table.get(number).unwrap().znode, at(8));
-        table.update(number, Some(at(9)));
-        assert_eq!(table.get(number).unwrap().znode, at(9));
-        let mut acl_set = at(9);
-        acl_set.stat.aversion = 1;
-        table.update(number, Some(acl_set.clone()));
-        table.update(number, Some(at(9)));
-        assert_eq!(table.get(number).unwrap().znode, acl_set);
-    }
-
-    #[test]
-    fn a_directory_remains_one_while_the_kernel_holds_it() {
-        let mut table = InodeTable::new();
-        let number = add(&mut table, ROOT, "/a", directory(5));
-        let with_data = znode(5);
-        assert_eq!(table.shape_of(ROOT, "a", &with_data), Shape::Directory);
-        assert_eq!(table.shape_of(ROOT, "a", &znode(6)), Shape::File, "another znode");
-        table.forget(number, 1);
-        assert_eq!(table.shape_of(ROOT, "a", &with_data), Shape::File);
-    }
-
-    #[test]
-    fn a_file_that_gets_children_is_a_directory_with_an_inode_of_its_own() {
-        let mut table = InodeTable::new();
-        let file = add(&mut table, ROOT, "/a", znode(5));
-        let mut parent = znode(5);
-        parent.stat.num_children = 1;
-        assert_eq!(table.shape_of(ROOT, "a", &parent), Shape::Directory);
-        let directory = add(&mut table, ROOT, "/a", parent);
-        assert_ne!(file, directory);
-        assert_eq!(table.get(file).unwrap().presence, Presence::Live, "its data is still there");
-    }
-
-    #[test]
-    fn a_deleted_inode_keeps_what_was_known() {
-        let mut table = InodeTable::new();
-        let number = add(&mut table, ROOT, "/a", znode(5));
-        table.unlink(ROOT, "a");
-        assert!(table.find(ROOT, "a").is_none());
-        let inode = table.update(number, None).unwrap();
-        assert_eq!(inode.presence, Presence::Unlinked);
-        assert_eq!(inode.czxid(), Zxid(5));
-        assert_eq!(table.update(ROOT, None).unwrap().presence, Presence::Live);
-    }
-
-    #[test]
-    fn a_replaced_znode_counts_as_deleted() {
-        let mut table = InodeTable::new();
-        let number = add(&mut table, ROOT, "/a", znode(5));
-        assert_eq!(table.update(number, Some(znode(5))).unwrap().presence, Presence::Live);
-        assert_eq!(table.update(number, Some(znode(9))).unwrap().presence, Presence::Gone);
-    }
-
-    #[test]
-    fn a_renamed_directory_takes_what_is_below_with_it() {
-        let mut table = InodeTable::new();
-        let a = add(&mut table, ROOT, "/a", directory(5));
-        let b = add(&mut table, a, "/a/b", directory(6));
-        let file = add(&mut table, b, "/a/b/f", znode(7));
-        let beside = add(&mut table, ROOT, "/ab", znode(8));
-        let created = ["/x", "/x/b", "/x/b/f"]
-            .map(|path| (path.to_string(), Stat { czxid: Zxid(20), ..Stat::default() }));
-        table.rename(
-            Dentry::new(ROOT, "a"),
-            Dentry::new(ROOT, "x"),
-            "/x",
-            &HashMap::from(created),
-            None,
-        );
-        assert!(table.find(ROOT, "a").is_none());
-        assert_eq!(table.find(ROOT, "x").unwrap().number, a);
-        assert_eq!(&*table.get(file).unwrap().path, "/x/b/f");
-        assert_eq!(&*table.get(beside).unwrap().path, "/ab");
-        // The kernel continues to use the same inodes.
-        assert_eq!(add(&mut table, b, "/x/b/f", znode(20)), file);
-        assert_eq!(table.get(file).unwrap().generation, 7);
-    }
-
-    #[test]
-    fn renaming_over_a_file_deletes_the_inode_that_was_there() {
-        let mut table = InodeTable::new();
-        let source = add(&mut table, ROOT, "/a", znode(5));
-        let target = add(&mut table, ROOT, "/b", znode(6));
-        let created = HashMap::from([("/b".to_string(), znode(6).stat)]);
-        assert_eq!(
-            table.rename(Dentry::new(ROOT, "a"), Dentry::new(ROOT, "b"), "/b", &created, None),
-            Some(target)
-        );
-        assert_eq!(table.get(target).unwrap().presence, Presence::Unlinked);
-        assert_eq!(table.find(ROOT, "b").unwrap().number, source);
-        assert_eq!(add(&mut table, ROOT, "/b", znode(6)), source);
-    }
-
-    #[test]
-    fn exchanged_files_keep_their_inodes_under_each_others_names() {
-        let mut table = InodeTable::new();
-        let a = add(&mut table, ROOT, "/a", znode(5));
-        let b = add(&mut table, ROOT, "/b", znode(6));
-        table.exchange(Dentry::new(ROOT, "a"), Dentry::new(ROOT, "b"));
-        assert_eq!(table.find(ROOT, "b").unwrap().number, a);
-        assert_eq!(&*table.get(a).unwrap().path, "/b");
-        assert_eq!(add(&mut table, ROOT, "/b", znode(6)), a);
-        assert_eq!(add(&mut table, ROOT, "/a", znode(5)), b);
-    }
-
-    #[test]
-    fn views_of_one_znode_are_different_inodes() {
-        let mut table = InodeTable::new();
-        let shapes = [Shape::File, Shape::Directory, Shape::AsDirectory, Shape::Data];
-        let numbers = shapes.map(|shape| table.number(ROOT, "a", shape, Zxid(5)));
-        for (index, number) in numbers.iter().enumerate() {
-            assert!(!numbers[..index].contains(number));
-        }
-        let held = table.add_lookup(Dentry::new(ROOT, "a"), Shape::File, "/a", znode(5)).number;
-        assert_eq!(held, numbers[0], "a listing and a lookup agree");
-    }
-}
+mod tests;

@@ -80,6 +80,11 @@ impl Recent {
         self.0.lock().get(&(thread, act)).and_then(|last| last.moment(act, inode, now)).is_some()
     }
 
+    /// Like [`Recent::has`] for any inode.
+    pub(crate) fn has_any(&self, thread: u32, act: Act, now: Duration) -> bool {
+        self.0.lock().get(&(thread, act)).and_then(|last| last.moment(act, last.0, now)).is_some()
+    }
+
     /// Gives the thread's entry, if it has one, another inode.
     pub(crate) fn follow(&self, thread: u32, act: Act, inode: u64) {
         if let Some(entry) = self.0.lock().get_mut(&(thread, act)) {

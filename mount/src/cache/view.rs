@@ -9,7 +9,7 @@
 pub(crate) mod attributes;
 mod invalidation;
 mod lookups;
-mod moved;
+pub(crate) mod moved;
 pub(crate) mod saved;
 pub(crate) mod tasks;
 #[cfg(test)]
@@ -85,6 +85,7 @@ pub(crate) struct KernelView {
     announcer: Announcer,
     echoes: EchoFilter,
     renames: RenameDetector,
+    moves: moved::Moves,
     described: Described,
     attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
@@ -124,6 +125,7 @@ impl KernelView {
             announcer: Announcer::default(),
             echoes: EchoFilter::default(),
             renames: RenameDetector::default(),
+            moves: moved::Moves::default(),
             described: Described::new(),
             attributes: Default::default(),
             directory_times: DirectoryTimes::new(),
@@ -193,6 +195,7 @@ impl KernelView {
                 let after = event.zxid.map_or(answered, |zxid| Zxid(zxid.0 - 1));
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
+                moved::end_transaction(self, change.zxid);
                 self.described.reported(&change);
                 self.invalidate(&change);
                 // The kernel already knows local changes.
@@ -206,6 +209,13 @@ impl KernelView {
         }
         for decided in decided {
             self.change_decided(&decided);
+        }
+        if let ViewInput::Reported { .. } = event {
+            self.described.trim(|znode| self.announcer.changes().is_pending(znode));
+        }
+        // All events of a transaction precede the next reply.
+        if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
+            moved::end_transaction(self, None);
         }
     }
 
@@ -231,7 +241,10 @@ impl KernelView {
         // Programs know their own changes.
         let mut has_room = true;
         let mut is_due = !decided.is_own;
-        if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
+        if !decided.is_own
+            && !moved::completes_rename(self, &decided.change)
+            && self.concerns(znode)
+        {
             has_room = self.announcer.changes_mut().note(znode, *kind, *zxid, *after);
         }
         if *kind == ZnodeChangeKind::Created
@@ -256,14 +269,18 @@ impl KernelView {
 
     /// Returns whether programs may know a znode or its absence, so that changes must be replayed.
     fn concerns(&self, znode: &str) -> bool {
-        let mut parents =
-            path::parent(znode).into_iter().flat_map(|parent| self.inodes.at_path(parent));
-        parents.any(Inode::is_accessed_directory)
+        self.is_in_accessed_directory(znode)
             || self.inodes.at_path(znode).next().is_some()
             || self.changes().is_renamed(znode)
     }
 
+    fn is_in_accessed_directory(&self, znode: &str) -> bool {
+        path::parent(znode)
+            .is_some_and(|it| self.inodes.at_path(it).any(Inode::is_accessed_directory))
+    }
+
     fn session_changed(&mut self, state: SessionState, answered: Zxid) {
+        moved::end_transaction(self, None);
         self.directory_times.missed(self.answers.now);
         self.forgotten.clear();
         self.announcer.session_changed(state, answered);
@@ -326,6 +343,7 @@ impl KernelView {
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         let Some(inode) = self.inodes.forget(number, lookups) else { return };
         self.answers.removed.remove(&number);
+        self.moves.last_stats.remove(&number);
         let is_directory = |inode: &Inode| inode.shape.is_directory();
         if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
             self.announcer.announced_mut().release(&inode.path);

@@ -202,6 +202,16 @@ impl Announced {
         }
     }
 
+    /// Like [`Announced::release`] for a directory and all below it.
+    pub(crate) fn release_within(&mut self, directory: &str) {
+        let prefix: Arc<str> = format!("{directory}/").into();
+        let later = self.directories.range(prefix.clone()..).map(|(path, _)| path.clone());
+        for below in later.take_while(|path| path.starts_with(&*prefix)).collect::<Vec<_>>() {
+            self.release(&below);
+        }
+        self.release(directory);
+    }
+
     /// Returns the next directory to list. Pass the result to [`Announced::surveyed`].
     pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
         while let Some(directory) = self.unsurveyed.pop_front() {

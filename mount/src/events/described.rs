@@ -5,18 +5,20 @@
 //! ACL and for the counters of a directory that is not followed.
 
 use lru::LruCache;
-use znodefs::path;
 use znodefs::wire::filter::{Description, EventDetail};
+use znodefs::{Zxid, path};
 
 use super::echo::ZnodeChange;
+use super::remote_changes;
 
-/// The number of znodes to remember.
+/// The number of znodes to remember, unless more wait for their replay.
 const ZNODES_MAX: usize = 1024;
 
 pub(crate) struct Described {
     /// The rest of the next event.
     next: Option<EventDetail>,
-    znodes: LruCache<Box<str>, Description>,
+    /// Each with the transaction of its event.
+    znodes: LruCache<Box<str>, (Description, Option<Zxid>)>,
     /// Whether all events of the latest change have arrived.
     is_whole: bool,
 }
@@ -33,17 +35,34 @@ impl Described {
 
     pub(crate) fn reported(&mut self, change: &ZnodeChange) {
         self.forget(&change.path);
-        if let Some(parent) = path::parent(&change.path).filter(|_| change.is_of_names()) {
+        if let Some(parent) = path::parent(&change.path).filter(|_| change.is_of_names())
+            && self
+                .znodes
+                .peek(parent)
+                .is_some_and(|(_, zxid)| zxid.is_none() || *zxid != change.zxid)
+        {
             self.forget(parent);
         }
         let detail = self.next.take();
         self.is_whole = detail.as_ref().is_some_and(|detail| detail.is_last);
         if let Some(detail) = detail {
-            self.znodes.put(change.path.as_str().into(), detail.znode);
+            self.znodes.put(change.path.as_str().into(), (detail.znode, change.zxid));
         }
-        if self.znodes.len() > ZNODES_MAX {
+    }
+
+    /// Forgets the oldest states, up to the first that a replay needs.
+    pub(crate) fn trim(&mut self, is_needed: impl Fn(&str) -> bool) {
+        while self.znodes.len() > ZNODES_MAX
+            && let Some((oldest, _)) = self.znodes.peek_lru()
+            && (self.znodes.len() > remote_changes::ZNODES_MAX || !is_needed(oldest))
+        {
             self.znodes.pop_lru();
         }
+    }
+
+    /// Returns whether the latest event is known to be the last of its transaction.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.is_whole
     }
 
     pub(crate) fn forget(&mut self, znode: &str) {
@@ -57,7 +76,7 @@ impl Described {
 
     /// Returns the state of a znode, unless a part of a transaction is still to come.
     pub(crate) fn get(&self, znode: &str) -> Option<&Description> {
-        self.znodes.peek(znode).filter(|_| self.is_whole)
+        self.znodes.peek(znode).filter(|_| self.is_whole).map(|(description, _)| description)
     }
 }
 

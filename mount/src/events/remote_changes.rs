@@ -185,14 +185,34 @@ impl RemoteChanges {
         self.next_number
     }
 
-    /// Records the deletion that completes a rename. Returns false if the queue is too long.
+    /// Returns whether the queue is so short that it keeps each change of a name.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.changes.len() < EXACT_MAX
+    }
+
+    /// Records the deletion that completes a rename. Returns false if there is no space.
     pub(crate) fn note_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
-        let has_room = self.changes.len() < EXACT_MAX;
+        let has_room = self.changes.len() < ZNODES_MAX && self.renames.len() < EXACT_MAX;
         if has_room {
+            // No change is merged into one before a rename.
+            self.renames.insert(self.next_number, rename.clone());
             self.note(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
-            self.renames.insert(self.next_number - 1, rename.clone());
         }
         has_room
+    }
+
+    /// Returns the renames to replay, oldest first.
+    pub(crate) fn renames(&self) -> impl DoubleEndedIterator<Item = &Rename> {
+        self.renames.values()
+    }
+
+    /// Returns the transactions of a znode's deletions to replay, as far as they are known.
+    pub(crate) fn deletions(&self, znode: &str) -> impl Iterator<Item = Option<Zxid>> {
+        let numbers = self.znodes.get(znode).into_iter().flat_map(|history| &history.numbers);
+        let changes = numbers.map(|number| &self.changes[number].1);
+        let deletes =
+            |it: &&PendingChange| it.was_there || it.last == Some(ZnodeChangeKind::Deleted);
+        changes.filter(deletes).map(|change| change.zxid)
     }
 
     /// Records that a transaction only looked like a rename.
@@ -220,7 +240,7 @@ impl RemoteChanges {
         let taken = self.directories.get(directory).and_then(|queue| queue.taken);
         let fixed = taken.max(self.renames.keys().next_back().copied());
         let last = self.znodes.get(znode).and_then(|history| history.numbers.back().copied());
-        let merges = last > fixed && (remote.last.is_none() || self.changes.len() >= EXACT_MAX);
+        let merges = last > fixed && (remote.last.is_none() || !self.is_exact());
         if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it)) {
             known.merge(remote);
             return true;

@@ -20,6 +20,14 @@ pub(crate) struct Rename {
     pub first: u64,
 }
 
+impl Rename {
+    /// Returns where it moves a znode at or below its source.
+    pub(crate) fn new_path(&self, znode: &str) -> Option<String> {
+        path::is_within(znode, &self.from)
+            .then(|| format!("{}{}", self.to, &znode[self.from.len()..]))
+    }
+}
+
 /// What an event means for its transaction.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Finding {

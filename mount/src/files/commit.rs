@@ -1,6 +1,7 @@
 //! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
 
 mod interim;
+mod moved;
 pub(crate) mod times;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -200,7 +201,7 @@ impl Committer {
     async fn commit_alone(&self, file: &FileHandle, trigger: Trigger, blame: Blame) -> Result<()> {
         let _turn = file.committing.lock().await;
         self.resolve_doubt(file).await?;
-        let Some((pending, stage)) = self.begin(file, trigger) else { return Ok(()) };
+        let Some((mut pending, stage)) = self.begin(file, trigger) else { return Ok(()) };
         let tenures = file.held().tenures.clone();
         let mut expiries = 0;
         let failure = loop {
@@ -220,7 +221,10 @@ impl Committer {
             if file.check_session(self.tree.session_id()).is_err() {
                 break Error::SessionExpired.into();
             }
-            let send = self.send_with_times(file, &inode.path, &pending, stage);
+            let send = self.stays_in_place(&inode).applied_to(async {
+                self.rebase(&inode, &mut pending).await?;
+                self.send_with_times(file, &inode.path, &pending, stage).await
+            });
             match self.holdings.guard_commit(&tenures, &inode.path, send).await {
                 Ok(content) => {
                     let stat = content.stat;
@@ -238,10 +242,9 @@ impl Committer {
                     // The task of a rename may not have seen its earlier reply yet.
                     drop(self.renaming.write().await);
                     let mut inodes = self.cache.inodes();
-                    if inodes
-                        .get(file.inode)
-                        .is_none_or(|now| now.path == inode.path && now.is_live())
-                    {
+                    if inodes.get(file.inode).is_none_or(|now| {
+                        now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
+                    }) {
                         inodes.update(file.inode, None);
                         break gone(&inode.path);
                     }

@@ -15,6 +15,7 @@ use crate::ops::directories::ListingValidity;
 use crate::ops::files::Opened;
 use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
+use crate::ops::moved::Reach;
 use crate::ops::rename::RenameKind;
 
 /// Adds an entry to a reply, and returns whether that is full.
@@ -67,6 +68,25 @@ impl Call {
             }
             Call::Unlink(name) | Call::Rmdir(name) => Some(Mutation::Removes(inode, name)),
             _ => self.created_name().map(|name| Mutation::Creates(inode, name)),
+        }
+    }
+
+    /// Returns how a program may have reached the inode; `None` if the call follows a renamed
+    /// inode by itself.
+    pub(crate) fn reach(&self) -> Option<Reach> {
+        match self {
+            Call::GetAttributes(None)
+            | Call::SetAttributes(None, _)
+            | Call::GetXattr(_)
+            | Call::SetXattr(..) => Some(Reach::PathOrDescriptor),
+            Call::Access(_)
+            | Call::ReadLink
+            | Call::Open(_)
+            | Call::OpenDirectory
+            | Call::Unlink(_)
+            | Call::Rmdir(_)
+            | Call::Rename { .. } => Some(Reach::Path),
+            _ => self.created_name().map(|_| Reach::Path),
         }
     }
 

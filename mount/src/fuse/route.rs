@@ -18,7 +18,7 @@ use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::ops::cacheable::{self, LookupOutcome};
 use crate::ops::{
-    Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
+    Filesystem, attributes, create, files, lifetimes, locking, lookup, moved, remove, rename, xattr,
 };
 
 pub(crate) struct Router {
@@ -102,15 +102,28 @@ impl Router {
                 if caller.thread == 0 && matches!(call, Call::Lookup(_) | Call::Open(_)) {
                     warn_invisible();
                 }
-                match call.mutation(inode) {
-                    Some(mutation) => {
-                        let change = Box::pin(answer_from_tree(fs, caller, inode, call));
-                        lifetimes::guard(fs, caller, mutation, change).await
-                    }
-                    None => answer_from_tree(fs, caller, inode, call).await,
+                let answer = || answer_unless_fenced(fs, caller, inode, call);
+                match call.reach() {
+                    Some(reach) => moved::follow(fs, caller, inode, reach, answer).await,
+                    None => answer().await,
                 }
             }
         }
+    }
+}
+
+async fn answer_unless_fenced(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: u64,
+    call: &Call,
+) -> Result<Answer> {
+    match call.mutation(inode) {
+        Some(mutation) => {
+            let change = Box::pin(answer_from_tree(fs, caller, inode, call));
+            lifetimes::guard(fs, caller, mutation, change).await
+        }
+        None => answer_from_tree(fs, caller, inode, call).await,
     }
 }
 

@@ -114,6 +114,7 @@ fn perform(
             let now = TimeSpec::UTIME_NOW;
             utimensat(&directory, name, &now, &now, UtimensatFlags::NoFollowSymlink)
         }
+        ReplayAction::LookUp => open_below(&directory, name, OFlag::O_PATH).map(drop),
         ReplayAction::Unlink => unlinkat(&directory, name, UnlinkatFlags::NoRemoveDir),
         ReplayAction::RemoveDirectory => unlinkat(&directory, name, UnlinkatFlags::RemoveDir),
     }

@@ -7,13 +7,14 @@ use std::collections::HashMap;
 use fuser::{Errno, FileType};
 use znodefs::Zxid;
 
+use crate::cache::view::moved;
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::tree::{Shape, Znode};
 
 /// An empty directory in the root that only the helper sees. It stands for the directories that the
-/// kernel does not hold, as one end of a rename, and for that of a displaced inode.
+/// kernel does not hold, as one end of a rename, and for that of an inode without a name.
 pub(super) const OUTSIDE_NAME: &str = "@replay";
 
 /// The number of that directory in an intent. No inode has it.
@@ -32,8 +33,10 @@ pub(crate) enum Intent {
     Ghost { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
-    /// The name stands for this deleted inode, which has lost its own.
-    Displaced(u64),
+    /// The name stands for this inode, which was deleted or renamed.
+    Held(u64),
+    /// The directory is looked up for the programs whose files move into it.
+    Reveal { path: Box<str>, znode: Znode },
 }
 
 /// What a name that disappears stands for.
@@ -116,13 +119,15 @@ impl Intents {
             return Some(view.inodes_mut().add_ghost(dentry, Shape::Directory, "/").clone());
         }
         intent.take_if(|intent| intent.is_overtaken(view));
-        Some(match (intent, view.inodes().find(dentry.parent, dentry.name).cloned()) {
+        let former = view.inodes().find_former(dentry).map(|inode| Intent::Held(inode.number));
+        Some(match (intent.or(former), view.inodes().find(dentry.parent, dentry.name).cloned()) {
             (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
             | (Some(Intent::Ghost { appears: true, .. }), _)
             | (None, None) => return None,
-            (Some(Intent::Displaced(number)), _) => {
-                view.inodes_mut().look_up_again(number)?.clone()
+            (Some(Intent::Reveal { path, znode }), _) => {
+                view.add_lookup(dentry, Shape::Directory, &path, znode)
             }
+            (Some(Intent::Held(number)), _) => view.inodes_mut().look_up_again(number)?.clone(),
             (Some(Intent::Ghost { shape, path, .. }), _) => {
                 view.inodes_mut().add_ghost(dentry, shape, &path).clone()
             }
@@ -177,7 +182,7 @@ impl Intents {
         let dentry = as_intended(view, dentry);
         let meant = match self.get(dentry).filter(|it| !it.is_overtaken(view)) {
             Some(Intent::Vanish(meant)) => meant,
-            Some(Intent::Ghost { .. } | Intent::Displaced(_)) => return Ok(()),
+            Some(Intent::Ghost { .. } | Intent::Held(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
         // The kernel may still have the name of an inode that the mount has found deleted.
@@ -194,8 +199,7 @@ impl Intents {
         Ok(())
     }
 
-    /// `RENAME`. The source must still be the one that was meant, and no program may use a
-    /// directory at the target, which would have to give way.
+    /// `RENAME`. The source must still be the one that was meant.
     pub(crate) fn rename(
         &self,
         view: &mut KernelView,
@@ -205,22 +209,18 @@ impl Intents {
         let from = as_intended(view, from);
         let to = as_intended(view, to);
         let Some(Intent::Arrive(rename)) = self.get(to) else { return Err(Errno::EBUSY) };
-        let source = view.inodes().find(from.parent, from.name);
-        let source = source.map(|it| (it.number, it.shape.is_directory()));
+        let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
-            (Some(Intent::Ghost { .. }), _) => Ok(()),
-            (Some(Intent::Vanish(meant)), Some((number, is_directory)))
-                if meant.inode == Some(number) =>
-            {
-                let names = (is_directory && to.parent != OUTSIDE).then_some([from, to]);
-                if names.is_some() && view.inodes().find(to.parent, to.name).is_some() {
-                    return Err(Errno::EBUSY);
-                }
-                view.leave(&rename, names);
-                Ok(())
+            (Some(Intent::Ghost { .. }), _) => {}
+            (Some(Intent::Held(_)), _) => {
+                moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
             }
-            _ => Err(Errno::EBUSY),
+            (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
+                view.inodes_mut().displace_within(&rename.from, rename.zxid);
+            }
+            _ => return Err(Errno::EBUSY),
         }
+        Ok(())
     }
 
     /// `GETATTR` and `SETATTR`, which change nothing. The kernel may take the length from the

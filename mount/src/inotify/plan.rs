@@ -6,8 +6,8 @@ use znodefs::{Zxid, path};
 
 use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
-use super::policy::{Step, decide};
-use crate::cache::{Inode, KernelView, ROOT};
+use super::policy::{Course, State, Step, Target, decide};
+use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::AnnouncedKind;
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::rename_detector::Rename;
@@ -61,14 +61,12 @@ impl Place {
     }
 }
 
-/// Returns the places in which the kernel shows a znode. Directories that no program has accessed
-/// count only if `is_any`.
-fn places(view: &KernelView, znode: &str, is_any: bool) -> Vec<Place> {
+/// Returns the places in which the kernel shows a znode to programs.
+fn places(view: &KernelView, znode: &str) -> Vec<Place> {
     let name = path::name(znode);
-    let parents = path::parent(znode).into_iter().flat_map(|parent| view.inodes().at_path(parent));
-    let shows = |it: &&Inode| {
-        it.shape.is_directory() && (is_any || it.is_accessed) && !view.is_hidden(&it.path, name)
-    };
+    let parents =
+        path::parent(znode).into_iter().flat_map(|it| view.transit().former_directories(it));
+    let shows = |it: &&Inode| it.is_accessed && !view.is_hidden(&it.path, name);
     let place = |parent: &Inode| {
         let name = naming::file_name(name, parent.is_root())?;
         let directory = view.inodes().shown_path(parent.number)?;
@@ -79,7 +77,11 @@ fn places(view: &KernelView, znode: &str, is_any: bool) -> Vec<Place> {
 
 /// Returns the steps that update the kernel after a change of a znode.
 pub(super) fn change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
-    let steps = closed_change(view, case);
+    as_reported(view, case, closed_change(view, case))
+}
+
+/// Leaves out the close of a file that its writer still has open.
+fn as_reported(view: &KernelView, case: &Case<'_>, steps: Vec<ReplayStep>) -> Vec<ReplayStep> {
     match case.omits_close(view.announced()) {
         true => steps.into_iter().flat_map(without_close).collect(),
         false => steps,
@@ -104,7 +106,7 @@ fn without_close(step: ReplayStep) -> Vec<ReplayStep> {
 
 /// Returns the steps for a change whose writer has closed the file.
 fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
-    let places = places(view, case.znode, false).into_iter();
+    let places = places(view, case.znode).into_iter();
     if case.is_past() {
         return places.flat_map(|place| past_change(view, case, &place)).collect();
     }
@@ -123,7 +125,7 @@ fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
         steps.extend(decide(state).iter().map(|&step| match step {
             Step::Create => place.create(case.znode, Shape::Data, now),
             Step::Modify => place.modify(case.znode, Shape::Data, now),
-            Step::Remove | Step::Hide => place.remove(case, Shape::Data, held, step),
+            _ => place.remove(case, Shape::Data, held, step),
         }));
     }
     steps
@@ -132,7 +134,7 @@ fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
 /// Returns the steps that report new attributes of a znode.
 pub(super) fn attributes(view: &KernelView, znode: &str, now: &Znode) -> Vec<ReplayStep> {
     let root = || Place { parent: ROOT, directory: String::new(), name: ".".into() };
-    let places = places(view, znode, false).into_iter().chain((znode == "/").then(root));
+    let places = places(view, znode).into_iter().chain((znode == "/").then(root));
     let intent = Intent::Modify { shape: now.shape(None), path: znode.into(), znode: now.clone() };
     places.map(|place| place.step(ReplayAction::Touch, intent.clone())).collect()
 }
@@ -155,6 +157,18 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
         steps.extend(match step {
             Step::Create => now.map(|now| place.create(znode, shape(now), now)),
             Step::Modify => now.map(|now| place.modify(znode, shape(now), now)),
+            Step::Retire => {
+                let shape =
+                    view.announced().child(znode).map_or(Shape::Directory, |it| match it.kind {
+                        AnnouncedKind::File => Shape::File,
+                        _ => Shape::Directory,
+                    });
+                Some(place.step(
+                    removal(shape),
+                    Intent::Ghost { shape, path: znode.into(), appears: false },
+                ))
+            }
+            Step::Move => None,
             Step::Remove | Step::Hide => {
                 Some(place.remove(case, old_shape(view, znode, held), held, step))
             }
@@ -167,6 +181,10 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
 fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
     let Case { znode, remote, ref sequel, .. } = *case;
     let held = view.inodes().find(place.parent, &place.name);
+    let moved = view.inodes().find_former(Dentry::new(place.parent, &place.name));
+    let moved = moved
+        .or(held.filter(|held| view.transit().is_moving(held)))
+        .filter(|it| it.shape.is_leaf());
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view, znode, held);
     let ghost = |shape, appears| Intent::Ghost { shape, path: znode.into(), appears };
@@ -189,7 +207,8 @@ fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
         };
         steps.push(place.step(action, ghost(shape, true)));
     } else if remote.is_changed && old.is_leaf() && !is_replayed {
-        let intent = held.map_or(ghost(old, false), |held| Intent::Modify {
+        let other = moved.map_or(ghost(old, false), |moved| Intent::Held(moved.number));
+        let intent = held.map_or(other, |held| Intent::Modify {
             shape: old,
             path: znode.into(),
             znode: held.znode.clone(),
@@ -205,60 +224,111 @@ fn old_shape(view: &KernelView, znode: &str, held: Option<&Inode>) -> Shape {
     held.map_or(announced.kind.shape(), |held| held.shape)
 }
 
-/// Returns the step of a rename with the type of what it moves, or `None` if the rename must be
-/// reported as a deletion and a change of the target.
-pub(super) fn rename(
-    view: &KernelView,
-    rename: &Rename,
-    target: &Case<'_>,
-) -> Option<(ReplayStep, Shape)> {
+/// A rename as the policy sees it, with the commands for [`Step::Move`].
+pub(super) struct RenamePlan {
+    pub state: State,
+    /// The type of what it moves.
+    pub shape: Shape,
+    pub step: ReplayStep,
+    pub look_up_source: ReplayStep,
+}
+
+pub(super) fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>) -> RenamePlan {
+    let mut sources = places(view, &rename.from);
+    let mut targets = places(view, &rename.to);
     // A rename has one source and one target, but `NAME@dir` may show a directory twice.
-    let place = |znode, name: &str, is_any| match &places(view, znode, is_any)[..] {
-        [] => Some(Place::outside(name.into())),
-        [only] => Some(only.clone()),
-        _ => None,
-    };
-    let from = place(&rename.from, "from", false)?;
-    let source = view.inodes().find(from.parent, &from.name).filter(|it| it.czxid() < rename.zxid);
-    // Watches and working directories follow a directory wherever the kernel can put it.
-    let to = place(&rename.to, "to", source.is_some_and(Inode::is_accessed_directory))?;
+    let is_placed = sources.len().max(targets.len()) == 1;
+    let from = sources.pop().unwrap_or_else(|| Place::outside("from".into()));
+    let to = targets.pop().unwrap_or_else(|| Place::outside("to".into()));
+    let moved = view.transit().source_of(rename);
+    let left =
+        view.inodes().find(from.parent, &from.name).filter(|it| it.existed_at() < rename.zxid);
     let now = target.now.filter(|_| !target.is_past());
     let announced = view.announced().child(&rename.from).map(|child| child.kind);
-    let shape = source
-        .map(|source| source.shape)
+    let shape = (moved.or(left).map(|source| source.shape))
         .or(now.map(|now| now.shape(None)))
         .or(announced.filter(|_| !rename.keeps_target).map(AnnouncedKind::shape))
         .unwrap_or(Shape::File);
-    let held = source.map(|source| source.number);
-    let is_reportable = now.map_or(target.is_past(), |now| {
+    let fits = now.map_or(target.is_past() || moved.is_some(), |now| {
         now.stat.czxid <= rename.zxid && now.shape(None).is_directory() == shape.is_directory()
-    }) && !(rename.keeps_target && shape.is_directory())
-        // A recursive watcher expects that its watch of the source is now that of the target.
-        && !view.inodes().has_other_directory(&rename.from, held)
-        && view.announced().missed_of(&rename.to).is_none()
-        && !view.changes().is_overtaken(&rename.to)
-        && (from.parent != OUTSIDE || to.parent != OUTSIDE);
+    });
+    let inode = left.map(|left| left.number);
+    // A recursive watcher expects that its watch of the source is now that of the target.
+    let takes_watches = match moved {
+        Some(_) => {
+            !view.changes().is_overtaken(&rename.from)
+                && view.announced().missed_of(&rename.from).is_none()
+        }
+        None => {
+            !view.inodes().has_other_directory(&rename.from, inode)
+                && !left.is_some_and(Inode::is_accessed_directory)
+        }
+    };
+    let is_latest = view.announced().missed_of(&rename.to).is_none()
+        && !view.changes().is_overtaken(&rename.to);
+    let course = match fits && takes_watches && is_latest {
+        _ if !is_placed || rename.keeps_target && shape.is_directory() => Course::Blocked,
+        true => Course::Clear,
+        false => Course::Overtaken,
+    };
+    let target = match shape.is_directory() {
+        _ if rename.keeps_target => Target::Kept,
+        true => Target::NewDirectory,
+        false => Target::NewFile,
+    };
     let path = (*rename.from).into();
-    let leaving = match held {
-        Some(_) => Intent::Vanish(Vanishing {
+    let leaving = match (moved, left) {
+        (Some(moved), _) => Intent::Held(moved.number),
+        (None, Some(_)) => Intent::Vanish(Vanishing {
             shape,
-            inode: held,
+            inode,
             path,
             lives_on: false,
             gone_before: Zxid::ZERO,
         }),
-        None => Intent::Ghost { shape, path, appears: false },
+        (None, None) => Intent::Ghost { shape, path, appears: false },
     };
+    let look_up_source = from.step(ReplayAction::LookUp, leaving.clone());
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };
     let mut step = to.step(action, Intent::Arrive(rename.clone()));
     step.source = Some((from.parent, leaving));
-    is_reportable.then_some((step, shape))
+    RenamePlan { state: State::Renamed { course, target }, shape, step, look_up_source }
+}
+
+/// Returns whether an inode has moved into a directory that no program has accessed.
+pub(super) fn lacks_place(view: &KernelView, rename: &Rename) -> bool {
+    view.transit().source_of(rename).is_some() && places(view, &rename.to).is_empty()
+}
+
+/// Returns whether the entries of a directory have a place.
+pub(super) fn is_revealed(view: &KernelView, directory: &str) -> bool {
+    let is_shown = |it: &&Inode| it.is_accessed && view.inodes().shown_path(it.number).is_some();
+    view.transit().former_directories(directory).iter().any(is_shown)
+}
+
+/// Returns the step that makes the kernel hold a directory.
+pub(super) fn look_up(view: &KernelView, path: &str, znode: Znode) -> Option<ReplayStep> {
+    let place = places(view, path).pop().filter(|_| znode.shape(None).is_directory())?;
+    let is_in_place = view.inodes().get(place.parent).map(|it| &*it.path) == path::parent(path);
+    is_in_place
+        .then(|| place.step(ReplayAction::LookUp, Intent::Reveal { path: path.into(), znode }))
+}
+
+/// Returns the steps that report a new value to the watchers of a file that has no name, because
+/// the inode of its rename's target has kept that.
+pub(super) fn modify_strays(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+    let is_set = case.remote.is_changed || case.remote.compared.is_some();
+    let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_stray(it);
+    let modify = |it: &Inode| {
+        Place::outside(it.number.to_string()).step(modification(it.shape), Intent::Held(it.number))
+    };
+    as_reported(view, case, view.inodes().at_path(case.znode).filter(is_due).map(modify).collect())
 }
 
 /// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name
 /// no longer leads to it. Watchers of its directory do not see that step.
 pub(super) fn remove_displaced(number: u64, shape: Shape) -> ReplayStep {
-    Place::outside(number.to_string()).step(removal(shape), Intent::Displaced(number))
+    Place::outside(number.to_string()).step(removal(shape), Intent::Held(number))
 }
 
 fn creation(shape: Shape, is_empty: bool) -> ReplayAction {

@@ -12,6 +12,37 @@ pub(super) enum State {
     Compared { held: Holds, difference: Difference },
     /// The file `@data` of a directory.
     Data { was_shown: bool, data: Data },
+    /// The name is the source of a rename.
+    Renamed { course: Course, target: Target },
+}
+
+impl State {
+    /// Returns the state after the kernel has refused [`Step::Move`].
+    pub(super) fn refused(self) -> State {
+        match self {
+            State::Renamed { target, .. } => State::Renamed { course: Course::Blocked, target },
+            other => other,
+        }
+    }
+}
+
+/// Whether the kernel can repeat a rename.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Course {
+    Clear,
+    /// Programs may know a later state of one of its names, or events were lost.
+    Overtaken,
+    /// The kernel shows neither of its directories or one of them twice, or has refused it.
+    Blocked,
+}
+
+/// What a rename has done at its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    NewFile,
+    NewDirectory,
+    /// It has set the data of an existing znode.
+    Kept,
 }
 
 /// Whether programs know the name of an absent znode.
@@ -94,10 +125,14 @@ pub(super) enum Step {
     Remove,
     /// Removes the name of a znode that still exists, so that its open files can commit.
     Hide,
+    /// Reports the removal of a predecessor, and leaves the inode that has its name alone.
+    Retire,
+    /// Renames. The other steps of a rename remove its source, and create or modify its target.
+    Move,
 }
 
 pub(super) fn decide(state: State) -> &'static [Step] {
-    use Step::{Create, Hide, Modify, Remove};
+    use Step::{Create, Hide, Modify, Move, Remove, Retire};
     match state {
         State::Absent { known, deletion } => match (known, deletion) {
             (Known::Yes, _)
@@ -118,8 +153,7 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (_, _, Change::Nothing) => &[],
         },
         State::Compared { held, difference } => match (held, difference) {
-            // A process may already use the directory, so it is not removed only for an event.
-            (Holds::Directory, Difference::Type | Difference::Replaced) => &[],
+            (Holds::Directory, Difference::Type | Difference::Replaced) => &[Retire, Create],
             (Holds::File, Difference::Replaced) | (_, Difference::Type) => &[Hide, Create],
             (_, Difference::Replaced) => &[Remove, Create],
             (_, Difference::New) => &[Create],
@@ -131,6 +165,13 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (true, Data::Set) => &[Modify],
             (false, Data::Set) => &[Create],
             (false, Data::Null) | (_, Data::Same) => &[],
+        },
+        State::Renamed { course, target } => match (course, target) {
+            (Course::Clear, Target::NewDirectory) => &[Move],
+            // Programs that wait for the new value of a file need not know about renames.
+            (Course::Clear, Target::NewFile | Target::Kept) => &[Move, Modify],
+            (Course::Overtaken | Course::Blocked, Target::Kept) => &[Remove, Modify],
+            (Course::Overtaken | Course::Blocked, _) => &[Remove, Create],
         },
     }
 }
@@ -159,6 +200,10 @@ mod tests {
         }
         for data in [Data::Same, Data::Set, Data::Null] {
             states.extend([false, true].map(|was_shown| State::Data { was_shown, data }));
+        }
+        for course in [Course::Clear, Course::Overtaken, Course::Blocked] {
+            let targets = [Target::NewFile, Target::NewDirectory, Target::Kept];
+            states.extend(targets.map(|target| State::Renamed { course, target }));
         }
         states
     }

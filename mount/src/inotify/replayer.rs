@@ -1,6 +1,8 @@
 //! The task that replays remote changes: requests the current state of changed znodes, sends
 //! commands to the helper, and retries failed ones. Request handlers never wait for it.
 
+mod renames;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +14,7 @@ use znodefs::{ErrorCode, Zxid, path};
 
 use super::WORKERS;
 use super::case::Case;
-use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
+use super::intents::{Intent, Intents, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
 use crate::cache::view::attributes;
@@ -21,7 +23,6 @@ use crate::cache::{Cache, KernelView};
 use crate::events::announcer::Replayed;
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::{PendingChange, ReplayBatch, Role};
-use crate::events::rename_detector::Rename;
 use crate::failure::{Result, Unless};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
@@ -148,6 +149,7 @@ impl Replayer {
                 let Some(names) = self.cache.lock().take_expiring(directory) else { return };
                 kernel.expire_names(directory, names).await;
             },
+            Task::Locate(file, moved) => self.locate(&file, moved).await,
             Task::Survey(directory) => {
                 let is_done = self.survey(&directory).await;
                 drop(slot);
@@ -228,7 +230,7 @@ impl Replayer {
         let is_new = case.remote.last == Some(ZnodeChangeKind::Created);
         let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.sequel.is_set;
         let target = case.sequel.renamed_to.as_ref().filter(|_| is_unknown)?;
-        Some(self.tree.fetch(target, None).await.ok()??.shape(None))
+        Some(self.state_to_replay(target, true).await.ok()??.shape(None))
     }
 
     async fn read(&self, path: &str, was_deleted: bool) -> Result<Reading> {
@@ -261,55 +263,6 @@ impl Replayer {
         Ok(Some(state))
     }
 
-    /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
-    async fn replay_rename(
-        &self,
-        kernel: &dyn Kernel,
-        rename: &Rename,
-        number: u64,
-        source: Case<'_>,
-    ) -> bool {
-        let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
-        let PendingChange { zxid, after, attempts, .. } = source.remote;
-        let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
-        let mut target = self.case(&rename.to, number, set, &reading);
-        target.sequel.replayed = None;
-        let planned = plan::rename(&self.cache.lock(), rename, &target);
-        if let Some((step, shape)) = planned
-            && self.rename(kernel, &step).await
-        {
-            let mut view = self.cache.lock();
-            view.announcer_mut().note_past(source.znode, &source.remote, None);
-            if !rename.keeps_target {
-                let created = PendingChange { zxid: Some(rename.zxid), ..Default::default() };
-                view.announcer_mut().note_past(&rename.to, &created, Some(shape));
-            }
-            if shape.is_directory() {
-                view.leave(rename, None);
-                view.invalidate_moved(&rename.to);
-                return true;
-            }
-        } else {
-            target.remote.last = (!rename.keeps_target).then_some(ZnodeChangeKind::Created);
-            if !self.replay_one(kernel, &source).await {
-                return false;
-            }
-        }
-        self.cache.lock().leave(rename, None);
-        // Programs that wait for the new value of a file need not know about renames.
-        self.replay_one(kernel, &target).await
-    }
-
-    /// Executes the step of a rename, and returns whether the kernel has reported it.
-    async fn rename(&self, kernel: &dyn Kernel, step: &ReplayStep) -> bool {
-        // The helper must be told that the target is absent, and the source must not be cached
-        // under its name.
-        for (dentry, _) in step.intents().filter(|(dentry, _)| dentry.parent != OUTSIDE) {
-            kernel.expire_names(dentry.parent, vec![dentry.name.into()]).await;
-        }
-        self.execute(kernel, step).await.is_ok()
-    }
-
     async fn execute(&self, kernel: &dyn Kernel, step: &ReplayStep) -> Result<(), ReplayError> {
         self.intents().begin(step);
         let result = kernel.replay(step.command.clone()).await;
@@ -331,6 +284,10 @@ impl Replayer {
             );
             // With an old name in its cache, the kernel sends no lookup for the helper.
             let may_have_old_name = self.cache.lock().is_expiring(step.parent);
+            // The kernel may have cached the name for a successor.
+            if is_ghost && !case.is_past() {
+                kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
+            }
             let mut result = self.execute(kernel, step).await;
             if may_have_old_name && matches!(result, Err(ReplayError::Refused(_))) {
                 kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
@@ -342,6 +299,12 @@ impl Replayer {
                 Err(ReplayError::Lost) => return false,
                 // The kernel already has a newer state, or nothing to remove.
                 Err(ReplayError::Refused(_)) if is_ghost => {}
+                // A program has found the successor since the plan, which changes the state.
+                Err(ReplayError::Refused(Errno::EBUSY))
+                    if !creates && remote.compared.is_some() && remote.attempts == 0 =>
+                {
+                    return false;
+                }
                 Err(ReplayError::Refused(Errno::EBUSY | Errno::ENOENT)) if !creates => {}
                 Err(ReplayError::Refused(error)) => {
                     tracing::debug!(%znode, command = ?step.command, %error, "cannot replay a change");
@@ -353,8 +316,22 @@ impl Replayer {
                 }
             }
         }
+        let were_events_lost = self.cache.announcer().announced().missed_of(znode).is_some();
         note_replayed(&mut self.cache.lock(), case, &steps);
-        self.remove_displaced(kernel, znode).await;
+        let strays = plan::modify_strays(&self.cache.lock(), case);
+        for step in &strays {
+            // The kernel forgets most of these inodes meanwhile.
+            let _ = self.execute(kernel, step).await;
+        }
+        // No step has reached the inodes without a name, nor those below a lost directory.
+        let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
+        if remote.was_there || were_events_lost {
+            let before = deleted.filter(|_| !were_events_lost).unwrap_or(case.gone_before());
+            self.cache.inodes().displace_unreachable(znode, before);
+            self.remove_displaced_within(kernel, znode).await;
+        } else {
+            self.remove_displaced(kernel, znode).await;
+        }
         true
     }
 
@@ -365,6 +342,14 @@ impl Replayer {
         let steps = plan::attributes(&self.cache.lock(), znode, now);
         for step in &steps {
             self.execute_patiently(kernel, step).await;
+        }
+    }
+
+    /// Like [`Replayer::remove_displaced`] at and below a path, from the bottom.
+    async fn remove_displaced_within(&self, kernel: &dyn Kernel, znode: &str) {
+        let paths: Vec<_> = self.cache.inodes().paths_within(znode).cloned().collect();
+        for path in paths.iter().rev() {
+            self.remove_displaced(kernel, path).await;
         }
     }
 

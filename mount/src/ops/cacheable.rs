@@ -9,6 +9,7 @@ use fuser::{Errno, FileAttr};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
+use super::moved::{Reach, check_path};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment};
@@ -57,6 +58,7 @@ pub(crate) async fn entry(
         }
         Err(failure) if failure.errno() == Errno::ENOENT => {
             check_name(fs, caller, name.0)?;
+            check_path(fs, caller, name.0, Reach::Path).await?;
             fs.cache.lock().keep_absence(asked, name.0, name.1);
             Ok(LookupOutcome::Absent)
         }

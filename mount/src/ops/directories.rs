@@ -108,7 +108,7 @@ impl Listings {
     ) -> Result<Option<u64>> {
         let open = self.open.get(handle).ok_or(Errno::EBADF)?;
         let mut listing = open.listing.lock().await;
-        let directory = self.cache.inode(open.inode)?;
+        let mut directory = self.cache.inode(open.inode)?;
         let offset = offset as usize;
         let dots = [(".", directory.number), ("..", directory.parent)].into_iter().enumerate();
         let mut dots = dots.map(|(index, (name, inode))| {
@@ -119,13 +119,22 @@ impl Listings {
         }
         let listing = match &mut *listing {
             Some(listing) if offset > 0 => listing,
-            listing => listing.insert(self.list(&open, &directory).await?),
+            listing => listing.insert(loop {
+                let listed = self.list(&open, &directory).await?;
+                if !self.follow(&mut directory)? {
+                    break listed;
+                }
+            }),
         };
         for index in offset.saturating_sub(2)..listing.items.len() {
             let unknown = listing.unknown_from(index);
             if !unknown.is_empty() {
                 let is_small = listing.items.len() <= KINDS_MAX;
-                self.find_kinds(&directory, &mut listing.items[unknown], is_small).await?;
+                let items = &mut listing.items[unknown];
+                self.find_kinds(&directory, items, is_small).await?;
+                while self.follow(&mut directory)? {
+                    self.find_kinds(&directory, items, is_small).await?;
+                }
             }
             if let Item { kind: EntryKind::Known(shape, number), name, .. } = &listing.items[index]
                 && add(&DirectoryEntry::new(*number, index + 2, shape.file_type(), name))
@@ -137,6 +146,12 @@ impl Listings {
             .taken
             .filter(|taken| self.is_stale(*taken, &directory))
             .map(|_| directory.number))
+    }
+
+    /// Updates a copy of a directory, and returns whether a rename has moved it meanwhile.
+    fn follow(&self, directory: &mut Inode) -> Result<bool> {
+        let before = std::mem::replace(directory, self.cache.inode(directory.number)?);
+        Ok(directory.was_renamed() && directory.czxid() != before.czxid())
     }
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {

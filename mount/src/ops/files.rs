@@ -11,8 +11,8 @@ use super::Filesystem;
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
 use super::lookup::{note_found, request_content};
-use crate::cache::Inode;
 use crate::cache::recent::Act;
+use crate::cache::{Inode, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
 use crate::failure::{Failure, Result, Unless, require};
@@ -232,7 +232,7 @@ pub(crate) async fn read(
         }
         match content {
             // Another znode with the same name is another file.
-            Ok(Some(content)) if content.stat.czxid == inode.czxid() => {
+            Ok(Some(content)) if inode.is(&content.stat) => {
                 let value = note_read(fs, &inode, content);
                 file.state().supply(value);
             }
@@ -309,7 +309,8 @@ fn change(
     empties: bool,
     apply: impl FnOnce(&mut OpenFile, usize) -> Result<(), TooLarge>,
 ) -> Result<()> {
-    let path = fs.cache.inode(file.inode)?.path;
+    let Inode { path, presence, .. } = fs.cache.inode(file.inode)?;
+    require(presence != Presence::Gone, Errno::ESTALE)?;
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
     applied.map(|()| fs.committer.note_change(file, empties)).map_err(|TooLarge| {
         if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }

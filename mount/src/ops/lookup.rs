@@ -11,6 +11,7 @@ use znodefs::{SessionId, path};
 use super::Filesystem;
 use super::access::{Ownership, want};
 use super::lifetimes::{fits, holds, note_absent};
+use super::moved::{self, Reach};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode, KernelView, Moment};
 use crate::caller::Caller;
@@ -48,7 +49,9 @@ pub(crate) async fn lookup(
         let inode = view.add_lookup(dentry, known.shape, &known.path, known.znode);
         Some(entry(fs, &mut view, &inode))
     };
-    let found = fs.tree.or_known(request_entry(fs, caller, parent, name), known).await;
+    let request = || request_entry(fs, caller, parent, name);
+    let found =
+        fs.tree.or_known(moved::follow(fs, caller, parent, Reach::Passing, request), known).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT) {
         note_absent(fs, caller, (parent, name)).await;
     }
@@ -126,6 +129,7 @@ async fn request_entry(
         fs.tree.follow(&[&path]).await;
     }
     let mut view = fs.cache.lock();
+    require(!view.transit().has_moved_away(&directory, dentry, &znode.stat), Errno::ENOENT)?;
     let shape = shape.unwrap_or_else(|| shape_of(&view));
     let inode = view.add_lookup(dentry, shape, &path, znode);
     Ok(entry(fs, &mut view, &inode))
@@ -150,12 +154,14 @@ pub(super) async fn settled_znode(fs: &Filesystem, dentry: Dentry<'_>) -> Option
 pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
     let asked = async {
         fs.barriers.settle(number).await;
-        let inode = fs.cache.inode(number)?;
-        if inode.is_live() {
+        while let Ok(inode) = fs.cache.live_inode(number) {
             let znode = fs.prefetcher.fetch(&inode.path, Some(&inode.znode)).await?;
             // Without the mount's root znode there is nothing to show.
             require(znode.is_some() || !inode.is_root(), Errno::ENOENT)?;
-            note_found(fs, &inode, znode).await;
+            // A rename may have moved it meanwhile.
+            if note_found(fs, &inode, znode).await.is_some() {
+                break;
+            }
         }
         Ok(cached_attributes(fs, number).ok_or(Errno::ESTALE)?)
     };

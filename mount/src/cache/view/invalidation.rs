@@ -5,6 +5,7 @@ use znodefs::{SessionId, Zxid, path};
 
 use super::{KernelView, ViewEffect};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
+use crate::cache::view::moved;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::naming;
@@ -22,6 +23,9 @@ impl KernelView {
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced_mut().outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
+            if let Some(zxid) = change.zxid {
+                moved::note_last_stats(self, &change.path, zxid);
+            }
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
         if let Some(parent) = parent {

@@ -17,6 +17,8 @@ impl KernelView {
     ) -> Inode {
         let mut inode = self.add_replayed_lookup(dentry, shape, path, znode);
         self.note_accessed(inode.number);
+        // A renamed inode was accessed in another directory.
+        self.note_accessed(dentry.parent);
         inode.is_accessed = true;
         inode
     }

@@ -1,80 +1,224 @@
-//! Follows remote renames: queues them, and gives moved directories their new paths.
+//! Follows remote renames. The inodes that programs hold get their new znodes before any later reply
+//! is processed, while the replay still works on earlier changes under the old paths.
 
-use std::collections::HashMap;
+mod transit;
 
-use znodefs::{Stat, Zxid};
+use std::collections::{BTreeMap, HashMap};
+
+use znodefs::{Stat, Zxid, path};
 
 use super::{KernelView, ViewEffect};
-use crate::cache::Dentry;
+use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Finding, Rename};
 use crate::kernel::Forget;
 use crate::naming::OWN_ZNODE;
+use transit::Transit;
+
+/// The remote renames that are under way.
+#[derive(Default)]
+pub(super) struct Moves {
+    /// The latest transaction, if it is a rename so far. A further event would disprove that.
+    pub detected: Option<Rename>,
+    /// The inode of the source of each rename that is still to be replayed.
+    sources: BTreeMap<Zxid, u64>,
+    /// Those of these renames that have moved directories.
+    of_directories: BTreeMap<Zxid, Rename>,
+    /// The inodes whose old names the kernel has not expired yet, with the directories of these.
+    pub unexpired: HashMap<u64, u64>,
+    /// Files that have moved into directories which a filtered watch may not follow.
+    pub unfollowed: Vec<(String, Zxid)>,
+    /// By inode, the transaction that has deleted a file's znode, and its last stat if known.
+    pub last_stats: HashMap<u64, (Zxid, Stat)>,
+}
 
 impl KernelView {
-    /// Processes a remote change. Returns whether it was queued as the end of a rename.
-    pub(super) fn completes_rename(&mut self, change: &ZnodeChange) -> bool {
-        let top = change.path.split('/').nth(1);
-        if top == Some(OWN_ZNODE) && self.options.is_whole_tree {
-            return false;
-        }
-        match self.renames.step(change, self.announcer.changes().next_number()) {
-            Finding::Nothing => false,
-            Finding::Mistake => {
-                self.announcer.changes_mut().cancel_rename(change.zxid);
-                false
-            }
-            Finding::Rename(rename) => {
-                let kept = self.inodes.at_path(&rename.to).filter(|_| rename.keeps_target);
-                self.replaced.extend(kept.map(|inode| inode.number));
-                (self.concerns(&rename.from) || self.concerns(&rename.to))
-                    && self.announcer.changes_mut().note_rename(&rename, change.after)
-            }
-        }
+    pub(crate) fn transit(&self) -> Transit<'_> {
+        let KernelView { moves, inodes, answers, announcer, .. } = self;
+        Transit { moves, inodes, answers, announcer }
     }
 
     /// Returns the inodes that remote renames have given another value since the last call.
     pub(crate) fn take_replaced(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.replaced)
     }
+}
 
-    /// Ends the inodes at and below the source of a rename, except that the directories move if
-    /// both names are given, so that their watches follow. Files never move: a transaction
-    /// that only looks like a rename must not send the data of an open file elsewhere.
-    pub(crate) fn leave(&mut self, rename: &Rename, names: Option<[Dentry; 2]>) {
-        let mut stats = HashMap::new();
-        let zxid = rename.zxid;
-        for number in self.inodes.within(&rename.from) {
-            let Some(inode) = self.inodes.get(number).filter(|it| it.czxid() < zxid) else {
-                continue;
-            };
-            self.announcer.announced_mut().release(&inode.path);
-            if names.is_none() || !inode.shape.is_directory() {
-                self.inodes.vanish(number, false);
-                continue;
-            }
-            // No ACL has this version, so the new one is requested.
-            let stat = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ..inode.znode.stat };
-            let stat = Stat { aversion: -1, version: 0, ..stat };
-            stats.insert(format!("{}{}", rename.to, &inode.path[rename.from.len()..]), stat);
+/// Returns whether a change may be a part of a rename, as opposed to the bookkeeping of mounts.
+pub(crate) fn may_rename(view: &KernelView, znode: &str) -> bool {
+    !(view.options.is_whole_tree && znode.split('/').nth(1) == Some(OWN_ZNODE))
+}
+
+/// Processes a remote change. Returns whether it was queued as the end of a rename.
+pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> bool {
+    end_transaction(view, change.zxid);
+    if !may_rename(view, &change.path) {
+        return false;
+    }
+    match view.renames.step(change, view.announcer.changes().next_number()) {
+        Finding::Nothing => false,
+        Finding::Mistake => {
+            view.moves.detected = None;
+            view.announcer.changes_mut().cancel_rename(change.zxid);
+            false
         }
-        if let Some([from, to]) = names {
-            self.inodes.rename(from, to, &rename.to, &stats, None);
-            self.note_moved(&rename.to);
-            if self.inodes.find(to.parent, to.name).is_some_and(|moved| moved.is_accessed) {
-                self.note_accessed(to.parent);
+        Finding::Rename(rename) => {
+            let kept = view.inodes.at_path(&rename.to).filter(|_| rename.keeps_target);
+            view.replaced.extend(kept.map(|inode| inode.number));
+            let is_held = !view.inodes.within(&rename.from).is_empty();
+            if !(is_held || view.concerns(&rename.from) || view.concerns(&rename.to)) {
+                return false;
             }
+            // Only a replayed rename takes working directories along.
+            let is_needed = view.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
+            let queue = view.announcer.changes_mut();
+            let is_queued =
+                (is_needed || queue.is_exact()) && queue.note_rename(&rename, change.after);
+            view.moves.detected = Some(rename);
+            is_queued
         }
     }
+}
 
-    /// Invalidates what has changed in moved directories while their inodes had the old paths.
-    pub(crate) fn invalidate_moved(&mut self, to: &str) {
-        let moved = self.inodes.within(to).into_iter();
-        self.effects.extend(moved.map(|number| ViewEffect::Forget(Forget::Listing(number))));
-        for znode in self.changes().within(to) {
+/// Follows the detected rename, unless the `next` event belongs to its transaction.
+pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
+    if let Some(rename) = view.moves.detected.take_if(|rename| Some(rename.zxid) != next) {
+        follow(view, &rename);
+        if view.changes().renames().next_back() != Some(&rename) {
+            forget_move(view, &rename);
+        }
+    }
+}
+
+/// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
+/// calls it again for those that late answers have added.
+pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
+    let held = view.inodes.within(&rename.from).into_iter();
+    let held = held.filter_map(|number| view.inodes.get(number));
+    let moved: Vec<_> = held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
+    if !moved.iter().any(|inode| inode.is_accessed) {
+        return;
+    }
+    for inode in &moved {
+        if inode.path == rename.from && inode.shape.is_name() {
+            depart(view, inode, rename);
+        }
+        view.inodes.follow(inode.number, rename);
+        view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
+            true => Forget::Listing(inode.number),
+            false => Forget::Attributes(inode.number),
+        }));
+    }
+    if moved.iter().any(|inode| inode.shape.is_directory()) {
+        view.moves.of_directories.insert(rename.zxid, rename.clone());
+        view.note_moved(&rename.to);
+    }
+    let files = moved.iter().filter(|inode| inode.is_accessed && inode.shape.is_leaf());
+    for file in files.filter_map(|file| rename.new_path(&file.path)) {
+        if !view.is_in_accessed_directory(&file) {
+            view.moves.unfollowed.push((file, rename.zxid));
+            view.effects.push(ViewEffect::Wake);
+        }
+    }
+}
+
+fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
+    view.moves.sources.entry(rename.zxid).or_insert(inode.number);
+    if view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
+        view.moves.unexpired.insert(inode.number, inode.parent);
+    }
+    view.inodes.depart(inode.number);
+}
+
+/// Continues the renames that a predecessor has queued, whether or not it has followed them.
+pub(super) fn resume_moves(view: &mut KernelView) {
+    for rename in view.changes().renames().cloned().collect::<Vec<_>>() {
+        let is_source =
+            |it: &&Inode| it.was_renamed() && it.shape.is_name() && it.czxid() == rename.zxid;
+        let Some(inode) = view.inodes.at_path(&rename.to).find(is_source).cloned() else {
+            follow(view, &rename);
+            continue;
+        };
+        view.moves.sources.insert(rename.zxid, inode.number);
+        view.inodes.pass(inode.number, Dentry::new(inode.parent, &inode.name));
+        if inode.shape.is_directory() {
+            view.moves.of_directories.insert(rename.zxid, rename);
+        }
+    }
+}
+
+/// Remembers the files whose znode a transaction deletes, for [`Transit::is_no_copy`].
+pub(super) fn note_last_stats(view: &mut KernelView, znode: &str, zxid: Zxid) {
+    let is_known = |it: &&Inode| it.is_accessed && it.shape.is_leaf() && !it.is_outdated();
+    for inode in view.inodes.at_path(znode).filter(is_known) {
+        view.moves.last_stats.insert(inode.number, (zxid, inode.znode.stat));
+    }
+}
+
+/// Queues what has happened to a moved file before a filtered watch followed its directory.
+pub(crate) fn note_located(
+    view: &mut KernelView,
+    file: &str,
+    moved: Zxid,
+    found: Option<Stat>,
+    as_of: Zxid,
+) {
+    let kind = match found.filter(|found| found.czxid <= moved) {
+        Some(found) if found.mzxid == moved => return,
+        Some(_) => ZnodeChangeKind::Changed,
+        None => ZnodeChangeKind::Deleted,
+    };
+    let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
+    if !is_reported {
+        view.forget_attributes(file);
+        view.announcer.changes_mut().note(file, kind, Some(as_of), moved);
+        view.effects.push(ViewEffect::Wake);
+    }
+}
+
+/// Records that the helper gives the source of a rename its new name, if that has a place.
+pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>) {
+    let Some(inode) = view.transit().source_of(rename).filter(|it| it.is_live()).cloned() else {
+        return;
+    };
+    let Some(to) = to else { return view.inodes.drop_former_name(inode.number) };
+    let mut sources = view.moves.sources.range(rename.zxid..).skip(1);
+    if sources.any(|(_, source)| *source == inode.number) {
+        view.inodes.pass(inode.number, to);
+    } else if view.inodes.find(to.parent, to.name).is_none()
+        && inode.czxid() != Zxid::ZERO
+        && view.inodes.get(to.parent).map(|it| &*it.path) == path::parent(&inode.path)
+        && path::name(&inode.path) == path::name(&rename.to)
+    {
+        view.inodes.arrive(inode.number, to);
+    } else {
+        view.inodes.drop_former_name(inode.number);
+    }
+    view.note_accessed(to.parent);
+}
+
+fn forget_move(view: &mut KernelView, rename: &Rename) {
+    view.moves.of_directories.remove(&rename.zxid);
+    let Some(number) = view.moves.sources.remove(&rename.zxid) else { return };
+    if !view.moves.sources.values().any(|source| *source == number) {
+        view.inodes.drop_former_name(number);
+    }
+}
+
+/// Records that a rename was replayed, and ends the inodes that have not followed it.
+pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
+    let has_directories = view.moves.of_directories.contains_key(&rename.zxid);
+    forget_move(view, rename);
+    view.inodes.displace_within(&rename.from, rename.zxid);
+    view.announcer.announced_mut().release_within(&rename.from);
+    view.note_moved(&rename.from);
+    if has_directories {
+        view.note_moved(&rename.to);
+        // The inodes of late answers have missed these.
+        for znode in view.changes().within(&rename.to) {
             let path = znode.to_string();
             let kind = ZnodeChangeKind::Created;
-            self.invalidate_names(&ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO });
+            view.invalidate_names(&ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO });
         }
     }
 }

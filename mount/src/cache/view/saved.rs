@@ -8,6 +8,7 @@ use super::{KernelView, StatusWatch, ViewEffect};
 use crate::cache::directory_times::SavedTimes;
 use crate::cache::inode_table::{Inode, InodeTable};
 use crate::cache::journal::{Journal, Moment};
+use crate::cache::view::moved;
 use crate::events::announced::Announced;
 use crate::events::announcer::Announcer;
 use crate::events::remote_changes::RemoteChanges;
@@ -30,9 +31,10 @@ pub(crate) struct SavedView {
 }
 
 impl SavedView {
-    /// Returns false while an event waits for the reply that tells whose change it is.
+    /// Returns false while an event waits for the reply that tells whose change it is, or
+    /// whether it has completed a rename.
     pub(crate) fn is_possible(view: &KernelView) -> bool {
-        !view.echoes.holds_events()
+        !view.echoes.holds_events() && view.moves.detected.is_none()
     }
 
     pub(crate) fn of(view: &KernelView) -> SavedView {
@@ -68,15 +70,11 @@ impl SavedView {
             view.note_status_seen();
         }
         view.expire(self.expiring);
+        moved::resume_moves(view);
         // The kernel has cached what the predecessor has allowed.
         let is_caching = std::mem::replace(&mut view.answers.is_caching, self.is_caching);
         view.invalidate_all();
         view.answers.is_caching = is_caching;
-    }
-
-    /// Returns whether the rename of a directory that programs know is still to be replayed.
-    pub(crate) fn has_moved_directory(view: &KernelView) -> bool {
-        view.announced().directories().iter().any(|directory| view.changes().is_renamed(directory))
     }
 
     /// Records in a loaded view that the events after a transaction were lost.

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use znodefs::Zxid;
+
 use super::{KernelView, StatusWatch};
 use crate::events::remote_changes::ReplayBatch;
 
@@ -22,6 +24,8 @@ pub(crate) enum Task {
     Survey(Arc<str>),
     /// Expire names in this directory.
     ExpireNames(u64),
+    /// Follow the directory into which a transaction has moved a file.
+    Locate(String, Zxid),
 }
 
 /// The kinds of tasks that can be started.
@@ -42,6 +46,9 @@ impl KernelView {
         }
         if let Some(directory) = self.expiring.next() {
             return Some(Task::ExpireNames(directory));
+        }
+        if let Some((file, moved)) = self.moves.unfollowed.pop() {
+            return Some(Task::Locate(file, moved));
         }
         if self.status == StatusWatch::Due {
             self.status = StatusWatch::Current;
@@ -64,7 +71,11 @@ impl KernelView {
 
     /// Returns the names of a directory to expire now. `None` ends [`Task::ExpireNames`].
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
-        self.expiring.take(directory)
+        let names = self.expiring.take(directory);
+        if names.is_none() {
+            self.moves.unexpired.retain(|_, left| *left != directory);
+        }
+        names
     }
 
     /// Returns whether the kernel may still use an invalid name in a directory.

@@ -36,7 +36,17 @@ impl KernelView {
 
     /// Returns whether the kernel may cache an inode's attributes.
     pub(crate) fn may_keep_attributes(&self, asked: Moment, number: u64) -> bool {
-        self.inodes.get(number).is_some_and(Inode::is_live) && self.is_current(asked, number)
+        self.inodes.get(number).is_some_and(Inode::is_live)
+            && self.is_current(asked, number)
+            && !self.transit().has_old_name(number)
+    }
+
+    /// Returns whether events show that the path in a copy of an inode still leads to its znode.
+    pub(crate) fn is_in_place(&self, inode: &Inode) -> bool {
+        let is_same = |now: &Inode| now.number == inode.number && now.czxid() == inode.czxid();
+        self.inodes.at_path(&inode.path).any(is_same)
+            && self.announced().missed_of(&inode.path).is_none()
+            && self.changes().deletions(&inode.path).next().is_none()
     }
 
     /// Records that a lookup requested at a moment has not found a name, unless that has changed.

@@ -93,7 +93,7 @@ impl Committer {
             return Ok(None);
         };
         let inode = self.cache.inode(file.inode)?;
-        if stat.czxid != inode.czxid() && &*inode.path != "/" {
+        if !inode.is(&stat) && &*inode.path != "/" {
             // Another znode with the same name is another file.
             let operation = OpCode::SetData;
             return Err(Error::Service { code: NoNode, operation, path: path.into() }.into());

@@ -222,7 +222,7 @@ async fn a_missed_deletion_is_reported_after_a_recreation() {
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_not_removed_to_report_it() {
+async fn a_directory_that_a_program_has_found_first_is_reported() {
     let (mount, filesystem) = announcing().await;
     let parent = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
     let parent = parent.attributes.ino.0;
@@ -243,7 +243,15 @@ async fn a_directory_in_use_is_not_removed_to_report_it() {
     }
     found.sort();
     assert_eq!(found, ["/d/directory", "/d/file", "/d/file/child"]);
-    assert_eq!(reported, [("child".to_string(), ReplayAction::CreateDirectory)]);
+    use ReplayAction::{CreateDirectory, RemoveDirectory, Unlink};
+    let expected = [
+        ("directory", RemoveDirectory),
+        ("directory", CreateDirectory),
+        ("file", Unlink),
+        ("file", CreateDirectory),
+        ("child", CreateDirectory),
+    ];
+    assert_eq!(reported, expected.map(|(name, action)| (name.to_string(), action)));
 }
 
 #[tokio::test]

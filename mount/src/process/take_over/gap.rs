@@ -1,6 +1,7 @@
 //! The events between the last one of the predecessor and the first one of the successor. Servers
 //! do not repeat them for a resumed session, so the successor records them in a session of its own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -8,6 +9,8 @@ use znodefs::Zxid;
 use znodefs::client::{Delivery, FilterNews, SessionState, Sink};
 use znodefs::wire::WatchedEvent;
 
+use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
+use crate::events::rename_detector::{Finding, RenameDetector};
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
 
 /// The number of events to record. A comparison finds the changes of a longer gap.
@@ -30,6 +33,35 @@ impl Recording {
             Delivery::Event(_) | Delivery::State(_) => self.since = None,
             Delivery::OutsideEvent(_) | Delivery::Reply { .. } => {}
         }
+    }
+
+    /// Returns the new paths of directories that were renamed before a filter followed them, which it
+    /// does after the transactions in `followed`. `counts` selects the possible events of renames.
+    pub(super) fn escaped(
+        &self,
+        mut followed: BTreeMap<Arc<str>, Zxid>,
+        counts: impl Fn(&WatchedEvent) -> bool,
+    ) -> Vec<Arc<str>> {
+        const NEVER: Zxid = Zxid(i64::MAX);
+        let mut detector = RenameDetector::default();
+        for event in self.events.iter().filter(|event| counts(event)) {
+            let Some(kind) = ZnodeChangeKind::of(event.event_type) else { continue };
+            let change =
+                ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after: Zxid::ZERO };
+            let Finding::Rename(rename) = detector.step(&change, 0) else { continue };
+            let later = followed.range(rename.from.clone()..);
+            let near = later.take_while(|(path, _)| path.starts_with(&*rename.from));
+            let moved = near.filter_map(|(path, since)| Some((rename.new_path(path)?, *since)));
+            for (path, since) in moved.collect::<Vec<_>>() {
+                // The server moves what it follows.
+                followed.entry(path.into()).or_insert(if since < rename.zxid {
+                    since
+                } else {
+                    NEVER
+                });
+            }
+        }
+        followed.into_iter().filter(|(_, since)| *since == NEVER).map(|(path, _)| path).collect()
     }
 
     /// Returns the events after a position, up to a transaction that was recorded, unless some are

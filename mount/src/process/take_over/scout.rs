@@ -1,6 +1,7 @@
 //! A session of the successor's own, which tries its servers and credentials before the mount is
 //! disturbed, and records events.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +9,20 @@ use anyhow::{Result, anyhow, ensure};
 use parking_lot::Mutex;
 use znodefs::Zxid;
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Operations};
-use znodefs::wire::{AddWatchMode, Request};
+use znodefs::wire::{AddWatchMode, Request, WatchedEvent};
 
 use super::Offer;
 use super::gap::Recording;
+use crate::cache::view::moved;
+use crate::ops::Filesystem;
 use crate::process::plan::MountPlan;
 use crate::process::session;
 use crate::process::stop_signals::within_limit;
 
 /// How long to try servers that the mount does not reach either.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(1);
+/// How often to follow directories that are renamed again and again during a take-over.
+const FOLLOW_ROUNDS_MAX: u32 = 32;
 
 pub(super) struct Scout {
     pub client: Client,
@@ -68,6 +73,34 @@ impl Scout {
         within_limit("closing a session", self.client.close()).await;
     }
 
+    /// Returns a recorded transaction after which the resumed session reports every change. Its
+    /// filter must first follow the directories that were renamed in the gap.
+    pub(super) async fn end_gap(
+        &self,
+        resumed: &Client,
+        filesystem: &Filesystem,
+    ) -> Result<Zxid, Error> {
+        let mut requested = filesystem.cache.announcer().announced().directories();
+        let mut followed = BTreeMap::new();
+        let counts = |event: &WatchedEvent| {
+            !filesystem.tree.is_marker_change(event)
+                && moved::may_rename(&filesystem.cache.lock(), &event.path)
+        };
+        for _ in 0..FOLLOW_ROUNDS_MAX {
+            let end = last_zxid(resumed).await?;
+            self.catch_up().await?;
+            followed.extend(requested.into_iter().map(|directory| (directory, end)));
+            requested = self.recording.lock().escaped(followed.clone(), counts);
+            if requested.is_empty() || !resumed.is_filtered() {
+                return Ok(end);
+            }
+            drop(filesystem.tree.follow(&requested));
+        }
+        // A comparison takes the place of the recording.
+        self.recording.lock().since = None;
+        last_zxid(resumed).await
+    }
+
     /// Returns a transaction that is at least the last one committed before the call.
     pub(super) async fn catch_up(&self) -> Result<Zxid, Error> {
         let (synced, zxid) = tokio::join!(self.client.sync("/"), last_zxid(&self.client));
@@ -76,7 +109,7 @@ impl Scout {
 }
 
 /// Asks a client's server for its last transaction, whose events precede the reply.
-pub(super) async fn last_zxid(client: &Client) -> Result<Zxid, Error> {
+async fn last_zxid(client: &Client) -> Result<Zxid, Error> {
     match client.submit(&Request::Exists { path: "/", watch: false }).await {
         Ok(reply) => Ok(reply.zxid),
         Err(error) if error.code().is_some() => Ok(client.last_zxid()),

@@ -12,7 +12,7 @@ use znodefs::{SessionId, Zxid};
 
 use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::Incumbent;
-use super::scout::{Scout, last_zxid, other_ensemble};
+use super::scout::{Scout, other_ensemble};
 use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
 use crate::cache::view::saved::SavedView;
 use crate::caller::mounts::MountEntry;
@@ -146,15 +146,6 @@ fn read_state(channel: &Channel) -> Result<(File, (Handover, Additions))> {
     Ok((channel.receive_device()?, channel.receive_extended()?))
 }
 
-/// The filter follows directories by the paths that programs know, so it misses the changes after
-/// `end` in those that were just renamed.
-fn check_filter(filesystem: &Filesystem, end: Zxid) {
-    let mut view = filesystem.cache.lock();
-    if filesystem.tree.service().is_filtered() && SavedView::has_moved_directory(&view) {
-        SavedView::miss(&mut view, end);
-    }
-}
-
 /// Filters the watch once a server answers. It then misses changes until it follows every directory.
 async fn filter_later(client: Client, filesystem: Arc<Filesystem>) {
     loop {
@@ -243,9 +234,8 @@ impl Attempt<'_> {
             }
             events.attach(&filesystem);
             backlog.release(gap);
-            match end {
-                None => drop(tokio::spawn(filter_later(client.clone(), filesystem.clone()))),
-                Some(end) => check_filter(&filesystem, end),
+            if end.is_none() {
+                tokio::spawn(filter_later(client.clone(), filesystem.clone()));
             }
         })?;
         let mount = Incumbent { served, client, events };
@@ -266,8 +256,7 @@ impl Attempt<'_> {
                 client.filter_watch().await?;
                 follow_again(filesystem);
             }
-            let end = last_zxid(client).await?;
-            scout.catch_up().await.map(|_| end)
+            scout.end_gap(client, filesystem).await
         };
         let deadline = Instant::now() + client.negotiated_timeout() / 3;
         let failure = match timeout_at(deadline, resuming).await {

@@ -213,6 +213,7 @@ impl Machine {
                 return Err(Errno::EEXIST);
             }
             held.add(inode);
+            self.check_path(inode)?;
             if self.kind(inode)? == FileType::Directory {
                 match self.filesystem().cacheable.opendir(caller, inode).await {
                     Ok((handle, _)) => self.filesystem().releasedir(handle),

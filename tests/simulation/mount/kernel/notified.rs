@@ -22,6 +22,9 @@ impl Machine {
             let old_parent = self.walk(by, directory, &mut held).await?;
             return self.repeat_rename((old_parent, old_name), (parent, name)).await;
         }
+        if command.action == ReplayAction::LookUp {
+            return self.look_up(by, parent, name, false, false).await.map(drop);
+        }
         if let ReplayAction::Modify
         | ReplayAction::ModifyLink
         | ReplayAction::Close

@@ -1,0 +1,114 @@
+//! Inodes that another client has renamed. Such an inode gets its new znode with the event, so that
+//! requests follow at once. It gets its new name from the replay or from an earlier lookup. In
+//! between, only the replay helper finds it, by its *former* name.
+
+use std::sync::Arc;
+
+use znodefs::{Stat, Zxid};
+
+use super::{Dentry, Inode, InodeTable};
+use crate::events::rename_detector::Rename;
+use crate::tree::Shape;
+
+/// The `aversion` of a moved znode that no server has described yet. No ACL has this version.
+pub(super) const UNDESCRIBED: i32 = -2;
+
+/// Returns the last transaction at which a znode is known to have existed.
+pub(super) fn last_zxid(stat: &Stat) -> Zxid {
+    stat.czxid.max(stat.mzxid).max(stat.pzxid)
+}
+
+impl Inode {
+    /// Returns whether a rename, here or elsewhere, has given it another znode than its first.
+    pub(crate) fn was_renamed(&self) -> bool {
+        self.generation != self.czxid().0 as u64 && !self.is_root()
+    }
+
+    /// Returns the last transaction at which its znode is known to have had its path.
+    pub(crate) fn existed_at(&self) -> Zxid {
+        last_zxid(&self.znode.stat)
+    }
+
+    /// Returns whether the znode that was found at its path is its own. Events do not tell the
+    /// czxid of a target that a rename has set, but only one znode can have spanned that rename.
+    pub(crate) fn is(&self, found: &Stat) -> bool {
+        if self.czxid() == Zxid::ZERO && self.was_renamed() {
+            return (found.czxid..=found.mzxid).contains(&self.existed_at());
+        }
+        found.czxid == self.czxid()
+    }
+}
+
+impl InodeTable {
+    /// Gives an inode at or below the source of a rename its new znode.
+    pub(in crate::cache) fn follow(&mut self, number: u64, rename: &Rename) {
+        let Some(inode) = self.inodes.get_mut(&number) else { return };
+        let Some(path) = rename.new_path(&inode.path) else { return };
+        let czxid = if rename.keeps_target { Zxid::ZERO } else { rename.zxid };
+        let stat = &mut inode.znode.stat;
+        *stat = Stat { czxid, pzxid: rename.zxid, version: 0, aversion: UNDESCRIBED, ..*stat };
+        inode.listed = None;
+        self.set_path(number, path.into());
+    }
+
+    /// Turns the name of an inode into its former name.
+    pub(in crate::cache) fn depart(&mut self, number: u64) {
+        let Some(inode) = self.get(number).filter(|inode| self.is_named(inode)) else { return };
+        let name = (inode.parent, inode.name.clone());
+        self.vanish(number, true);
+        self.former.entry(name).or_insert(number);
+    }
+
+    /// Records that the kernel has moved a departed inode to a name that it has left again.
+    pub(in crate::cache) fn pass(&mut self, number: u64, dentry: Dentry) {
+        if self.get(number).is_some_and(|inode| inode.is_live() && !self.is_named(inode)) {
+            let name = self.set_name(number, dentry);
+            self.former.insert((dentry.parent, name), number);
+        }
+    }
+
+    /// Gives a departed inode its new name, which must be free.
+    pub(in crate::cache) fn arrive(&mut self, number: u64, dentry: Dentry) {
+        let name = self.set_name(number, dentry);
+        self.names.entry(dentry.parent).or_default().insert(name, number);
+    }
+
+    fn set_name(&mut self, number: u64, dentry: Dentry) -> Arc<str> {
+        self.vanish(number, true);
+        let name: Arc<str> = dentry.name.into();
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.parent = dentry.parent;
+            inode.name = name.clone();
+        }
+        name
+    }
+
+    /// Returns the departed inode of a znode that a lookup has found.
+    pub(super) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
+        let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
+        self.at_path(path).filter(fits).find(|it| !self.is_named(it)).map(|it| it.number)
+    }
+
+    /// Returns the inode that had a name before the renames that are still to be replayed.
+    pub(crate) fn find_former(&self, Dentry { parent, name }: Dentry) -> Option<&Inode> {
+        if self.former.is_empty() {
+            return None;
+        }
+        self.get(*self.former.get(&(parent, name.into()))?)
+    }
+
+    pub(in crate::cache) fn drop_former_name(&mut self, number: u64) {
+        let Some(inode) = self.get(number).filter(|it| self.has_former_name(it)) else { return };
+        self.former.remove(&(inode.parent, inode.name.clone()));
+    }
+
+    pub(super) fn has_former_name(&self, inode: &Inode) -> bool {
+        let found = self.find_former(Dentry::new(inode.parent, &inode.name));
+        found.is_some_and(|found| found.number == inode.number)
+    }
+
+    /// Returns whether an inode's name leads to it.
+    pub(crate) fn is_named(&self, inode: &Inode) -> bool {
+        self.find(inode.parent, &inode.name).is_some_and(|found| found.number == inode.number)
+    }
+}

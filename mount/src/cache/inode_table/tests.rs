@@ -1,0 +1,189 @@
+//! Identities, names and local renames of inodes.
+
+use super::*;
+
+fn znode(czxid: i64) -> Znode {
+    let stat = Stat { czxid: Zxid(czxid), data_length: 1, ..Stat::default() };
+    Znode { stat, acl: Acl::open().into(), null_data: Some(false) }
+}
+
+fn directory(czxid: i64) -> Znode {
+    let mut znode = znode(czxid);
+    znode.stat.data_length = 0;
+    znode.null_data = Some(true);
+    znode
+}
+
+fn add(table: &mut InodeTable, parent: u64, path: &str, znode: Znode) -> u64 {
+    let shape = znode.shape(None);
+    table.add_lookup(Dentry::new(parent, znodefs::path::name(path)), shape, path, znode).number
+}
+
+#[test]
+fn a_znode_keeps_its_inode_number_after_a_forget() {
+    let mut table = InodeTable::new();
+    let number = add(&mut table, ROOT, "/a", znode(5));
+    assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
+    table.forget(number, 1);
+    assert!(table.get(number).is_some(), "one lookup is left");
+    table.forget(number, 1);
+    assert!(table.get(number).is_none());
+    assert_eq!(add(&mut table, ROOT, "/a", znode(5)), number);
+    assert!(number >= NUMBER_MIN);
+}
+
+#[test]
+fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it() {
+    let mut table = InodeTable::new();
+    let successor = add(&mut table, ROOT, "/a", znode(6));
+    let late = add(&mut table, ROOT, "/a", znode(5));
+    assert_eq!(table.get(late).unwrap().presence, Presence::Gone);
+    table.forget(late, 1);
+    assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [successor]);
+    assert_eq!(table.find(ROOT, "a").unwrap().number, successor);
+    table.expect_restore();
+    let restored = add(&mut table, ROOT, "/a", znode(5));
+    assert_eq!(table.find(ROOT, "a").unwrap().number, restored);
+    assert_eq!(table.get(successor).unwrap().presence, Presence::Gone);
+}
+
+#[test]
+fn a_recreated_znode_has_another_inode() {
+    let mut table = InodeTable::new();
+    let old = add(&mut table, ROOT, "/a", znode(5));
+    let new = add(&mut table, ROOT, "/a", znode(6));
+    assert_ne!(old, new);
+    assert_eq!(table.get(old).unwrap().presence, Presence::Gone);
+    assert_eq!(table.find(ROOT, "a").unwrap().number, new);
+    table.forget(old, 1);
+    assert_eq!(table.find(ROOT, "a").unwrap().number, new);
+}
+
+#[test]
+fn outdated_answers_are_ignored() {
+    let mut table = InodeTable::new();
+    let at = |mzxid| {
+        let mut znode = znode(5);
+        znode.stat.mzxid = Zxid(mzxid);
+        znode
+    };
+    let number = add(&mut table, ROOT, "/a", at(8));
+    table.update(number, Some(at(7)));
+    assert_eq!(table.get(number).unwrap().znode, at(8));
+    assert_eq!(add(&mut table, ROOT, "/a", at(6)), number);
+    assert_eq!(table.get(number).unwrap().znode, at(8));
+    table.update(number, Some(at(9)));
+    assert_eq!(table.get(number).unwrap().znode, at(9));
+    let mut acl_set = at(9);
+    acl_set.stat.aversion = 1;
+    table.update(number, Some(acl_set.clone()));
+    table.update(number, Some(at(9)));
+    assert_eq!(table.get(number).unwrap().znode, acl_set);
+}
+
+#[test]
+fn a_directory_remains_one_while_the_kernel_holds_it() {
+    let mut table = InodeTable::new();
+    let number = add(&mut table, ROOT, "/a", directory(5));
+    let with_data = znode(5);
+    assert_eq!(table.shape_of(ROOT, "a", &with_data), Shape::Directory);
+    assert_eq!(table.shape_of(ROOT, "a", &znode(6)), Shape::File, "another znode");
+    table.forget(number, 1);
+    assert_eq!(table.shape_of(ROOT, "a", &with_data), Shape::File);
+}
+
+#[test]
+fn a_file_that_gets_children_is_a_directory_with_an_inode_of_its_own() {
+    let mut table = InodeTable::new();
+    let file = add(&mut table, ROOT, "/a", znode(5));
+    let mut parent = znode(5);
+    parent.stat.num_children = 1;
+    assert_eq!(table.shape_of(ROOT, "a", &parent), Shape::Directory);
+    let directory = add(&mut table, ROOT, "/a", parent);
+    assert_ne!(file, directory);
+    assert_eq!(table.get(file).unwrap().presence, Presence::Live, "its data is still there");
+}
+
+#[test]
+fn a_deleted_inode_keeps_what_was_known() {
+    let mut table = InodeTable::new();
+    let number = add(&mut table, ROOT, "/a", znode(5));
+    table.unlink(ROOT, "a");
+    assert!(table.find(ROOT, "a").is_none());
+    let inode = table.update(number, None).unwrap();
+    assert_eq!(inode.presence, Presence::Unlinked);
+    assert_eq!(inode.czxid(), Zxid(5));
+    assert_eq!(table.update(ROOT, None).unwrap().presence, Presence::Live);
+}
+
+#[test]
+fn a_replaced_znode_counts_as_deleted() {
+    let mut table = InodeTable::new();
+    let number = add(&mut table, ROOT, "/a", znode(5));
+    assert_eq!(table.update(number, Some(znode(5))).unwrap().presence, Presence::Live);
+    assert_eq!(table.update(number, Some(znode(9))).unwrap().presence, Presence::Gone);
+}
+
+#[test]
+fn a_renamed_directory_takes_what_is_below_with_it() {
+    let mut table = InodeTable::new();
+    let a = add(&mut table, ROOT, "/a", directory(5));
+    let b = add(&mut table, a, "/a/b", directory(6));
+    let file = add(&mut table, b, "/a/b/f", znode(7));
+    let beside = add(&mut table, ROOT, "/ab", znode(8));
+    let created = ["/x", "/x/b", "/x/b/f"]
+        .map(|path| (path.to_string(), Stat { czxid: Zxid(20), ..Stat::default() }));
+    table.rename(
+        Dentry::new(ROOT, "a"),
+        Dentry::new(ROOT, "x"),
+        "/x",
+        &HashMap::from(created),
+        None,
+    );
+    assert!(table.find(ROOT, "a").is_none());
+    assert_eq!(table.find(ROOT, "x").unwrap().number, a);
+    assert_eq!(&*table.get(file).unwrap().path, "/x/b/f");
+    assert_eq!(&*table.get(beside).unwrap().path, "/ab");
+    // The kernel continues to use the same inodes.
+    assert_eq!(add(&mut table, b, "/x/b/f", znode(20)), file);
+    assert_eq!(table.get(file).unwrap().generation, 7);
+}
+
+#[test]
+fn renaming_over_a_file_deletes_the_inode_that_was_there() {
+    let mut table = InodeTable::new();
+    let source = add(&mut table, ROOT, "/a", znode(5));
+    let target = add(&mut table, ROOT, "/b", znode(6));
+    let created = HashMap::from([("/b".to_string(), znode(6).stat)]);
+    assert_eq!(
+        table.rename(Dentry::new(ROOT, "a"), Dentry::new(ROOT, "b"), "/b", &created, None),
+        Some(target)
+    );
+    assert_eq!(table.get(target).unwrap().presence, Presence::Unlinked);
+    assert_eq!(table.find(ROOT, "b").unwrap().number, source);
+    assert_eq!(add(&mut table, ROOT, "/b", znode(6)), source);
+}
+
+#[test]
+fn exchanged_files_keep_their_inodes_under_each_others_names() {
+    let mut table = InodeTable::new();
+    let a = add(&mut table, ROOT, "/a", znode(5));
+    let b = add(&mut table, ROOT, "/b", znode(6));
+    table.exchange(Dentry::new(ROOT, "a"), Dentry::new(ROOT, "b"));
+    assert_eq!(table.find(ROOT, "b").unwrap().number, a);
+    assert_eq!(&*table.get(a).unwrap().path, "/b");
+    assert_eq!(add(&mut table, ROOT, "/b", znode(6)), a);
+    assert_eq!(add(&mut table, ROOT, "/a", znode(5)), b);
+}
+
+#[test]
+fn views_of_one_znode_are_different_inodes() {
+    let mut table = InodeTable::new();
+    let shapes = [Shape::File, Shape::Directory, Shape::AsDirectory, Shape::Data];
+    let numbers = shapes.map(|shape| table.number(ROOT, "a", shape, Zxid(5)));
+    for (index, number) in numbers.iter().enumerate() {
+        assert!(!numbers[..index].contains(number));
+    }
+    let held = table.add_lookup(Dentry::new(ROOT, "a"), Shape::File, "/a", znode(5)).number;
+    assert_eq!(held, numbers[0], "a listing and a lookup agree");
+}

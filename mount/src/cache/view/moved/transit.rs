@@ -1,0 +1,115 @@
+//! Where renamed inodes are between the event and its replay.
+
+use std::sync::Arc;
+
+use znodefs::{Stat, Zxid, path};
+
+use super::Moves;
+use crate::cache::answers::Answers;
+use crate::cache::inode_table::InodeTable;
+use crate::cache::{Dentry, Inode, Presence};
+use crate::events::announcer::Announcer;
+use crate::events::rename_detector::Rename;
+use crate::tree::Content;
+
+/// The parts of the view that tell about renames.
+#[derive(Clone, Copy)]
+pub(crate) struct Transit<'a> {
+    pub(super) moves: &'a Moves,
+    pub(super) inodes: &'a InodeTable,
+    pub(super) answers: &'a Answers,
+    pub(super) announcer: &'a Announcer,
+}
+
+impl<'a> Transit<'a> {
+    /// Returns whether the kernel may reach an inode through a name that a rename has removed.
+    pub(crate) fn has_old_name(self, number: u64) -> bool {
+        let unexpired = &self.moves.unexpired;
+        let mut moved = unexpired.keys().filter_map(|number| self.inodes.get(*number));
+        moved.any(|moved| {
+            self.inodes.get(number).is_some_and(|it| path::is_within(&it.path, &moved.path))
+        })
+    }
+
+    /// Returns whether a rename has overtaken the answer to a lookup in a copy of a directory.
+    pub(crate) fn has_moved_away(self, directory: &Inode, dentry: Dentry, found: &Stat) -> bool {
+        let is_elsewhere = |now: &Inode| now.was_renamed() && now.czxid() != directory.czxid();
+        self.inodes.get(directory.number).is_some_and(is_elsewhere)
+            || self
+                .inodes
+                .find_former(dentry)
+                .is_some_and(|it| it.generation == found.czxid.0 as u64)
+    }
+
+    /// Returns whether the value of a moved file shows that its transaction was no rename.
+    pub(crate) fn is_no_copy(self, number: u64, found: &Content) -> bool {
+        let Some((zxid, last)) = self.moves.last_stats.get(&number) else { return false };
+        let value = self.answers.removed.peek(&number).filter(|it| it.stat.mzxid == last.mzxid);
+        found.stat.mzxid == *zxid
+            && (found.stat.data_length != last.data_length
+                || value.is_some_and(|value| value.data != found.data))
+    }
+
+    /// Returns the directories that had a path before the renames that are still to be replayed.
+    pub(crate) fn former_directories(self, path: &str) -> Vec<&'a Inode> {
+        let pending = &self.moves.of_directories;
+        let mut now = path.to_string();
+        let mut created = None;
+        for rename in pending.values() {
+            if let Some(next) = rename.new_path(&now) {
+                now = next;
+                created = Some(rename.zxid);
+            }
+        }
+        let moved = self.inodes.at_path(&now).filter(|it| Some(it.czxid()) == created);
+        let mut found: Vec<_> = moved.collect();
+        if found.is_empty() {
+            found.extend(self.inodes.at_path(path).filter(|it| !pending.contains_key(&it.czxid())));
+        }
+        found.retain(|inode| inode.shape.is_directory());
+        found
+    }
+
+    /// Returns whether the rename that has moved an inode is still to be replayed.
+    pub(crate) fn is_moving(self, inode: &Inode) -> bool {
+        inode.was_renamed()
+            && (self.moves.of_directories.contains_key(&inode.czxid())
+                || self.moves.sources.values().any(|source| *source == inode.number))
+    }
+
+    /// Returns the inode that has followed a rename, unless a local change has overtaken that.
+    pub(crate) fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
+        let inode = self.inodes.get(*self.moves.sources.get(&rename.zxid)?)?;
+        let is_last_move = self.announcer.changes().is_renamed(&inode.path);
+        (inode.presence != Presence::Unlinked && is_last_move).then_some(inode)
+    }
+
+    /// Returns whether a replayed rename has left an inode that programs may watch without a name.
+    pub(crate) fn is_stray(self, inode: &Inode) -> bool {
+        inode.was_renamed()
+            && inode.is_accessed
+            && !self.inodes.is_named(inode)
+            && !self.is_moving(inode)
+    }
+
+    /// Returns the paths of such directories at and below a path.
+    pub(crate) fn stray_directories(self, path: &str) -> Vec<Arc<str>> {
+        let held = self.inodes.within(path).into_iter().filter_map(|it| self.inodes.get(it));
+        let strays = held.filter(|it| it.shape.is_directory() && self.is_stray(it));
+        strays.map(|inode| inode.path.clone()).collect()
+    }
+
+    /// Returns whether events prove that an inode's znode is one that a rename has deleted.
+    pub(super) fn is_moved_by(self, inode: &Inode, rename: &Rename) -> bool {
+        let known = inode.existed_at();
+        let is_earlier = |zxid: Option<Zxid>| zxid.is_none_or(|it| known < it && it < rename.zxid);
+        known < rename.zxid
+            && (inode.shape.is_leaf() || !rename.keeps_target)
+            && self
+                .announcer
+                .announced()
+                .missed_of(&inode.path)
+                .is_none_or(|up_to| up_to >= rename.zxid)
+            && !self.announcer.changes().deletions(&inode.path).any(is_earlier)
+    }
+}

@@ -1,0 +1,124 @@
+//! Replays a rename, after showing the kernel the way to its target.
+
+use nix::errno::Errno;
+use znodefs::client::Operations;
+use znodefs::{ErrorCode, Zxid, path};
+
+use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
+use crate::cache::view::moved;
+use crate::events::echo::ZnodeChangeKind;
+use crate::events::remote_changes::PendingChange;
+use crate::events::rename_detector::Rename;
+use crate::failure::{Result, Unless};
+use crate::inotify::case::Case;
+use crate::inotify::intents::OUTSIDE;
+use crate::inotify::plan::{self, RenamePlan};
+use crate::inotify::policy::{Step, decide};
+use crate::kernel::{Kernel, ReplayError};
+
+impl Replayer {
+    /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
+    pub(super) async fn replay_rename(
+        &self,
+        kernel: &dyn Kernel,
+        rename: &Rename,
+        number: u64,
+        source: Case<'_>,
+    ) -> bool {
+        moved::follow(&mut self.cache.lock(), rename);
+        let lacks_place = plan::lacks_place(&self.cache.lock(), rename);
+        if let Some(directory) = path::parent(&rename.to).filter(|_| lacks_place)
+            && self.reveal(kernel, directory).await.is_err()
+        {
+            return false;
+        }
+        let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
+        let PendingChange { zxid, after, attempts, .. } = source.remote;
+        let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
+        let mut target = self.case(&rename.to, number, set, &reading);
+        target.sequel.replayed = None;
+        let plan = plan::rename(&self.cache.lock(), rename, &target);
+        let mut steps = decide(plan.state);
+        if steps.contains(&Step::Move) && !self.rename(kernel, rename, &source, &plan).await {
+            steps = decide(plan.state.refused());
+        }
+        if steps.contains(&Step::Remove) && !self.replay_one(kernel, &source).await {
+            return false;
+        }
+        moved::finish_rename(&mut self.cache.lock(), rename);
+        self.remove_displaced_within(kernel, &rename.from).await;
+        target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
+        if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
+            return false;
+        }
+        let strays = self.cache.lock().transit().stray_directories(&rename.to);
+        for directory in strays {
+            // After an outage, the next lookup of a program gives it its name.
+            let _ = self.reveal(kernel, &directory).await;
+        }
+        true
+    }
+
+    /// Executes [`Step::Move`], and returns whether the kernel has reported it.
+    async fn rename(
+        &self,
+        kernel: &dyn Kernel,
+        rename: &Rename,
+        source: &Case<'_>,
+        plan: &RenamePlan,
+    ) -> bool {
+        let mut result = Err(ReplayError::Lost);
+        for attempt in 0..ATTEMPTS_MAX {
+            // The helper must be told that the target is absent, and the source must not be cached
+            // under its name.
+            for (dentry, _) in plan.step.intents().filter(|(dentry, _)| dentry.parent != OUTSIDE) {
+                kernel.expire_names(dentry.parent, vec![dentry.name.into()]).await;
+            }
+            result = self.execute(kernel, &plan.step).await;
+            if result != Err(ReplayError::Refused(Errno::ESTALE)) || !plan.shape.is_directory() {
+                break;
+            }
+            // A lookup has moved the directory's entry, and rename(2) cannot take it back.
+            self.tree.sleep(RETRY_PAUSE * attempt.min(1)).await;
+            let _ = self.execute(kernel, &plan.look_up_source).await;
+        }
+        if result.is_ok() {
+            let mut announcer = self.cache.announcer();
+            announcer.note_past(source.znode, &source.remote, None);
+            if !rename.keeps_target {
+                let created = PendingChange { zxid: Some(rename.zxid), ..Default::default() };
+                announcer.note_past(&rename.to, &created, Some(plan.shape));
+            }
+        }
+        result.is_ok()
+    }
+
+    /// Looks up a directory and those above it as a program would, as far as they exist.
+    async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<()> {
+        let above = std::iter::successors(Some(directory), |it| path::parent(it));
+        let mut paths: Vec<_> = above.filter(|it| *it != "/").collect();
+        paths.reverse();
+        for path in paths {
+            if plan::is_revealed(&self.cache.lock(), path) {
+                continue;
+            }
+            let found = self.followed.fetch(path, None).await.unless(ErrorCode::NoAuth)?.flatten();
+            let step = found.and_then(|found| plan::look_up(&self.cache.lock(), path, found));
+            let Some(step) = step else { break };
+            // If the kernel does not get it, the next name has no place.
+            let _ = self.execute(kernel, &step).await;
+        }
+        Ok(())
+    }
+
+    /// Makes a filtered watch follow the directory into which a file has moved.
+    pub(super) async fn locate(&self, file: &str, moved: Zxid) {
+        let service = self.tree.service();
+        // After a failure, the comparison finds the file.
+        if service.is_filtered()
+            && let Ok(found) = self.followed.probe(file).await
+        {
+            moved::note_located(&mut self.cache.lock(), file, moved, found, service.last_zxid());
+        }
+    }
+}
