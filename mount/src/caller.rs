@@ -10,6 +10,7 @@ pub(crate) mod processes;
 pub(crate) mod signals;
 mod system_call;
 
+use std::io::Read;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{LazyLock, Once};
 
@@ -154,7 +155,13 @@ fn read_proc(thread: u32, name: &str) -> Option<String> {
         let own = std::fs::read_link("/proc/self").unwrap_or_default();
         own.as_os_str() == &*std::process::id().to_string()
     });
-    let read = || std::fs::read(format!("/proc/{thread}/{name}"));
+    let read = || {
+        // These files report no size, so a buffer that grows from nothing takes six reads.
+        let mut bytes = Vec::with_capacity(4096);
+        std::fs::File::open(format!("/proc/{thread}/{name}"))?
+            .read_to_end(&mut bytes)
+            .map(|_| bytes)
+    };
     let bytes = (thread != 0 && *IS_OURS).then(read)?.ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }

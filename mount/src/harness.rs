@@ -15,7 +15,7 @@ pub use crate::cache::inode_table::ROOT;
 pub use crate::cache::listing::DirectoryEntry;
 use crate::cache::{Moment, view::ViewInput};
 pub use crate::caller::Caller;
-pub use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
+pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
 use crate::fuse::{call::Call, call::Space, replay};
 pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};

@@ -1,5 +1,6 @@
 //! The [`Processes`] of this machine, from `/proc`. PIDs are those of the mount's PID namespace.
 
+use std::collections::HashSet;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::processes::{Opening, ProcessId, Processes, TICK};
-use super::system_call::{is_removing, wants_process_lock};
+use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
+use super::system_call::{is_removing, removal_call, wants_process_lock};
 use super::{Caller, exists, field, inode_of, is_thread_of, number_of, read_proc, warn_invisible};
 use crate::kernel::Waiting;
 use crate::system::{Descriptor, pidfd_open};
@@ -21,16 +22,17 @@ use crate::system::{Descriptor, pidfd_open};
 /// PIDs that are reused while they are read could form a circle.
 const DEPTH_MAX: usize = 256;
 
-const STRANGERS_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
+const SEARCHED_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 pub(crate) struct Proc {
-    /// Processes that have not inherited an open file. Finding that out reads all their descriptors.
-    strangers: Mutex<LruCache<(ProcessId, Opening), ()>>,
+    /// The inodes that processes had open when their descriptors were last read. They have inherited
+    /// no others.
+    searched: Mutex<LruCache<ProcessId, HashSet<u64>>>,
 }
 
 impl Default for Proc {
     fn default() -> Proc {
-        Proc { strangers: Mutex::new(LruCache::sparse(STRANGERS_MAX)) }
+        Proc { searched: Mutex::new(LruCache::sparse(SEARCHED_MAX)) }
     }
 }
 
@@ -108,19 +110,20 @@ impl Processes for Proc {
     }
 
     fn count_open(&self, process: ProcessId, device: Option<u64>, file: Opening) -> Option<usize> {
-        if self.strangers.lock().get(&(process, file)).is_some() {
+        // The opener may not have had its descriptor yet.
+        let is_older = process.started > file.time;
+        if is_older
+            && self.searched.lock().get(&process).is_some_and(|it| !it.contains(&file.inode))
+        {
             return Some(0);
         }
-        let count = open_files(process.pid, device, file.inode)?.len();
-        // The opener may not have its descriptor yet.
-        if count == 0 && process.started > file.time {
-            self.strangers.lock().put((process, file), ());
-        }
-        Some(count)
+        let all = descriptors(process.pid)?;
+        self.searched.lock().put(process, all.iter().map(|open| open.inode).collect());
+        Some(open_files(&all, device, file.inode).len())
     }
 
     fn is_apart(&self, process: ProcessId, device: Option<u64>, file: Opening) -> bool {
-        let of = |thread| open_files(thread, device, file.inode).unwrap_or_default();
+        let of = |thread| open_files(&descriptors(thread).unwrap_or_default(), device, file.inode);
         let own = of(process.pid);
         let openers = of(file.thread);
         let is_other =
@@ -130,6 +133,10 @@ impl Processes for Proc {
 
     fn wants_process_lock(&self, thread: u32) -> bool {
         wants_process_lock(thread)
+    }
+
+    fn removal_call(&self, thread: u32) -> Option<RemovalCall> {
+        removal_call(thread)
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {
@@ -187,9 +194,16 @@ impl Proc {
     }
 }
 
-/// Returns one descriptor for each open file that a process has of an inode, if that is known.
-fn open_files(pid: u32, device: Option<u64>, inode: u64) -> Option<Vec<Descriptor>> {
-    let mut found: Vec<Descriptor> = Vec::new();
+/// The part of proc_pid_fdinfo(5) that identifies a file.
+struct Open {
+    descriptor: Descriptor,
+    inode: u64,
+    mount: Option<u64>,
+}
+
+/// Returns the descriptors of a process, if they are known.
+fn descriptors(pid: u32) -> Option<Vec<Open>> {
+    let mut found = Vec::new();
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).ok()?;
     for descriptor in descriptors.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok()) {
         let text = match std::fs::read_to_string(format!("/proc/{pid}/fdinfo/{descriptor}")) {
@@ -198,19 +212,26 @@ fn open_files(pid: u32, device: Option<u64>, inode: u64) -> Option<Vec<Descripto
             text => text.ok()?,
         };
         // Linux before 5.14 does not show the inode.
-        if inode_of(&text)? != inode {
-            continue;
-        }
-        // All mounts of a tree have the same inode numbers. A detached mount is in no table.
-        let actual = number_of(&text, "mnt_id:", 10).and_then(|id| device_of(pid, id));
-        let is_elsewhere = device.zip(actual).is_some_and(|(wanted, actual)| wanted != actual);
+        let inode = inode_of(&text)?;
         let descriptor = Descriptor { thread: pid, number: descriptor };
+        found.push(Open { descriptor, inode, mount: number_of(&text, "mnt_id:", 10) });
+    }
+    Some(found)
+}
+
+/// Returns one descriptor for each open file of an inode.
+fn open_files(all: &[Open], device: Option<u64>, inode: u64) -> Vec<Descriptor> {
+    let mut found: Vec<Descriptor> = Vec::new();
+    for &Open { descriptor, mount, .. } in all.iter().filter(|open| open.inode == inode) {
+        // All mounts of a tree have the same inode numbers. A detached mount is in no table.
+        let actual = mount.and_then(|id| device_of(descriptor.thread, id));
+        let is_elsewhere = device.zip(actual).is_some_and(|(wanted, actual)| wanted != actual);
         if !is_elsewhere && !found.iter().any(|other| other.is_same_file(descriptor) == Some(true))
         {
             found.push(descriptor);
         }
     }
-    Some(found)
+    found
 }
 
 /// Returns the device of a mount in the namespace of a process.
@@ -295,7 +316,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new_in("/dev/shm").unwrap();
         let metadata = file.as_file().metadata().unwrap();
         let count = |device| {
-            open_files(std::process::id(), Some(device), metadata.ino()).map(|all| all.len())
+            descriptors(std::process::id())
+                .map(|all| open_files(&all, Some(device), metadata.ino()).len())
         };
         assert_eq!(count(metadata.dev()), Some(1));
         let _again = file.reopen().unwrap();

@@ -30,6 +30,14 @@ pub struct Opening {
     pub time: Duration,
 }
 
+/// A system call that removes the last name of its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RemovalCall {
+    Unlink,
+    Rmdir,
+}
+
 /// The processes of a machine. Unless it says otherwise, a method may wait for the process that it
 /// asks about: call it through `inspect`.
 pub trait Processes: Send + Sync + 'static {
@@ -61,8 +69,12 @@ pub trait Processes: Send + Sync + 'static {
     /// The kernel's requests do not tell them apart.
     fn wants_process_lock(&self, thread: u32) -> bool;
 
-    /// Returns whether a thread looks a name up to remove it. If the name is absent, the kernel sends
-    /// no other request.
+    /// Returns the removal in which a thread waits, if that can be seen.
+    fn removal_call(&self, _thread: u32) -> Option<RemovalCall> {
+        None
+    }
+
+    /// Returns whether a thread's command line shows that it removes a name.
     fn is_removing(&self, thread: u32, name: &str) -> bool;
 
     /// Returns the process that has this PID in the caller's PID namespace.

@@ -1,19 +1,10 @@
 //! The system call in which a thread waits for the mount. `/proc` only shows it to those who may
-//! trace the thread.
+//! trace the thread. Its arguments are only numbers here: the memory that they point to is not read.
 
-use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use super::processes::RemovalCall;
 use super::{Caller, read_proc};
-
-/// The calls that remove a name, each with the position of its path among the arguments.
-const REMOVALS: &[(libc::c_long, usize)] = &[
-    (libc::SYS_unlinkat, 1),
-    #[cfg(target_arch = "x86_64")]
-    (libc::SYS_unlink, 0),
-    #[cfg(target_arch = "x86_64")]
-    (libc::SYS_rmdir, 0),
-];
 
 /// See proc_pid_syscall(5).
 #[derive(Debug, PartialEq, Eq)]
@@ -43,12 +34,18 @@ impl SystemCall {
         Some(SystemCall { number, arguments: words.map_while(argument).collect() })
     }
 
-    fn removed_path(&self, thread: u32) -> Option<String> {
-        let (_, position) = REMOVALS.iter().find(|(number, _)| *number == self.number)?;
-        let memory = std::fs::File::open(format!("/proc/{thread}/mem")).ok()?;
-        let mut bytes = [0; libc::PATH_MAX as usize];
-        memory.read_at(&mut bytes, *self.arguments.get(*position)?).ok()?;
-        Some(std::ffi::CStr::from_bytes_until_nul(&bytes).ok()?.to_string_lossy().into_owned())
+    fn removal(&self) -> Option<RemovalCall> {
+        match self.number {
+            libc::SYS_unlinkat if *self.arguments.get(2)? as i32 & libc::AT_REMOVEDIR != 0 => {
+                Some(RemovalCall::Rmdir)
+            }
+            libc::SYS_unlinkat => Some(RemovalCall::Unlink),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_unlink => Some(RemovalCall::Unlink),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_rmdir => Some(RemovalCall::Rmdir),
+            _ => None,
+        }
     }
 }
 
@@ -59,17 +56,23 @@ pub(super) fn wants_process_lock(thread: u32) -> bool {
     })
 }
 
-/// Without the permission to trace, it recognizes the commands that do nothing but remove.
+pub(super) fn removal_call(thread: u32) -> Option<RemovalCall> {
+    SystemCall::of(thread)?.removal()
+}
+
+/// Recognizes the commands that do nothing but remove, where their system call does not help: it
+/// cannot be seen, or it is an unlink of `NAME/`, which the kernel rejects without a request.
 pub(super) fn is_removing(thread: u32, name: &str) -> bool {
-    let ends_with_name = |path: &str| path.trim_end_matches('/').rsplit('/').next() == Some(name);
-    match SystemCall::of(thread) {
-        Some(call) => call.removed_path(thread).is_some_and(|path| ends_with_name(&path)),
-        None => {
-            let arguments = read_proc(thread, "cmdline").unwrap_or_default();
-            matches!(&*Caller::of_thread(thread).command(), "rm" | "rmdir" | "unlink")
-                && arguments.split('\0').skip(1).any(ends_with_name)
-        }
+    if !matches!(&*Caller::of_thread(thread).command(), "rm" | "rmdir" | "unlink") {
+        return false;
     }
+    let call = SystemCall::of(thread).map(|call| call.removal());
+    let counts = |path: &&str| {
+        call.is_none_or(|call| call == Some(RemovalCall::Unlink) && path.ends_with('/'))
+    };
+    let ends_with_name = |path: &str| path.trim_end_matches('/').rsplit('/').next() == Some(name);
+    let arguments = read_proc(thread, "cmdline").unwrap_or_default();
+    arguments.split('\0').skip(1).filter(counts).any(ends_with_name)
 }
 
 #[cfg(test)]

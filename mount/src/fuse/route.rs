@@ -96,6 +96,7 @@ impl Router {
                 }
                 answer => Ok(answer),
             },
+            None if lifetimes::is_stand_in(fs, inode) => Err(Errno::ENOENT.into()),
             None => {
                 self.status.count_request();
                 // Other requests may come from the kernel itself.

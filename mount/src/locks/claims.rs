@@ -75,7 +75,7 @@ pub(crate) struct LockZnode {
     /// The process with which it ends.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
-    /// False for a file like `member@pid=N`, which registers a process and excludes no other.
+    /// False for a file like `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
 }
 
@@ -117,7 +117,11 @@ impl Claim {
     fn resembles(&self, found: &Stat) -> bool {
         let is_ephemeral = found.ephemeral_owner.0 != 0 || may_be_lock_directory(found);
         let is_directory = self.znode().is_some_and(|znode| znode.is_directory);
-        is_ephemeral || self.tenure.session.is_none() || is_directory && found.data_length == 0
+        // No stat shows a TTL.
+        let may_be_file = self.tenure.session.is_none() && found.num_children == 0;
+        let may_be_directory =
+            found.data_length == 0 || self.tenure.session.is_none() && found.num_children > 0;
+        is_ephemeral || if is_directory { may_be_directory } else { may_be_file }
     }
 }
 
@@ -327,13 +331,14 @@ impl Claims {
         self.get(id).is_some_and(|it| it.is_lost() && it.resembles(found))
     }
 
-    /// Returns the held claims of znodes that were created under the same name as another.
+    /// Returns the held claims of znodes that were created under the same name as a lost one.
     pub(crate) fn retakes(&self, lost: &Claim) -> impl Iterator<Item = &Claim> {
         let requested = lost.znode().map(|znode| &znode.requested);
         let is_retake = move |claim: &&Claim| {
             !claim.is_lost() && claim.znode().is_some_and(|it| Some(&it.requested) == requested)
         };
-        self.fenced().chain(self.at(&lost.lock.path)).filter(is_retake)
+        let others = lost.is_lost().then(|| self.fenced().chain(self.at(&lost.lock.path)));
+        others.into_iter().flatten().filter(is_retake)
     }
 
     /// Records what was found out about a caller. Returns the locks for whose holders it acts,
@@ -343,13 +348,18 @@ impl Claims {
         let mut tenures = Vec::new();
         for (id, finding) in &findings {
             let Some(claim) = self.get(*id) else { continue };
-            let retakes = self.retakes(claim).filter(|_| claim.is_lost());
+            let retakes = self.retakes(claim);
             let retaken = retakes.filter_map(|retake| distance(&retake.tenure.id)).min();
             let is_nearest = |own| retaken.is_none_or(|retaken| own < retaken);
             tenures.extend(finding.distance.is_some_and(is_nearest).then(|| claim.tenure.clone()));
             let is_over = retaken.is_some() && retaken == finding.distance;
             let Some(claim) = self.get_mut(*id).filter(|claim| claim.is_lost()) else { continue };
-            claim.lock.holder = finding.settled.clone().unwrap_or(claim.lock.holder.clone());
+            // A slower search must not pass on a lock whose holder another one has settled.
+            let is_open =
+                |found: &&Holder| **found == Holder::NONE || !claim.lock.holder.is_one_process();
+            if let Some(settled) = finding.settled.as_ref().filter(is_open) {
+                claim.lock.holder = settled.clone();
+            }
             if is_over || claim.lock.holder == Holder::NONE {
                 self.end(*id);
             }

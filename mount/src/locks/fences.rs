@@ -10,11 +10,26 @@ use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 
 use super::claims::{Claim, ClaimId, Claims, Lock, Tenure, ids};
-use super::holdings::Holdings;
+use super::holdings::{Holdings, Openings};
 use crate::caller::held_file::HeldFile;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
 use crate::tree::Condition;
+
+/// Returns all open files of these inodes. Locks were taken through those in `locked`.
+fn open_files(
+    inodes: impl Iterator<Item = u64>,
+    openings: &Openings,
+    locked: &[HeldFile],
+) -> BTreeMap<u64, Vec<HeldFile>> {
+    let locked: HashMap<_, _> = locked.iter().map(|it| (it.opening, it.locking)).collect();
+    let file = |opening| HeldFile {
+        device: None,
+        opening,
+        locking: *locked.get(&opening).unwrap_or(&opening),
+    };
+    inodes.map(|inode| (inode, openings(inode).into_iter().map(file).collect())).collect()
+}
 
 impl Holdings {
     /// Returns those of the selected locks for whose holders a thread acts.
@@ -23,41 +38,31 @@ impl Holdings {
         thread: u32,
         select: impl FnOnce(&Claims) -> Vec<ClaimId>,
     ) -> Vec<Arc<Tenure>> {
-        let mut locks = BTreeMap::new();
-        {
-            let claims = self.claims();
-            for claim in select(&claims).into_iter().filter_map(|id| claims.get(id)) {
-                let retakes = claim.is_lost().then(|| claims.retakes(claim)).into_iter().flatten();
-                locks.extend(retakes.chain([claim]).map(|it| (it.tenure.id, it.lock.clone())));
-            }
-        }
-        if locks.is_empty() {
+        let selected = select(&self.claims());
+        if selected.is_empty() {
             return Vec::new();
         }
-        let inodes = locks.values().filter_map(|lock| Some(lock.holder.file()?.opening.inode));
-        let openings = self.open_files(inodes.collect());
+        let claims = self.claims.clone();
+        let openings = self.openings.clone();
         let findings = inspect(&self.processes, move |processes| {
             let lineage = processes.lineage(thread);
+            let claims = claims.lock();
+            let matters =
+                |it: &&Claim| !it.lock.holder.is_foreign(it.is_lost(), processes, &lineage);
+            let mut locks = BTreeMap::new();
+            for claim in selected.into_iter().filter_map(|id| claims.get(id)).filter(matters) {
+                let related = claims.retakes(claim).chain([claim]);
+                locks.extend(related.map(|it| (it.tenure.id, it.lock.clone())));
+            }
+            let locked: Vec<_> = claims.fenced().filter_map(|it| it.lock.holder.file()).collect();
+            drop(claims);
+            let inodes = locks.values().filter_map(|lock| Some(lock.holder.file()?.opening.inode));
+            let openings = open_files(inodes, &openings, &locked);
             let find = |lock: Lock| lock.holder.find(lock.since, processes, &lineage, &openings);
             locks.into_iter().map(|(id, lock)| (id, find(lock))).collect()
         });
         let findings = findings.await;
         self.claims().settle(findings)
-    }
-
-    fn open_files(&self, inodes: Vec<u64>) -> BTreeMap<u64, Vec<HeldFile>> {
-        let files =
-            self.claims().fenced().filter_map(|it| it.lock.holder.file()).collect::<Vec<_>>();
-        let locked: HashMap<_, _> = files.iter().map(|it| (it.opening, it.locking)).collect();
-        let file = |opening| HeldFile {
-            device: None,
-            opening,
-            locking: *locked.get(&opening).unwrap_or(&opening),
-        };
-        inodes
-            .into_iter()
-            .map(|it| (it, (self.openings)(it).into_iter().map(file).collect()))
-            .collect()
     }
 
     /// Returns the fenced locks under which a thread writes.
@@ -89,7 +94,7 @@ impl Holdings {
         })
     }
 
-    /// Makes a change of a thread that has not lost a lock other than the znode `retaken`.
+    /// Makes a change of a thread that has lost no lock, or creates the lost znode `retaken` again.
     pub(crate) async fn guard<T>(
         self: &Arc<Self>,
         thread: u32,
@@ -116,17 +121,24 @@ impl Holdings {
         loop {
             self.verify().await?;
             let before = losses();
-            let mut lost = self.lost_by(thread).await;
-            lost.retain(|tenure| {
-                let claims = self.claims();
-                let znode = claims.get(tenure.id).and_then(Claim::znode);
-                znode.is_none_or(|znode| Some(&*znode.requested) != retaken)
-            });
-            self.check_kept(&lost, "")?;
+            let lost = self.lost_by(thread).await;
+            if !lost.is_empty() && !self.is_retaking(thread, retaken).await {
+                self.check_kept(&lost, "")?;
+            }
             if losses() <= before && self.is_verified() {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns whether a thread has lost a lock of this name, even one that it has given back.
+    async fn is_retaking(&self, thread: u32, requested: Option<&str>) -> bool {
+        let is_it = |claim: &&Claim| {
+            claim.is_lost()
+                && claim.znode().is_some_and(|znode| Some(&*znode.requested) == requested)
+        };
+        let own = self.survey(thread, |claims| ids(claims.all().filter(is_it))).await;
+        own.iter().any(|tenure| self.has_lost(tenure))
     }
 
     /// Commits changes of a file that were made under these locks, unless one is lost.

@@ -66,6 +66,25 @@ impl Holder {
         matches!(self, Holder::Nearest(all) if all.len() == 1)
     }
 
+    /// Returns whether [`Holder::find`] can neither find the holder in a lineage nor settle anything.
+    /// Never waits.
+    pub(crate) fn is_foreign(
+        &self,
+        is_lost: bool,
+        processes: &dyn Processes,
+        lineage: &[ProcessId],
+    ) -> bool {
+        match self {
+            Holder::Nearest(all) if all.iter().any(|one| lineage.contains(one)) => false,
+            Holder::Nearest(all) if is_lost => {
+                matches!(all[..], [one] if processes.is_thread_of(one.pid, one.pid))
+            }
+            Holder::Nearest(_) => true,
+            Holder::Owner(_, process) => !lineage.contains(process),
+            Holder::File(_) | Holder::Orphan(..) => false,
+        }
+    }
+
     /// Returns the open file, if [`Holder::find`] needs all others of its inode.
     pub(crate) fn file(&self) -> Option<HeldFile> {
         if let Holder::File(file) = self { Some(*file) } else { None }
@@ -101,8 +120,12 @@ impl Holder {
             }
             Holder::Orphan(file, known) => {
                 let has_it = |one: &ProcessId| {
-                    processes.runs(*one) && file.is_open_in(processes, &[*one], &[*file])
+                    file.is_open_in(processes, &[*one], &[*file]) && processes.runs(*one)
                 };
+                let is_known = known.is_some_and(|one| processes.is_thread_of(one.pid, one.pid));
+                if is_known && distance(*known).is_none() && !lineage.iter().any(has_it) {
+                    return Finding { distance: None, settled: None };
+                }
                 let holder =
                     known.filter(has_it).or_else(|| processes.all().into_iter().find(has_it));
                 let settled = holder.map_or(Holder::NONE, |_| Holder::Orphan(*file, holder));

@@ -21,13 +21,13 @@ use crate::failure::{Failure, Result};
 use crate::tree::Tree;
 
 /// Returns the open files of an inode.
-type Openings = Box<dyn Fn(u64) -> Vec<Opening> + Send + Sync>;
+pub(super) type Openings = Arc<dyn Fn(u64) -> Vec<Opening> + Send + Sync>;
 
 /// The locks that programs hold through this mount.
 pub(crate) struct Holdings {
     pub tree: Tree,
     pub locks: Locks,
-    claims: Arc<Mutex<Claims>>,
+    pub(super) claims: Arc<Mutex<Claims>>,
     pub processes: Arc<dyn Processes>,
     pub(super) openings: Openings,
     /// The device of the mount.

@@ -87,7 +87,7 @@ impl Claimant {
         let process = self.process.as_ref().map(|(process, _)| *process);
         let is_fenced = self.is_fenced();
         let handle = handle.filter(|_| self.suffix.file_descriptor);
-        let excludes = new.is_exclusive || process.is_none();
+        let excludes = new.is_exclusive || process.is_none() && self.suffix.time_to_live.is_none();
         let holder = match handle.and_then(|handle| fs.files.get(handle)) {
             Some(file) if process.is_none() => {
                 Holder::File(fs.holdings.held_file(file.opening, self.thread))

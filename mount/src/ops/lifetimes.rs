@@ -10,14 +10,15 @@ use znodefs::wire::{EventType, WatchedEvent};
 use znodefs::{Stat, path};
 
 use super::Filesystem;
-use crate::cache::Inode;
+use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
-use crate::caller::processes::{Opening, inspect};
+use crate::caller::processes::{Opening, RemovalCall, inspect};
 use crate::failure::{Failure, Result};
+use crate::locks::claims::{ClaimId, ids};
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
-use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
+use crate::tree::{Shape, Znode};
 
 /// What a change does to a name in a directory.
 #[derive(Clone, Copy)]
@@ -63,13 +64,17 @@ fn has_fence(fs: &Filesystem, path: &str) -> bool {
     fs.holdings.claims().fenced().any(|claim| claim.is_lost() && claim.is_znode_at(path))
 }
 
+/// Returns the lost znodes at a path for which the caller is fenced.
+async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<ClaimId> {
+    let lost = fs.holdings.lost_by(caller.thread).await;
+    let claims = fs.holdings.claims();
+    ids(lost.iter().filter_map(|it| claims.get(it.id)).filter(|claim| claim.is_znode_at(path)))
+}
+
 /// Ends the fence of a lost znode, if the caller is its holder.
 async fn give_back(fs: &Filesystem, caller: Caller, path: &str) {
-    for tenure in fs.holdings.lost_by(caller.thread).await {
-        let mut claims = fs.holdings.claims();
-        if claims.get(tenure.id).is_some_and(|claim| claim.is_znode_at(path)) {
-            claims.unfence(tenure.id);
-        }
+    for id in fences_at(fs, caller, path).await {
+        fs.holdings.claims().unfence(id);
     }
 }
 
@@ -91,20 +96,44 @@ async fn note_refused_removal(fs: &Filesystem, caller: Caller, name: (u64, &OsSt
 }
 
 /// Notices a holder that gives back a lock which no longer exists.
-pub(super) async fn note_absent(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
-    if fs.holdings.claims().fenced().next().is_none() {
-        return;
-    }
-    let Some(path) = path_of(fs, name) else { return };
-    if fs.holdings.claims().at(&path).next().is_none() {
-        return;
-    }
-    let name = name.1.to_string_lossy().into_owned();
-    if inspect(&fs.holdings.processes, move |it| it.is_removing(caller.thread, &name)).await {
-        // The deletion may have gone unreported.
-        let _ = Box::pin(fs.holdings.verify()).await;
-        Box::pin(give_back(fs, caller, &path)).await;
-    }
+///
+/// The kernel sends no removal for an absent name, so a fenced holder in a removing call gets a
+/// stand-in, whose lookup this counts. The next request either removes that, or passes through it
+/// as `rm lock/pid` does. The program gets `ENOENT` in both cases.
+pub(super) async fn note_absent(
+    fs: &Filesystem,
+    caller: Caller,
+    (parent, name): (u64, &OsStr),
+) -> Option<Inode> {
+    fs.holdings.claims().fenced().next()?;
+    let path = path_of(fs, (parent, name))?;
+    fs.holdings.claims().at(&path).next()?;
+    let name = name.to_str()?;
+    let processes = &fs.holdings.processes;
+    let owned = name.to_string();
+    let is_certain = inspect(processes, move |it| it.is_removing(caller.thread, &owned)).await;
+    let call = match is_certain {
+        true => None,
+        false => Some(inspect(processes, move |it| it.removal_call(caller.thread)).await?),
+    };
+    // The deletion may have gone unreported.
+    let _ = Box::pin(fs.holdings.verify()).await;
+    let shape = match call {
+        Some(RemovalCall::Rmdir) => Shape::Directory,
+        // Only a link can be both unlinked and passed through.
+        Some(RemovalCall::Unlink) => Shape::Link,
+        None => {
+            Box::pin(give_back(fs, caller, &path)).await;
+            return None;
+        }
+    };
+    Box::pin(fences_at(fs, caller, &path)).await.first()?;
+    Some(fs.cache.inodes().add_ghost(Dentry::new(parent, name), shape, "").clone())
+}
+
+/// Returns whether an inode is a stand-in of [`note_absent`], which has no path.
+pub(crate) fn is_stand_in(fs: &Filesystem, inode: u64) -> bool {
+    fs.cache.inodes().get(inode).is_some_and(|inode| inode.path.is_empty())
 }
 
 /// Returns whether this mount holds a znode as a caller describes it with a suffix.

@@ -52,8 +52,13 @@ pub(crate) async fn lookup(
     let request = || request_entry(fs, caller, parent, name);
     let found =
         fs.tree.or_known(moved::follow(fs, caller, parent, Reach::Passing, request), known).await;
-    if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT) {
-        note_absent(fs, caller, (parent, name)).await;
+    if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
+        && let Some(stand_in) = note_absent(fs, caller, (parent, name)).await
+    {
+        let mut reply = entry(fs, &mut fs.cache.lock(), &stand_in);
+        // In a sticky directory, the kernel lets only the owner remove it.
+        reply.attributes.uid = caller.uid;
+        return Ok(reply);
     }
     found
 }
