@@ -34,7 +34,21 @@ macro_rules! on_both_servers {
     };
 }
 
-pub(crate) use {on_both_servers, on_steady_znoded};
+/// Like `on_steady_znoded`, on all servers that tell renames.
+macro_rules! with_renames {
+    ($($name:ident),* $(,)?) => {
+        $crate::fixture::on_steady_znoded![$($name),*];
+        znodefs_tests::in_production![|servers| &mut super::TwoMounts::on(servers); $($name),*];
+
+        #[test]
+        #[ignore = "needs ZooKeeper 3.9: scripts/differential --zookeeper-3.9 runs it"]
+        fn zookeeper_reports_renames() {
+            $($name(&mut TwoMounts::on(&znodefs_tests::DebianZooKeeper::start()));)*
+        }
+    };
+}
+
+pub(crate) use {on_both_servers, on_steady_znoded, with_renames};
 
 /// A server and two mounts. Changes on `there` must be reported on `here`.
 pub struct TwoMounts<'a> {

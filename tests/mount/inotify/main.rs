@@ -8,6 +8,7 @@ mod differential;
 mod failures;
 mod fixture;
 mod fleet;
+mod following;
 mod new_files;
 mod open_files;
 mod order;

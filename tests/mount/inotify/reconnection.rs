@@ -1,8 +1,11 @@
 //! Changes made while a mount is disconnected are reported after it has reconnected.
 
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use znodefs_tests::{DebianZooKeeper, Mount, Proxy, Server, Znoded, wait_for, wait_until};
+use znodefs_tests::{
+    Background, DebianZooKeeper, Mount, Proxy, Server, Znoded, wait_for, wait_until,
+};
 
 use crate::fixture::{Inotifywait, LIMIT};
 
@@ -140,6 +143,28 @@ fn changes_of_open_files_during_an_outage_are_reported() {
     drop(open);
     watching[1].wait_for("DELETE_SELF .");
     assert_eq!(watching[2].events(), Vec::<String>::new());
+}
+
+#[test]
+fn a_replaced_directory_is_reported_although_a_program_has_found_it_first() {
+    let mounts = CutOff::new(Znoded::start(), "20s");
+    mounts.there.sh("mkdir -p d/conf; echo 0 > d/conf/f").ok();
+    let watching = Inotifywait::of(&mounts.here.join("d"));
+    for round in 1..=6 {
+        mounts.here.sh("cat d/conf/f").ok();
+        mounts.cut();
+        let reader = Background::start(&mounts.here, "ls d/conf & cat d/conf/f; wait; echo done");
+        mounts.there.sh(&format!("rm -r d/conf; mkdir d/conf; echo {round} > d/conf/f")).ok();
+        mounts.mend();
+        reader.wait_for("done");
+        for event in ["DELETE,ISDIR conf", "CREATE,ISDIR conf"] {
+            wait_until(event, LIMIT, || count(&watching.events(), event) == round);
+        }
+        let inode = std::fs::metadata(mounts.here.join("d/conf")).unwrap().ino();
+        watching.wait_for_watch(inode, "conf");
+        mounts.there.sh(&format!("touch d/conf/{round}")).ok();
+        watching.wait_for(&format!("CREATE conf/{round}"));
+    }
 }
 
 #[test]

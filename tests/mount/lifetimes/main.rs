@@ -11,6 +11,7 @@ mod namespaces;
 mod output;
 mod restart;
 mod sessions;
+mod several;
 mod stage;
 
 use std::time::Duration;

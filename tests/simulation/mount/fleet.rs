@@ -3,6 +3,7 @@
 //! the changes in a directory that a program watches.
 
 pub mod modes;
+mod rotation;
 
 use std::sync::Arc;
 
@@ -40,6 +41,11 @@ pub async fn run(world: &Arc<World>, idle: &Idle, [here, there]: [&Arc<Mount>; 2
     }
     let (world, here, there) = mounts();
     run(Box::pin(async move { world.watch_deep(&here, &there).await })).await;
+    let (world, here, there) = mounts();
+    run(Box::pin(async move {
+        world.write_rotated_log(&here, &there).await;
+    }))
+    .await;
 }
 
 impl World {
@@ -97,9 +103,6 @@ impl World {
         const DELIVERY_US: u64 = 5_000_000;
         // Only the zxids of its events tell a rename from a deletion.
         let is_moved = self.random.one_in(2) && self.filtering != Filtering::NoneWithoutZxids;
-        // A watch follows a rename only if the kernel holds no other directory for its path. The
-        // model keeps deleted ones until they are evicted.
-        (0..if is_moved { 32 } else { 0 }).for_each(|_| here.machine.shrink());
         let is_directory = |it: &String| self.is_directory(it);
         let Some(mut directory) = (0..8).map(|_| self.deep_path()).find(is_directory) else {
             return;
@@ -114,7 +117,10 @@ impl World {
                 self.clock.sleep_us(DELIVERY_US).await;
             }
         }
-        let (moved, writer) = (path::join(FLEET, "moved"), caller(3021));
+        let writer = caller(3021);
+        let unseen = path::join(FLEET, "unseen");
+        let is_far = self.random.one_in(2) && there.machine.mkdir(writer, &unseen).await.is_ok();
+        let moved = path::join(if is_far { &unseen } else { FLEET }, "moved");
         if is_moved && there.machine.rename(writer, &directory, &moved).await.is_ok() {
             directory = moved;
         }

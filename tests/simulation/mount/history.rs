@@ -38,6 +38,8 @@ pub struct History {
     states: Mutex<BTreeMap<String, Vec<(Zxid, Node)>>>,
     /// The first transaction that stored each value, also in a znode with children.
     values: Mutex<BTreeMap<Vec<u8>, Zxid>>,
+    /// Each znode that a transaction has moved, with its old and its new path.
+    moves: Mutex<Vec<(Zxid, String, String)>>,
 }
 
 fn state(tree: &DataTree, path: &str) -> Node {
@@ -59,6 +61,18 @@ impl History {
             self.values.lock().entry(value.to_vec()).or_insert(zxid);
         }
         let mut states = self.states.lock();
+        for from in touched.iter().filter(|path| tree.node(path).is_none()) {
+            let Some((_, was)) = states.get(from).and_then(|states| states.last()) else {
+                continue;
+            };
+            let is_copy = |to: &&String| {
+                let now = state(tree, to);
+                !path::is_within(from, to)
+                    && (now == *was || now.content().is_some() && now.content() == was.content())
+            };
+            let copies = touched.iter().filter(is_copy);
+            self.moves.lock().extend(copies.map(|to| (zxid, from.clone(), to.clone())));
+        }
         let parents: Vec<String> =
             touched.iter().filter_map(|path| path::parent(path)).map(str::to_string).collect();
         let before = touched.iter().filter_map(|path| states.get(path)?.last());
@@ -136,6 +150,22 @@ impl History {
                 format!("a state that never existed; its states were {all:?}"),
             ),
         })
+    }
+
+    /// Whether a path or a directory above it was renamed after a transaction.
+    pub fn was_renamed_after(&self, path: &str, zxid: Zxid) -> bool {
+        self.moves.lock().iter().any(|(at, from, _)| *at > zxid && path::is_within(path, from))
+    }
+
+    /// The paths from which renames lead to or from a path, and the path itself.
+    pub fn other_names(&self, path: &str) -> BTreeSet<String> {
+        let mut names = BTreeSet::from([path.to_string()]);
+        for (_, from, to) in self.moves.lock().iter().rev() {
+            if names.contains(to) || from == path {
+                names.extend([from.clone(), to.clone()]);
+            }
+        }
+        names
     }
 
     /// Whether a path has changed after a transaction.

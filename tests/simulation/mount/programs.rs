@@ -117,8 +117,15 @@ impl World {
         }
     }
 
+    /// Returns whether a program was writing a file since `before`, perhaps under a name that another
+    /// mount has changed.
+    fn was_written(&self, mount: &Mount, path: &str, before: &Writes) -> bool {
+        let names = self.ensemble.history.other_names(path);
+        names.iter().any(|name| mount.writes.lock().has_any_since(name, before.before(name)))
+    }
+
     pub async fn stat(&self, mount: &Mount, caller: Caller, path: &str) {
-        let (began, written) = (mount.begin(), mount.writes.lock().before(path));
+        let (began, written) = (mount.begin(), mount.writes.lock().clone());
         let renamed = mount.renames(path);
         let removed = mount.removals.lock().before(path);
         let found = mount.machine.stat(caller, path).await;
@@ -129,6 +136,7 @@ impl World {
         match found {
             // The inode may have another path by the time of its attributes.
             Ok(_) if renamed.is_none() || mount.renames(path) != renamed => {}
+            Ok(_) if self.ensemble.history.was_renamed_after(path, began.seen) => {}
             // The file was removed or replaced after its name was looked up. Its size is that of
             // the last value that the mount has seen. As on a local disk, a call that overlaps the
             // removal may find the inode.
@@ -143,7 +151,7 @@ impl World {
             Ok(found) if found.kind == FileType::Directory => {
                 self.judge(mount, began, path, "a directory", &Node::is_directory);
             }
-            Ok(found) if mount.writes.lock().has_any_since(path, written) => {
+            Ok(found) if self.was_written(mount, path, &written) => {
                 let what = format!("a file being written, {} bytes", found.size);
                 self.judge(mount, began, path, &what, &|node| node.content().is_some());
             }
@@ -161,20 +169,22 @@ impl World {
     }
 
     pub async fn read(&self, mount: &Mount, caller: Caller, path: &str) {
-        let (began, written) = (mount.begin(), mount.writes.lock().before(path));
+        let (began, written) = (mount.begin(), mount.writes.lock().clone());
         let renamed = mount.renames(path);
         let removed = mount.removals.lock().before(path);
         let found = mount.machine.read(caller, path).await;
         self.note(mount.number, || {
             format!("read {path}: {:?}", found.as_ref().map(|found| shorten(&found.content)))
         });
-        // The call follows the inode, which a rename here may have given another path meanwhile.
-        let has_path = renamed.is_some() && mount.renames(path) == renamed;
+        // The call follows the inode, which a rename may have given another path meanwhile.
+        let has_path = renamed.is_some()
+            && mount.renames(path) == renamed
+            && !self.ensemble.history.was_renamed_after(path, began.seen);
         match found {
             Ok(ReadFile { content, size, is_removed }) => {
                 if let Some(size) = size
                     && size != content.len() as u64
-                    && !mount.writes.lock().has_any_since(path, written)
+                    && !self.was_written(mount, path, &written)
                 {
                     let detail = format!(
                         "mount {} opened {path}: fstat reported {size} bytes, reads returned {}",
@@ -403,14 +413,11 @@ impl World {
         let Node::Directory(names) = history.last(directory) else { return };
         let is_known = |name: &String| {
             let last = history.last(&format!("{directory}/{name}"));
-            let is_same = match known.get(name) {
+            match known.get(name) {
                 None => last == Node::Absent,
                 Some(Node::Directory(_)) => last.is_directory(),
                 Some(known) => known.content() == last.content(),
-            };
-            // A program may be using a directory that was created during an outage, so it is not
-            // removed only to announce it.
-            is_same || last.is_directory() && mount.session.outages() > 0
+            }
         };
         if let Some(name) = names.iter().chain(known.keys()).find(|name| !is_known(name)) {
             let last = describe(&history.last(&format!("{directory}/{name}")));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Files by the names that they have had since a program began to write them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Writes {
     last: usize,
     current: BTreeMap<usize, BTreeSet<String>>,

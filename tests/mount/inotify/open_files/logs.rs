@@ -99,6 +99,19 @@ fn logrotate_with_copytruncate_works_on_another_machine(mounts: &mut TwoMounts) 
     daemon.end();
 }
 
+fn logrotate_with_create_works_on_another_machine(mounts: &mut TwoMounts) {
+    let daemon = rotate(mounts, "create");
+    wait_for_value(&mounts.there, "log.1", "before\nafter\n");
+    daemon.end();
+    assert_eq!(mounts.there.sh("sync .; cat log log.1").ok(), "before\nafter\n");
+}
+
+mod renamed {
+    use super::{TwoMounts, logrotate_with_create_works_on_another_machine};
+
+    crate::fixture::with_renames![logrotate_with_create_works_on_another_machine];
+}
+
 everywhere![
     tail_follows_a_log_whose_close_is_reported_once,
     a_killed_mount_leaves_the_log_and_conceals_no_later_close,

@@ -71,6 +71,10 @@ impl Machine {
         let _ = self.filesystem().unlock(caller, file.lock_key(), file.handle, WHOLE_FILE).await;
     }
 
+    pub async fn fsync(&self, file: &OpenFile<'_>) -> Result<(), Errno> {
+        self.filesystem().fsync(file.handle).await
+    }
+
     pub async fn fstat(&self, caller: Caller, file: &OpenFile<'_>) -> Result<FileAttr, Errno> {
         self.attributes(caller, file.inode).await
     }
