@@ -10,7 +10,7 @@ use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::Mode;
 
 use super::kernel_mount::copy_mount;
-use crate::caller::mounts::{Automount, mounts_at};
+use crate::caller::mounts::mounts_at;
 
 /// `FS_IMMUTABLE_FL` of ioctl_iflags(2).
 const IMMUTABLE: libc::c_int = 0x10;
@@ -18,7 +18,7 @@ const IMMUTABLE: libc::c_int = 0x10;
 /// Seals the directory at a canonical mountpoint, also below a live or dead mount.
 pub(super) fn seal(mountpoint: &Path) -> io::Result<()> {
     // Each access mounts again there.
-    if Automount::of(mountpoint).is_some() {
+    if mounts_at(mountpoint).any(|entry| entry.kind == "autofs") {
         return Ok(());
     }
     let directory = open_below_mount(mountpoint)?;
