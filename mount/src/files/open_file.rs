@@ -311,6 +311,13 @@ impl OpenFile {
         self.value.is_none() || (anew && self.changes.is_empty() && self.committing.is_none())
     }
 
+    /// Returns whether a reader would find the end of its value at an offset, without taking a new
+    /// one first.
+    pub(crate) fn ends_at(&self, offset: u64) -> bool {
+        let is_end = self.value.as_ref().is_some_and(|value| value.data.len() as u64 == offset);
+        is_end && offset > 0 && !self.take_anew && !self.mode.write
+    }
+
     /// Returns whether the content depends on the znode's value.
     fn depends_on_value(&self) -> bool {
         self.changes.need_value() && self.committing.as_ref().is_none_or(Changes::need_value)
@@ -586,7 +593,7 @@ impl OpenFile {
             (self.mode.read || self.mode.append || self.stream.is_interim).then_some(committed);
     }
 
-    /// Records that another open file of this mount has committed a value, which `is_whole` unless
+    /// Records that another open file has committed a value, which `is_whole` unless
     /// it contains parts of the previous one.
     pub(crate) fn other_committed(&mut self, committed: &Value, is_whole: bool) {
         // The truncation came first, as in `(flock 9; echo new > f) 9> f`.

@@ -168,7 +168,9 @@ pub(crate) async fn attributes(
 ) -> Result<(FileAttr, Duration)> {
     let asked = fs.cache.moment();
     fs.prefetcher.note_lookup(caller.thread, &fs.cache.inode(inode)?.path).map(tokio::spawn);
-    let attributes = seen_by(fs, caller, handle, lookup::getattr(fs, inode).await?).await;
+    let attributes = lookup::getattr(fs, inode).await?;
+    files::follow_appends_of(fs, caller, inode).await;
+    let attributes = seen_by(fs, caller, handle, attributes).await;
     // fstat(2) does not name its file either, and is not repeated.
     if handle.is_none()
         && has_lost_its_name(fs, inode)

@@ -203,6 +203,10 @@ pub(crate) async fn read(
     file.check_lock(fs.tree.session_id())?;
     let others = fs.files.of(file.inode).into_iter().filter(|it| !std::ptr::eq(&**it, file));
     others.for_each(|other| other.note_look());
+    // tail(1) reads only up to the length that it has seen, and so never gets the end of the file.
+    if file.state().ends_at(offset) {
+        follow_appends(fs, file, offset).await;
+    }
     let mut expiries = 0;
     loop {
         if let ReadStep::Data(data) = file.state().read(offset, length) {
@@ -243,6 +247,37 @@ pub(crate) async fn read(
     }
 }
 
+/// Shows appends in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
+pub(super) async fn follow_appends_of(fs: &Filesystem, caller: Caller, inode: u64) {
+    for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
+        let held = file.state().length_held();
+        if let Some(length) = held {
+            follow_appends(fs, file, length as u64).await;
+        }
+    }
+}
+
+/// Lets a reader whose value has this length continue with what other machines have appended.
+async fn follow_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
+    let has_grown = |inode: &&Inode| inode.is_live() && inode.length() as u64 > length;
+    let inode = fs.cache.inodes().get(file.inode).filter(has_grown).cloned();
+    if let Some(inode) = inode.filter(|_| fs.tree.is_connected())
+        && let Ok(Some(value)) = newest_value(fs, &inode).await
+    {
+        file.state().other_committed(&value, false);
+    }
+}
+
+/// Returns the value of an inode's znode, if that still exists.
+async fn newest_value(fs: &Filesystem, inode: &Inode) -> Result<Option<Value>> {
+    let known = fs.cache.answers().known_value(inode, false);
+    let content = match known {
+        Some(known) => Some(known),
+        None => Box::pin(request_content(fs, inode, false)).await.unless(ErrorCode::NoNode)?,
+    };
+    Ok(content.filter(|content| content.stat.czxid == inode.czxid()).map(Value::of))
+}
+
 /// Writes at an offset, or at the end with `append`, which fcntl(2) can change.
 pub(crate) async fn write(
     fs: &Filesystem,
@@ -271,13 +306,8 @@ async fn refresh_if_full(fs: &Filesystem, file: &FileHandle, appended: usize) ->
         return Ok(());
     }
     let _turn = file.committing.lock().await;
-    let known = fs.cache.answers().known_value(&inode, false);
-    let content = match known {
-        Some(known) => Some(known),
-        None => Box::pin(request_content(fs, &inode, false)).await.unless(ErrorCode::NoNode)?,
-    };
-    if let Some(content) = content.filter(|content| content.stat.czxid == inode.czxid()) {
-        file.state().supply(Value::of(content));
+    if let Some(value) = newest_value(fs, &inode).await? {
+        file.state().supply(value);
     }
     Ok(())
 }

@@ -42,3 +42,23 @@ async fn close_waits_for_a_commit_that_another_process_has_started() {
     drop(committing);
     assert!(mount.filesystem.flush_now(ROOT_USER, handle).is_none());
 }
+
+#[tokio::test]
+async fn a_timed_append_happens_once_although_its_session_ends() {
+    for lose in [TestTree::lose_reply, TestTree::lose_request] {
+        let mount = Mount::new();
+        mount.tree.create("/log", Some("a\n"));
+        let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+        let (expired, expiry) = tokio::sync::oneshot::channel();
+        lose(&mount.tree, OpCode::SetData);
+        mount.tree.before(OpCode::SetData, |tree| {
+            tree.renew_session(SessionId(77));
+            expired.send(()).unwrap();
+        });
+        mount.write(handle, 0, "b\n").await.unwrap();
+        expiry.await.unwrap();
+        mount.write(handle, 0, "c\n").await.unwrap();
+        mount.close(handle).await.unwrap();
+        assert_eq!(mount.tree.data("/log").as_deref(), Some("a\nb\nc\n"));
+    }
+}

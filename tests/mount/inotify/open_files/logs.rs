@@ -1,9 +1,10 @@
 //! Appends to files that stay open.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{Read, Write};
 
 use znodefs_tests::deadline::{Deadline, pause};
+use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{Background, Directory, Server, WireClient, Znoded, wait_until};
 
 use super::{Daemon, QUIET, counter, events_of, everywhere, wait_for_value};
@@ -29,6 +30,25 @@ fn tail_follows_a_log_whose_close_is_reported_once(mounts: &mut TwoMounts) {
     assert_eq!(closes(), [1, 1]);
     let acl = WireClient::connect(&mounts.server.address()).acl("/log");
     assert!(acl.iter().all(|entry| !entry.id.contains("interim")), "{acl:?}");
+}
+
+fn a_reader_that_stops_at_the_length_finds_the_next_line_after_its_event(mounts: &mut TwoMounts) {
+    let watching = Inotifywait::of(&mounts.there);
+    let mut daemon = Daemon::start(&mounts.here, ">> log");
+    let mut reader = None;
+    for (events, line) in ["1\n", "2\n", "3\n"].into_iter().enumerate() {
+        daemon.say(line);
+        wait_until("the event", LIMIT, || watching.names_of("MODIFY").len() > events);
+        let reader = reader.get_or_insert_with(|| File::open(mounts.there.join("log")).unwrap());
+        let mut found = [0; 2];
+        reader.read_exact(&mut found).unwrap();
+        assert_eq!(found, line.as_bytes());
+    }
+    // `tail -n0 -f` reads nothing until the file has grown.
+    drop(reader);
+    let unread = File::open(mounts.there.join("log")).unwrap();
+    daemon.say("4\n");
+    wait_until("the new length", LIMIT, || unread.metadata().unwrap().len() == 8);
 }
 
 fn a_killed_mount_leaves_the_log_and_conceals_no_later_close(mounts: &mut TwoMounts) {
@@ -78,7 +98,7 @@ fn a_failed_commit_reaches_the_writer_at_its_next_call(mounts: &mut TwoMounts) {
     assert_eq!(process.log_text().matches("cannot mark a file as open").count(), 1);
 }
 
-/// Lets a daemon write a line before and one after logrotate(8) has run on the other mount.
+/// Lets a daemon write a line, and then runs logrotate(8) on the other mount.
 fn rotate(mounts: &TwoMounts, method: &str) -> Daemon {
     let mut daemon = Daemon::start(&mounts.here, ">> log");
     daemon.say("before\n");
@@ -88,36 +108,41 @@ fn rotate(mounts: &TwoMounts, method: &str) -> Daemon {
     std::fs::write(local.join("rules"), rules).unwrap();
     let local = local.display();
     mounts.there.sh(&format!("cd {local}; /usr/sbin/logrotate --force --state state rules")).ok();
-    daemon.say("after\n");
     daemon
 }
 
 fn logrotate_with_copytruncate_works_on_another_machine(mounts: &mut TwoMounts) {
-    let daemon = rotate(mounts, "copytruncate");
+    let mut daemon = rotate(mounts, "copytruncate");
+    daemon.say("after\n");
     wait_for_value(&mounts.there, "log", "after\n");
     wait_for_value(&mounts.there, "log.1", "before\n");
     daemon.end();
 }
 
 fn logrotate_with_create_works_on_another_machine(mounts: &mut TwoMounts) {
-    let daemon = rotate(mounts, "create");
-    wait_for_value(&mounts.there, "log.1", "before\nafter\n");
-    daemon.end();
-    assert_eq!(mounts.there.sh("sync .; cat log log.1").ok(), "before\nafter\n");
-}
-
-mod renamed {
-    use super::{TwoMounts, logrotate_with_create_works_on_another_machine};
-
-    crate::fixture::with_renames![logrotate_with_create_works_on_another_machine];
+    let mut daemon = rotate(mounts, "create");
+    let version = four_letter_word_to(&mounts.server.address(), "srvr");
+    if version.is_some_and(|text| text.contains("version: 3.8.")) {
+        // Its events do not show a rename.
+        let input = daemon.0.stdin.as_mut().unwrap();
+        wait_until("the daemon has failed", LIMIT, || input.write(b"after\n").is_err());
+    } else {
+        daemon.say("after\n");
+        wait_for_value(&mounts.there, "log.1", "before\nafter\n");
+        daemon.end();
+    }
+    Daemon::start(&mounts.here, ">> log").say("reopened\n");
+    wait_for_value(&mounts.there, "log", "reopened\n");
 }
 
 everywhere![
     tail_follows_a_log_whose_close_is_reported_once,
+    a_reader_that_stops_at_the_length_finds_the_next_line_after_its_event,
     a_killed_mount_leaves_the_log_and_conceals_no_later_close,
     blocks_of_two_machines_leave_whole_lines_and_no_close,
     a_failed_commit_reaches_the_writer_at_its_next_call,
     logrotate_with_copytruncate_works_on_another_machine,
+    logrotate_with_create_works_on_another_machine,
 ];
 
 #[test]
