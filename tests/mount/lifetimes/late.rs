@@ -65,7 +65,8 @@ fn a_holder_that_has_lost_its_lock_cannot_write(server: &mut dyn Server) {
     let mut world = World::of(server, &["-o", "session_timeout=4"]);
     let there = world.mount_again(&[]);
     world.sh("touch lock counter log").ok();
-    let before = HOLDERS.map(|take| format!("{take}; exec 8>>log; env echo buffered >&8"));
+    // The timer does not commit a line that the end of a block has cut.
+    let before = HOLDERS.map(|take| format!("{take}; exec 8>>log; env printf %1024s buffered >&8"));
     let after = "echo late > counter; sh -c 'touch lock'; mkdir new; rm counter; mv counter new
         echo late >&8; exec 8>&-; cat counter";
     let scripts = before.each_ref().map(|before| (before.as_str(), after));

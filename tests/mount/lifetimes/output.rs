@@ -1,6 +1,6 @@
 //! Output that is buffered while a lock is given back or lost: the holder's, and that of bystanders.
 
-use znodefs_tests::{Server, World, on_every_server, wait_until};
+use znodefs_tests::{Server, on_every_server, wait_until};
 
 use crate::SOON;
 use crate::stage::{Stage, results};
@@ -76,9 +76,10 @@ fn a_bystander_loses_no_output(server: &mut dyn Server) {
 }
 
 fn only_the_holders_part_of_a_shared_log_is_dropped(server: &mut dyn Server) {
-    // The timer may commit the holder's line while it still has the lock.
-    let mut stage = Stage::of(World::of(server, &["-o", "nostream"]), &server.address());
-    let script = "exec >> log; echo before; flock lock sh -c 'echo late; step held'; echo after";
+    let mut stage = Stage::new(server);
+    // The timer does not commit a line that the end of a block has cut.
+    let script =
+        "exec >> log; echo before; flock lock sh -c 'printf %1024s late; step held'; echo after";
     let bystander = stage.start("dash", script);
     stage.reach("held");
     stage.break_file_lock("lock");
