@@ -28,6 +28,11 @@ impl Tree {
                 // ZooKeeper 3.9 and newer return the stat only to readers. Clients that may change
                 // the ACL get it with the ACL, which they need to undo a chmod to 0.
                 Err(error) if is_denied(&error) => with_acl().await,
+                // The marks in an ACL describe the stat that comes with it.
+                Ok(stat) if !inherit(stat, known).1 => match with_acl().await {
+                    Err(error) if is_denied(&error) => Ok((stat, Some(Vec::new()))),
+                    found => found,
+                },
                 stat => stat.map(|stat| (stat, None)),
             },
         };
