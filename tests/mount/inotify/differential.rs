@@ -200,9 +200,10 @@ struct Reader(Background);
 impl Reader {
     fn new(root: &Path, event: &str) -> Reader {
         let script = format!(
-            "while read -r kinds name; do
-                 [[ $kinds = *{event}* && -f $name ]] && echo \"$name=$(< $name)\"
-             done < <(exec inotifywait -mr -e {event},create,move --format '%e %w%f' .)"
+            "exec inotifywait -mr -e {event},create,move --format '%e %w%f' . > >(
+                 while read -r kinds name; do
+                     [[ $kinds = *{event}* && -f $name ]] && echo \"$name=$(< $name)\"
+                 done)"
         );
         let script = Background::start(root, &script);
         script.wait_for("Watches established.");

@@ -68,8 +68,8 @@ fn a_copy_has_its_mode_and_times_when_it_is_closed(mounts: &mut TwoMounts) {
         let directory = format!("in{index}");
         mounts.here.sh(&format!("mkdir -m 777 {directory}")).ok();
         let watcher = format!(
-            "cd {directory}; inotifywait -m -e close_write --format %f . 2>&1 | while read -r name
-            do stat --format='%n %a %u %Y %s' $name 2> /dev/null || echo $name; done"
+            "cd {directory}; exec inotifywait -m -e close_write --format %f . &> >(while read -r name
+            do stat --format='%n %a %u %Y %s' $name 2> /dev/null || echo $name; done)"
         );
         let mut watching = Background::start(&mounts.here, &watcher);
         watching.wait_for("Watches established.");

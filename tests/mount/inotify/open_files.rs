@@ -84,8 +84,8 @@ fn counter(mount: &Mount, name: &str) -> usize {
 
 fn watchers_that_read_at_each_event_end_with_the_newest_value(mounts: &mut TwoMounts) {
     let watchers = [
-        "while read -r _; do cat f; done < <(exec inotifywait -m -e modify f)",
-        "while read -r _; do cat f; done < <(exec inotifywait -m -e close_write f)",
+        "exec inotifywait -m -e modify f > >(while read -r _; do cat f; done)",
+        "exec inotifywait -m -e close_write f > >(while read -r _; do cat f; done)",
         "exec node -e \"fs.watch('f', () => process.stdout.write(fs.readFileSync('f')));
                         console.log('Watches established.')\"",
     ];

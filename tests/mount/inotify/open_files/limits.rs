@@ -32,7 +32,7 @@ fn a_value_that_is_too_large_leaves_the_old_one(mounts: &mut TwoMounts) {
         "dd if=$BIG of=config bs=64k conv=notrunc",
         "dd if=$BIG of=config bs=2M",
         "python3 -c 'open(\"config\", \"w\").truncate(2 << 20)'",
-        "cp $BIG new",
+        "cat $BIG > new",
     ] {
         let shell = mounts.there.shell().variable("BIG", big.path().display());
         shell.sh(command).fails("File too large");

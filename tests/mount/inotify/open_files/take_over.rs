@@ -15,7 +15,7 @@ fn what_the_last_release_has_buffered_is_seen_after_a_take_over() {
     let newer = server.mount(&[]);
     mount.sh("echo old > f").ok();
     let watching = Inotifywait::of(&newer);
-    let script = "while read -r _; do cat f; done < <(exec inotifywait -m -e modify f)";
+    let script = "exec inotifywait -m -e modify f > >(while read -r _; do cat f; done)";
     let reader = Background::start(&mount, script);
     reader.wait_for("Watches established.");
     let mut daemon = Daemon::start(&mount, ">> log");
