@@ -136,6 +136,11 @@ impl FileHandle {
         )
     }
 
+    /// Returns whether its lock or its znode ends with the session.
+    fn needs_session(&self) -> bool {
+        self.owner.is_some() || self.lock_mark().is_some()
+    }
+
     /// Also fails if the file's ephemeral znode has ended with its session.
     pub(crate) fn check_session(&self, session: SessionId) -> Result<()> {
         self.check_lock(session)?;

@@ -218,14 +218,18 @@ impl Committer {
                 Ok(inode) => break gone(&inode.path),
                 Err(failure) => break failure,
             };
-            if file.check_session(self.tree.session_id()).is_err() {
+            let session = self.tree.session_id();
+            if file.check_session(session).is_err() {
                 break Error::SessionExpired.into();
             }
-            let send = self.stays_in_place(&inode).applied_to(async {
+            let send = async {
                 self.rebase(&inode, &mut pending).await?;
                 self.send_with_times(file, &inode.path, &pending, stage).await
-            });
-            match self.holdings.guard_commit(&tenures, &inode.path, send).await {
+            };
+            // A lock may end while a read waits, so it is checked after the place.
+            let send = self.holdings.guard_commit(&tenures, &inode.path, Box::pin(send));
+            let send = self.stays_in_place(&inode).applied_to(send);
+            match self.tree.bound_to(file.needs_session().then_some(session), send).await {
                 Ok(content) => {
                     let stat = content.stat;
                     self.note_committed(file, &inode, asked, content, &pending);
