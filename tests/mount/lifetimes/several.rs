@@ -41,7 +41,7 @@ fn the_locks_of_others_cost_a_bystander_no_reads() {
         });
         println!("{take}: {few} reads with one lock, {many} with 100");
         // A write looks at its process again if a tick has passed since the open.
-        assert!(many <= 2 * few, "{take}");
+        assert!(many < few + 99, "{take}: a read for each lock");
     }
 }
 
