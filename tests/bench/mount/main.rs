@@ -42,7 +42,7 @@ struct Sample {
 
 enum Place {
     Tmpfs(tempfile::TempDir),
-    MemoryFs(Mount),
+    MemoryFs(Box<Mount>),
     /// The address. An idle session would expire between two works.
     Client(String),
     Znodes(Box<Mounts>),
@@ -140,7 +140,7 @@ fn subjects(address: &str, programs: impl Iterator<Item = PathBuf>) -> Result<Ve
     client.create("/client", None);
     let mut subjects = vec![
         Subject::new("tmpfs", Place::Tmpfs(tmpfs.context("a directory in /dev/shm")?)),
-        Subject::new("fuser", Place::MemoryFs(Mount::by_program(&this, &[]))),
+        Subject::new("fuser", Place::MemoryFs(Mount::by_program(&this, &[]).into())),
     ];
     let mut names = Vec::new();
     for program in programs {
