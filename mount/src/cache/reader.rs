@@ -70,7 +70,9 @@ impl Reader {
     pub(crate) async fn request(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let asked = self.cache.moment();
         let last = self.cache.answers().mirror.entry(path).map(|entry| entry.znode.clone());
-        let mut found = self.tree.fetch(path, last.as_ref().or(known)).await;
+        let newest =
+            known.into_iter().chain(&last).max_by_key(|it| (it.stat.mzxid, it.stat.aversion));
+        let mut found = self.tree.fetch(path, newest).await;
         match &mut found {
             Ok(Some(znode)) => self.cache.answers().keep_state(asked, path, znode, true),
             _ => self.cache.answers().mirror.forget(path),

@@ -42,6 +42,8 @@ struct Opened {
     /// Whether the thread has opened it for its entries. `find` opens its working directory only to
     /// return there, and the kernel may answer a listing without a request.
     is_listed: bool,
+    /// Whether any program has read its entries.
+    was_read: bool,
 }
 
 struct Walk {
@@ -91,7 +93,8 @@ impl Walks {
     /// Records that a thread opens a directory. If it has opened the parent too, a third
     /// directory makes a walk through the tree evident.
     pub(super) fn open(&mut self, thread: u32, directory: &Arc<str>, now: Duration) {
-        let mut opened = Opened { thread, top: None, is_listed: false };
+        let was_read = self.opened.peek(directory).is_some_and(|earlier| earlier.was_read);
+        let mut opened = Opened { thread, top: None, is_listed: false, was_read };
         if let Some(parent) = path::parent(directory)
             && let Some(above) = self.opened.get_mut(parent).filter(|it| it.thread == thread)
         {
@@ -112,6 +115,7 @@ impl Walks {
     /// Records that an open directory is read.
     pub(super) fn list(&mut self, directory: &str) {
         if let Some(opened) = self.opened.peek_mut(directory) {
+            opened.was_read = true;
             opened.is_listed = true;
         }
     }
@@ -154,7 +158,8 @@ impl Walks {
     fn scope(&self, znode: &str) -> Option<(Scope, u32)> {
         std::iter::successors(Some(znode), |it| path::parent(it)).find_map(|entry| {
             let directory = path::parent(entry)?;
-            let Opened { thread, top, .. } = self.opened.peek(directory)?;
+            let Opened { thread, top, .. } =
+                self.opened.peek(directory).filter(|it| it.was_read)?;
             let scope = match (top, &znode[entry.len()..]) {
                 (Some(top), "") => Scope::Tree(top.clone()),
                 (_, rest) => Scope::Pattern { directory: directory.into(), rest: rest.into() },
