@@ -130,6 +130,10 @@ impl Announcer {
             }
         }
         let Some(now) = now else { return };
+        // This mount has set a value after `now` was read. No comparison may report that again.
+        if let Some(own) = same.filter(|same| same.mzxid > now.stat.mzxid.max(remote.after)) {
+            self.announced.note_set(znode, own.mzxid);
+        }
         if replayed.has_value {
             self.changes.note_value_replayed(znode, now.stat.mzxid);
         } else if remote.compared.is_none() && self.announced.missed_of(znode).is_some() {
