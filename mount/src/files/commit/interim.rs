@@ -105,7 +105,7 @@ impl Committer {
         Ok(Some((acl, stat, base)))
     }
 
-    /// Returns the new stat, or `None` after a concurrent change of the ACL.
+    /// Returns the new stat, or `None` if another client may have changed the ACL meanwhile.
     async fn store_mark(
         &self,
         file: &FileHandle,
@@ -117,11 +117,13 @@ impl Committer {
         // The first change of the ACL would make copied times count.
         metadata.times.take_if(|times| times.are_copied(&stat));
         let acl = metadata.stored_in(acl);
+        let doubts = self.tree.doubts();
         let stored = self.tree.update_acl(path, &acl, Some(stat.aversion)).await?;
         if let Some(stat) = stored {
             self.note_acl(file.inode, acl, stat);
         }
-        Ok(stored)
+        // After a lost reply, an equal mark may be that of another writer.
+        Ok(stored.filter(|_| self.tree.doubts() == doubts))
     }
 
     /// Finds out whether an append whose outcome is unknown must be sent again.
