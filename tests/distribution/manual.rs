@@ -23,32 +23,67 @@ fn commands(help: &str) -> impl Iterator<Item = &str> {
     named.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help")
 }
 
-/// Removes the options that all commands of a program share, and a heading that is left empty.
-fn without_shared_options(help: &str) -> String {
+/// Options that the head of the page describes for all commands.
+const SHARED: [&str; 4] = ["-v, --verbose", "-h, --help", "-V, --version", "--log-dir"];
+
+const HEAD: &str = "\
+# Command line
+
+This page is generated from `--help`, which has more examples, as do `znode(1)`, `znoded(8)` and `znode-mount(8)`.
+
+- Every program has `--help`, `--version` and `-v`, which increases the log's verbosity. `RUST_LOG` overrides `-v`.
+- The connection options of `znode` apply to its commands and to `znoded restore`.
+- The other commands of `znoded` take `--log-dir DIR`, the `dataLogDir` of the files that they read.
+";
+
+/// Removes the [`SHARED`] options and, from the help of a command, those of the connection.
+fn without_shared_options(help: &str, is_program: bool) -> String {
     let mut is_connection = false;
     let mut is_shared = false;
     let kept = help.lines().filter(|line| {
         if !line.is_empty() && !line.starts_with(' ') {
-            is_connection = *line == "Connection:";
+            is_connection = !is_program && *line == "Connection:";
         }
         // The description of an option may follow on lines with this indentation.
         if !line.is_empty() && !line.starts_with("          ") {
-            is_shared = line.starts_with("  -v, --verbose") || line.starts_with("  -h, --help");
+            is_shared = SHARED.iter().any(|option| line.trim_start().starts_with(option));
         }
         !is_connection && (!is_shared || line.is_empty())
     });
-    let text = kept.collect::<Vec<_>>().join("\n");
-    let mut paragraphs: Vec<&str> = text.split("\n\n").map(|it| it.trim_matches('\n')).collect();
-    paragraphs.retain(|it| !it.is_empty() && *it != "Options:");
-    paragraphs.join("\n\n")
+    kept.collect::<Vec<_>>().join("\n")
+}
+
+/// Removes what the page says elsewhere: the summaries of commands, which have their own sections,
+/// and all examples but the first, since the others mostly repeat the options.
+fn without_repetitions(help: &str) -> String {
+    let mut kept = Vec::new();
+    let mut is_example = false;
+    for paragraph in help.split("\n\n").map(|it| it.trim_matches('\n')) {
+        is_example &= paragraph.starts_with(' ');
+        if let Some(examples) = paragraph.strip_prefix("Examples:\n") {
+            is_example = true;
+            kept.extend(examples.lines().next().map(|first| format!("Example:\n{first}")));
+        } else if !is_example
+            && !matches!(paragraph, "" | "Options:")
+            && !paragraph.starts_with("Commands:")
+        {
+            kept.push(paragraph.to_string());
+        }
+    }
+    kept.join("\n\n")
 }
 
 fn add_command(page: &mut String, program: &str, command: &[&str]) {
     let help = help(program, command);
     let name = [&[program], command].concat().join(" ");
-    let own = if command.is_empty() { help.clone() } else { without_shared_options(&help) };
+    let own = without_repetitions(&without_shared_options(&help, command.is_empty()));
     // Writing to a string cannot fail.
     let _ = write!(page, "\n## {name}\n\n```text\n{}\n```\n", own.trim_end());
+    let anchor = name.replace(' ', "-");
+    let links: Vec<_> = commands(&help).map(|it| format!("[{it}](#{anchor}-{it})")).collect();
+    if !links.is_empty() {
+        let _ = write!(page, "\nCommands:\n{}.\n", links.join(",\n"));
+    }
     for inner in commands(&help) {
         add_command(page, program, &[command, &[inner]].concat());
     }
@@ -56,11 +91,7 @@ fn add_command(page: &mut String, program: &str, command: &[&str]) {
 
 #[test]
 fn the_reference_of_the_command_line_is_the_help_of_the_programs() {
-    let mut page = String::from(
-        "# Command line\n\nThe output of `--help`. The manual pages `znode(1)`, `znoded(8)` and \
-         `znode-mount(8)` say more.\nOptions that all commands of a program share are listed \
-         once, under the program's name.\n",
-    );
+    let mut page = HEAD.to_string();
     for program in PROGRAMS {
         add_command(&mut page, program, &[]);
     }
