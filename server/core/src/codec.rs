@@ -1,5 +1,5 @@
 //! The encoding of records in the log, in snapshots and in messages between replicas: bincode 2 in
-//! its standard configuration. No other module may use bincode, so that it can be replaced. No I/O.
+//! its standard configuration. Replicas use bincode only here, so that it can be replaced. No I/O.
 
 use bincode::config::{self, Configuration, Limit};
 use serde::de::DeserializeOwned;
