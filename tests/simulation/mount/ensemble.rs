@@ -16,7 +16,7 @@ use znodefs_core::request_processor::{
 };
 use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
-use znodefs_core::txn::Txn;
+use znodefs_core::txn::{Txn, TxnBody};
 
 use super::clock::VirtualClock;
 use super::history::History;
@@ -299,7 +299,12 @@ impl Ensemble {
         let state = &mut *self.state.lock();
         let time_ms = 1_000_000 + (self.clock.now_us() / 1000) as i64;
         let closed = state.processor.prepare_close_session(&state.leader, session, 0, time_ms);
-        self.commit(state, closed.expect("an epoch with room"), None);
+        let mut closed = closed.expect("an epoch with room");
+        // Servers sort by path, but the names of contenders are random numbers without a seed.
+        if let TxnBody::CloseSession { ephemerals } = &mut closed.body {
+            ephemerals.sort_by_key(|path| state.leader.node(path).map(|node| node.stat().czxid));
+        }
+        self.commit(state, closed, None);
         let created = state.processor.prepare_create_session(new, 10_000, OWNER, time_ms);
         self.commit(state, created.expect("an epoch with room"), None);
     }
