@@ -104,6 +104,7 @@ pub struct World {
     violation: Mutex<Option<Violation>>,
     last_content: Mutex<usize>,
     holders: Mutex<Vec<locks::Holder>>,
+    machines: Mutex<Vec<Arc<Machine>>>,
     log: Option<Mutex<Log>>,
     /// Whether the mounts have the option `stale`.
     is_stale: bool,
@@ -155,6 +156,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
         violation: Mutex::default(),
         last_content: Mutex::default(),
         holders: Mutex::default(),
+        machines: Mutex::default(),
         log: (detail != Detail::Nothing).then(|| Mutex::new(Log::new(detail))),
         is_stale: stale::has_option(seed),
         filtering,
@@ -185,6 +187,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
+    world.machines.lock().iter().for_each(|machine| machine.unmount());
     world.outcome(&mounts)
 }
 
@@ -334,6 +337,7 @@ async fn start(
         ..MountOptions::default()
     };
     let machine = Machine::new(clock, random, mutation);
+    world.machines.lock().push(machine.clone());
     let process = Process::new(&world, &machine, &session, options);
     process.listen();
     machine.mount(process).await;

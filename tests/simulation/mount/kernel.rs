@@ -155,6 +155,11 @@ impl Machine {
         self.caches.lock().inodes.get_mut(&ROOT).expect("added above").users = 1;
     }
 
+    /// Frees the process and the machine, which refer to each other. No task may run afterwards.
+    pub fn unmount(&self) {
+        *self.mounted.lock() = None;
+    }
+
     /// Sends further requests, and those that wait for locks, to another process.
     pub fn replace(&self, process: Process) {
         *self.mounted.lock() = Some(Arc::new(process));
@@ -358,7 +363,7 @@ impl Machine {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.caches.lock().watchers.entry(inode).or_default().push(sender);
         // The watch keeps the inode.
-        std::mem::forget(held);
+        held.inodes.clear();
         Ok(receiver)
     }
 

@@ -25,7 +25,7 @@ impl Machine {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.caches.lock().file_watchers.insert((inode, event), sender);
         // The watch keeps the inode.
-        std::mem::forget(held);
+        held.inodes.clear();
         Ok(receiver)
     }
 
