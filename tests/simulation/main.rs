@@ -5,6 +5,7 @@
 
 mod agenda;
 mod crash_point;
+mod listed;
 mod mount;
 mod network;
 mod networked;

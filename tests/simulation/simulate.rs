@@ -4,6 +4,7 @@
 
 mod agenda;
 mod crash_point;
+mod listed;
 mod mount;
 mod network;
 mod networked;
@@ -62,13 +63,13 @@ fn number<T: std::str::FromStr>(flag: &str, value: &str) -> Result<T, String> {
 }
 
 fn find_mount_mutation(value: &str) -> Option<mount::mutations::Mutation> {
-    let mut all = mount::mutations::Mutation::ALL.into_iter();
+    let mut all = mount::mutations::Mutation::ALL.iter().copied();
     all.find(|mutation| format!("{mutation:?}") == value)
 }
 
 fn find_mutation(value: &str) -> Result<Mutation, String> {
     let all = Mutation::all();
-    let mounts = mount::mutations::Mutation::ALL.map(|mutation| format!("{mutation:?}"));
+    let mounts = mount::mutations::Mutation::ALL.iter().map(|mutation| format!("{mutation:?}"));
     let names: Vec<String> = all.iter().map(|mutation| mutation.name()).chain(mounts).collect();
     let place = names.iter().position(|name| *name == value);
     place.map(|place| all[place]).ok_or(format!("mutations are: {}", names.join(" ")))

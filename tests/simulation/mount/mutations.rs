@@ -1,90 +1,63 @@
 //! Mutations: deliberate bugs that the simulator must detect. They drop or reorder messages between
 //! the mount and the servers or the kernel.
 
-/// A deliberate bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutation {
-    /// The reply to a write comes before the events of its changes.
-    ReplyBeforeEvents,
-    /// One event of each connection is not passed on.
-    LoseAnEvent,
-    /// The mount is not notified that its connection is lost.
-    IgnoreDisconnections,
-    /// The kernel keeps attributes that a change has made invalid.
-    KeepAttributes,
-    /// The kernel keeps listings that a change has made invalid.
-    KeepListings,
-    /// stat(2) succeeds through a name that the kernel has not expired yet.
-    UseLostNames,
-    /// One change in ten is not replayed on the mountpoint.
-    SkipReplays,
-    /// A transaction of several changes, such as a rename, reports only the first.
-    ReportFirstOfTransaction,
-    /// Each read of an open file takes the newest value.
-    ReopenForEachRead,
-    /// Requests for exclusive locks arrive as requests for shared ones.
-    ShareExclusiveLocks,
-    /// The mount is not notified of the last close of a file.
-    LoseReleases,
-    /// The servers allow no markers.
-    ForbidMarkers,
-    /// A removal arrives with another suffix than the creation.
-    ChangeSuffixes,
-    /// A refused removal arrives again from an unrelated process.
-    CleanUpAsStranger,
-    /// The mount has the option `nofence`.
-    NoFence,
-    /// Every process seems to descend from every other.
-    ConfuseProcesses,
-    /// Writes arrive without their process.
-    HideWriters,
-    /// The mount lacks the option `stale` in the runs that expect it.
-    NoStale,
-    /// Replies show an ephemeral znode as a persistent one.
-    HideOwner,
-    /// Every znode seems to be open to everyone.
-    HideAcls,
-    /// A filtered watch reports no values that others set.
-    FilterValues,
-    /// A filtered watch reports no deletions by others.
-    FilterDeletions,
-    /// A modification without a close, such as the repetition of a local one, causes no event.
-    SkipRepeatedEvents,
-    /// The mount has the option `nostream`.
-    NoStream,
-    /// The mount has the option `sync`.
-    SyncWrites,
-    /// A filtered watch reports no ACLs that others set, although it has agreed to.
-    FilterAcls,
-}
+use crate::listed::listed;
 
-impl Mutation {
-    pub const ALL: [Mutation; 26] = [
-        Mutation::ReplyBeforeEvents,
-        Mutation::LoseAnEvent,
-        Mutation::IgnoreDisconnections,
-        Mutation::KeepAttributes,
-        Mutation::KeepListings,
-        Mutation::UseLostNames,
-        Mutation::SkipReplays,
-        Mutation::ReportFirstOfTransaction,
-        Mutation::ReopenForEachRead,
-        Mutation::ShareExclusiveLocks,
-        Mutation::LoseReleases,
-        Mutation::ForbidMarkers,
-        Mutation::ChangeSuffixes,
-        Mutation::CleanUpAsStranger,
-        Mutation::NoFence,
-        Mutation::ConfuseProcesses,
-        Mutation::HideWriters,
-        Mutation::NoStale,
-        Mutation::HideOwner,
-        Mutation::HideAcls,
-        Mutation::FilterValues,
-        Mutation::FilterDeletions,
-        Mutation::SkipRepeatedEvents,
-        Mutation::NoStream,
-        Mutation::SyncWrites,
-        Mutation::FilterAcls,
-    ];
+listed! {
+    /// A deliberate bug.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Mutation in ALL {
+        /// The reply to a write comes before the events of its changes.
+        ReplyBeforeEvents,
+        /// One event of each connection is not passed on.
+        LoseAnEvent,
+        /// The mount is not notified that its connection is lost.
+        IgnoreDisconnections,
+        /// The kernel keeps attributes that a change has made invalid.
+        KeepAttributes,
+        /// The kernel keeps listings that a change has made invalid.
+        KeepListings,
+        /// stat(2) succeeds through a name that the kernel has not expired yet.
+        UseLostNames,
+        /// One change in ten is not replayed on the mountpoint.
+        SkipReplays,
+        /// A transaction of several changes, such as a rename, reports only the first.
+        ReportFirstOfTransaction,
+        /// Each read of an open file takes the newest value.
+        ReopenForEachRead,
+        /// Requests for exclusive locks arrive as requests for shared ones.
+        ShareExclusiveLocks,
+        /// The mount is not notified of the last close of a file.
+        LoseReleases,
+        /// The servers allow no markers.
+        ForbidMarkers,
+        /// A removal arrives with another suffix than the creation.
+        ChangeSuffixes,
+        /// A refused removal arrives again from an unrelated process.
+        CleanUpAsStranger,
+        /// The mount has the option `nofence`.
+        NoFence,
+        /// Every process seems to descend from every other.
+        ConfuseProcesses,
+        /// Writes arrive without their process.
+        HideWriters,
+        /// The mount lacks the option `stale` in the runs that expect it.
+        NoStale,
+        /// Replies show an ephemeral znode as a persistent one.
+        HideOwner,
+        /// Every znode seems to be open to everyone.
+        HideAcls,
+        /// A filtered watch reports no values that others set.
+        FilterValues,
+        /// A filtered watch reports no deletions by others.
+        FilterDeletions,
+        /// A modification without a close, such as the repetition of a local one, causes no event.
+        SkipRepeatedEvents,
+        /// The mount has the option `nostream`.
+        NoStream,
+        /// The mount has the option `sync`.
+        SyncWrites,
+        /// A filtered watch reports no ACLs that others set, although it has agreed to.
+        FilterAcls,
+    }
 }

@@ -29,7 +29,7 @@ pub fn describe(seed: u64, mutation: Option<Mutation>) -> String {
 pub fn prove(seeds: &Range<u64>) -> bool {
     println!("{:<34}{:<9}{:>6}  violates", "mutation", "level", "seed");
     let mut is_missed = false;
-    for mutation in Mutation::ALL {
+    for &mutation in Mutation::ALL {
         let caught = seeds.clone().find_map(|seed| {
             let violation = run(seed, Some(mutation), Detail::Nothing).violation?;
             let is_sound = run(seed, None, Detail::Nothing).violation.is_none();

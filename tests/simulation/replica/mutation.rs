@@ -8,47 +8,41 @@ use znodefs::{ErrorCode, SessionId, Zxid};
 use znodefs_core::mutation::Mutation as CoreMutation;
 use znodefs_server::harness::MemoryDisk;
 
+use crate::listed::listed;
+
 const FRAME_LENGTH_MAX: usize = 4 << 20;
 
-/// A deliberate bug.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutation {
-    /// One of a state machine.
-    Core(CoreMutation),
-    /// The log is written but not synced.
-    LogNotSynced,
-    /// Epochs are written but not synced.
-    EpochNotSynced,
-    /// Watch events are sent after the replies that follow them.
-    WatchAfterReply,
-    /// A read overtakes a preceding write of the same client.
-    ReadOvertakesWrite,
-    /// A replica serves a client that has seen later transactions.
-    ClientMayGoBack,
-    /// A replica without a quorum acknowledges writes.
-    ReadOnlyAcknowledgesWrites,
-    /// A replica without a quorum accepts clients that are not read-only.
-    ReadOnlyServesWriters,
-    /// A replica without a quorum accepts sessions of the ensemble.
-    ReadOnlyTakesSessionsUp,
+listed! {
+    /// A deliberate bug.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Mutation in OUTSIDE_CORE {
+        /// The log is written but not synced.
+        LogNotSynced,
+        /// Epochs are written but not synced.
+        EpochNotSynced,
+        /// Watch events are sent after the replies that follow them.
+        WatchAfterReply,
+        /// A read overtakes a preceding write of the same client.
+        ReadOvertakesWrite,
+        /// A replica serves a client that has seen later transactions.
+        ClientMayGoBack,
+        /// A replica without a quorum acknowledges writes.
+        ReadOnlyAcknowledgesWrites,
+        /// A replica without a quorum accepts clients that are not read-only.
+        ReadOnlyServesWriters,
+        /// A replica without a quorum accepts sessions of the ensemble.
+        ReadOnlyTakesSessionsUp,
+    } and {
+        /// One of a state machine.
+        Core(CoreMutation),
+    }
 }
 
 impl Mutation {
     /// Returns all of them.
     pub fn all() -> Vec<Mutation> {
-        let mut all: Vec<Mutation> =
-            CoreMutation::ALL.iter().copied().map(Mutation::Core).collect();
-        all.extend([
-            Mutation::LogNotSynced,
-            Mutation::EpochNotSynced,
-            Mutation::WatchAfterReply,
-            Mutation::ReadOvertakesWrite,
-            Mutation::ClientMayGoBack,
-            Mutation::ReadOnlyAcknowledgesWrites,
-            Mutation::ReadOnlyServesWriters,
-            Mutation::ReadOnlyTakesSessionsUp,
-        ]);
-        all
+        let in_core = CoreMutation::ALL.iter().copied().map(Mutation::Core);
+        in_core.chain(Mutation::OUTSIDE_CORE.iter().copied()).collect()
     }
 
     /// Returns its name on the command line.
