@@ -1,6 +1,6 @@
 //! A table of what programs have opened, by the kernel's handle and by inode.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -9,7 +9,7 @@ pub(crate) struct Handles<T>(Mutex<Tables<T>>);
 
 struct Tables<T> {
     last: u64,
-    by_handle: HashMap<u64, (u64, Arc<T>)>,
+    by_handle: BTreeMap<u64, (u64, Arc<T>)>,
     by_inode: HashMap<u64, Vec<Arc<T>>>,
 }
 
@@ -18,7 +18,11 @@ pub(crate) type SavedHandles<S> = (u64, Vec<(u64, u64, S)>);
 
 impl<T> Default for Handles<T> {
     fn default() -> Handles<T> {
-        Handles(Mutex::new(Tables { last: 0, by_handle: HashMap::new(), by_inode: HashMap::new() }))
+        Handles(Mutex::new(Tables {
+            last: 0,
+            by_handle: BTreeMap::new(),
+            by_inode: HashMap::new(),
+        }))
     }
 }
 
@@ -52,8 +56,9 @@ impl<T> Handles<T> {
         self.0.lock().by_inode.get(&inode).cloned().unwrap_or_default()
     }
 
+    /// Returns all, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<T>> {
-        self.0.lock().by_inode.values().flatten().cloned().collect()
+        self.0.lock().by_handle.values().map(|(_, opened)| opened.clone()).collect()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -63,9 +68,7 @@ impl<T> Handles<T> {
     pub(crate) fn save<S>(&self, save: impl Fn(&T) -> S) -> SavedHandles<S> {
         let tables = self.0.lock();
         let open = tables.by_handle.iter().map(|(handle, (inode, it))| (*handle, *inode, save(it)));
-        let mut open: Vec<_> = open.collect();
-        open.sort_unstable_by_key(|(handle, ..)| *handle);
-        (tables.last, open)
+        (tables.last, open.collect())
     }
 
     /// Fills an empty table. `load` also gets the inode.
@@ -83,6 +86,15 @@ impl<T> Handles<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn all_are_listed_in_the_order_of_their_opening() {
+        let table = Handles::default();
+        for number in 0..20 {
+            table.insert(number % 7, number);
+        }
+        assert!(table.all().iter().map(|number| **number).eq(0..20));
+    }
 
     #[test]
     fn handles_are_found_by_number_and_by_inode() {
