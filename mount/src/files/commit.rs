@@ -267,8 +267,8 @@ impl Committer {
         let mut look = file.take_look();
         let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
         if stage == Stage::Completion && !follows_own {
-            // It counts as reported, and so do the remote changes that an outage has hidden.
-            look = look.max(EarlyLook::AfterModify);
+            // It counts as reported, and so do the remote writes and closes that an outage has hidden.
+            look = EarlyLook::MaybeAfterClose;
         }
         if stage != Stage::Interim {
             self.remove_marks(file).await;
