@@ -3,6 +3,7 @@
 
 pub mod addresses;
 mod members;
+#[cfg(any(feature = "top", feature = "web"))]
 pub mod rates;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -97,6 +98,7 @@ impl EnsembleStatus {
     }
 
     /// Queries the same servers again.
+    #[cfg(any(feature = "top", feature = "web"))]
     pub async fn query_again(&self, tls: Option<&ClientTls>) -> EnsembleStatus {
         let mut ensemble = EnsembleStatus::default();
         for (name, server) in self.servers.iter().filter(|(_, server)| server.lacks_address) {

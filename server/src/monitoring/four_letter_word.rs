@@ -332,14 +332,8 @@ fn directory_size(directory: &std::path::Path) -> u64 {
 
 /// Formats a time in milliseconds since 1970 as Java's `Date` does: `Thu Jan 01 00:00:00 UTC 1970`.
 fn java_date(wall_ms: i64) -> String {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let wall_ms = wall_ms.max(0);
-    let (year, month, day) = znodefs::calendar::date(wall_ms);
-    let (hour, minute, second, _) = znodefs::calendar::time_of_day(wall_ms);
-    let (weekday, month) = (DAYS[(wall_ms / 86_400_000 % 7) as usize], MONTHS[month as usize - 1]);
-    format!("{weekday} {month} {day:02} {hour:02}:{minute:02}:{second:02} UTC {year}")
+    let time = jiff::Timestamp::from_millisecond(wall_ms.max(0)).unwrap_or(jiff::Timestamp::MAX);
+    time.strftime("%a %b %d %T UTC %Y").to_string()
 }
 
 fn watch_summary(shared: &SharedState) -> String {

@@ -27,7 +27,14 @@ impl Command {
             Command::Config(config) => config.run(&given.load()?.connector()).await?,
             Command::Reconfig(reconfig) => reconfig.run(&given.load()?.connector()).await?,
             Command::Quota(quota) => quota.run(&given.load()?.connector()).await?,
+            #[cfg(feature = "top")]
             Command::Top(top) => return top.run(&given.load()?.connector()).await,
+            #[cfg(not(feature = "top"))]
+            Command::Top(_) => {
+                return Err(Failure::failed(
+                    "this znode was built without the cargo feature 'top'",
+                ));
+            }
         }
         Ok(ExitCode::SUCCESS)
     }

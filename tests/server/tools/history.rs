@@ -319,6 +319,7 @@ fn a_local_time_is_explained_and_must_occur_once() {
     let both = "write 2025-10-26T00:30:00.000Z or 2025-10-26T01:30:00.000Z";
     back_up(berlin, "2025-10-26 02:30").fails(both);
     back_up(berlin, "2025-03-30 02:30").fails("does not exist");
+    back_up("Europe/Berlni", "2025-10-26 03:00").fails("unknown time zone");
     back_up(berlin, "2025-10-26 03:00").ends_saying(1, &["2025-10-26T02:00:00.000Z is before"]);
     let said = back_up("EET-2", format_time(time_ms + 7_200_000).trim_end_matches('Z')).ok();
     assert!(said.contains(&format!("--to selects {}, which is", format_time(time_ms))), "{said}");

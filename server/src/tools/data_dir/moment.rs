@@ -1,7 +1,11 @@
 //! A point in the history, as users write it after `--to`.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::fmt::strtime;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use znodefs::Zxid;
 use znodefs_core::txn::Txn;
 
@@ -30,14 +34,25 @@ impl Moment {
         if let Ok(zxid) = parse_zxid(text) {
             return Ok(Moment::Zxid(zxid));
         }
-        let times = date_and_time(text).or_else(|| Some(vec![ago()?])).ok_or(EXPECTED)?;
-        match times[..] {
-            [] => Err("this local time does not exist, since the clocks were put forward".into()),
-            [time_ms] => Ok(Moment::Time(time_ms)),
-            [first_ms, .., last_ms] => Err(format!(
+        let Some((clock, offset)) = date_and_time(text) else {
+            return Ok(Moment::Time(ago().ok_or(EXPECTED)?));
+        };
+        let at = |offset: Offset| match offset.to_timestamp(clock) {
+            Ok(time) => Ok(Moment::Time(time.as_millisecond())),
+            Err(_) => Err(EXPECTED.to_string()),
+        };
+        if let Some(offset) = offset {
+            return at(offset);
+        }
+        match local_zone()?.to_ambiguous_timestamp(clock).offset() {
+            AmbiguousOffset::Unambiguous { offset } => at(offset),
+            AmbiguousOffset::Gap { .. } => {
+                Err("this local time does not exist, since the clocks were put forward".into())
+            }
+            AmbiguousOffset::Fold { before, after } => Err(format!(
                 "this local time is ambiguous, since the clocks were put back: write {} or {}",
-                Moment::Time(first_ms),
-                Moment::Time(last_ms)
+                at(before)?,
+                at(after)?
             )),
         }
     }
@@ -45,10 +60,10 @@ impl Moment {
     /// Says how a time was understood, since users forget its zone.
     pub(crate) fn explanation(self) -> Option<String> {
         let Moment::Time(time_ms) = self else { return None };
-        let offset = local_offset(time_ms / 1000).filter(|offset| *offset != 0);
-        let local = offset.map(|offset| {
-            let clock = Moment::Time(time_ms + offset * 1000).to_string().replace('T', " ");
-            format!(", which is {} in local time", clock.trim_end_matches('Z'))
+        let time = Timestamp::from_millisecond(time_ms).ok()?;
+        let offset = local_zone().ok().map(|zone| zone.to_offset(time));
+        let local = offset.filter(|offset| *offset != Offset::UTC).map(|offset| {
+            format!(", which is {} in local time", offset.to_datetime(time).strftime("%F %T%.3f"))
         });
         Some(format!("--to selects {self}{}", local.unwrap_or_default()))
     }
@@ -81,52 +96,27 @@ pub(crate) fn parse_zxid(text: &str) -> Result<Zxid, String> {
         .map_err(|_| format!("invalid zxid '{text}': expected a number such as 0x100000001"))
 }
 
-/// Parses `DATE HH:MM[:SS[.FRACTION]][Z|+HH:MM]`. Without a zone, the time is local, and
-/// may occur twice or never.
-fn date_and_time(text: &str) -> Option<Vec<i64>> {
+/// Parses `DATE HH:MM[:SS[.FRACTION]][Z|+HH:MM]`. A local time has no offset.
+fn date_and_time(text: &str) -> Option<(DateTime, Option<Offset>)> {
     let text = text.to_ascii_uppercase();
     let (date, rest) = text.split_once(['T', ' '])?;
-    let (time, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
-    let time = time.trim_end();
-    let seconds = if time.len() == "HH:MM".len() { ":00" } else { "" };
-    let as_utc = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}Z")).ok()?;
-    let as_utc_ms = as_utc.duration_since(UNIX_EPOCH).ok()?.as_millis() as i64;
-    match zone {
-        "" => Some(local_to_utc(as_utc_ms)),
-        "Z" => Some(vec![as_utc_ms]),
-        _ => Some(vec![as_utc_ms - offset_minutes(zone)? * 60_000]),
+    let (time, zone) = rest.split_at(rest.find(['Z', '+', '-', '[']).unwrap_or(rest.len()));
+    let clock =
+        format!("{date}T{}", time.trim_end()).parse().ok().filter(|_| time.contains(':'))?;
+    if zone.is_empty() {
+        return Some((clock, None));
     }
+    let digits = if zone == "Z" { "+0000".into() } else { zone.replacen(':', "", 1) };
+    let offset = strtime::parse("%z", digits).ok()?.offset()?;
+    (offset.seconds().abs() < 86_400).then_some((clock, Some(offset)))
 }
 
-/// Parses `+HH:MM` or `-HHMM`.
-fn offset_minutes(zone: &str) -> Option<i64> {
-    let digits = zone.strip_prefix(['+', '-'])?.replacen(':', "", 1);
-    let is_valid = digits.len() == 4 && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let number: i64 = digits.parse().ok().filter(|_| is_valid)?;
-    let minutes =
-        (number < 2400 && number % 100 < 60).then_some(number / 100 * 60 + number % 100)?;
-    Some(if zone.starts_with('-') { -minutes } else { minutes })
-}
-
-/// Returns the times at which local clocks show what UTC shows at `clock_ms`, in order.
-fn local_to_utc(clock_ms: i64) -> Vec<i64> {
-    const DAY: i64 = 86_400;
-    let clock = clock_ms / 1000;
-    let offsets = [clock - DAY, clock + DAY].into_iter().filter_map(local_offset);
-    let valid = offsets.filter(|offset| local_offset(clock - offset) == Some(*offset));
-    let mut times: Vec<i64> = valid.map(|offset| clock_ms - offset * 1000).collect();
-    times.dedup();
-    times
-}
-
-/// Returns the seconds by which local clocks are ahead of UTC at a Unix time.
-fn local_offset(seconds: i64) -> Option<i64> {
-    // SAFETY: zeros are a valid `tm`, and the pointers are valid during the call.
-    unsafe {
-        let mut fields: libc::tm = std::mem::zeroed();
-        let is_valid = !libc::localtime_r(&seconds, &mut fields).is_null();
-        is_valid.then_some(fields.tm_gmtoff)
-    }
+/// Returns the machine's time zone, which is UTC if none is configured.
+fn local_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
+        Some(name) => Err(format!("unknown time zone TZ={name:?}: end the time with Z or +HH:MM")),
+        None => Ok(TimeZone::UTC),
+    })
 }
 
 #[cfg(test)]
@@ -159,6 +149,9 @@ mod tests {
             "10:15",
             "2026-02-30 10:15",
             "2026-12-26 10:15+25:00",
+            "2026-12-26 10",
+            "2026-12-26 10:15-20",
+            "2026-12-26 10:15[Asia/Tokyo]",
             "é Té",
         ] {
             assert!(Moment::parse(text).is_err(), "{text}");
