@@ -1,8 +1,10 @@
-//! The role and the key of a certificate's holder. Servers need them in every handshake, so this
-//! reads the two fields directly, without OpenSSL's costly decoding of the key. No I/O.
+//! The role and the key of a certificate's holder, and single extensions. No I/O.
+//!
+//! This decodes only the fields that it needs: OpenSSL's decoding of the key is costly, and
+//! `x509-cert` rejects some certificates that Java accepts, such as those valid since before 1970.
 
 use der::asn1::{AnyRef, ObjectIdentifier};
-use der::{Decode, Encode, Tag, Tagged};
+use der::{Decode, Encode, ErrorKind, Result, Tag, Tagged};
 use rustls::pki_types::CertificateDer;
 use znodefs_wire::role::Role;
 
@@ -15,32 +17,43 @@ const URI: u32 = 6;
 
 /// Returns the first role that a certificate names.
 pub fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
-    let extensions = fields(certificate)?.into_iter().find(|field| has_tag(field, EXTENSIONS))?;
-    let names = sequence(extensions.value())?.into_iter().find_map(|extension| {
-        let parts = elements(extension.value()).ok()?;
-        let kind: ObjectIdentifier = parts.first()?.decode_as().ok()?;
-        parts.last().copied().filter(|_| kind == SUBJECT_ALT_NAME)
-    })?;
-    let mut uris = sequence(names.value())?.into_iter().filter(|name| has_tag(name, URI));
+    let names = extension(certificate, SUBJECT_ALT_NAME).ok()??;
+    let mut uris = sequence(names).ok()?.into_iter().filter(|name| has_tag(name, URI));
     uris.find_map(|uri| Role::from_uri(str::from_utf8(uri.value()).ok()?))
 }
 
 /// Returns the SHA-256 of a certificate's `subjectPublicKeyInfo` in hexadecimal; `None` if the
 /// certificate is malformed.
 pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
+    let fields = fields(certificate).ok()?;
     // The sequences before it are the signature's algorithm, the issuer, the dates and the subject.
-    let key = fields(certificate)?.into_iter().filter(|one| one.tag() == Tag::Sequence).nth(4)?;
+    let key = fields.into_iter().filter(|one| one.tag() == Tag::Sequence).nth(4)?;
     let hash = openssl::sha::sha256(&key.to_der().ok()?);
     Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Returns the signed fields of a certificate.
-fn fields(certificate: &[u8]) -> Option<Vec<AnyRef<'_>>> {
-    elements(sequence(certificate)?.first()?.value()).ok()
+/// Returns the encoded value of an extension.
+pub(super) fn extension(certificate: &[u8], wanted: ObjectIdentifier) -> Result<Option<&[u8]>> {
+    for list in fields(certificate)?.iter().filter(|field| has_tag(field, EXTENSIONS)) {
+        for extension in sequence(list.value())? {
+            let [kind, .., value] = elements(extension.value())?[..] else {
+                return Err(ErrorKind::Failed.into());
+            };
+            if kind.value() == wanted.as_bytes() {
+                return Ok(Some(value.value()));
+            }
+        }
+    }
+    Ok(None)
 }
 
-fn sequence(encoded: &[u8]) -> Option<Vec<AnyRef<'_>>> {
-    Vec::from_der(encoded).ok()
+/// Returns the signed fields of a certificate.
+fn fields(certificate: &[u8]) -> Result<Vec<AnyRef<'_>>> {
+    elements(sequence(certificate)?.first().ok_or(ErrorKind::Failed)?.value())
+}
+
+fn sequence(encoded: &[u8]) -> Result<Vec<AnyRef<'_>>> {
+    Vec::from_der(encoded)
 }
 
 fn has_tag(field: &AnyRef<'_>, number: u32) -> bool {

@@ -3,26 +3,22 @@
 
 use std::net::IpAddr;
 
-use der::asn1::{AnyRef, ObjectIdentifier};
-use der::{Decode, Tag, Tagged};
+use der::DecodeOwned;
+use der::asn1::{Any, ObjectIdentifier};
+use der::oid::AssociatedOid;
 use openssl::x509::{X509ExtendedKeyUsage as Purpose, X509KeyUsage, X509Ref};
 use rustls::CertificateError;
+use x509_cert::ext::pkix::constraints::name::GeneralSubtrees;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{BasicConstraints, NameConstraints};
 
 use super::certificate::{Host, alternative_hosts, common_name};
 use super::errors::rejection;
-use super::subject::elements;
+use super::holder;
 use super::verifier::Side;
 use crate::escape::foreign;
 
-const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
-const NAME_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.30");
 const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.113730.1.1");
-
-/// The numbers of the tags in RFC 5280.
-const EXTENSIONS: u32 = 3;
-const PERMITTED: u32 = 0;
-const DNS_NAME: u32 = 2;
-const IP_ADDRESS: u32 = 7;
 
 pub(super) const NO_AUTHORITY: &str =
     "is signed by a certificate that is not an authority (basicConstraints=CA:TRUE)";
@@ -33,7 +29,7 @@ pub(super) fn check(chain: &[&X509Ref], side: Side) -> Result<(), CertificateErr
     let [leaf, intermediates @ .., anchor] = chain else { return Ok(()) };
     check_usage(leaf, side)?;
     // OpenSSL takes a key usage or a Netscape type in place of this extension.
-    if anchor.version() >= 2 && extension(anchor, BASIC_CONSTRAINTS)?.is_none() {
+    if anchor.version() >= 2 && extension::<Any>(anchor, BasicConstraints::OID)?.is_none() {
         return Err(rejection(NO_AUTHORITY));
     }
     let for_tls = Purpose::SSL_CLIENT | Purpose::SSL_SERVER | Purpose::SGC | Purpose::ANYEKU;
@@ -48,8 +44,8 @@ pub(super) fn check(chain: &[&X509Ref], side: Side) -> Result<(), CertificateErr
     // Java ignores the constraints of the anchor. They must not exclude users whom it admits.
     let names_server = hosts.is_empty() && matches!(side, Side::Server);
     for issuer in intermediates.iter().chain(names_server.then_some(anchor)) {
-        let Some(constraints) = extension(issuer, NAME_CONSTRAINTS)? else { continue };
-        if !admits(&constraints, &name).map_err(|_| CertificateError::BadEncoding)? {
+        let Some(constraints) = extension(issuer, NameConstraints::OID)? else { continue };
+        if !admits(&constraints, &name) {
             return Err(rejection(&format!(
                 "has the common name '{}', which the nameConstraints of its authority exclude",
                 foreign(&name)
@@ -69,9 +65,9 @@ fn check_usage(leaf: &X509Ref, side: Side) -> Result<(), CertificateError> {
     if !signs || !has_purpose(leaf, purposes | Purpose::ANYEKU) {
         return Err(CertificateError::InvalidPurpose);
     }
-    // The bits follow a tag, a length and the number of unused bits.
-    match extension(leaf, NETSCAPE_TYPE)? {
-        Some(bits) if bits.get(3).is_none_or(|bits| bits & netscape_bit == 0) => {
+    // The bits follow the number of unused bits.
+    match extension::<Any>(leaf, NETSCAPE_TYPE)? {
+        Some(bits) if bits.value().get(1).is_none_or(|bits| bits & netscape_bit == 0) => {
             Err(rejection("has an nsCertType that excludes this side of a connection"))
         }
         _ => Ok(()),
@@ -82,60 +78,34 @@ fn has_purpose(certificate: &X509Ref, any_of: Purpose) -> bool {
     certificate.extended_key_usage().is_none_or(|purposes| purposes.intersects(any_of))
 }
 
-/// Returns the encoded value of an extension, which the crate `openssl` does not offer.
-fn extension(
+/// Decodes an extension that the crate `openssl` does not offer.
+fn extension<T: DecodeOwned<Error = der::Error>>(
     certificate: &X509Ref,
     wanted: ObjectIdentifier,
-) -> Result<Option<Vec<u8>>, CertificateError> {
+) -> Result<Option<T>, CertificateError> {
     let encoded = certificate.to_der().map_err(|_| CertificateError::BadEncoding)?;
-    let find = || -> der::Result<_> {
-        let signed = first(AnyRef::from_der(&encoded)?)?;
-        let fields = elements(signed.value())?;
-        let Some(list) = fields.into_iter().find(|field| number(*field) == Some(EXTENSIONS)) else {
-            return Ok(None);
-        };
-        for extension in elements(first(list)?.value())? {
-            if first(extension)?.value() == wanted.as_bytes() {
-                return Ok(elements(extension.value())?.last().map(|last| last.value().to_vec()));
-            }
-        }
-        Ok(None)
+    holder::extension(&encoded, wanted)
+        .and_then(|value| value.map(T::from_der).transpose())
+        .map_err(|_| CertificateError::BadEncoding)
+}
+
+/// Returns whether name constraints admit a host. Constraints on other name types are ignored.
+fn admits(constraints: &NameConstraints, host: &Host) -> bool {
+    let verdicts = |subtrees: &Option<GeneralSubtrees>| -> Vec<bool> {
+        subtrees.iter().flatten().filter_map(|subtree| is_within(host, &subtree.base)).collect()
     };
-    find().map_err(|_| CertificateError::BadEncoding)
-}
-
-fn first(outer: AnyRef<'_>) -> der::Result<AnyRef<'_>> {
-    elements(outer.value())?.first().copied().ok_or(der::ErrorKind::Failed.into())
-}
-
-fn number(element: AnyRef<'_>) -> Option<u32> {
-    match element.tag() {
-        Tag::ContextSpecific { number, .. } => Some(number.value()),
-        _ => None,
-    }
-}
-
-/// Returns whether encoded name constraints admit a host. Those for other kinds of names do.
-fn admits(constraints: &[u8], host: &Host) -> der::Result<bool> {
-    for list in elements(AnyRef::from_der(constraints)?.value())? {
-        let bases = elements(list.value())?.into_iter().map(first);
-        let bases = bases.collect::<der::Result<Vec<_>>>()?;
-        let verdicts: Vec<bool> = bases.iter().filter_map(|base| is_within(host, *base)).collect();
-        let is_permitted = number(list) == Some(PERMITTED);
-        if !verdicts.is_empty() && verdicts.contains(&true) != is_permitted {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    let permitted = verdicts(&constraints.permitted_subtrees);
+    let excluded = verdicts(&constraints.excluded_subtrees);
+    (permitted.is_empty() || permitted.contains(&true)) && !excluded.contains(&true)
 }
 
 /// Returns whether a host is in the subtree `base`; `None` if that has another kind of names, or if
 /// the name cannot be that of a host, such as "Ann Lee".
-fn is_within(host: &Host, base: AnyRef<'_>) -> Option<bool> {
-    match (host, number(base)?) {
-        (Host::Name(name), DNS_NAME) => {
+fn is_within(host: &Host, base: &GeneralName) -> Option<bool> {
+    match (host, base) {
+        (Host::Name(name), GeneralName::DnsName(base)) => {
             let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.*".contains(&byte);
-            let base = base.value().to_ascii_lowercase();
+            let base = base.as_bytes().to_ascii_lowercase();
             let name = name.to_ascii_lowercase();
             let is_within = name.as_bytes().strip_suffix(base.as_slice()).is_some_and(|front| {
                 front.is_empty()
@@ -144,12 +114,12 @@ fn is_within(host: &Host, base: AnyRef<'_>) -> Option<bool> {
             });
             name.bytes().all(is_allowed).then_some(is_within)
         }
-        (Host::Address(address), IP_ADDRESS) => {
+        (Host::Address(address), GeneralName::IpAddress(base)) => {
             let own = match address {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
             };
-            let (network, mask) = base.value().split_at(base.value().len() / 2);
+            let (network, mask) = base.as_bytes().split_at(base.as_bytes().len() / 2);
             let mut bytes = own.iter().zip(network).zip(mask);
             let is_equal = bytes.all(|((own, network), mask)| (own ^ network) & mask == 0);
             Some(is_equal && own.len() == network.len())

@@ -41,6 +41,9 @@ const AGREED: &[(&str, &str)] = &[
     ("chain zoo1 '' \"$ca nameConstraints=excluded;DNS:zoo2\"", "cs"),
     ("chain 10.0.0.1 '' \"$ca nameConstraints=permitted;IP:10.0.0.0/255.0.0.0\"", "cs"),
     ("chain 11.0.0.1 '' \"$ca nameConstraints=permitted;IP:10.0.0.0/255.0.0.0\"", ""),
+    ("chain zoo2 '' \"$ca nameConstraints=permitted;email:team.example\"", "cs"),
+    ("chain a.team.example '' \"$team,excluded;DNS:a.team.example\"", ""),
+    ("chain zoo2 2.25.329800735698586629295641978511506172918=DER:0500", "cs"),
     ("chain zoo2 keyUsage=digitalSignature", "cs"),
     ("chain zoo2 keyUsage=keyEncipherment,keyAgreement", ""),
     ("chain zoo2 extendedKeyUsage=anyExtendedKeyUsage", "cs"),
@@ -107,4 +110,16 @@ fn the_common_name_is_the_host_beside_alternative_names_of_other_kinds() {
     let directory = make(&format!("{CHAIN}chain zoo2 subjectAltName=URI:spiffe://example/zk"));
     let chain = store::credentials(&file(&directory, "own.pem")).unwrap().chain;
     assert!(check_host(&chain[0], &server_name("zoo2").unwrap()).is_ok());
+}
+
+#[test]
+fn malformed_name_constraints_admit_no_common_name() {
+    // They exclude the name "a", exclude a name that is not ASCII, and end early.
+    for (encoded, sides) in
+        [("3007a1053003820161", "cs"), ("3007a10530038201ff", ""), ("3003a00130", "")]
+    {
+        let directory =
+            make(&format!("{CHAIN}chain zoo2 '' \"$ca nameConstraints=DER:{encoded}\""));
+        assert_eq!(verdict(&directory), sides, "{encoded}");
+    }
 }
