@@ -1,6 +1,7 @@
 //! Conventions that no compiler checks: state machines without I/O, the length of files, and
 //! references in the documentation. Reads only the sources.
 
+mod dependencies;
 mod layers;
 mod layout;
 mod restarts;
