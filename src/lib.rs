@@ -1,10 +1,6 @@
-//! The library shared by `znoded`, `znode-mount` and `znode`: a ZooKeeper [`client`], coordination
-//! recipes on top of it ([`recipe`]), [`tls`], logging and other process-level code ([`program`]),
-//! and escaping of untrusted text ([`escape`]). The wire protocol is a crate of its own, without
-//! I/O: [`wire`].
-//!
-//! A program that needs only the client, the recipes and TLS depends on `znodefs-client`, which
-//! builds without the dependencies of the command line.
+//! The library shared by `znoded`, `znode-mount` and `znode`. Its supported API is the ZooKeeper
+//! [`client`] and the [`wire`] protocol; the hidden modules exist only for these programs. Other
+//! programs depend on `znodefs-client`, which builds without the dependencies of the command line.
 //!
 //! The server is in `znodefs-server`, the FUSE file system in `znodefs-mount`.
 
@@ -12,18 +8,29 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![warn(unreachable_pub)]
 
+#[doc(hidden)]
 pub mod calendar;
+#[doc(hidden)]
 pub mod connection;
+#[doc(hidden)]
 pub mod credential;
+#[doc(hidden)]
 pub mod difference;
+#[doc(hidden)]
 pub mod duration;
+#[doc(hidden)]
 pub mod metadata;
+#[doc(hidden)]
 pub mod own_access;
+#[doc(hidden)]
 pub mod program;
 #[doc(hidden)]
 pub mod subtree;
 
-pub use client::{escape, recipe, text_file, tls, wire};
+#[doc(hidden)]
+pub use client::{escape, text_file};
+pub use client::{recipe, tls, wire};
+#[doc(hidden)]
 pub use credential::{Credential, CredentialsError};
 pub use wire::{
     Acl, CreateMode, Epoch, ErrorCode, OpCode, Permissions, SessionId, Stat, Zxid, acl, path, stat,

@@ -3,7 +3,7 @@
 
 - Each old item is still there, under each of its paths, with the same signature and traits.
 - A type that programs can construct or match completely, or a trait that they can implement, has the same members.
-- A new type is not of that kind, so that it can grow.
+- A new type is not of that kind, so that it can grow, unless its module is hidden from the documentation.
 
 Unlike cargo-semver-checks, this follows re-exports from one crate to another, and compares the types in signatures.
 """
@@ -14,8 +14,8 @@ from pathlib import Path
 
 # The version of the JSON that Rust 1.95 writes.
 FORMAT = 57
-# Crates and modules that exist for the tests of this repository.
-OF_TESTS = {"znodefs_tests", "znodefs_fuzz", "harness", "mutation"}
+# Modules that exist for the tests of this repository.
+OF_TESTS = {"harness", "mutation"}
 # The compiler implements them, and no program can name them.
 UNSTABLE_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone"}
 
@@ -30,6 +30,7 @@ class Version:
         self.closed = {}
         # The paths of each item.
         self.aliases = {}
+        self.hidden_modules = []
         self.definitions = {}
         for name, crate in self.crates.items():
             if crate["format_version"] != FORMAT:
@@ -64,6 +65,8 @@ class Version:
         signature = inner
         if kind == "module":
             signature = None
+            if {"other": "#[doc(hidden)]"} in item["attrs"]:
+                self.hidden_modules.append(f"{path}::")
             self.add_contents(crate, inner, path)
         elif kind in ("struct", "enum", "variant"):
             signature = [inner.get("generics"), inner.get("discriminant")]
@@ -154,6 +157,8 @@ def findings(old, new):
         elif path in old.closed and (added := new.closed[path] - old.closed[path]):
             yield f"{path}: new member {', '.join(sorted(added))}"
     for paths in new.aliases.values():
+        if all(path.startswith(tuple(new.hidden_modules)) for path in paths):
+            continue
         is_new = not any(path in old.signatures for path in paths)
         if is_new and paths[0] in new.closed and new.signatures[paths[0]][0] in ("struct", "enum"):
             yield f"{min(paths)}: new type without #[non_exhaustive]"

@@ -5,6 +5,7 @@
 //! and applies transactions on one thread, `ensemble` drives Zab over `link`, and `persistence`
 //! keeps the log and snapshots. Imports run one way; `ARCHITECTURE.md` shows the layers.
 //! `znode-mount` embeds a [`Server`]; only tests need the module `harness`.
+//! This crate is internal: the supported API is `znodefs-client`.
 
 // These macros panic when the output cannot be written: see `znodefs::program`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]

@@ -117,6 +117,7 @@ impl fmt::Display for ConnectString {
 }
 
 /// Formats `HOST:PORT`, with an IPv6 address in brackets.
+#[doc(hidden)]
 pub fn format_address(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }

@@ -18,6 +18,7 @@ pub trait Sink: Send + 'static {
     fn deliver(&mut self, delivery: Delivery<'_>);
 
     /// Handles what only a [filtered watch](super::Client::filter_watch) tells.
+    #[doc(hidden)]
     fn note_filter(&mut self, _news: FilterNews<'_>) {}
 }
 

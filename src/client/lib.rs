@@ -21,17 +21,21 @@
 //! ```
 //!
 //! [`Operations`] has the requests, [`recipe`] locks and elections, and [`tls`] the certificates.
+//! This crate and [`wire`] are the supported API of znodefs. Items that are hidden from this
+//! documentation exist only for its own programs.
 //!
 //! Callers encode requests into the `request_queue`. The `connection` task sends them and drives
-//! `session`, a state machine without I/O; in tests, [`OfflineConnection`] replaces the task. The
+//! `session`, a state machine without I/O; in tests, `OfflineConnection` replaces the task. The
 //! encoding of records and frames is in [`wire`].
 
 // These macros panic if the output cannot be written.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 #![warn(unreachable_pub)]
 
+#[doc(hidden)]
 pub mod escape;
 pub mod recipe;
+#[doc(hidden)]
 pub mod text_file;
 pub mod tls;
 
@@ -59,13 +63,17 @@ use std::time::Duration;
 use tokio::sync::watch as watch_channel;
 
 pub use connect_string::{ConnectString, PORT_DEFAULT, format_address};
-pub use delivery::{Delivery, FilterNews, SessionState, Sink};
+#[doc(hidden)]
+pub use delivery::FilterNews;
+pub use delivery::{Delivery, SessionState, Sink};
 pub use error::Error;
 pub use four_letter_word::four_letter_word;
+#[doc(hidden)]
 pub use offline::OfflineConnection;
 pub use operations::{Operations, ReplyFuture, multi_records};
 pub use options::{ClientOptions, JUTE_MAXBUFFER};
 pub use request_queue::{PendingResponse, Reply};
+#[doc(hidden)]
 pub use ticket::SessionTicket;
 pub use wire::{
     Acl, CreateMode, Epoch, ErrorCode, OpCode, Permissions, SessionId, Stat, Zxid, acl, path, stat,
@@ -145,6 +153,7 @@ impl Client {
 
     /// Returns the ticket of the current session. To pass the session on, end this process without
     /// closing or dropping the client: two clients take the session from each other.
+    #[doc(hidden)]
     pub fn ticket(&self) -> SessionTicket {
         let status = &self.shared.status;
         let password = status.password.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -160,6 +169,7 @@ impl Client {
 
     /// Makes [`resume`](Self::resume) with this ticket try this client's server first, if its
     /// connect string has that server. It then waits for no name server and no server that hangs.
+    #[doc(hidden)]
     pub fn recommend_server(&self, ticket: &mut SessionTicket) {
         let name = self.shared.status.server_name.lock().unwrap_or_else(PoisonError::into_inner);
         ticket.first_server = self.server_address().map(|address| (name.clone(), address));
@@ -171,6 +181,7 @@ impl Client {
     ///
     /// Watches belong to connections. Every connection of this client has persistent recursive
     /// watches of the absolute paths `watched` from its start.
+    #[doc(hidden)]
     pub fn resume(
         servers: &ConnectString,
         options: ClientOptions,
@@ -222,6 +233,7 @@ impl Client {
 
     /// Returns the IDs that the `digest` credentials of the options may have in an ACL: one for each
     /// algorithm.
+    #[doc(hidden)]
     pub fn digest_ids(&self) -> Vec<String> {
         let mut ids = Vec::new();
         for (_, credential) in self.shared.auth.iter().filter(|(scheme, _)| scheme == "digest") {
@@ -250,6 +262,7 @@ impl Client {
     ///
     /// A client whose requests get no reply for a quarter of the session timeout moves to a server
     /// that is ahead of its own. By default it does so only if it can send all of them again.
+    #[doc(hidden)]
     pub fn abandon_writes_on_slow_servers(&self) {
         self.shared.abandons_writes.store(true, Ordering::Relaxed);
     }
@@ -261,6 +274,7 @@ impl Client {
     /// connection have read or written, except for requests of
     /// [`submit_unfollowed`](Self::submit_unfollowed). So the caller must read again after each
     /// reconnection, and after the deletion of a directory.
+    #[doc(hidden)]
     pub async fn filter_watch(&self) -> Result<bool, Error> {
         self.shared.request_queue.start_following();
         let path = &filter::request_path(self.chroot().unwrap_or("/"));
@@ -274,11 +288,13 @@ impl Client {
     /// Like [`submit`](Self::submit) or, if `is_absolute`, like
     /// [`submit_absolute`](Self::submit_absolute), for a request whose result is not cached. A
     /// filtered watch does not report more because of it.
+    #[doc(hidden)]
     pub fn submit_unfollowed(&self, request: &Request<'_>, is_absolute: bool) -> PendingResponse {
         self.shared.request_queue.submit_unfollowed(request, is_absolute)
     }
 
     /// Returns whether the recursive watch is filtered; see [`FilterNews::IsFiltered`].
+    #[doc(hidden)]
     pub fn is_filtered(&self) -> bool {
         self.shared.status.is_filtered.load(Ordering::Relaxed)
     }

@@ -353,6 +353,7 @@ impl Client {
 ///
 /// # Errors
 /// [`Error::MultiFailed`] names the operation that failed.
+#[doc(hidden)]
 pub fn multi_records(request: &Request<'_>, response: Response) -> Result<Vec<Response>, Error> {
     let (operations, results) = match (request, response) {
         (Request::Multi(operations), Response::Multi(results)) => (operations, results),

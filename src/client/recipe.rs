@@ -3,12 +3,13 @@
 //! its programs and these exclude each other.
 //!
 //! Start with [`lock`]. [`contender`] orders the queue, without I/O; [`EventHub`] passes watch
-//! events to the tasks that wait for them. [`lock_directory`] recognizes the directory locks of
+//! events to the tasks that wait for them. `lock_directory` recognizes the directory locks of
 //! mounts.
 
 pub mod contender;
 mod event_hub;
 pub mod lock;
+#[doc(hidden)]
 pub mod lock_directory;
 
 pub use contender::LockMode;

@@ -1,12 +1,14 @@
-//! TLS for clients, and what servers share with them: connections ([`Transport`]), key stores
-//! ([`store`]), verification ([`Verifier`]) and descriptions of errors ([`errors`]). rustls runs the
-//! protocol. OpenSSL validates certificates, and supplies the algorithms that ring lacks.
+//! TLS for clients: start with [`ClientTls`]. rustls runs the protocol. OpenSSL validates
+//! certificates, and supplies the algorithms that ring lacks. Servers share the hidden items.
 
+#[doc(hidden)]
 pub mod certificate;
+#[doc(hidden)]
 pub mod errors;
 mod holder;
 mod restrictions;
 mod signature;
+#[doc(hidden)]
 pub mod store;
 mod subject;
 mod transport;
@@ -25,12 +27,17 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Error, InconsistentKeys};
 use tokio::net::TcpStream;
 
-pub use holder::{key_id, role_of};
-pub use signature::certified_key;
-pub use store::{KeyPassword, StoreFile, TlsError};
-pub use subject::subject_of;
-pub use transport::{SocketReady, Transport};
-pub use verifier::{Side, Verifier};
+#[doc(inline)]
+pub use store::{KeyPassword, TlsError};
+#[doc(hidden)]
+pub use {
+    holder::{key_id, role_of},
+    signature::certified_key,
+    store::StoreFile,
+    subject::subject_of,
+    transport::{SocketReady, Transport},
+    verifier::{Side, Verifier},
+};
 
 /// The files with which a client uses TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,6 +184,7 @@ fn is_closed(error: &io::Error) -> bool {
 }
 
 /// Parses a host as the name in a certificate, without an IPv6 zone or a final dot.
+#[doc(hidden)]
 pub fn server_name(host: &str) -> Option<ServerName<'static>> {
     let address = host.split_once('%').map_or(host, |(address, _zone)| address);
     match address.parse::<IpAddr>() {
@@ -186,6 +194,7 @@ pub fn server_name(host: &str) -> Option<ServerName<'static>> {
 }
 
 /// Returns the ciphers and key exchanges for connections with certificates.
+#[doc(hidden)]
 pub fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     // In TLS 1.2, a server presents a certificate on P-521 only to clients that offer this group.
@@ -237,6 +246,7 @@ fn configuration(
 }
 
 /// Describes why a private key and its certificate cannot be used.
+#[doc(hidden)]
 pub fn describe_own(error: &Error) -> String {
     match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {

@@ -4,12 +4,17 @@
 //!
 //! Start with [`request`] and [`response`]; [`jute`] has the encoding. This crate does no I/O.
 //! Decoding never panics, and its allocations are bounded by the length of the frame.
+//!
+//! This crate and `znodefs-client` are the supported API of znodefs. Items that are hidden from
+//! this documentation exist only for its own programs.
 
 pub mod acl;
 pub mod connect;
 mod digest;
+#[doc(hidden)]
 pub mod digest_md5;
 mod error_code;
+#[doc(hidden)]
 pub mod filter;
 mod frame;
 pub mod jute;
@@ -18,6 +23,7 @@ mod op_code;
 pub mod path;
 pub mod request;
 pub mod response;
+#[doc(hidden)]
 pub mod role;
 pub mod stat;
 pub mod watch;
@@ -50,5 +56,6 @@ pub mod xid {
     /// A request that sets watches again after a reconnection, and its reply.
     pub const SET_WATCHES: i32 = -8;
     /// A request for a [`filter`](crate::filter) after a reconnection, and its reply.
+    #[doc(hidden)]
     pub const FILTER: i32 = -16;
 }

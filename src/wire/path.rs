@@ -5,9 +5,11 @@
 
 /// An extension of `znoded`: in a multi, a check of a znode with this name succeeds, and the creation
 /// that follows it first raises its parent's counter of sequential names to the checked version.
+#[doc(hidden)]
 pub const COUNTER_NAME: &str = ".znodefs-counter";
 
 /// The highest value to which [`COUNTER_NAME`] raises a counter, so that no client can use it up.
+#[doc(hidden)]
 pub const RAISED_COUNTER_MAX: i32 = 1 << 29;
 
 /// An invalid znode path.

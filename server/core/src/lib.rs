@@ -4,6 +4,7 @@
 //! This crate never accesses sockets, files, clocks or random numbers. `znodefs-server` drives it
 //! in production, and the simulator in tests. Start reading at [`request_processor`], which turns
 //! requests into transactions, and at [`tree`], which applies them.
+//! This crate is internal: the supported API is `znodefs-client`.
 
 #![allow(missing_docs, reason = "used only in this repository")]
 #![warn(unreachable_pub)]

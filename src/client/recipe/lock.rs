@@ -26,6 +26,7 @@ use crate::wire::{CreateMode, ErrorCode};
 use crate::zxid::SessionId;
 use crate::{Acl, path};
 use crate::{Error, Operations};
+#[doc(hidden)]
 pub use pipelined::FirstListing;
 
 /// The pause before repeating a request after an outage.
@@ -445,6 +446,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
 
     /// Returns whether the shared contender `new` may replace the exclusive contender `old`. It may
     /// not if a writer is between them, which waits for `old` but would not wait for `new`.
+    #[doc(hidden)]
     pub async fn may_replace(&self, new: &LockTicket, old: &LockTicket) -> Result<bool, Error> {
         let names = self.names().await?;
         let queue = contender::queue(names.iter().map(String::as_str));
@@ -459,6 +461,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
 
     /// Returns the path and mode of the first contender, except `own`, that conflicts with a lock
     /// in this mode.
+    #[doc(hidden)]
     pub async fn obstacle(
         &self,
         mode: LockMode,
@@ -535,6 +538,7 @@ pub async fn confirm(service: &impl Operations, ephemeral: &str) -> Result<Optio
 ///
 /// `exists` would watch for the creation of a missing znode. The name of a contender is never used
 /// again, so that watch would stay until the session ends.
+#[doc(hidden)]
 pub async fn watch_if_exists(
     service: &impl Operations,
     znode: &str,

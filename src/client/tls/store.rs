@@ -59,6 +59,7 @@ impl fmt::Debug for KeyPassword {
 
 impl TlsError {
     /// Creates an error.
+    #[doc(hidden)]
     pub fn new(file: &StoreFile, reason: impl Into<String>) -> TlsError {
         let (named_by, path) = (file.named_by.clone(), file.path.clone());
         TlsError { named_by, path, reason: reason.into() }

@@ -14,6 +14,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// Like [`enter`](Self::enter), and also lists the queue for
     /// [`first_position`](Self::first_position). `may_be_missing` costs a request, and saves three
     /// round trips if the queue's znode does not exist.
+    #[doc(hidden)]
     pub fn enter_and_list(
         &self,
         mode: LockMode,
@@ -55,6 +56,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
 
     /// Like [`position`](Self::position), for the contender that [`entered`](Self::entered) has
     /// just returned. Sends a request only if the first attempt to enter has failed.
+    #[doc(hidden)]
     pub async fn first_position(
         &self,
         mut listing: FirstListing,
