@@ -112,7 +112,7 @@ fn visible(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Later versions must read it too. Its authority has no key any more.
+    /// Later versions must read it too. A remark stands in place of the private key.
     const SAMPLE: &str = include_str!("testdata/format-1.bundle");
 
     #[test]
