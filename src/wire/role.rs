@@ -62,3 +62,25 @@ impl Role {
         Acl { permissions, scheme: SCHEME.into(), id: self.name().into() }
     }
 }
+
+/// Returns whether an ACL grants what [`Acl::open`] does, and names no identity. Entries without
+/// permissions are the metadata of a znode.
+pub fn is_default(acl: &[Acl]) -> bool {
+    granting(acl).next().is_some()
+        && granting(acl)
+            .all(|entry| entry.scheme == "world" && entry.permissions == Permissions::ALL)
+}
+
+/// Returns whether an ACL grants nothing to `world:anyone`.
+pub fn is_private(acl: &[Acl]) -> bool {
+    granting(acl).all(|entry| entry.scheme != "world")
+}
+
+/// Returns the metadata of `acl` with the permissions of `other`.
+pub fn with_permissions_of(acl: &[Acl], other: &[Acl]) -> Vec<Acl> {
+    granting(other).chain(acl.iter().filter(|entry| entry.permissions.0 == 0)).cloned().collect()
+}
+
+fn granting(acl: &[Acl]) -> impl Iterator<Item = &Acl> {
+    acl.iter().filter(|entry| entry.permissions.0 != 0)
+}

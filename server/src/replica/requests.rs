@@ -49,7 +49,7 @@ impl Replica {
         self.proposed.push_back(txn);
     }
 
-    /// Leader: closes a new tree to all but writers (`ssl.roles`), before the first request.
+    /// Leader: closes an open tree to all but writers (`ssl.roles`), before the first request.
     pub(crate) fn propose_role_acls(&mut self, effects: &mut Effects) {
         if !self.config.authentication.has_roles() {
             return;

@@ -1,7 +1,7 @@
 //! What the roles of hosts (`ssl.roles`) forbid whatever ACLs say, and the ACLs with which their
 //! tree begins. No I/O.
 
-use znodefs_wire::role::{REVOKED_PATH, Role};
+use znodefs_wire::role::{REVOKED_PATH, Role, is_default, is_private, with_permissions_of};
 use znodefs_wire::{Acl, Permissions, Request, SessionId};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
@@ -12,26 +12,23 @@ use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
 pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
     match identities.iter().find_map(Identity::role) {
         None => true,
-        Some(Role::Writer) => !path.starts_with(REVOKED_PATH),
+        Some(Role::Writer) => !path.starts_with(REVOKED_PATH) && !path.starts_with(QUOTA_PATH),
         Some(role) => role.is_superuser(),
     }
 }
 
 /// Returns the ACL for a new znode, if a client with a role asks for the default ACL in a parent
-/// that is closed to `world:anyone`. Entries without permissions are the metadata of one znode.
+/// that is closed to `world:anyone`.
 pub(super) fn inherited_acl(
     identities: &[Identity],
     asked: &[Acl],
     parent: &[Acl],
 ) -> Option<Vec<Acl>> {
     identities.iter().find_map(Identity::role)?;
-    let grants = |entry: &&Acl| entry.permissions.0 != 0;
-    let is_private = parent.iter().filter(grants).all(|entry| entry.scheme != "world");
-    if !is_private || asked.iter().filter(grants).ne(&Acl::open()) {
+    if !is_private(parent) || !is_default(asked) {
         return None;
     }
-    let metadata = asked.iter().filter(|entry| !grants(entry));
-    let mut acl: Vec<Acl> = parent.iter().filter(grants).chain(metadata).cloned().collect();
+    let mut acl = with_permissions_of(asked, parent);
     if acl.is_empty() {
         // Only the superuser has access to the parent.
         acl.push(Role::Admin.acl(Permissions::ALL));
@@ -40,8 +37,8 @@ pub(super) fn inherited_acl(
 }
 
 impl RequestProcessor {
-    /// Prepares a transaction that restricts the built-in znodes whose ACLs were never set, if the
-    /// tree has any.
+    /// Prepares a transaction that restricts the built-in znodes that are open, as those of a new
+    /// tree or of a backup without roles.
     pub fn prepare_role_acls(
         &mut self,
         tree: &DataTree,
@@ -54,11 +51,13 @@ impl RequestProcessor {
             (ZOOKEEPER_PATH, vec![Role::Writer.acl(for_markers), read()]),
             (QUOTA_PATH, vec![read()]),
         ];
-        let requests: Vec<_> = lists
-            .into_iter()
-            .filter(|(path, _)| tree.node(path).is_some_and(|node| node.stat().aversion == 0))
-            .map(|(path, acl)| Request::SetAcl { path, acl, version: 0 })
-            .collect();
+        let mut requests = Vec::new();
+        for (path, closed) in lists {
+            if let Some(node) = tree.node(path).filter(|node| is_default(node.acl())) {
+                let acl = with_permissions_of(node.acl(), &closed);
+                requests.push(Request::SetAcl { path, acl, version: node.stat().aversion });
+            }
+        }
         if requests.is_empty() {
             return Ok(None);
         }
