@@ -8,6 +8,10 @@ use znodefs::Credential;
 
 use super::error::ToolError;
 
+/// The advice for ensembles without an admin server or a password, such as generated ones.
+pub(crate) const LOCAL_BACKUP: &str =
+    "on a replica, `znoded backup /etc/znodefs/zoo.cfg FILE` needs no admin server or password";
+
 /// Arguments for credentials.
 #[derive(Debug, Default, Args)]
 pub(crate) struct CredentialArguments {
@@ -37,7 +41,7 @@ impl CredentialArguments {
         let digest = self.all()?.into_iter().find(|(scheme, _)| scheme == "digest");
         digest.map(|(_, credential)| credential).ok_or_else(|| {
             let reason = "the admin server requires authentication: add --credentials FILE with a line digest:USER:PASSWORD";
-            ToolError::Usage(reason.into())
+            ToolError::Usage(format!("{reason}; {LOCAL_BACKUP}"))
         })
     }
 }

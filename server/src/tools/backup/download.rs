@@ -14,6 +14,7 @@ use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
+use crate::tools::credentials::LOCAL_BACKUP;
 use crate::tools::error::{ToolError, cannot_write};
 use crate::tools::report::progress::Progress;
 
@@ -24,7 +25,7 @@ const ERROR_LENGTH_MAX: usize = 4 << 10;
 
 /// Whether the source of a backup is an admin server.
 pub(crate) fn is_url(source: &Path) -> bool {
-    source.to_string_lossy().starts_with("http://")
+    ["http://", "https://"].iter().any(|scheme| source.to_string_lossy().starts_with(scheme))
 }
 
 /// Downloads a backup from `source`, `http://HOST:PORT`, to a new file.
@@ -37,7 +38,7 @@ pub(crate) fn download(source: &str, credential: &[u8], file: &Path) -> Result<(
 }
 
 async fn fetch(source: &str, credential: &[u8], file: &Path) -> Result<(), ToolError> {
-    let failed = |reason: String| ToolError::Failed(format!("{source}: {reason}"));
+    let failed = |reason: String| ToolError::Failed(format!("{source}: {reason}; {LOCAL_BACKUP}"));
     let mut response = request(source, credential).await.map_err(&failed)?;
     if response.status() != StatusCode::OK {
         let reason = error_reason(response).await;
@@ -66,7 +67,7 @@ async fn with_timeout<T>(next: impl Future<Output = T>) -> Result<T, String> {
 async fn request(source: &str, credential: &[u8]) -> Result<Response<Incoming>, String> {
     let expected = "expected http://HOST:PORT of an admin server (admin.serverPort)";
     let uri: Uri = source.parse().map_err(|_| expected.to_string())?;
-    let host = uri.host().ok_or(expected)?;
+    let host = uri.host().filter(|_| uri.scheme_str() == Some("http")).ok_or(expected)?;
     let port = uri.port_u16().unwrap_or(8080);
     let stream = with_timeout(TcpStream::connect((host.trim_matches(['[', ']']), port)))
         .await?
