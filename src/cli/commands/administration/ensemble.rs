@@ -109,7 +109,9 @@ async fn status(connector: &Connector<'_>, options: &StatusCommand) -> Result<()
         ));
     }
     if let Some(reason) = &ensemble.unknown_members {
-        let message = format!("cannot find the other members (name all in --servers): {reason}");
+        let message = format!(
+            "cannot find the other members (name all in --servers, or connect with TLS): {reason}"
+        );
         match ensemble.servers.values().collect::<Vec<_>>()[..] {
             [only] if only.role() == "standalone" => {}
             [_] if options.all => return Err(Failure::failed(message)),
