@@ -11,6 +11,7 @@ mod author;
 mod check;
 mod existing;
 mod plan;
+mod privacy;
 pub mod quota;
 pub mod read;
 pub mod walk;
@@ -71,6 +72,14 @@ impl WriteError {
 /// to the servers.
 pub fn is_reserved(client: &Client, top: &str, path: &str) -> bool {
     top == "/" && client.chroot().is_none() && path::is_within(path, "/zookeeper")
+}
+
+/// Returns the path that servers and backups have for a path below `chroot`.
+pub fn absolute(chroot: Option<&str>, path: &str) -> String {
+    match chroot {
+        Some(chroot) if path == "/" => chroot.into(),
+        _ => [chroot.unwrap_or_default(), path].concat(),
+    }
 }
 
 /// Returns a path and its ancestors.

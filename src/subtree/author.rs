@@ -3,6 +3,7 @@
 use crate::client::{Client, Error, Operations};
 use crate::own_access::{grants, own_entry};
 use crate::wire::response::ClientInfo;
+use crate::wire::role;
 use crate::{Acl, Permissions, metadata};
 
 /// The bytes of an ACL entry besides the user's name, with the longest hash.
@@ -30,6 +31,10 @@ impl Author {
             identities => identities?,
         };
         Ok(Author { identities, digest_ids: client.digest_ids() })
+    }
+
+    pub(super) fn has_role(&self) -> bool {
+        self.identities.iter().any(|own| own.scheme == role::SCHEME)
     }
 
     /// Returns the entry that `acl` needs in addition, if it may deny this client a permission.

@@ -6,10 +6,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::archive::{Archive, Entry, Value};
 use super::author::{Author, is_masked};
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
+use super::privacy::Privacy;
 use super::read::{TreeReader, Znode};
 use super::writes::may_need_two_requests;
 use super::{WriteError, ancestry};
-use crate::client::{Client, Operations};
+use crate::client::{Client, Error, Operations};
 use crate::own_access::grants;
 use crate::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
 
@@ -40,6 +41,18 @@ pub enum Change<'a> {
     /// The entry has no children, and no update gives the znode its type.
     Recreate(Obsolete, &'a Entry<'a>),
     Delete(Obsolete),
+}
+
+impl Change<'_> {
+    /// Returns its name in the output of a dry run.
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Change::Create(_) => "create",
+            Change::Update { .. } => "change",
+            Change::Recreate(..) => "replace",
+            Change::Delete(_) => "delete",
+        }
+    }
 }
 
 pub struct Replacement<T> {
@@ -92,6 +105,8 @@ pub struct Plan<'a> {
     pub(super) counters: BTreeMap<&'a str, Counter>,
     pub(super) seen: HashMap<String, Seen>,
     pub(super) author: Author,
+    /// Set if the client has a role.
+    privacy: Option<Privacy>,
     existing: Existing,
     /// The tops of the subtrees that stay as they are.
     kept: HashSet<String>,
@@ -109,12 +124,7 @@ impl<'a> Plan<'a> {
     ) -> Result<Plan<'a>, WriteError> {
         let Archive { top, entries, .. } = archive;
         let mut plan = Plan::new(archive, existing);
-        let is_open = |entry: &Entry<'_>| is_open(&entry.acl);
-        if !entries.values().all(is_open) || !archive.ancestors.iter().all(|(_, one)| is_open(one))
-        {
-            plan.author =
-                Author::of(client).await.map_err(|error| WriteError::request(top, error))?;
-        }
+        plan.identify(client).await.map_err(|error| WriteError::request(top, error))?;
         let is_wanted = |path: &str| existing != Existing::Reset || entries.contains_key(path);
         let mut reader =
             TreeReader::new(client, top, is_wanted).data_only_of(|path| entries.contains_key(path));
@@ -158,10 +168,24 @@ impl<'a> Plan<'a> {
             counters: BTreeMap::new(),
             seen: HashMap::new(),
             author: Author::default(),
+            privacy: None,
             existing,
             kept: HashSet::new(),
             recreations: Vec::new(),
         }
+    }
+
+    /// Asks who the client is, unless that changes the meaning of no ACL.
+    async fn identify(&mut self, client: &Client) -> Result<(), Error> {
+        let Archive { top, entries, ancestors, .. } = self.archive;
+        let mut all = entries.values().chain(ancestors.iter().map(|(_, entry)| entry));
+        if client.tls().is_some() || !all.all(|entry| is_open(&entry.acl)) {
+            self.author = Author::of(client).await?;
+        }
+        if self.author.has_role() {
+            self.privacy = Some(Privacy::above(client, top).await?);
+        }
+        Ok(())
     }
 
     /// Returns the existing descendants of the top, except those below a znode that stays as it is.
@@ -204,7 +228,7 @@ impl<'a> Plan<'a> {
         }
         let is_unfinished = (obsolete.version, obsolete.length) == (0, 0)
             && may_need_two_requests(client, &znode.path, entry);
-        let acl = self.new_acl(&znode, entry);
+        let acl = self.new_acl(client, &znode, entry);
         let has_new_data = self.archive.load(entry.data)? != znode.data;
         if keeps && !is_unfinished {
             self.left += usize::from(has_new_data || acl.is_some());
@@ -221,17 +245,21 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the ACL to set, if it differs.
-    fn new_acl(&mut self, znode: &Znode, entry: &Entry<'_>) -> Option<Vec<Acl>> {
-        if !entry.resets_acl || entry.acl == znode.acl {
+    fn new_acl(&mut self, client: &Client, znode: &Znode, entry: &Entry<'_>) -> Option<Vec<Acl>> {
+        let wanted = if entry.resets_acl { &entry.acl } else { &znode.acl };
+        let protected = self.privacy.as_mut().map(|privacy| privacy.protect(client, znode, wanted));
+        let wanted = protected.as_ref().unwrap_or(wanted);
+        // Servers reject an empty ACL.
+        if *wanted == znode.acl || wanted.is_empty() {
             return None;
         }
         let replacing = |new: &[Acl]| metadata::replacing(new, &znode.acl, &znode.stat);
-        let expanded = replacing(&self.author.expand(&entry.acl, &znode.acl));
+        let expanded = replacing(&self.author.expand(wanted, &znode.acl));
         if is_masked(&znode.acl) && replacing(&Acl::without_hashes(&expanded)) == znode.acl {
             self.masked += 1;
             return None;
         }
-        (expanded != znode.acl).then(|| replacing(&entry.acl))
+        (expanded != znode.acl).then(|| replacing(wanted))
     }
 
     fn needs_recreation(&self, znode: &Znode, entry: &Entry<'_>) -> bool {

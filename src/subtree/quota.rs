@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::writes::Write;
-use super::{WriteError, ancestry, if_exists};
+use super::{WriteError, absolute, ancestry, if_exists};
 use crate::client::{Client, Error};
 use crate::wire::{Request, Response};
 use crate::{ErrorCode, path};
@@ -67,7 +67,7 @@ pub(super) struct HardQuotas(HashMap<String, Amounts>);
 impl HardQuotas {
     /// Reads the quotas above, at and below `top`, as far as the client may.
     pub(super) async fn read(client: &Client, top: &str) -> Result<HardQuotas, Error> {
-        let top = absolute(client, top);
+        let top = absolute(client.chroot(), top);
         let mut quotas = HardQuotas::default();
         let mut unvisited = vec![String::new()];
         while let Some(limited) = unvisited.pop() {
@@ -116,7 +116,7 @@ impl HardQuotas {
         for transaction in transactions {
             let before = self.0.clone();
             for write in transaction {
-                let path = absolute(client, write.path);
+                let path = absolute(client.chroot(), write.path);
                 let covering = ancestry(&path).find_map(|path| before.get_key_value(path));
                 let Some((limited, quota)) = covering else { continue };
                 let (count, bytes) = write.growth();
@@ -134,10 +134,6 @@ impl HardQuotas {
         }
         Ok(())
     }
-}
-
-fn absolute(client: &Client, path: &str) -> String {
-    path::clean(&format!("{}{path}", client.chroot().unwrap_or_default()))
 }
 
 /// Reads outside the chroot; `None` if the znode is missing or closed to the client.

@@ -61,25 +61,18 @@ impl<'c> Writer<'c> {
         plan: &Plan<'_>,
         progress: impl FnMut(),
     ) -> Result<(), WriteError> {
-        let checked = match self.as_short_transaction(plan) {
-            Some(checked) => checked,
-            None => self.check(plan).await?,
-        };
+        if plan.changes.len() <= WINDOW {
+            let writes = Writes::of(plan, self.client, false);
+            let limit = BATCH_LENGTH.min(self.client.request_length_max());
+            let phases = self.order(&writes, limit, &HardQuotas::default())?;
+            if requests(&phases).count() == 1 && writes.request_length(&writes.all) <= limit {
+                return self
+                    .apply(Checked { archive: plan.archive, writes, phases }, progress)
+                    .await;
+            }
+        }
+        let checked = self.check(plan).await?;
         self.apply(checked, progress).await
-    }
-
-    fn as_short_transaction<'a>(&self, plan: &'a Plan<'a>) -> Option<Checked<'a>>
-    where
-        'c: 'a,
-    {
-        let writes =
-            (plan.changes.len() <= WINDOW).then(|| Writes::of(plan, self.client, false))?;
-        let limit = BATCH_LENGTH.min(self.client.request_length_max());
-        let is_short = writes.deletions.start == 0 && writes.request_length(&writes.all) <= limit;
-        let requests = writes.batches(0..writes.all.len(), limit);
-        let is_atomic = requests.len() == 1;
-        let phases = vec![Phase { requests, in_flight_max: 1 }];
-        (is_short && is_atomic).then_some(Checked { archive: plan.archive, writes, phases })
     }
 
     /// Finds out everything that could stop the plan. Changes nothing.

@@ -3,6 +3,7 @@
 
 mod access;
 mod certificates;
+mod closed;
 mod commands;
 mod members;
 mod setup;

@@ -146,3 +146,17 @@ fn a_leader_that_is_cut_off_shows_only_commits_and_keeps_them_before_a_gap() {
     assert!(listed.stderr.contains("gap") && !listed.stdout.contains("proposed"), "{listed:?}");
     assert!(listed.ok().ends_with("+committed\n"));
 }
+
+#[test]
+fn a_backup_by_url_names_the_way_that_works() {
+    let production = Production::start();
+    let admin = |script: &str| on_member(&production, production.ensemble.leader(), script);
+    for start in ["http", "--auth digest:a:b http", "--auth digest:a:b https"] {
+        let backup = format!("znoded backup {start}://{} file", production.secure_address(1));
+        admin(&backup).fails("znoded backup /etc/znodefs/zoo.cfg FILE");
+    }
+    let mistake = "znoded backup $DATA file && znode acl set / role:admin:cdrwa";
+    admin(&format!("{mistake} && znoded restore file --path / --replace")).ok();
+    production.host("web1").sh("znode create /a").ok();
+    assert!(admin("znoded restore file new").ok().contains("revoke DIR --again"));
+}

@@ -40,6 +40,12 @@ pub(crate) fn cannot_write(file: &Path, error: &io::Error) -> ToolError {
     ToolError::Failed(format!("cannot write {}: {error}", file.display()))
 }
 
+impl From<znodefs::client::Error> for ToolError {
+    fn from(error: znodefs::client::Error) -> ToolError {
+        ToolError::Failed(error.to_string())
+    }
+}
+
 impl From<DiskError> for ToolError {
     fn from(error: DiskError) -> ToolError {
         ToolError::DataDirectory(error.to_string())

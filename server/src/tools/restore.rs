@@ -78,16 +78,9 @@ pub(crate) struct RestoreArguments {
 
 /// Parses an ensemble ID in its display form.
 fn parse_ensemble_id(text: &str) -> Result<EnsembleId, String> {
-    let digits = text.as_bytes();
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let mut id = [0; 16];
-    let is_id = digits.len() == 32
-        && id.iter_mut().zip(digits.chunks_exact(2)).all(|(byte, pair)| {
-            let (Some(high), Some(low)) = (digit(pair[0]), digit(pair[1])) else { return false };
-            *byte = (high * 16 + low) as u8;
-            true
-        });
-    is_id.then_some(EnsembleId(id)).ok_or_else(|| {
+    let is_id = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let id = u128::from_str_radix(text, 16).ok().filter(|_| is_id);
+    id.map(|id| EnsembleId(id.to_be_bytes())).ok_or_else(|| {
         format!("invalid ensemble ID '{text}': expected the 32 hexadecimal digits printed by the first restore")
     })
 }
@@ -154,6 +147,9 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
             "for each other member, run: znoded restore --id N --ensemble-id {ensemble_id} {} DIR",
             arguments.file.display()
         );
+    }
+    if subtree::has_roles(&tree) {
+        say!("once it serves, repeat later revocations: znode ensemble revoke DIR --again");
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Chooses the znodes of a backup that a restore into a running ensemble writes. No I/O.
 
-use znodefs::subtree::{Archive, Entry, Original, Value};
+use znodefs::subtree::{Archive, Entry, Original, Value, absolute};
 use znodefs::{CreateMode, metadata, path};
 use znodefs_core::tree::{DataTree, NodeRef, OwnerKind, ZOOKEEPER_PATH};
 
@@ -16,7 +16,7 @@ pub(super) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    pub(super) fn of(backup: &'a DataTree, chroot: &str, top: &str) -> Contents<'a> {
+    pub(super) fn of(backup: &'a DataTree, chroot: Option<&str>, top: &str) -> Contents<'a> {
         let mut archive = Archive::in_memory(top);
         for (path, ancestor) in &mut archive.ancestors {
             if let Some(node) = backup.node(&absolute(chroot, path)) {
@@ -44,14 +44,6 @@ impl<'a> Contents<'a> {
         }
         contents.archive.entries = entries.into_iter().collect();
         contents
-    }
-}
-
-/// Returns the path in the backup of a path below `chroot`, which may be empty.
-pub(super) fn absolute(chroot: &str, path: &str) -> String {
-    match path {
-        "/" if !chroot.is_empty() => chroot.into(),
-        _ => [chroot, path].concat(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The session with the running ensemble into which a backup is restored.
 
-use znodefs::client::{Client, ClientOptions, ConnectString, Error};
+use znodefs::client::{Client, ClientOptions, ConnectString, Error, Operations};
 use znodefs::connection::ClientConfig;
 
 use super::RestoreArguments;
@@ -32,26 +32,24 @@ impl RestoreTarget {
 }
 
 /// Calls `work` with a session of the ensemble.
-pub(super) fn with_client<T>(
+pub(super) fn with_client(
     target: &RestoreTarget,
-    work: impl AsyncFnOnce(&Client) -> Result<T, ToolError>,
-) -> Result<T, ToolError> {
+    work: impl AsyncFnOnce(&Client) -> Result<(), ToolError>,
+) -> Result<(), ToolError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|error| ToolError::Failed(format!("cannot start the async runtime: {error}")))?;
     runtime.block_on(async {
-        let connected = Client::connect(&target.servers, target.options.clone()).await;
-        let client = connected.map_err(|error| failed(&error))?;
+        let client = Client::connect(&target.servers, target.options.clone()).await?;
         let restored = work(&client).await;
         let closed = client.close().await;
-        let summary = restored?;
-        closed.map_err(|error| failed(&error))?;
-        Ok(summary)
+        restored.and(closed.map_err(ToolError::from))
     })
 }
 
-fn failed(error: &Error) -> ToolError {
-    ToolError::Failed(error.to_string())
+/// Returns whether the servers know the client by an identity of this scheme.
+pub(super) async fn has_scheme(client: &Client, scheme: &str) -> Result<bool, Error> {
+    Ok(client.who_am_i().await?.iter().any(|identity| identity.scheme == scheme))
 }

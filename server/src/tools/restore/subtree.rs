@@ -1,12 +1,14 @@
 //! `znoded restore --path`: brings one subtree of a backup back into a running ensemble.
 
 use znodefs::client::Client;
-use znodefs::subtree::{Change, Existing, Plan, WriteError};
-use znodefs::{escape, path};
+use znodefs::subtree::{Change, Existing, Plan, WriteError, absolute};
+use znodefs::wire::role;
+use znodefs::{Acl, escape, path};
 use znodefs_core::tree::{DataTree, ZOOKEEPER_PATH};
 
 use super::attempts::Attempts;
-use super::contents::{Contents, absolute};
+use super::contents::Contents;
+use super::online::has_scheme;
 use super::summary::Summary;
 use crate::tools::error::ToolError;
 use crate::tools::report::{difference, say};
@@ -20,9 +22,10 @@ pub(super) struct Subtree<'a> {
 }
 
 /// Returns the subtree `top` of a backup, if it can be restored.
-pub(super) fn select<'a>(
+pub(super) async fn select<'a>(
+    client: &Client,
     backup: &'a DataTree,
-    chroot: &str,
+    chroot: Option<&str>,
     top: &str,
 ) -> Result<Contents<'a>, ToolError> {
     let source = absolute(chroot, top);
@@ -38,17 +41,35 @@ pub(super) fn select<'a>(
             backup.last_applied()
         )));
     }
-    let contents = Contents::of(backup, chroot, top);
+    let mut contents = Contents::of(backup, chroot, top);
     if contents.archive.entries.is_empty() {
         let reason = format!("cannot restore {source}: it ends with the sessions that use it");
         return Err(ToolError::Failed(reason));
     }
+    // The root of another kind of ensemble would admit everyone, or none of the hosts.
+    if let Some(root) = contents.archive.entries.get_mut("/")
+        && client.chroot().is_none()
+        && client.tls().is_some()
+        && !has_roles(backup)
+        && has_scheme(client, role::SCHEME).await?
+    {
+        root.resets_acl = false;
+        if root.acl != Acl::open() {
+            say!("/ keeps its ACL, since the backup is of an ensemble without roles");
+        }
+    }
     Ok(contents)
+}
+
+/// Returns whether a backup is of an ensemble with `ssl.roles`, which leaves this entry.
+pub(super) fn has_roles(backup: &DataTree) -> bool {
+    let node = backup.node(ZOOKEEPER_PATH);
+    node.is_some_and(|node| node.acl().iter().any(|entry| entry.scheme == role::SCHEME))
 }
 
 impl Subtree<'_> {
     pub(super) async fn restore(&self, client: &Client) -> Result<(), ToolError> {
-        let contents = select(self.backup, client.chroot().unwrap_or_default(), self.top)?;
+        let contents = select(client, self.backup, client.chroot(), self.top).await?;
         let existing = if self.replace { Existing::Prune } else { Existing::Keep };
         let mut summary = Summary::default();
         let incomplete = "the restore is incomplete: repeat it to continue";
@@ -103,22 +124,16 @@ impl Subtree<'_> {
 
 fn print_changes(plan: &Plan<'_>) -> Result<(), WriteError> {
     for (path, change) in &plan.changes {
-        let path = escape::whole(path);
-        match change {
-            Change::Create(_) => say!("create {path}"),
-            Change::Delete(_) => say!("delete {path}"),
-            Change::Recreate(..) => say!("replace {path}"),
-            Change::Update { data, acl } => {
-                say!("change {path}");
-                let of_acl = acl.as_ref().map(|acl| difference::of_acls(&acl.old, &acl.new));
-                let mut lines = of_acl.unwrap_or_default();
-                if let Some(data) = data {
-                    let old = plan.archive.load(data.old)?;
-                    let new = plan.archive.load(data.new)?;
-                    lines.extend(difference::of_values(old.as_deref(), new.as_deref()));
-                }
-                lines.iter().for_each(|line| say!("{line}"));
-            }
+        say!("{} {}", change.verb(), escape::whole(path));
+        let Change::Update { data, acl } = change else { continue };
+        if let Some(acl) = acl {
+            difference::of_acls(&acl.old, &acl.new).iter().for_each(|line| say!("{line}"));
+        }
+        if let Some(data) = data {
+            let old = plan.archive.load(data.old)?;
+            let new = plan.archive.load(data.new)?;
+            let lines = difference::of_values(old.as_deref(), new.as_deref());
+            lines.iter().for_each(|line| say!("{line}"));
         }
     }
     Ok(())

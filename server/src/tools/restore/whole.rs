@@ -1,14 +1,15 @@
 //! `znoded restore --servers` without `--path`: makes the tree of a running ensemble, and then its
-//! quotas, equal to a backup.
+//! quotas, equal to a backup. It adds the backup's revocations, and removes none.
 
-use znodefs::client::{Client, Operations};
+use znodefs::client::Client;
 use znodefs::subtree::{Archive, Change, Existing, Plan, WriteError, quota};
-use znodefs::{Acl, escape, metadata, path};
+use znodefs::wire::role::{REVOKED_PATH, is_default};
+use znodefs::{escape, path};
 use znodefs_core::tree::{DataTree, QUOTA_PATH};
 
 use super::attempts::Attempts;
 use super::contents::Contents;
-use super::online::RestoreTarget;
+use super::online::{RestoreTarget, has_scheme};
 use super::subtree::select;
 use super::summary::Summary;
 use crate::tools::error::ToolError;
@@ -21,12 +22,17 @@ pub(super) async fn restore(
 ) -> Result<(), ToolError> {
     // An empty chroot that the backup lacks takes the whole backup, which overwrites nothing.
     let chroot = client.chroot().filter(|chroot| target.replace || backup.node(chroot).is_some());
-    let contents = select(backup, chroot.unwrap_or_default(), "/")?;
-    let quotas = client.chroot().is_none().then(|| quotas_of(backup));
-    let archives: Vec<&Archive<'_>> = [&contents.archive].into_iter().chain(&quotas).collect();
+    let contents = select(client, backup, chroot, "/").await?;
+    let tops = [QUOTA_PATH, REVOKED_PATH].into_iter();
+    let tops = tops.filter(|top| client.chroot().is_none() && backup.node(top).is_some());
+    let reserved: Vec<Archive<'_>> = tops.map(|top| reserved_subtree(backup, top)).collect();
+    let archives: Vec<&Archive<'_>> = [&contents.archive].into_iter().chain(&reserved).collect();
     check_rights(client, &archives).await?;
     let mut summary = Summary::default();
-    let incomplete = "the backup was restored only in part: retry with --replace";
+    let incomplete = match chroot == client.chroot() {
+        true => "the backup was restored only in part: retry with --replace",
+        false => "the backup was restored only in part: empty the chroot, and retry",
+    };
     let ephemerals = Attempts::repeat(client, incomplete, async |attempts| {
         let mut plans = Vec::new();
         for archive in &archives {
@@ -71,13 +77,14 @@ pub(super) async fn restore(
     Ok(())
 }
 
-fn quotas_of(backup: &DataTree) -> Archive<'_> {
-    let mut quotas = Contents::of(backup, "", QUOTA_PATH).archive;
-    for (path, entry) in &mut quotas.entries {
+fn reserved_subtree<'a>(backup: &'a DataTree, top: &str) -> Archive<'a> {
+    let mut archive = Contents::of(backup, None, top).archive;
+    archive.ancestors.clear();
+    for (path, entry) in &mut archive.entries {
         entry.original = None;
-        entry.resets_acl = path != QUOTA_PATH;
+        entry.resets_acl = path != top;
     }
-    quotas
+    archive
 }
 
 async fn compare<'a>(
@@ -85,7 +92,8 @@ async fn compare<'a>(
     archive: &'a Archive<'a>,
     replace: bool,
 ) -> Result<Plan<'a>, WriteError> {
-    let mut plan = Plan::compare(client, archive, Existing::Renew, || {}).await?;
+    let existing = if archive.top == REVOKED_PATH { Existing::Keep } else { Existing::Renew };
+    let mut plan = Plan::compare(client, archive, existing, || {}).await?;
     plan.changes.retain(|path, change| match change {
         // The servers count the usage of a quota.
         Change::Update { data, acl }
@@ -103,13 +111,10 @@ async fn compare<'a>(
 
 /// Fails if ACLs require the superuser.
 async fn check_rights(client: &Client, archives: &[&Archive<'_>]) -> Result<(), ToolError> {
-    let open = Acl::open();
-    let is_open = |acl: &[Acl]| acl.iter().filter(|entry| !metadata::is_entry(entry)).eq(&open);
     let mut entries = archives.iter().flat_map(|archive| &archive.entries);
-    let closed = entries.find(|(_, entry)| entry.resets_acl && !is_open(&entry.acl));
+    let closed = entries.find(|(_, entry)| entry.resets_acl && !is_default(&entry.acl));
     let Some((path, _)) = closed else { return Ok(()) };
-    let who = client.who_am_i().await.map_err(|error| ToolError::Failed(error.to_string()))?;
-    if who.iter().any(|identity| identity.scheme == "super") {
+    if has_scheme(client, "super").await? {
         return Ok(());
     }
     Err(ToolError::Failed(format!(
@@ -121,7 +126,7 @@ async fn check_rights(client: &Client, archives: &[&Archive<'_>]) -> Result<(), 
 }
 
 fn check_empty(plans: &[Plan<'_>], target: &RestoreTarget) -> Result<(), WriteError> {
-    let found = plans.iter().flat_map(Plan::found);
+    let found = plans.iter().filter(|plan| plan.archive.top != REVOKED_PATH).flat_map(Plan::found);
     let Some(first) = found.clone().min().filter(|_| !target.replace) else { return Ok(()) };
     let reason = format!(
         "{} already contains {} znodes ({first}, …): add --replace to delete them",

@@ -106,19 +106,13 @@ fn print_changes(plan: &Plan<'_>) -> Result<(), Failure> {
         Err(error) => Err(failure(plan.archive, error)),
     };
     for (path, change) in &plan.changes {
-        match change {
-            Change::Create { .. } => print_line(&mut out, format_args!("create {path}"))?,
-            Change::Delete { .. } => print_line(&mut out, format_args!("delete {path}"))?,
-            Change::Recreate { .. } => print_line(&mut out, format_args!("replace {path}"))?,
-            Change::Update { data, acl } => {
-                print_line(&mut out, format_args!("change {path}"))?;
-                if let Some(acl) = acl {
-                    print_difference(&mut out, &format_acl(&acl.old), &format_acl(&acl.new))?;
-                }
-                if let Some(data) = data {
-                    print_difference(&mut out, &lines_of(data.old)?, &lines_of(data.new)?)?;
-                }
-            }
+        print_line(&mut out, format_args!("{} {path}", change.verb()))?;
+        let Change::Update { data, acl } = change else { continue };
+        if let Some(acl) = acl {
+            print_difference(&mut out, &format_acl(&acl.old), &format_acl(&acl.new))?;
+        }
+        if let Some(data) = data {
+            print_difference(&mut out, &lines_of(data.old)?, &lines_of(data.new)?)?;
         }
     }
     Ok(out.flush()?)
