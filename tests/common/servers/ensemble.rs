@@ -148,6 +148,11 @@ impl Ensemble {
         self.members[usize::from(id) - 1].settings = settings.to_string();
     }
 
+    /// Like [`Ensemble::set_settings`], but keeps the member's earlier lines.
+    pub fn add_settings(&mut self, id: u8, settings: &str) {
+        self.members[usize::from(id) - 1].settings += settings;
+    }
+
     /// Replaces `znoded` with another program at the next start. The arguments precede those of
     /// `znoded`.
     pub fn set_program(&mut self, program: PathBuf, arguments: Vec<String>) {

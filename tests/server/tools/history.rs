@@ -9,13 +9,16 @@ use serde_json::Value;
 use znodefs::Zxid;
 use znodefs::calendar::format_time;
 use znodefs::wire::{MultiOp, Request};
-use znodefs_tests::{Directory, Ensemble, Feature, Mount, Ran, Random, Server, Shell, SmallDisk};
+use znodefs_tests::{
+    Directory, Ensemble, Feature, Mount, Production, Ran, Random, Server, Shell, SmallDisk,
+};
 use znodefs_tests::{WireClient, Znoded, binary, wait_until};
 
 use crate::damage::{inner, names, znoded};
 
 const SOON: Duration = Duration::from_secs(60);
 const MANY_SNAPSHOTS: &str = "snapCount=20\npreAllocSize=64\n";
+const NO_HISTORY: &str = "history.retainHours=0\npreAllocSize=64\n";
 
 type Model = BTreeMap<String, String>;
 
@@ -306,13 +309,17 @@ fn metrics_say_how_far_back_the_history_reaches() {
 #[test]
 fn a_local_time_is_explained_and_must_occur_once() {
     let server = Znoded::start();
+    check_local_times(&server.address(), &server.data_directory());
+}
+
+fn check_local_times(server: &str, data: &Path) {
     let directory = Directory::new();
-    let mut client = WireClient::connect(&server.address());
-    client.create("/t", None);
-    let time_ms = client.stat("/t").unwrap().mtime;
+    let mut client = WireClient::connect(server);
+    client.create("/time", None);
+    let time_ms = client.stat("/time").unwrap().mtime;
     let back_up = |zone: &str, time: &str| {
         let mut command = Command::new(binary("znoded"));
-        command.args(["backup", text(&server.data_directory()), "file", "--to", time]);
+        command.args(["backup", text(data), "file", "--to", time]);
         Shell::new(&directory).variable("TZ", zone).run(&mut command)
     };
     let berlin = "CET-1CEST,M3.5.0,M10.5.0/3";
@@ -327,7 +334,10 @@ fn a_local_time_is_explained_and_must_occur_once() {
 
 #[test]
 fn the_guide_gets_a_deleted_value_off_the_disk() {
-    let mut ensemble = Ensemble::start_with(1, 0, "history.retainHours=0\npreAllocSize=64\n");
+    check_removal_of_a_secret(&mut Ensemble::start_with(1, 0, NO_HISTORY));
+}
+
+fn check_removal_of_a_secret(ensemble: &mut Ensemble) {
     let shell = Shell::new(&ensemble.data_directory(1));
     let is_on_disk = || shell.sh("grep -rq hunter2 .").code != 1;
     let mut client = WireClient::connect(&ensemble.address(1));
@@ -336,7 +346,7 @@ fn the_guide_gets_a_deleted_value_off_the_disk() {
     drop(client);
     ensemble.stop(1);
     assert!(is_on_disk());
-    ensemble.set_settings(1, "snapCount=10\n");
+    ensemble.add_settings(1, "snapCount=10\n");
     ensemble.start_member(1);
     ensemble.wait_until_serving(1);
     wait_until("sessions have caused enough snapshots", SOON, || {
@@ -348,11 +358,25 @@ fn the_guide_gets_a_deleted_value_off_the_disk() {
 #[test]
 fn a_backup_needs_no_hard_links() {
     let server = Znoded::start();
+    check_backup_without_hard_links(&server, &server.data_directory());
+}
+
+fn check_backup_without_hard_links(server: &dyn Server, data: &Path) {
     WireClient::connect(&server.address()).create("/t", Some(b"kept"));
-    let mount = Mount::of(&server.address(), &[]);
+    let mount = server.mount(&[]);
     mount.sh("ln t link").fails("not permitted");
     let file = mount.join("backup");
-    znoded(["backup", text(&server.data_directory()), text(&file)]).ok();
+    znoded(["backup", text(data), text(&file)]).ok();
     assert_eq!(listed(&[text(&file)])["/t"], "kept");
     assert_eq!(mount.sh("ls -A").ok(), "backup\nt\nzookeeper\n");
+}
+
+#[test]
+fn backups_and_the_removal_of_a_secret_work_in_production() {
+    let mut production = Production::start_with(NO_HISTORY);
+    let leader = production.ensemble.leader();
+    let data = production.ensemble.data_directory(leader);
+    check_backup_without_hard_links(&production, &data);
+    check_local_times(&production.ensemble.address(leader), &data);
+    check_removal_of_a_secret(&mut production.ensemble);
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, Request};
 use znodefs::{Acl, CreateMode, Stat, path};
-use znodefs_tests::{DebianZooKeeper, Ensemble};
+use znodefs_tests::{DebianZooKeeper, Ensemble, Production};
 use znodefs_tests::{
     Directory, LastRelease, Mount, Ran, Server, Shell, WireClient, Znoded, binary,
 };
@@ -14,6 +14,7 @@ use crate::damage::znoded;
 use crate::undo::{Backup, events};
 
 const TTL: &str = "extendedTypesEnabled=true\n";
+const NO_TTL: &str = "extendedTypesEnabled=false\n";
 const BOTH_FORMS: [&str; 2] = ["--replace", "--path /app --replace"];
 
 pub fn znode(server: &str, arguments: &str) -> Ran {
@@ -91,15 +92,23 @@ fn what_zookeeper_rejects_is_found_first() {
     what_the_target_rejects_is_found_first(&DebianZooKeeper::start().address());
 }
 
-#[test]
-fn a_ttl_that_the_target_lacks_is_found_first() {
+fn a_ttl_that_the_target_lacks_is_found_first(target: &str) {
     let source = Znoded::configured(TTL, "");
-    let target = Znoded::configured("extendedTypesEnabled=false\n", "");
     filled(&source.address(), "old");
-    filled(&target.address(), "new");
+    filled(target, "new");
     znode(&source.address(), "create --ttl 1h /app/z").ok();
-    let backup = backup_for(&source, &target.address());
+    let backup = backup_for(&source, target);
     BOTH_FORMS.iter().for_each(|form| assert_refused(&backup, form, "extendedTypesEnabled"));
+}
+
+#[test]
+fn a_ttl_that_znoded_lacks_is_found_first() {
+    a_ttl_that_the_target_lacks_is_found_first(&Znoded::configured(NO_TTL, "").address());
+}
+
+#[test]
+fn a_ttl_that_production_lacks_is_found_first() {
+    a_ttl_that_the_target_lacks_is_found_first(&Production::start_with(NO_TTL).ensemble.address(1));
 }
 
 #[test]
@@ -271,6 +280,28 @@ fn a_counter_comes_back_without_events_of_its_own() {
     assert_eq!(history.lines().count(), 4, "{history}");
     let next = client.create_with("/app/n-", None, CreateMode::PersistentSequential);
     assert_eq!(next.unwrap(), "/app/n-0000020003");
+}
+
+#[test]
+fn a_counter_that_is_too_high_is_reported() {
+    let source = Znoded::start();
+    let mut client = WireClient::connect(&source.address());
+    client.create("/app", None);
+    for (parent, version) in [("/app/high", 200_001), ("/app/low", 200_000)] {
+        client.create(parent, None);
+        let raise = Request::Check { path: &path::join(parent, path::COUNTER_NAME), version };
+        let child = path::join(parent, "child");
+        let create = CreateRequest::new(&child, None, Acl::open(), CreateMode::Persistent, 0);
+        client.multi(vec![raise, Request::Create(create)]);
+    }
+    for form in BOTH_FORMS {
+        let target = Znoded::start();
+        let said = backup_for(&source, &target.address()).restore(form).ok();
+        assert!(said.contains("below /app/high: ") && said.contains("too high"), "{said}");
+        let next = |parent| znode(&target.address(), &format!("create --sequential {parent}/n"));
+        assert_eq!(next("/app/high").ok(), "/app/high/n0000000001\n");
+        assert_eq!(next("/app/low").ok(), "/app/low/n0000200001\n");
+    }
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::process::Command;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use znodefs_tests::{
-    Background, DebianZooKeeper, Directory, Feature, LastRelease, Mount, Proxy, Ran, Server, Shell,
-    WireClient, Znoded, binary, free_port, wait_until,
+    Background, DebianZooKeeper, Directory, Feature, LastRelease, Mount, Production, Proxy, Ran,
+    Server, Shell, WireClient, Znoded, binary, free_port, wait_until,
 };
 
 use super::read;
@@ -225,21 +225,30 @@ fn a_pid_file_that_cannot_be_written_is_refused() {
 
 #[test]
 fn the_slower_of_two_take_overs_says_why_it_fails() {
-    let server = Znoded::start();
+    check_two_take_overs(&Znoded::start().address(), "rw");
+}
+
+#[test]
+fn the_slower_of_two_take_overs_in_production_says_why_it_fails() {
+    let production = Production::start();
+    check_two_take_overs(&production.secure_address(1), &production.host("web1").mount_options());
+}
+
+fn check_two_take_overs(server: &str, options: &str) {
     let place = Place::new();
     // At first nothing is mounted.
     for reason in ["is already a znodefs mount", "another take-over came first"] {
-        let proxy = Proxy::of(&server.address());
+        let proxy = Proxy::beside(server);
         proxy.cut();
         let script = format!(
-            "exec {} -fv --take-over -o connect_timeout=60 {} {}",
+            "exec {} -fv --take-over -o {options},connect_timeout=60 {} {}",
             binary("znode-mount").display(),
             proxy.address(),
             place.mountpoint.display()
         );
         let mut slower = Background::start(Path::new("/"), &script);
         wait_until("it waits", LIMIT, || slower.process().log_text().contains("disconnected"));
-        place.mount(&["--take-over", &server.address()]).ok();
+        place.mount(&["--take-over", "-o", options, server]).ok();
         proxy.mend();
         assert_eq!(slower.code(), 1);
         let said = slower.process().log_text();
