@@ -2,7 +2,6 @@
 //! the only reader of `/proc`. Such a read can wait for the process, so the mount makes it through
 //! [`Caller::inspect`], never on a thread that serves requests or while it holds a lock.
 
-pub(crate) mod held_file;
 pub(crate) mod mounts;
 pub(crate) mod namespaces;
 pub(crate) mod process;

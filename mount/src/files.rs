@@ -5,8 +5,8 @@
 pub(crate) mod barriers;
 pub(crate) mod changes;
 pub(crate) mod commit;
+pub(crate) mod fences;
 pub(crate) mod handles;
-pub(crate) mod held;
 pub(crate) mod length;
 pub(crate) mod looks;
 pub(crate) mod open_file;
@@ -24,9 +24,9 @@ use znodefs::SessionId;
 
 use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
-use crate::locks::claims::Tenure;
+use crate::locks::registry::Fence;
 use commit::times::PendingTimes;
-use held::Held;
+use fences::Fences;
 use open_file::OpenFile;
 
 /// The open files of the mount.
@@ -45,7 +45,7 @@ pub struct FileHandle {
     /// The session that owned the znode when it was opened, if it was ephemeral.
     owner: Option<SessionId>,
     lock: Mutex<Option<LockMark>>,
-    held: Mutex<Held>,
+    fences: Mutex<Fences>,
     times: Mutex<Option<PendingTimes>>,
     is_limit_logged: AtomicBool,
     /// Whether it was opened as `NAME@eph` or the like, under which the kernel reports its changes.
@@ -63,7 +63,7 @@ impl FileHandle {
             emptied: AtomicU64::new(0),
             owner,
             lock: Mutex::default(),
-            held: Mutex::default(),
+            fences: Mutex::default(),
             is_limit_logged: AtomicBool::new(false),
             has_other_name: AtomicBool::new(false),
             times: Mutex::default(),
@@ -80,8 +80,8 @@ impl FileHandle {
     }
 
     /// Lock it after the state.
-    pub(crate) fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock()
+    pub(crate) fn fences(&self) -> MutexGuard<'_, Fences> {
+        self.fences.lock()
     }
 
     /// Returns the number of the last change; 0 before the first one.
@@ -131,7 +131,7 @@ impl FileHandle {
     /// Fails if the file's lock was lost, because another process may hold it now.
     pub(crate) fn check_lock(&self, session: SessionId) -> Result<()> {
         require(
-            self.lock_mark().as_ref().is_none_or(|it| !it.tenure.is_lost(session)),
+            self.lock_mark().as_ref().is_none_or(|it| !it.fence.is_raised(session)),
             Errno::ESTALE,
         )
     }
@@ -151,6 +151,6 @@ impl FileHandle {
 /// The lock that was acquired through an open file, and has not been given back.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LockMark {
-    pub tenure: Arc<Tenure>,
+    pub fence: Arc<Fence>,
     pub process: u32,
 }

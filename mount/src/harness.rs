@@ -19,8 +19,8 @@ pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, T
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
 use crate::fuse::{call::Call, call::Space, replay};
 pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};
-pub use crate::locks::{LockRequest, table::LockKey};
-use crate::locks::{Obstacle, table::Range};
+pub use crate::locks::{queues::LockRequest, table::LockKey};
+use crate::locks::{queues::Obstacle, table::Range};
 pub use crate::metadata::AttributeChange;
 pub use crate::naming::NAME_LENGTH_MAX;
 pub use crate::ops::cacheable::{LookupOutcome, Validity};
@@ -201,7 +201,7 @@ impl Filesystem {
     pub async fn obstacle(&self, request: LockRequest) -> Result<Option<Obstacle>>
         { errno(locking::obstacle(self, request).await) }
     pub fn locks_closed(&self, key: LockKey) -> Option<LockTicket>
-        { drop(self.committer.end_file_lock(key)); self.holdings.locks.table().unlock_all(key) }
+        { drop(self.committer.end_file_lock(key)); self.locks.queues.table().unlock_all(key) }
     pub async fn end_locks(&self, inode: u64, process: u32, held: impl IntoIterator<Item = LockTicket>)
         { locking::end_locks(self, inode, process, held).await }
 

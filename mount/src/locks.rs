@@ -1,416 +1,210 @@
-//! File locks: each request waits in a [`LockQueue`] as a separate task, and [`table`] records the
-//! ranges of each owner. For these and for znodes that serve as locks, [`claims`] records the
-//! [`holder`], and [`fences`] what a loss forbids; [`holdings`] drives both.
+//! The locks that programs take through this mount. The [`registry`] records each [`Lock`] with its
+//! [`holder`], and [`fences`] stop a holder that has lost its lock. File locks wait in [`queues`].
+//! Start with "Life of a lock" in `ARCHITECTURE.md`.
 
-pub(crate) mod claims;
 mod fences;
 pub(crate) mod holder;
-pub(crate) mod holdings;
-pub(crate) mod succession;
+pub(crate) mod queues;
+pub(crate) mod registry;
+pub(crate) mod saved;
 pub(crate) mod table;
 
-use std::num::NonZeroUsize;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use fuser::Errno;
-use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
-use znodefs::ErrorCode;
-use znodefs::client::{Error, Operations};
-use znodefs::recipe::lock::{Entering, FirstListing, QueuePosition, leave};
-use znodefs::recipe::{LockMode, LockQueue, LockTicket};
+use znodefs::client::Operations;
+use znodefs::{Stat, Zxid};
 
-use crate::caller::Caller;
-use crate::caller::signals::interrupted;
-use crate::failure::{Failure, Result, require};
-use crate::naming::{OWN_ZNODE, percent_encode};
+use crate::caller::processes::{Opening, ProcessId, Processes};
+use crate::failure::{Failure, Result};
 use crate::tree::Tree;
-use claims::Claims;
-use succession::{Succession, Waiter};
-use table::{LockKey, LockPlan, LockTable, Range, Unlocked};
+use holder::{LockedFile, PASSING};
+use queues::Queues;
+use registry::{Lock, LockId, Registry, ids};
 
-/// The time between checks whether a process has closed a locked file.
-const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
+/// Returns the open files of an inode.
+type Openings = Arc<dyn Fn(u64) -> Vec<Opening> + Send + Sync>;
 
-/// How long a queue probably exists after its use. Servers delete empty ones once a minute.
-const QUEUE_LIFETIME: Duration = Duration::from_secs(1);
-
-/// The number of queues whose last use is remembered.
-const ENTERED_MAX: NonZeroUsize = NonZeroUsize::new(64).unwrap();
-
-/// A lock request of a process.
-#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
-pub struct LockRequest {
-    pub key: LockKey,
-    /// The open file that is used.
-    pub handle: u64,
-    pub range: Range,
-    pub mode: LockMode,
-    /// The PID, which is published in the queue; 0 if unknown.
-    pub process: u32,
-    /// The waiting thread; `None` for nonblocking requests.
-    pub waiting: Option<u32>,
-}
-
-/// A conflicting lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Obstacle {
-    pub mode: LockMode,
-    /// The PID of its holder, or 0 if that is on another machine.
-    pub process: u32,
-}
-
-/// All locks of the mount. Clones share them.
-#[derive(Clone)]
+/// Keeps the [`Registry`] in step with the session, with removals, and with other clients.
 pub(crate) struct Locks {
-    /// Operations with paths from the real root.
-    tree: Tree,
-    shared: Arc<SharedLocks>,
-}
-
-struct SharedLocks {
-    table: Mutex<LockTable>,
-    succession: Succession,
-    host: String,
-    /// When queues were last entered, by their paths.
-    entered: Mutex<LruCache<String, Duration>>,
-    /// Lock them after the table.
-    claims: Arc<Mutex<Claims>>,
-    /// Whether missing permissions were logged.
-    is_refusal_logged: AtomicBool,
+    pub tree: Tree,
+    pub queues: Queues,
+    registry: Arc<Mutex<Registry>>,
+    pub processes: Arc<dyn Processes>,
+    openings: Openings,
+    /// The device of the mount.
+    pub device: OnceLock<u64>,
+    /// False with `-o nofence`.
+    is_fencing: bool,
+    /// The count of possibly missed deletions when the locks were last verified.
+    verified: AtomicU64,
+    unfinished: saved::Unfinished,
 }
 
 impl Locks {
-    fn new(tree: &Tree, claims: Arc<Mutex<Claims>>) -> Locks {
-        let host = nix::sys::utsname::uname()
-            .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
-        let shared = SharedLocks {
-            table: Mutex::default(),
-            succession: Succession::default(),
-            host,
-            entered: Mutex::new(LruCache::new(ENTERED_MAX)),
-            claims,
-            is_refusal_logged: AtomicBool::new(false),
-        };
-        Locks { tree: tree.at_real_root(), shared: Arc::new(shared) }
-    }
-
-    /// Locks the table of local locks. Pass contenders that are removed from it to
-    /// [`Locks::release`].
-    pub(crate) fn table(&self) -> MutexGuard<'_, LockTable> {
-        self.shared.table.lock()
-    }
-
-    /// Returns the queue of a file. `who` identifies new contenders, after the host.
-    fn queue(&self, znode_path: &str, who: &str) -> LockQueue<Tree> {
-        self.queue_at(lock_path(self.tree.service().chroot(), znode_path), who)
-    }
-
-    fn queue_at(&self, path: String, who: &str) -> LockQueue<Tree> {
-        let events = self.tree.service().events().clone();
-        let identifier = format!("{}:{who}", self.shared.host);
-        LockQueue::new(self.tree.clone(), events, path, identifier).in_container()
-    }
-
-    async fn queue_of(&self, znode_path: &str, process: u32) -> LockQueue<Tree> {
-        let command = Caller::of_thread(process).inspect(|caller| caller.command());
-        self.queue(znode_path, &format!("{process}:{}", command.await))
-    }
-
-    /// Locks the file of this znode.
-    ///
-    /// # Errors
-    ///
-    /// `EAGAIN` if another owner holds a lock and the request does not wait, `EINTR` if the waiting
-    /// thread got a signal, `ESTALE` if the lock was lost during a downgrade, or the error
-    /// of the servers.
-    pub(crate) async fn lock(&self, znode_path: &str, waiter: Waiter) -> Result<()> {
-        let LockRequest { key, range, mode, process, .. } = waiter.request;
-        let plan = self.table().plan(key, range, mode);
-        let shared_before = match plan {
-            LockPlan::Covered => return Ok(()),
-            LockPlan::Weaken(held) => {
-                let session = held.session;
-                self.weaken(self.queue_of(znode_path, process).await, key, held).await;
-                let is_kept = self.table().holds(key) && self.tree.session_id() == session;
-                return require(is_kept, Errno::ESTALE);
-            }
-            LockPlan::Acquire => None,
-            LockPlan::Upgrade(held) => Some(held),
-        };
-        let queue = self.queue_of(znode_path, process).await;
-        let granted = self.acquire(queue.clone(), waiter, shared_before).await?;
-        let asked = (range, mode);
-        let contender = granted.clone();
-        let replaced = self.table().granted(key, process, asked, granted);
-        if replaced.as_ref() != Some(&contender) {
-            self.start_to_guard(queue, key, contender);
-        }
-        if let Some(replaced) = replaced {
-            leave(&self.tree, replaced).await;
-        }
-        Ok(())
-    }
-
-    /// Waits until a contender holds the lock, or the thread gets a signal.
-    async fn acquire(
-        &self,
-        queue: LockQueue<Tree>,
-        waiter: Waiter,
-        shared_before: Option<LockTicket>,
-    ) -> Result<LockTicket> {
-        let Waiter { id, request, .. } = waiter;
-        let thread = request.waiting.unwrap_or(0);
-        let (_waiting, inherited) = self.begin_waiting(waiter);
-        let (result, mut granted) = oneshot::channel();
-        let attempt = PendingLock { locks: self.clone(), queue, id, request, shared_before };
-        if let Some(own) = inherited {
-            tokio::spawn(attempt.run(own, None, result));
-        } else {
-            tokio::select! {
-                biased;
-                swept = self.remove_strays(request.waiting.is_some()) => swept?,
-                () = interrupted(thread) => return Err(Errno::EINTR.into()),
-            }
-            let now = self.tree.now();
-            let last = self.shared.entered.lock().put(attempt.queue.path().into(), now);
-            let may_be_missing = last.is_none_or(|last| last + QUEUE_LIFETIME < now);
-            // Sent here so that local contenders queue in the order of their requests.
-            let (entering, listing) = attempt.queue.enter_and_list(request.mode, may_be_missing);
-            tokio::spawn(attempt.enter_and_run(entering, listing, result));
-        }
-        tokio::select! {
-            biased;
-            result = &mut granted => result.unwrap_or(Err(Errno::EIO.into())),
-            () = interrupted(thread) => {
-                granted.close();
-                // The lock may have been granted at the same moment.
-                granted.try_recv().unwrap_or(Err(Errno::EINTR.into()))
-            }
+    pub(crate) fn new(
+        tree: Tree,
+        processes: Arc<dyn Processes>,
+        openings: Openings,
+        is_fencing: bool,
+    ) -> Locks {
+        let registry = Arc::<Mutex<Registry>>::default();
+        Locks {
+            queues: Queues::new(&tree, registry.clone()),
+            tree,
+            registry,
+            processes,
+            openings,
+            device: OnceLock::new(),
+            is_fencing,
+            verified: AtomicU64::new(0),
+            unfinished: saved::Unfinished::default(),
         }
     }
 
-    /// Unlocks a range. When this returns, others can acquire the lock.
-    pub(crate) async fn unlock(&self, znode_path: &str, key: LockKey, range: Range) {
-        let unlocked = self.table().unlock(key, range);
-        match unlocked {
-            Unlocked::Nothing => {}
-            Unlocked::Release(held) => leave(&self.tree, held).await,
-            Unlocked::Weaken(held) => self.weaken(self.queue(znode_path, "0:"), key, held).await,
+    pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
+        let mut registry = self.registry.lock();
+        registry.enter(self.tree.live_session());
+        registry
+    }
+
+    /// Returns an open file through which a thread or process takes a lock now.
+    pub(crate) fn locked_file(&self, opening: Opening, thread: u32) -> LockedFile {
+        let locking = Opening { thread, time: self.processes.now(), ..opening };
+        LockedFile { device: self.device.get().copied(), opening, locking }
+    }
+
+    /// Records a deletion that a server has reported.
+    pub(crate) fn note_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
+        let gone = self.registry().note_gone(path, zxid);
+        self.review(gone);
+    }
+
+    /// Reviews every lock after the connection or the session has changed.
+    pub(crate) fn review_all(self: &Arc<Self>) {
+        self.tree.doubt();
+        let all = ids(self.registry().all());
+        self.review(all);
+    }
+
+    /// Finds out which of these locks are lost, and settles who holds them at this moment.
+    pub(crate) fn review(self: &Arc<Self>, mut reviewed: Vec<LockId>) {
+        if reviewed.is_empty() {
+            return;
         }
-    }
-
-    /// Deletes a contender, so that the next one gets the lock.
-    pub(crate) async fn release(&self, held: LockTicket) {
-        leave(&self.tree, held).await;
-    }
-
-    /// Waits until a process has closed a file that it has locked. Returns false if the lock ends
-    /// before. The kernel reports only the last close of a file that was opened for reading.
-    pub(crate) async fn wait_for_close(
-        &self,
-        inode: u64,
-        process: u32,
-        is_held: impl Fn() -> bool,
-    ) -> bool {
-        while is_held() {
-            self.tree.sleep(CLOSE_INTERVAL).await;
-            if Caller::of_thread(process).inspect(move |one| one.has_closed(inode)).await {
-                break;
-            }
-        }
-        is_held()
-    }
-
-    /// Returns a lock that currently conflicts with a request.
-    pub(crate) async fn obstacle(
-        &self,
-        znode_path: &str,
-        key: LockKey,
-        mode: LockMode,
-    ) -> Result<Option<Obstacle>> {
-        let own = self.table().held(key).cloned();
-        let queue = self.queue(znode_path, "0:");
-        Ok(queue.obstacle(mode, own.as_ref()).await?.map(|(contender, mode)| {
-            let process = self.table().process_of(&contender).unwrap_or(0);
-            Obstacle { mode, process }
-        }))
-    }
-
-    /// Watches a contender that holds a lock, in case it is deleted.
-    fn start_to_guard(&self, queue: LockQueue<Tree>, key: LockKey, held: LockTicket) {
         let locks = self.clone();
         tokio::spawn(async move {
-            loop {
-                let is_ours = locks.table().held(key) == Some(&held);
-                if !is_ours {
-                    return;
-                }
-                let has_ended = locks.tree.session_id() != held.session;
-                if has_ended || queue.is_deleted(&held).await {
-                    return locks.lose(key, &held);
-                }
+            // If it fails, the next change tries again.
+            if locks.tree.is_connected() {
+                let _ = locks.verify().await;
             }
+            reviewed.retain(|id| locks.registry().get(*id).is_some_and(Lock::is_lost));
+            locks.held_by(0, |_| reviewed.clone()).await;
+            locks.tree.sleep(PASSING).await;
+            locks.held_by(0, |_| reviewed).await;
         });
     }
 
-    /// Asks for every contender that holds a lock, whose deletion a watch would report too late.
-    async fn find_broken(&self) -> Result<(), Error> {
-        let all = self.table().all_held();
-        let asked: Vec<_> =
-            all.iter().map(|(_, it)| self.tree.exists(&it.contender, false)).collect();
-        for ((key, held), found) in all.iter().zip(asked) {
-            match found.await {
-                Ok(None) => self.lose(*key, held),
-                Err(error) if error.code() != Some(ErrorCode::NoAuth) => return Err(error),
-                _ => {}
+    /// Fails if a thread that removes or replaces a znode is an earlier holder of its name.
+    pub(crate) async fn check_not_late(&self, thread: u32, path: &str, found: &Stat) -> Result<()> {
+        if !self.registry().has_earlier(path, found) {
+            return Ok(());
+        }
+        self.registry().note_gone(path, Some(found.czxid));
+        let own = self.held_by(thread, |registry| ids(registry.at(path))).await;
+        let reason = "this lock was lost and has another holder now (to break it, remove it on \
+                      another mount or with `znode rm`)";
+        match own.iter().any(|fence| self.registry().protects(fence.id, found)) {
+            true => Err(Failure::explained(Errno::ESTALE, path, reason)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether this mount holds a znode, for `process` if a name has one.
+    pub(crate) fn holds(&self, path: &str, found: &Stat, process: Option<ProcessId>) -> bool {
+        match self.registry().held(path, found).and_then(Lock::znode) {
+            Some(znode) => process.is_none() || process == znode.process,
+            None => process.is_none() && self.tree.own_session(found).is_some(),
+        }
+    }
+
+    /// Removes or renames the znodes at and below a path in the session that holds them. Returns the
+    /// lock of the path, with whether the thread acts for its holder.
+    async fn leave<T>(
+        &self,
+        thread: u32,
+        path: &str,
+        change: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Option<(LockId, bool)>)> {
+        let held = self.registry().within(path);
+        let Some(first) = held.first().copied() else { return Ok((change.await?, None)) };
+        let own = self.registry().at(path).any(|lock| lock.id() == first).then_some(first);
+        let mark = |is_leaving| {
+            for id in &held {
+                self.registry().get_mut(*id).into_iter().for_each(|it| it.is_leaving = is_leaving);
             }
-        }
-        Ok(())
-    }
-
-    fn lose(&self, key: LockKey, held: &LockTicket) {
-        let mut table = self.table();
-        if table.lost(key, &held.contender) {
-            let mut claims = self.shared.claims.lock();
-            if let Some(id) = claims.of_file_lock(key).map(|claim| claim.tenure.id) {
-                claims.lose(id);
-            }
-            tracing::error!(
-                contender = %held.contender, session_ended = self.tree.session_id() != held.session,
-                "lock lost; its open file can only be unlocked or closed"
-            );
-        }
-    }
-
-    /// Replaces an exclusive contender with a shared one, unless another exclusive contender would
-    /// get the lock in between. In that case the exclusive one remains, which only delays other
-    /// readers. The owner must wait for this: its next request would conflict with the contender
-    /// that is not in the table.
-    async fn weaken(&self, queue: LockQueue<Tree>, key: LockKey, old: LockTicket) {
-        let Ok(()) = self.remove_strays(false).await else { return };
-        let Ok(new) = queue.entered(queue.enter(LockMode::Shared), || false).await else { return };
-        let may = queue.may_replace(&new, &old).await.unwrap_or(false);
-        let is_replaced = may && self.table().weakened(key, &old.contender, new.clone());
-        if is_replaced {
-            self.start_to_guard(queue, key, new);
-            leave(&self.tree, old).await;
-        } else {
-            leave(&self.tree, new).await;
-        }
-    }
-
-    /// Explains missing permissions, once.
-    fn refusal(&self, queue: &LockQueue<Tree>, error: Error) -> Failure {
-        let is_refusal = error.code() == Some(ErrorCode::NoAuth);
-        if !is_refusal || self.shared.is_refusal_logged.swap(true, Ordering::Relaxed) {
-            return error.into();
-        }
-        let reason = "no permission to create or list lock znodes: give this mount's identity \
-                      cdrwa on /znodefs/locks and everything below it (logged once)";
-        Failure::explained(Errno::EACCES, queue.path(), reason)
-    }
-}
-
-/// Returns the path of a file's queue, whose name is the file's percent-encoded path from the real
-/// root.
-fn lock_path(chroot: &str, znode_path: &str) -> String {
-    let below_chroot = if znode_path == "/" && !chroot.is_empty() { "" } else { znode_path };
-    format!("/{OWN_ZNODE}/locks/{}", percent_encode([chroot, below_chroot].concat().as_bytes()))
-}
-
-/// An attempt to acquire a lock.
-struct PendingLock {
-    locks: Locks,
-    queue: LockQueue<Tree>,
-    id: u64,
-    request: LockRequest,
-    /// The owner's existing contender.
-    shared_before: Option<LockTicket>,
-}
-
-impl PendingLock {
-    async fn enter_and_run<F>(
-        self,
-        entering: Entering<F>,
-        listing: FirstListing,
-        result: oneshot::Sender<Result<LockTicket>>,
-    ) where
-        F: Future<Output = Result<LockTicket, Error>>,
-    {
-        // A process that waits for a lock also waits for the servers.
-        let is_wanted = || self.request.waiting.is_some() && !result.is_closed();
-        match self.queue.entered(entering, is_wanted).await {
-            Ok(own) => self.run(own, Some(listing), result).await,
-            Err(error) => drop(result.send(Err(self.locks.refusal(&self.queue, error)))),
-        }
-    }
-
-    /// Waits in the queue until the contender holds the lock or the request is cancelled.
-    async fn run(
-        self,
-        mut own: LockTicket,
-        listing: Option<FirstListing>,
-        mut result: oneshot::Sender<Result<LockTicket>>,
-    ) {
-        let tree = self.locks.tree.clone();
-        self.locks.note_place(self.id, &own);
-        let outcome = tokio::select! {
-            biased;
-            () = result.closed() => Err(Errno::EINTR.into()),
-            outcome = self.stand(&mut own, listing) => outcome,
         };
-        match outcome {
-            // The request was cancelled at the same moment: pass the lock on.
-            Ok(()) => {
-                if let Err(Ok(own)) = result.send(Ok(own)) {
-                    leave(&tree, own).await;
-                }
-            }
-            // Leave the queue before returning the error, since the process may retry at once.
-            Err(error) => {
-                leave(&tree, own).await;
-                let _ = result.send(Err(error));
-            }
-        }
+        mark(true);
+        let change = self.tree.bound_to(Some(self.tree.live_session()), change);
+        let holder = self.held_by(thread, |_| own.into_iter().collect());
+        let (result, fences) = tokio::join!(biased; change, holder);
+        mark(false);
+        // Deletions by others were ignored meanwhile.
+        let result = result.inspect_err(|_| self.tree.doubt())?;
+        Ok((result, own.map(|id| (id, !fences.is_empty()))))
     }
 
-    async fn stand(&self, own: &mut LockTicket, listing: Option<FirstListing>) -> Result<()> {
-        let waits = self.request.waiting.is_some();
-        let shared = self.shared_before.as_ref();
-        let position = match listing {
-            Some(listing) => self.queue.first_position(listing, own, shared).await,
-            None => self.queue.position(own, shared).await,
+    /// Records that a znode was removed. Returns its lock if its holder has given it back; any other
+    /// process has broken the lock.
+    fn removed(self: &Arc<Self>, lock: Option<(LockId, bool)>) -> Option<Lock> {
+        let (id, is_holder) = lock?;
+        if is_holder {
+            return self.registry().end(id);
+        }
+        self.registry().note_deleted(id);
+        self.review(vec![id]);
+        None
+    }
+
+    /// Removes a znode, and returns its lock if that has ended. A thread that `names_holder` with
+    /// `@pid=N` acts for process N.
+    pub(crate) async fn remove(
+        self: &Arc<Self>,
+        thread: u32,
+        path: &str,
+        names_holder: bool,
+        removal: impl Future<Output = Result<()>>,
+    ) -> Result<Option<Lock>> {
+        let znode = self.registry().at(path).rfind(|it| !it.is_lost()).and_then(Lock::own_znode);
+        let ((), lock) =
+            self.leave(thread, path, self.tree.unless_replaced(znode, removal)).await?;
+        let is_named = |id| {
+            names_holder && self.registry().get(id).is_some_and(|it| it.holder.is_one_process())
         };
-        match position {
-            Ok(QueuePosition::Holds) => return Ok(()),
-            Ok(_) => require(waits, Errno::EAGAIN)?,
-            Err(error) if !waits => return Err(self.locks.refusal(&self.queue, error)),
-            Err(_) => {}
-        }
-        // Two holders of shared locks that both want an exclusive one would deadlock. Release the
-        // shared lock first, as flock(2) does.
-        if let Some(held) = shared.and_then(|_| self.locks.table().unlock_all(self.request.key)) {
-            self.locks.release(held).await;
-        }
-        let waiting = self.queue.wait_and_report(own, |own| self.locks.note_place(self.id, own));
-        waiting.await.map_err(|error| self.locks.refusal(&self.queue, error))
+        let ended = self.removed(lock.map(|(id, is_holder)| (id, is_holder || is_named(id))));
+        // The holder of a broken lock may end as soon as the call returns.
+        self.held_by(0, |_| lock.map(|(id, _)| id).into_iter().collect()).await;
+        Ok(ended)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_path_of_a_file_is_encoded_into_one_name() {
-        assert_eq!(lock_path("", "/a/b-1.c_~"), "/znodefs/locks/%2Fa%2Fb-1.c_~");
-        assert_eq!(lock_path("/app", "/a%2Fb"), "/znodefs/locks/%2Fapp%2Fa%252Fb");
-        assert_eq!(lock_path("/app", "/"), "/znodefs/locks/%2Fapp");
-        assert_eq!(lock_path("", "/"), "/znodefs/locks/%2F");
-        assert_eq!(lock_path("", "/é @x"), "/znodefs/locks/%2F%C3%A9%20%40x");
+    /// Moves the locks of a rename, which returns the new stats. With `keeps_target`, the source's
+    /// data moves into the znode of the target.
+    pub(crate) async fn rename(
+        self: &Arc<Self>,
+        thread: u32,
+        (from, to): (&str, &str),
+        keeps_target: bool,
+        rename: impl Future<Output = Result<Option<HashMap<String, Stat>>>>,
+    ) -> Result<Option<HashMap<String, Stat>>> {
+        let renamed = self.leave(thread, to, self.leave(thread, from, rename)).await?;
+        let ((Some(stats), source), target) = renamed else { return Ok(None) };
+        self.removed(if keeps_target { source } else { target });
+        self.registry().moved(from, to, &stats);
+        // Another process has moved the lock out of the way.
+        self.removed(source.filter(|(_, is_holder)| !is_holder));
+        Ok(Some(stats))
     }
 }

@@ -5,11 +5,11 @@
 pub(crate) mod access;
 pub(crate) mod attributes;
 pub(crate) mod cacheable;
-mod claimant;
 pub(crate) mod create;
 pub(crate) mod directories;
 pub(crate) mod files;
 pub(crate) mod lifetimes;
+mod lock_znode;
 pub(crate) mod locking;
 pub(crate) mod lookup;
 pub(crate) mod moved;
@@ -35,7 +35,7 @@ use crate::files::barriers::Barriers;
 use crate::files::commit::Committer;
 use crate::inotify::replayer::Replayer;
 use crate::kernel::{Kernel, Timer};
-use crate::locks::holdings::Holdings;
+use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::flags::OpenFlags;
 use crate::options::MountOptions;
@@ -61,7 +61,7 @@ pub struct Filesystem {
     pub(crate) barriers: Barriers,
     pub(crate) listings: Listings,
     pub(crate) replayer: Arc<Replayer>,
-    pub(crate) holdings: Arc<Holdings>,
+    pub(crate) locks: Arc<Locks>,
     recent: Recent,
     pub(crate) open_flags: OpenFlags,
 }
@@ -103,7 +103,7 @@ impl Filesystem {
         let files = Arc::new(OpenFiles::default());
         let open = files.clone();
         let openings = Arc::new(move |inode| open.of(inode).iter().map(|it| it.opening).collect());
-        let holdings = Arc::new(Holdings::new(tree.clone(), processes, openings, options.fence));
+        let locks = Arc::new(Locks::new(tree.clone(), processes, openings, options.fence));
         let prefetcher = Prefetcher::new(Reader::new(tree.accepting_stale(), cache.clone()));
         Filesystem {
             access: Access::new(options, identities.clone()),
@@ -111,14 +111,14 @@ impl Filesystem {
                 tree.clone(),
                 cache.clone(),
                 files.clone(),
-                holdings.clone(),
+                locks.clone(),
                 identities,
                 options.metadata,
             )),
             barriers: Barriers::default(),
             listings: Listings::new(tree.accepting_stale(), cache.clone(), prefetcher.clone()),
             replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
-            holdings,
+            locks,
             recent: Recent::default(),
             open_flags: OpenFlags::default(),
             reads: tree.accepting_stale(),

@@ -67,7 +67,7 @@ impl Recent {
     pub(crate) fn note(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
-            // The loss of the others only costs requests.
+            // Keep the three acts that affect correctness; the rest only save requests.
             let matters = |act| matches!(act, Act::FoundBySuffix | Act::FoundStale | Act::Repeats);
             let mut kept: Vec<_> = entries.drain().filter(|((_, act), _)| matters(*act)).collect();
             kept.sort_by_key(|(_, Entry(_, time, _))| Reverse(*time));

@@ -24,7 +24,7 @@ use super::{FileHandle, OpenFiles};
 use crate::cache::{Cache, Inode, Moment, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless, require};
-use crate::locks::holdings::Holdings;
+use crate::locks::Locks;
 use crate::metadata::Metadata;
 use crate::metadata::permission::ProvedIdentities;
 use crate::tree::{Content, Tree, next_version};
@@ -69,9 +69,9 @@ pub(crate) struct Committer {
     pub(super) tree: Tree,
     pub(super) cache: Arc<Cache>,
     pub(super) files: Arc<OpenFiles>,
-    pub(super) holdings: Arc<Holdings>,
+    pub(super) locks: Arc<Locks>,
     /// The files that were changed under a lock, also closed ones until their last commit.
-    pub(super) held: Mutex<Vec<Weak<FileHandle>>>,
+    pub(super) fenced: Mutex<Vec<Weak<FileHandle>>>,
     pub timer: CommitTimer,
     identities: ProvedIdentities,
     stores_metadata: bool,
@@ -86,7 +86,7 @@ impl Committer {
         tree: Tree,
         cache: Arc<Cache>,
         files: Arc<OpenFiles>,
-        holdings: Arc<Holdings>,
+        locks: Arc<Locks>,
         identities: ProvedIdentities,
         stores_metadata: bool,
     ) -> Committer {
@@ -94,8 +94,8 @@ impl Committer {
             tree,
             cache,
             files,
-            holdings,
-            held: Mutex::default(),
+            locks,
+            fenced: Mutex::default(),
             timer: CommitTimer::default(),
             identities,
             stores_metadata,
@@ -202,7 +202,7 @@ impl Committer {
         let _turn = file.committing.lock().await;
         self.resolve_doubt(file).await?;
         let Some((mut pending, stage)) = self.begin(file, trigger) else { return Ok(()) };
-        let tenures = file.held().tenures.clone();
+        let fences = file.fences().all.clone();
         let mut expiries = 0;
         let failure = loop {
             let asked = self.cache.moment();
@@ -227,7 +227,7 @@ impl Committer {
                 self.send_with_times(file, &inode.path, &pending, stage).await
             };
             // A lock may end while a read waits, so it is checked after the place.
-            let send = self.holdings.guard_commit(&tenures, &inode.path, Box::pin(send));
+            let send = self.locks.guard_commit(&fences, &inode.path, Box::pin(send));
             let send = self.stays_in_place(&inode).applied_to(send);
             match self.tree.bound_to(file.needs_session().then_some(session), send).await {
                 Ok(content) => {

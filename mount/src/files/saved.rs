@@ -10,14 +10,14 @@ use znodefs::SessionId;
 
 use super::commit::Committer;
 use super::commit::times::PendingTimes;
+use super::fences::Fences;
 use super::handles::SavedHandles;
-use super::held::Held;
 use super::looks::EarlyLook;
 use super::open_file::OpenFile;
 use super::open_file::stream::Stream;
 use super::{FileHandle, LockMark};
 use crate::caller::processes::Opening;
-use crate::locks::claims::{Claims, Tenure};
+use crate::locks::registry::{Fence, Registry};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedFile {
@@ -27,7 +27,7 @@ pub(crate) struct SavedFile {
     emptied: u64,
     owner: Option<SessionId>,
     lock: Option<LockMark>,
-    held: Held,
+    fences: Fences,
     times: Option<PendingTimes>,
     has_other_name: bool,
 }
@@ -42,7 +42,7 @@ impl SavedFile {
             emptied: file.emptied.load(Relaxed),
             owner: file.owner,
             lock: file.lock_mark().clone(),
-            held: file.held().clone(),
+            fences: file.fences().clone(),
             times: file.times(),
             has_other_name: file.has_other_name.load(Relaxed),
         }
@@ -58,7 +58,7 @@ impl SavedFile {
             emptied: saved.emptied.into(),
             owner: saved.owner,
             lock: Mutex::new(saved.lock),
-            held: Mutex::new(saved.held),
+            fences: Mutex::new(saved.fences),
             times: Mutex::new(saved.times),
             is_limit_logged: false.into(),
             has_other_name: saved.has_other_name.into(),
@@ -101,23 +101,23 @@ impl Committer {
         }
     }
 
-    /// Loads the open files of a predecessor, which has had these claims.
-    pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, claims: &Claims) {
+    /// Loads the open files of a predecessor, which has had these locks.
+    pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, registry: &Registry) {
         self.files.load(saved, SavedFile::load);
-        // Each reference to a tenure was saved as a copy, but all must learn of its loss.
-        let key = |tenure: &Tenure| (tenure.id, tenure.is_lost(tenure.session.unwrap_or_default()));
-        let tenures = claims.all().map(|claim| (key(&claim.tenure), claim.tenure.clone()));
-        let mut tenures: BTreeMap<_, _> = tenures.collect();
-        let mut share = |tenure: &mut Arc<Tenure>| {
-            *tenure = tenures.entry(key(tenure)).or_insert(tenure.clone()).clone();
+        // Each reference to a fence was saved as a copy. Share them again, so that a loss raises all.
+        let key = |fence: &Fence| (fence.id, fence.is_raised(fence.session.unwrap_or_default()));
+        let shared = registry.all().map(|lock| (key(&lock.fence), lock.fence.clone()));
+        let mut shared: BTreeMap<_, _> = shared.collect();
+        let mut share = |fence: &mut Arc<Fence>| {
+            *fence = shared.entry(key(fence)).or_insert(fence.clone()).clone();
         };
         let mut files = self.files.all();
         files.sort_by_key(|file| (file.last_change(), file.opening.time));
         for file in &files {
-            file.lock_mark().iter_mut().for_each(|mark| share(&mut mark.tenure));
-            let mut held = file.held().clone();
-            held.tenures.iter_mut().for_each(&mut share);
-            self.hold(file, held);
+            file.lock_mark().iter_mut().for_each(|mark| share(&mut mark.fence));
+            let mut fences = file.fences().clone();
+            fences.all.iter_mut().for_each(&mut share);
+            self.set_fences(file, fences);
         }
         self.changes.store(files.last().map_or(0, |file| file.last_change()), Relaxed);
     }

@@ -13,7 +13,7 @@ use super::commit::Committer;
 use super::open_file::stream::Due;
 use super::policy::{Blame, Trigger};
 use crate::failure::Failure;
-use crate::locks::claims::Claim;
+use crate::locks::registry::Lock;
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -64,7 +64,7 @@ impl Committer {
         ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
         ready.sort_by_cached_key(|file| (file.inode, file.last_change()));
         for files in ready.chunk_by(|one, other| one.inode == other.inode) {
-            let chore = self.holdings.begin_chore();
+            let chore = self.locks.begin_chore();
             let this = self.clone();
             let files = files.to_vec();
             tokio::spawn(async move {
@@ -86,10 +86,9 @@ impl Committer {
 
     /// Returns whether the file was locked through this open file, or created as `NAME@fd`.
     pub(super) fn is_locked(&self, file: &FileHandle) -> bool {
-        let is_own =
-            |claim: &Claim| claim.lock.holder.file().is_some_and(|it| it.opening == file.opening);
+        let is_own = |lock: &Lock| lock.holder.file().is_some_and(|it| it.opening == file.opening);
         let has_mark = file.lock_mark().is_some();
-        has_mark || file.owner.is_some() && self.holdings.claims().all().any(is_own)
+        has_mark || file.owner.is_some() && self.locks.registry().all().any(is_own)
     }
 
     async fn commit_due(&self, file: &FileHandle) {

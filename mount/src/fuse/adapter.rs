@@ -26,7 +26,7 @@ use super::reply::Reply;
 use super::route::Router;
 use crate::cache::listing::DirectoryEntry;
 use crate::caller::Caller;
-use crate::locks::LockRequest;
+use crate::locks::queues::LockRequest;
 use crate::locks::table::LockKey;
 use crate::metadata::AttributeChange;
 use crate::naming::flags::without_incidental;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fuser::FileAttr;
 
 use crate::cache::listing::DirectoryEntry;
+use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::table::{LockKey, Range};
-use crate::locks::{LockRequest, Obstacle};
 use crate::metadata::AttributeChange;
 use crate::ops::cacheable::LookupOutcome;
 use crate::ops::directories::ListingValidity;

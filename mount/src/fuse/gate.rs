@@ -8,14 +8,14 @@ use parking_lot::{Condvar, Mutex};
 
 #[derive(Default)]
 pub(super) struct Gate {
-    state: Mutex<State>,
+    state: Mutex<Admission>,
     opened: Condvar,
     /// The number of calls that were read and are not finished.
     calls: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum Admission {
     #[default]
     Open,
     /// The reader stops after its next request.
@@ -42,14 +42,14 @@ impl Gate {
     /// Blocks the reader of requests while the gate is not open.
     pub(super) fn pass(&self) {
         let mut state = self.state.lock();
-        while *state != State::Open {
-            *state = State::Closed;
+        while *state != Admission::Open {
+            *state = Admission::Closed;
             self.opened.wait(&mut state);
         }
     }
 
     pub(super) fn close(self: &Arc<Self>) -> ClosedGate {
-        *self.state.lock() = State::Closing;
+        *self.state.lock() = Admission::Closing;
         ClosedGate(self.clone())
     }
 }
@@ -57,13 +57,13 @@ impl Gate {
 impl ClosedGate {
     /// Returns whether the reader has stopped. On an idle mount it needs a request for that.
     pub(crate) fn has_stopped(&self) -> bool {
-        *self.0.state.lock() == State::Closed
+        *self.0.state.lock() == Admission::Closed
     }
 }
 
 impl Drop for ClosedGate {
     fn drop(&mut self) {
-        *self.0.state.lock() = State::Open;
+        *self.0.state.lock() = Admission::Open;
         self.0.opened.notify_one();
     }
 }

@@ -213,7 +213,7 @@ impl EventStream {
             // Events outside the mount's root are not shown.
             Delivery::OutsideEvent(_) => return,
             Delivery::State(state) => {
-                filesystem.holdings.review_all();
+                filesystem.locks.review_all();
                 if state == SessionState::Connected {
                     follow_again(&filesystem);
                 }
@@ -308,7 +308,7 @@ fn created_paths(request: &Request<'_>) -> Vec<String> {
 /// Tells the filtered watch of a new connection what programs may watch or hold.
 pub(crate) fn follow_again(filesystem: &Filesystem) {
     let mut znodes = filesystem.cache.announcer().announced().directories();
-    znodes.extend(filesystem.holdings.claims().held_paths().map(Arc::from));
+    znodes.extend(filesystem.locks.registry().held_paths().map(Arc::from));
     drop(filesystem.tree.follow(&znodes));
     attributes::want_attribute_events(&mut filesystem.cache.lock());
 }

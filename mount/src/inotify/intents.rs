@@ -34,7 +34,7 @@ pub(crate) enum Intent {
     /// The name is the target of a rename.
     Arrive(Rename),
     /// The name stands for this inode, which was deleted or renamed.
-    Held(u64),
+    Inode(u64),
     /// The directory is looked up for the programs whose files move into it.
     Reveal { path: Box<str>, znode: Znode },
 }
@@ -119,7 +119,7 @@ impl Intents {
             return Some(view.inodes_mut().add_ghost(dentry, Shape::Directory, "/").clone());
         }
         intent.take_if(|intent| intent.is_overtaken(view));
-        let former = view.inodes().find_former(dentry).map(|inode| Intent::Held(inode.number));
+        let former = view.inodes().find_former(dentry).map(|inode| Intent::Inode(inode.number));
         Some(match (intent.or(former), view.inodes().find(dentry.parent, dentry.name).cloned()) {
             (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
             | (Some(Intent::Ghost { appears: true, .. }), _)
@@ -127,7 +127,7 @@ impl Intents {
             (Some(Intent::Reveal { path, znode }), _) => {
                 view.add_lookup(dentry, Shape::Directory, &path, znode)
             }
-            (Some(Intent::Held(number)), _) => view.inodes_mut().look_up_again(number)?.clone(),
+            (Some(Intent::Inode(number)), _) => view.inodes_mut().look_up_again(number)?.clone(),
             (Some(Intent::Ghost { shape, path, .. }), _) => {
                 view.inodes_mut().add_ghost(dentry, shape, &path).clone()
             }
@@ -182,7 +182,7 @@ impl Intents {
         let dentry = as_intended(view, dentry);
         let meant = match self.get(dentry).filter(|it| !it.is_overtaken(view)) {
             Some(Intent::Vanish(meant)) => meant,
-            Some(Intent::Ghost { .. } | Intent::Held(_)) => return Ok(()),
+            Some(Intent::Ghost { .. } | Intent::Inode(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
         // The kernel may still have the name of an inode that the mount has found deleted.
@@ -212,7 +212,7 @@ impl Intents {
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
             (Some(Intent::Ghost { .. }), _) => {}
-            (Some(Intent::Held(_)), _) => {
+            (Some(Intent::Inode(_)), _) => {
                 moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
             }
             (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {

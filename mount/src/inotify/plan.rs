@@ -207,7 +207,7 @@ fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
         };
         steps.push(place.step(action, ghost(shape, true)));
     } else if remote.is_changed && old.is_leaf() && !is_replayed {
-        let other = moved.map_or(ghost(old, false), |moved| Intent::Held(moved.number));
+        let other = moved.map_or(ghost(old, false), |moved| Intent::Inode(moved.number));
         let intent = held.map_or(other, |held| Intent::Modify {
             shape: old,
             path: znode.into(),
@@ -278,7 +278,7 @@ pub(super) fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>) -> R
     };
     let path = (*rename.from).into();
     let leaving = match (moved, left) {
-        (Some(moved), _) => Intent::Held(moved.number),
+        (Some(moved), _) => Intent::Inode(moved.number),
         (None, Some(_)) => Intent::Vanish(Vanishing {
             shape,
             inode,
@@ -320,7 +320,7 @@ pub(super) fn modify_strays(view: &KernelView, case: &Case<'_>) -> Vec<ReplaySte
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
     let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_stray(it);
     let modify = |it: &Inode| {
-        Place::outside(it.number.to_string()).step(modification(it.shape), Intent::Held(it.number))
+        Place::outside(it.number.to_string()).step(modification(it.shape), Intent::Inode(it.number))
     };
     as_reported(view, case, view.inodes().at_path(case.znode).filter(is_due).map(modify).collect())
 }
@@ -328,7 +328,7 @@ pub(super) fn modify_strays(view: &KernelView, case: &Case<'_>) -> Vec<ReplaySte
 /// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name
 /// no longer leads to it. Watchers of its directory do not see that step.
 pub(super) fn remove_displaced(number: u64, shape: Shape) -> ReplayStep {
-    Place::outside(number.to_string()).step(removal(shape), Intent::Held(number))
+    Place::outside(number.to_string()).step(removal(shape), Intent::Inode(number))
 }
 
 fn creation(shape: Shape, is_empty: bool) -> ReplayAction {

@@ -1,5 +1,5 @@
 //! Finds out for which holders a caller acts, and refuses the changes of those that have lost a
-//! lock. No process is looked at for a change while no lock is lost.
+//! lock. A change inspects processes only while a lock is lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use fuser::Errno;
 use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 
-use super::claims::{Claim, ClaimId, Claims, Lock, Tenure, ids};
-use super::holdings::{Holdings, Openings};
-use crate::caller::held_file::HeldFile;
+use super::holder::LockedFile;
+use super::registry::{Fence, Lock, LockId, Registry, ids};
+use super::{Locks, Openings};
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
 use crate::tree::Condition;
@@ -20,10 +20,10 @@ use crate::tree::Condition;
 fn open_files(
     inodes: impl Iterator<Item = u64>,
     openings: &Openings,
-    locked: &[HeldFile],
-) -> BTreeMap<u64, Vec<HeldFile>> {
+    locked: &[LockedFile],
+) -> BTreeMap<u64, Vec<LockedFile>> {
     let locked: HashMap<_, _> = locked.iter().map(|it| (it.opening, it.locking)).collect();
-    let file = |opening| HeldFile {
+    let file = |opening| LockedFile {
         device: None,
         opening,
         locking: *locked.get(&opening).unwrap_or(&opening),
@@ -31,65 +31,65 @@ fn open_files(
     inodes.map(|inode| (inode, openings(inode).into_iter().map(file).collect())).collect()
 }
 
-impl Holdings {
-    /// Returns those of the selected locks for whose holders a thread acts.
-    pub(crate) async fn survey(
+impl Locks {
+    /// Returns the fences of those selected locks for whose holders a thread acts.
+    pub(crate) async fn held_by(
         &self,
         thread: u32,
-        select: impl FnOnce(&Claims) -> Vec<ClaimId>,
-    ) -> Vec<Arc<Tenure>> {
-        let selected = select(&self.claims());
+        select: impl FnOnce(&Registry) -> Vec<LockId>,
+    ) -> Vec<Arc<Fence>> {
+        let selected = select(&self.registry());
         if selected.is_empty() {
             return Vec::new();
         }
-        let claims = self.claims.clone();
+        let registry = self.registry.clone();
         let openings = self.openings.clone();
         let findings = inspect(&self.processes, move |processes| {
             let lineage = processes.lineage(thread);
-            let claims = claims.lock();
-            let matters =
-                |it: &&Claim| !it.lock.holder.is_foreign(it.is_lost(), processes, &lineage);
+            let registry = registry.lock();
+            let matters = |it: &&Lock| !it.holder.is_foreign(it.is_lost(), processes, &lineage);
             let mut locks = BTreeMap::new();
-            for claim in selected.into_iter().filter_map(|id| claims.get(id)).filter(matters) {
-                let related = claims.retakes(claim).chain([claim]);
-                locks.extend(related.map(|it| (it.tenure.id, it.lock.clone())));
+            for lock in selected.into_iter().filter_map(|id| registry.get(id)).filter(matters) {
+                let related = registry.retakes(lock).chain([lock]);
+                locks.extend(related.map(|it| (it.id(), it.clone())));
             }
-            let locked: Vec<_> = claims.fenced().filter_map(|it| it.lock.holder.file()).collect();
-            drop(claims);
+            let locked: Vec<_> = registry.fenced().filter_map(|it| it.holder.file()).collect();
+            drop(registry);
             let inodes = locks.values().filter_map(|lock| Some(lock.holder.file()?.opening.inode));
             let openings = open_files(inodes, &openings, &locked);
             let find = |lock: Lock| lock.holder.find(lock.since, processes, &lineage, &openings);
             locks.into_iter().map(|(id, lock)| (id, find(lock))).collect()
         });
         let findings = findings.await;
-        self.claims().settle(findings)
+        self.registry().settle(findings)
     }
 
-    /// Returns the fenced locks under which a thread writes.
-    pub(crate) async fn tenures_of(&self, thread: u32) -> Vec<Arc<Tenure>> {
-        let counts = |claim: &&Claim| self.is_fencing || !claim.is_lost();
-        self.survey(thread, |claims| ids(claims.fenced().filter(counts))).await
+    /// Returns the fences of the locks under which a thread writes.
+    pub(crate) async fn fences_of(&self, thread: u32) -> Vec<Arc<Fence>> {
+        let counts = |lock: &&Lock| self.is_fencing || !lock.is_lost();
+        self.held_by(thread, |registry| ids(registry.fenced().filter(counts))).await
     }
 
-    /// Returns the fenced locks that a thread has lost.
-    pub(crate) async fn lost_by(&self, thread: u32) -> Vec<Arc<Tenure>> {
-        let is_lost = |claim: &&Claim| self.is_fencing && claim.is_lost();
-        let mut lost = self.survey(thread, |claims| ids(claims.fenced().filter(is_lost))).await;
-        lost.retain(|tenure| self.has_lost(tenure));
+    /// Returns the fences of the locks that a thread has lost.
+    pub(crate) async fn lost_by(&self, thread: u32) -> Vec<Arc<Fence>> {
+        let is_lost = |lock: &&Lock| self.is_fencing && lock.is_lost();
+        let mut lost =
+            self.held_by(thread, |registry| ids(registry.fenced().filter(is_lost))).await;
+        lost.retain(|fence| self.has_lost(fence));
         lost
     }
 
-    pub(crate) fn has_lost(&self, tenure: &Tenure) -> bool {
-        self.is_fencing && tenure.is_lost(self.tree.live_session())
+    pub(crate) fn has_lost(&self, fence: &Fence) -> bool {
+        self.is_fencing && fence.is_raised(self.tree.live_session())
     }
 
-    /// Fails if one of these locks was lost. `path` is logged if its claim has ended.
-    pub(crate) fn check_kept(&self, tenures: &[Arc<Tenure>], path: &str) -> Result<()> {
-        let Some(lost) = tenures.iter().find(|tenure| self.has_lost(tenure)) else { return Ok(()) };
+    /// Fails if one of these locks was lost. `path` is logged if that lock has ended.
+    pub(crate) fn check_kept(&self, fences: &[Arc<Fence>], path: &str) -> Result<()> {
+        let Some(lost) = fences.iter().find(|fence| self.has_lost(fence)) else { return Ok(()) };
         let reason = "this lock was lost, so its holder may not change the tree (remove or unlock \
                       it, close its file, or end its process)";
-        Err(match self.claims().get(lost.id) {
-            Some(claim) => Failure::explained(Errno::ESTALE, &claim.lock.path, reason),
+        Err(match self.registry().get(lost.id) {
+            Some(lock) => Failure::explained(Errno::ESTALE, &lock.path, reason),
             None => Failure::explained(Errno::ESTALE, path, "written under a lock that was lost"),
         })
     }
@@ -101,14 +101,14 @@ impl Holdings {
         retaken: Option<String>,
         change: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        if !self.is_fencing || self.claims().fenced().next().is_none() {
+        if !self.is_fencing || self.registry().fenced().next().is_none() {
             return change.await;
         }
-        let holdings = self.clone();
+        let locks = self.clone();
         let condition = Condition::new(move || {
-            let holdings = holdings.clone();
+            let locks = locks.clone();
             let retaken = retaken.clone();
-            async move { holdings.check(thread, retaken.as_deref()).await }
+            async move { locks.check(thread, retaken.as_deref()).await }
         });
         condition.check().await?;
         // A killed caller cannot be recognized any more.
@@ -117,7 +117,7 @@ impl Holdings {
     }
 
     async fn check(&self, thread: u32, retaken: Option<&str>) -> Result<()> {
-        let losses = || self.claims().fenced().filter(|claim| claim.is_lost()).count();
+        let losses = || self.registry().fenced().filter(|lock| lock.is_lost()).count();
         loop {
             self.verify().await?;
             let before = losses();
@@ -133,32 +133,31 @@ impl Holdings {
 
     /// Returns whether a thread has lost a lock of this name, even one that it has given back.
     async fn is_retaking(&self, thread: u32, requested: Option<&str>) -> bool {
-        let is_it = |claim: &&Claim| {
-            claim.is_lost()
-                && claim.znode().is_some_and(|znode| Some(&*znode.requested) == requested)
+        let is_it = |lock: &&Lock| {
+            lock.is_lost() && lock.znode().is_some_and(|znode| Some(&*znode.requested) == requested)
         };
-        let own = self.survey(thread, |claims| ids(claims.all().filter(is_it))).await;
-        own.iter().any(|tenure| self.has_lost(tenure))
+        let own = self.held_by(thread, |registry| ids(registry.all().filter(is_it))).await;
+        own.iter().any(|fence| self.has_lost(fence))
     }
 
     /// Commits changes of a file that were made under these locks, unless one is lost.
     pub(crate) async fn guard_commit<T>(
         self: &Arc<Self>,
-        tenures: &[Arc<Tenure>],
+        fences: &[Arc<Fence>],
         path: &Arc<str>,
         commit: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        if !self.is_fencing || tenures.is_empty() {
+        if !self.is_fencing || fences.is_empty() {
             return commit.await;
         }
-        let shared = Arc::new((self.clone(), tenures.to_vec(), path.clone()));
+        let shared = Arc::new((self.clone(), fences.to_vec(), path.clone()));
         let condition = Condition::new(move || {
             let shared = shared.clone();
             async move {
-                let (holdings, tenures, path) = &*shared;
-                holdings.check_kept(tenures, path)?;
-                holdings.verify().await?;
-                holdings.check_kept(tenures, path)
+                let (locks, fences, path) = &*shared;
+                locks.check_kept(fences, path)?;
+                locks.verify().await?;
+                locks.check_kept(fences, path)
             }
         });
         condition.applied_to(commit).await
@@ -168,7 +167,7 @@ impl Holdings {
         self.verified.load(Ordering::Relaxed) == self.tree.doubts()
     }
 
-    /// Asks the servers which fenced locks still exist, if there is a doubt.
+    /// Asks the servers which fenced locks still exist, if a deletion may have been missed.
     pub(crate) async fn verify(&self) -> Result<()> {
         while !self.is_verified() {
             let doubts = self.tree.doubts();
@@ -183,10 +182,9 @@ impl Holdings {
 
     async fn find_broken(&self) -> Result<(), Error> {
         let held: Vec<_> = {
-            let claims = self.claims();
-            let held = claims.fenced().filter(|claim| !claim.is_lost() && !claim.is_leaving);
-            held.map(|claim| (claim.tenure.id, claim.znode().map(|_| claim.lock.path.clone())))
-                .collect()
+            let registry = self.registry();
+            let held = registry.fenced().filter(|lock| !lock.is_lost() && !lock.is_leaving);
+            held.map(|lock| (lock.id(), lock.znode().map(|_| lock.path.clone()))).collect()
         };
         if held.is_empty() {
             return Ok(());
@@ -201,16 +199,14 @@ impl Holdings {
                 Err(error) if error.code() == Some(ErrorCode::NoAuth) => continue,
                 found => found?,
             };
-            let is_broken = |claim: &Claim| {
-                !claim.is_leaving
-                    && claim.lock.path == *path
-                    && found.is_none_or(|it| !claim.is(&it))
+            let is_broken = |lock: &Lock| {
+                !lock.is_leaving && lock.path == *path && found.is_none_or(|it| !lock.is(&it))
             };
-            let mut claims = self.claims();
-            if claims.get(id).is_some_and(is_broken) {
-                claims.note_deleted(id);
+            let mut registry = self.registry();
+            if registry.get(id).is_some_and(is_broken) {
+                registry.note_deleted(id);
             }
         }
-        self.locks.find_broken().await
+        self.queues.find_broken().await
     }
 }

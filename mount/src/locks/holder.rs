@@ -1,13 +1,15 @@
-//! Who holds a lock. A process acts for a holder if the holder is the process itself or one of its
+//! The holder of a lock. A process acts for a holder if the holder is the process itself or one of its
 //! ancestors. No I/O other than through [`Processes`].
+
+mod file;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::caller::held_file::HeldFile;
 use crate::caller::processes::{ProcessId, Processes};
+pub(crate) use file::LockedFile;
 
 /// How long a new lock may take to pass from `$(sudo mkdir …)` to its script.
 pub(crate) const PASSING: Duration = Duration::from_secs(1);
@@ -17,19 +19,19 @@ pub(crate) enum Holder {
     /// The first of these processes that runs: `mkdir` exits, and leaves its lock to the script.
     Nearest(Vec<ProcessId>),
     /// Every process that has an open file.
-    File(HeldFile),
+    File(LockedFile),
     /// The process that has taken an fcntl(2) lock through an open file.
-    Owner(HeldFile, ProcessId),
+    Owner(LockedFile, ProcessId),
     /// One process that has an open file of an earlier mount, which cannot report its last close.
-    Orphan(HeldFile, Option<ProcessId>),
+    Orphan(LockedFile, Option<ProcessId>),
 }
 
-/// What [`Holder::find`] has found.
+/// The result of [`Holder::find`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     /// The position of the holder in the lineage.
     pub distance: Option<usize>,
-    /// The holder for good, if the lock is lost.
+    /// The final holder. A lost lock does not pass on from it to an ancestor.
     pub settled: Option<Holder>,
 }
 
@@ -86,7 +88,7 @@ impl Holder {
     }
 
     /// Returns the open file, if [`Holder::find`] needs all others of its inode.
-    pub(crate) fn file(&self) -> Option<HeldFile> {
+    pub(crate) fn file(&self) -> Option<LockedFile> {
         if let Holder::File(file) = self { Some(*file) } else { None }
     }
 
@@ -96,14 +98,15 @@ impl Holder {
         since: Duration,
         processes: &dyn Processes,
         lineage: &[ProcessId],
-        openings: &BTreeMap<u64, Vec<HeldFile>>,
+        openings: &BTreeMap<u64, Vec<LockedFile>>,
     ) -> Finding {
         let distance = |holder| lineage.iter().position(|one| Some(*one) == holder);
         match self {
             Holder::Nearest(candidates) => {
                 let runs = |one: &ProcessId| lineage.contains(one) || processes.runs(*one);
                 let holder = candidates.iter().copied().find(runs);
-                // A process that is not seen at work may be about to exit.
+                // The candidate may be a short-lived `sudo`. Confirm it when it calls, or after
+                // `PASSING`.
                 let is_creator = holder == candidates.first().copied();
                 let has_passed = !is_creator && processes.now() >= since + PASSING;
                 let is_settled = has_passed || holder.is_none() || distance(holder).is_some();

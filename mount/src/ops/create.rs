@@ -9,9 +9,9 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, Stat, path};
 
 use super::Filesystem;
-use super::claimant::{Claimant, NewZnode};
 use super::files::{self, Opened};
 use super::lifetimes::suffix_within;
+use super::lock_znode::{self, NewZnode};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode};
@@ -125,7 +125,7 @@ async fn create_unopened(fs: &Filesystem, caller: Caller, new: NewFile<'_>) -> R
         return Err(invalid(&new.directory, new.requested, "@fd requires an open file"));
     }
     let created = create_znode(fs, caller, &new).await?.ok_or(Errno::EEXIST)?;
-    created.claimant.begin(fs, created.znode, None).await;
+    lock_znode::register(fs, caller.thread, created.znode, None).await;
     Ok(created.entry)
 }
 
@@ -153,14 +153,14 @@ pub(crate) async fn create(
     let open_mode = fs.access.open_mode(flags);
     let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
         None => open_existing(fs, caller, &new, flags).await?,
-        Some(NewEntry { entry, inode, claimant, znode }) => {
+        Some(NewEntry { entry, inode, znode }) => {
             let file = match new.suffix.sequential {
                 true => OpenFile::sequential(open_mode, opener, &inode.name),
                 false if exclusive => OpenFile::created_exclusively(open_mode, opener),
                 false => OpenFile::created(open_mode, opener),
             };
             let opened = files::add(fs, &inode, file);
-            claimant.begin(fs, znode, Some(opened.handle)).await;
+            lock_znode::register(fs, caller.thread, znode, Some(opened.handle)).await;
             (entry, inode, opened)
         }
     };
@@ -196,11 +196,10 @@ async fn apply_flags(
     require(new.suffix.is_consistent(), Errno::EINVAL)
 }
 
-/// A created znode under its actual name. Its claim must begin next.
+/// A created znode under its actual name. Pass it to [`lock_znode::register`] next.
 struct NewEntry {
     entry: LookupReply,
     inode: Inode,
-    claimant: Claimant,
     znode: NewZnode,
 }
 
@@ -217,7 +216,10 @@ async fn create_znode(
         return Err(invalid(directory, new.requested, "only mkdir creates a lock directory"));
     }
     let kind = suffix_within(fs, directory, *suffix).await?;
-    let mut claimant = Claimant::of(fs, caller, *suffix, &requested).await?;
+    let process = match suffix.process {
+        Some(pid) => Some(lock_znode::watch(&fs.locks.processes, caller, pid, &requested).await?),
+        None => None,
+    };
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
@@ -236,8 +238,9 @@ async fn create_znode(
             }
         }
     };
-    let created = claimant.during(fs, creation).await?;
-    let Some((path, stat)) = created else {
+    let lineage = lock_znode::lineage(fs, caller.thread, *suffix);
+    let (created, lineage) = tokio::join!(biased; creation, lineage);
+    let Some((path, stat)) = created? else {
         fs.cache.lock().note_existing(&requested);
         return Ok(None);
     };
@@ -262,10 +265,18 @@ async fn create_znode(
     }
     let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
     drop(view);
-    let is_current = as_of.is_some();
-    let znode =
-        NewZnode { requested, path, stat, is_directory, is_exclusive: new.exclusive, is_current };
-    Ok(Some(NewEntry { entry, inode, claimant, znode }))
+    let znode = NewZnode {
+        requested,
+        path,
+        stat,
+        is_directory,
+        is_exclusive: new.exclusive,
+        is_current: as_of.is_some(),
+        suffix: *suffix,
+        lineage,
+        process,
+    };
+    Ok(Some(NewEntry { entry, inode, znode }))
 }
 
 /// Returns the ACL that a directory hands down. What a mount with credentials creates must not be

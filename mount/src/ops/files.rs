@@ -45,7 +45,7 @@ pub(crate) async fn commit(
 
 /// Returns the PID of a caller, or 0.
 pub(super) async fn process_of(fs: &Filesystem, caller: Caller) -> u32 {
-    match fs.holdings.processes.is_thread_of(caller.thread, caller.thread) {
+    match fs.locks.processes.is_thread_of(caller.thread, caller.thread) {
         true => caller.thread,
         false => caller.find_process().await,
     }
@@ -104,10 +104,11 @@ pub(crate) async fn open(
     if mode.read {
         fs.tree.keep_readable(Read::Data, &inode.path);
     }
-    let held = if mode.truncate { Some(fs.committer.held_by(caller.thread).await) } else { None };
+    let fences =
+        if mode.truncate { Some(fs.committer.fences_of(caller.thread).await) } else { None };
     let opened = add(fs, &inode, OpenFile::new(mode, opener, content));
-    if let Some((file, held)) = fs.files.get(opened.handle).zip(held) {
-        fs.committer.hold(&file, held);
+    if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {
+        fs.committer.set_fences(&file, fences);
     }
     if mode.write && has_other_name {
         fs.files.get(opened.handle).inspect(|file| file.note_other_name());
@@ -176,8 +177,8 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
     let is_stream = file.has_cursor();
     let mode = file.mode();
     // Any close by a process releases its fcntl(2) locks on the file.
-    let needs_flush = mode.write || fs.holdings.locks.table().is_locked(inode.number);
-    let time = fs.holdings.processes.now();
+    let needs_flush = mode.write || fs.locks.queues.table().is_locked(inode.number);
+    let time = fs.locks.processes.now();
     let opening = Opening { inode: inode.number, thread: file.opener(), time };
     let file = FileHandle::new(opening, file, fs.tree.own_session(&inode.znode.stat));
     if mode.truncate {
@@ -371,9 +372,9 @@ pub(crate) async fn commit_at_stop(fs: &Filesystem) {
             tracing::warn!(path = %inode.path, "file still open; uncommitted changes lost");
         }
     }
-    for claim in fs.holdings.claims().all().filter(|claim| !claim.is_lost()) {
-        if claim.tenure.session.is_some() {
-            tracing::warn!(path = %claim.lock.path, "giving up a lock that is still held");
+    for lock in fs.locks.registry().all().filter(|lock| !lock.is_lost()) {
+        if lock.fence.session.is_some() {
+            tracing::warn!(path = %lock.path, "giving up a lock that is still held");
         }
     }
 }

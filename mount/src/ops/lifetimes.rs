@@ -14,7 +14,7 @@ use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
 use crate::caller::processes::{Opening, RemovalCall, inspect};
 use crate::failure::{Failure, Result};
-use crate::locks::claims::{ClaimId, ids};
+use crate::locks::registry::{LockId, ids};
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
 use crate::tree::lock_directory::may_be_lock_directory;
@@ -42,7 +42,7 @@ pub(crate) async fn guard<T>(
         }
         _ => None,
     };
-    let result = fs.holdings.guard(caller.thread, retaken, change).await;
+    let result = fs.locks.guard(caller.thread, retaken, change).await;
     if let (Err(_), Mutation::Removes(parent, name)) = (&result, mutation) {
         Box::pin(note_refused_removal(fs, caller, (parent, name))).await;
     }
@@ -61,20 +61,20 @@ fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {
 
 /// Returns whether the holder of the znode at a path is fenced.
 fn has_fence(fs: &Filesystem, path: &str) -> bool {
-    fs.holdings.claims().fenced().any(|claim| claim.is_lost() && claim.is_znode_at(path))
+    fs.locks.registry().fenced().any(|lock| lock.is_lost() && lock.is_znode_at(path))
 }
 
 /// Returns the lost znodes at a path for which the caller is fenced.
-async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<ClaimId> {
-    let lost = fs.holdings.lost_by(caller.thread).await;
-    let claims = fs.holdings.claims();
-    ids(lost.iter().filter_map(|it| claims.get(it.id)).filter(|claim| claim.is_znode_at(path)))
+async fn fences_at(fs: &Filesystem, caller: Caller, path: &str) -> Vec<LockId> {
+    let lost = fs.locks.lost_by(caller.thread).await;
+    let registry = fs.locks.registry();
+    ids(lost.iter().filter_map(|it| registry.get(it.id)).filter(|lock| lock.is_znode_at(path)))
 }
 
 /// Ends the fence of a lost znode, if the caller is its holder.
 async fn give_back(fs: &Filesystem, caller: Caller, path: &str) {
     for id in fences_at(fs, caller, path).await {
-        fs.holdings.claims().unfence(id);
+        fs.locks.registry().unfence(id);
     }
 }
 
@@ -85,8 +85,8 @@ async fn note_refused_removal(fs: &Filesystem, caller: Caller, name: (u64, &OsSt
     // `rm -r` stops at the files of the next holder. Unlike `rm lock/pid`, it has the directory open.
     let directory = fs.cache.inode(name.0).ok().filter(|directory| has_fence(fs, &directory.path));
     let Some(Inode { number, path, .. }) = directory else { return };
-    let device = fs.holdings.device.get().copied();
-    let count = inspect(&fs.holdings.processes, move |processes| {
+    let device = fs.locks.device.get().copied();
+    let count = inspect(&fs.locks.processes, move |processes| {
         let opening = Opening { inode: number, thread: caller.thread, time: Duration::MAX };
         processes.count_open(*processes.lineage(caller.thread).first()?, device, opening)
     });
@@ -105,11 +105,11 @@ pub(super) async fn note_absent(
     caller: Caller,
     (parent, name): (u64, &OsStr),
 ) -> Option<Inode> {
-    fs.holdings.claims().fenced().next()?;
+    fs.locks.registry().fenced().next()?;
     let path = path_of(fs, (parent, name))?;
-    fs.holdings.claims().at(&path).next()?;
+    fs.locks.registry().at(&path).next()?;
     let name = name.to_str()?;
-    let processes = &fs.holdings.processes;
+    let processes = &fs.locks.processes;
     let owned = name.to_string();
     let is_certain = inspect(processes, move |it| it.is_removing(caller.thread, &owned)).await;
     let call = match is_certain {
@@ -117,7 +117,7 @@ pub(super) async fn note_absent(
         false => Some(inspect(processes, move |it| it.removal_call(caller.thread)).await?),
     };
     // The deletion may have gone unreported.
-    let _ = Box::pin(fs.holdings.verify()).await;
+    let _ = Box::pin(fs.locks.verify()).await;
     let shape = match call {
         Some(RemovalCall::Rmdir) => Shape::Directory,
         // Only a link can be both unlinked and passed through.
@@ -144,14 +144,14 @@ pub(super) async fn holds(
     found: &Stat,
     suffix: Suffix,
 ) -> bool {
-    let Some(pid) = suffix.process else { return fs.holdings.holds(path, found, None) };
-    if fs.holdings.claims().held(path, found).is_none() {
+    let Some(pid) = suffix.process else { return fs.locks.holds(path, found, None) };
+    if fs.locks.registry().held(path, found).is_none() {
         return false;
     }
     // Any user may name the process.
     let caller = Caller { uid: 0, ..caller };
-    let process = inspect(&fs.holdings.processes, move |it| it.find(caller, pid).ok()).await;
-    process.is_some() && fs.holdings.holds(path, found, process)
+    let process = inspect(&fs.locks.processes, move |it| it.find(caller, pid).ok()).await;
+    process.is_some() && fs.locks.holds(path, found, process)
 }
 
 /// Notices that another client has broken a lock, or that the holder of a lock directory is gone.
@@ -159,7 +159,7 @@ pub(crate) fn note_event(fs: &Arc<Filesystem>, event: &WatchedEvent) {
     if event.event_type != EventType::NodeDeleted {
         return;
     }
-    fs.holdings.note_deleted(&event.path, event.zxid);
+    fs.locks.note_deleted(&event.path, event.zxid);
     let directory = path::parent(&event.path).filter(|_| path::name(&event.path) == naming::HOLDER);
     let Some(directory) = directory.filter(|_| fs.access.check_writable().is_ok()) else { return };
     let witnessed = fs.cache.inodes().at_path(directory).map(Inode::czxid).max();
@@ -186,7 +186,7 @@ pub(super) async fn fits(
 /// Also recognizes a lock directory without a mark that this mount has lost.
 async fn is_lock_directory(fs: &Filesystem, Inode { path, znode, .. }: &Inode) -> Result<bool> {
     let stat = &znode.stat;
-    let is_lost = may_be_lock_directory(stat) && fs.holdings.claims().has_earlier(path, stat);
+    let is_lost = may_be_lock_directory(stat) && fs.locks.registry().has_earlier(path, stat);
     Ok(is_lost || fs.tree.is_lock_directory(path, znode).await?)
 }
 
@@ -210,8 +210,8 @@ pub(super) async fn suffix_within(
         refuse(Errno::EPERM, reason)
     } else if !is_lock_directory(fs, directory).await? {
         Ok(suffix)
-    } else if fs.holdings.claims().held(path, stat).is_none() {
-        let is_late = fs.holdings.claims().has_earlier(path, stat);
+    } else if fs.locks.registry().held(path, stat).is_none() {
+        let is_late = fs.locks.registry().has_earlier(path, stat);
         let errno = if is_late { Errno::ESTALE } else { Errno::EPERM };
         refuse(errno, "only the mount that holds a lock directory creates files in it")
     } else if suffix.container || suffix.time_to_live.is_some() {

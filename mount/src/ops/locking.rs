@@ -15,11 +15,11 @@ use crate::files::barriers::Barrier;
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
-use crate::locks::claims::{Claim, Lock, LockKind, Tenure};
 use crate::locks::holder::Holder;
-use crate::locks::succession::Waiter;
+use crate::locks::queues::succession::Waiter;
+use crate::locks::queues::{LockRequest, Obstacle};
+use crate::locks::registry::{Fence, Lock, LockKind};
 use crate::locks::table::{LockKey, Range};
-use crate::locks::{LockRequest, Obstacle};
 
 /// `SETLK`. `id` is that of the kernel's request.
 pub(crate) async fn lock(
@@ -29,7 +29,7 @@ pub(crate) async fn lock(
     request: LockRequest,
 ) -> Result<()> {
     let locked = take_lock(fs, Waiter { id, caller, request }).await;
-    fs.holdings.locks.end_call(id).await;
+    fs.locks.queues.end_call(id).await;
     locked
 }
 
@@ -38,26 +38,26 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     let LockRequest { key, process, .. } = request;
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(request.handle).ok_or(Errno::EBADF)?;
-    let earlier = tenure_of(fs, key);
-    if let Some(tenure) = &earlier {
-        require(!tenure.is_lost(fs.tree.live_session()), Errno::ESTALE)?;
+    let earlier = fence_of(fs, key);
+    if let Some(fence) = &earlier {
+        require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)?;
         if request.mode == LockMode::Shared {
             // Converting an exclusive lock lets readers in.
             commit(fs, Trigger::Unlock, caller.thread, key.inode, Some(&file)).await?;
-            fs.committer.commit_held(tenure).await?;
+            fs.committer.commit_under(fence).await?;
         }
     }
     let owner = async { if earlier.is_none() { owning_process(fs, caller).await } else { None } };
-    let (locked, owner) = tokio::join!(biased; fs.holdings.locks.lock(&path, waiter), owner);
-    if locked.is_err() && !fs.holdings.locks.table().holds(key) {
+    let (locked, owner) = tokio::join!(biased; fs.locks.queues.lock(&path, waiter), owner);
+    if locked.is_err() && !fs.locks.queues.table().holds(key) {
         // An upgrade has given up the shared lock.
-        if earlier.as_ref().is_some_and(|it| !it.is_lost(fs.tree.live_session())) {
+        if earlier.as_ref().is_some_and(|it| !it.is_raised(fs.tree.live_session())) {
             fs.committer.end_file_lock(key).await;
         }
     }
     locked?;
-    let tenure = claim(fs, &path, request, &file, owner);
-    *file.lock_mark() = Some(LockMark { tenure: tenure.clone(), process });
+    let fence = register(fs, &path, request, &file, owner);
+    *file.lock_mark() = Some(LockMark { fence: fence.clone(), process });
     if owner.is_some() && !file.state().mode().write {
         release_after_close(fs, key, process);
     }
@@ -74,69 +74,71 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
         fs.committer.set_timer();
     }
     if earlier.is_none() {
-        fs.committer.note_locked(caller.thread, &tenure).await;
+        fs.committer.note_locked(caller.thread, &fence).await;
     }
     Ok(())
 }
 
 /// Returns the caller's process if that will own the lock, as opposed to the open file.
 async fn owning_process(fs: &Filesystem, Caller { thread, .. }: Caller) -> Option<ProcessId> {
-    inspect(&fs.holdings.processes, move |processes| {
+    inspect(&fs.locks.processes, move |processes| {
         processes.wants_process_lock(thread).then(|| processes.lineage(thread).first().copied())?
     })
     .await
 }
 
-fn tenure_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Tenure>> {
-    fs.holdings.claims().of_file_lock(key).map(|claim| claim.tenure.clone())
+fn fence_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Fence>> {
+    fs.locks.registry().of_file_lock(key).map(|lock| lock.fence.clone())
 }
 
 /// Records a granted request.
-fn claim(
+fn register(
     fs: &Filesystem,
     path: &str,
     LockRequest { key, handle, range, process, .. }: LockRequest,
     file: &FileHandle,
     owner: Option<ProcessId>,
-) -> Arc<Tenure> {
-    let table = fs.holdings.locks.table();
-    let mut claims = fs.holdings.claims();
-    let id = claims.of_file_lock(key).map(|claim| claim.tenure.id);
-    if let Some(Claim { lock, tenure, .. }) = id.and_then(|id| claims.get_mut(id)) {
+) -> Arc<Fence> {
+    let table = fs.locks.queues.table();
+    let mut registry = fs.locks.registry();
+    let id = registry.of_file_lock(key).map(Lock::id);
+    if let Some(lock) = id.and_then(|id| registry.get_mut(id)) {
         if let LockKind::File(_, all) = &mut lock.kind {
             *all = (all.0.min(range.0), all.1.max(range.1));
         }
         if !lock.handles.contains(&handle) {
             lock.handles.push(handle);
         }
-        return tenure.clone();
+        return lock.fence.clone();
     }
-    let file = fs.holdings.held_file(file.opening, process);
+    let file = fs.locks.locked_file(file.opening, process);
     let holder = owner.map_or(Holder::File(file), |owner| Holder::Owner(file, owner));
     let kind = LockKind::File(key, range);
-    let lock =
-        Lock { path: path.into(), holder, since: file.locking.time, handles: vec![handle], kind };
-    let tenure = claims.begin(lock, table.held(key).map(|held| held.session), true);
-    // It was lost at once.
+    let fence = registry.new_fence(table.held(key).map(|held| held.session));
+    let since = file.locking.time;
+    let handles = vec![handle];
+    let lock = Lock { path: path.into(), holder, since, handles, kind, fence, is_leaving: false };
+    let fence = registry.begin(lock, true);
+    // The contender was deleted right after the grant.
     if !table.holds(key) {
-        claims.lose(tenure.id);
+        registry.lose(fence.id);
     }
-    tenure
+    fence
 }
 
 /// Ends the lock of a process when that closes a file for which the kernel sends no `FLUSH`.
 pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: u32) {
-    let holdings = fs.holdings.clone();
+    let locks = fs.locks.clone();
     let committer = fs.committer.clone();
-    let id = tenure_of(fs, key).map(|tenure| tenure.id);
+    let id = fence_of(fs, key).map(|fence| fence.id);
     tokio::spawn(async move {
-        let is_held = || id.is_some_and(|id| holdings.claims().get(id).is_some());
-        if holdings.locks.wait_for_close(key.inode, process, is_held).await {
-            let _chore = holdings.begin_chore();
-            let held = holdings.locks.table().unlock_all(key);
+        let is_held = || id.is_some_and(|id| locks.registry().get(id).is_some());
+        if locks.queues.wait_for_close(key.inode, process, is_held).await {
+            let _chore = locks.begin_chore();
+            let held = locks.queues.table().unlock_all(key);
             committer.end_file_lock(key).await;
             if let Some(held) = held {
-                holdings.locks.release(held).await;
+                locks.queues.release(held).await;
             }
         }
     });
@@ -150,20 +152,20 @@ pub(crate) async fn unlock(
     handle: u64,
     range: Range,
 ) -> Result<()> {
-    let Some(tenure) = tenure_of(fs, key) else { return Ok(()) };
+    let Some(fence) = fence_of(fs, key) else { return Ok(()) };
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(handle);
     let has_data = file.as_ref().is_some_and(|file| file.state().has_data());
     let committed = commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await;
-    if fs.committer.commit_held(&tenure).await.is_err() {
-        fs.holdings.claims().lose(tenure.id);
+    if fs.committer.commit_under(&fence).await.is_err() {
+        fs.locks.registry().lose(fence.id);
     }
-    let is_lost = tenure.is_lost(fs.tree.live_session());
-    fs.holdings.locks.unlock(&path, key, range).await;
-    let covers = |claim: &Claim| matches!(claim.lock.kind, LockKind::File(_, all) if range.0 <= all.0 && all.1 <= range.1);
+    let is_lost = fence.is_raised(fs.tree.live_session());
+    fs.locks.queues.unlock(&path, key, range).await;
+    let covers = |lock: &Lock| matches!(lock.kind, LockKind::File(_, all) if range.0 <= all.0 && all.1 <= range.1);
     let is_over = match is_lost {
-        true => fs.holdings.claims().get(tenure.id).is_some_and(covers),
-        false => !fs.holdings.locks.table().holds(key),
+        true => fs.locks.registry().get(fence.id).is_some_and(covers),
+        false => !fs.locks.queues.table().holds(key),
     };
     if is_over {
         fs.committer.end_file_lock(key).await;
@@ -175,7 +177,7 @@ pub(crate) async fn unlock(
 /// `GETLK`: returns a conflicting lock.
 pub(crate) async fn obstacle(fs: &Filesystem, request: LockRequest) -> Result<Option<Obstacle>> {
     let path = fs.cache.inode(request.key.inode)?.path;
-    fs.holdings.locks.obstacle(&path, request.key, request.mode).await
+    fs.locks.queues.obstacle(&path, request.key, request.mode).await
 }
 
 /// `FLUSH`: a process has closed a descriptor. That ends its fcntl(2) locks of the file, for which
@@ -186,7 +188,7 @@ pub(crate) async fn flush(
     key: LockKey,
     handle: u64,
 ) -> Result<()> {
-    let held = fs.holdings.locks.table().unlock_all(key);
+    let held = fs.locks.queues.table().unlock_all(key);
     let ending = fs.committer.end_file_lock(key);
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
@@ -231,7 +233,7 @@ pub(crate) async fn end_locks(
     for held in held {
         // Errors are the writer's.
         let _ = commit(fs, Trigger::LockClosed, thread, inode, None).await;
-        fs.holdings.locks.release(held).await;
+        fs.locks.queues.release(held).await;
     }
 }
 
@@ -239,7 +241,7 @@ pub(crate) async fn end_locks(
 pub struct Closing {
     file: Arc<FileHandle>,
     /// The locks that have ended with it, which may include its znode.
-    ended: Vec<Claim>,
+    ended: Vec<Lock>,
     barrier: Option<Barrier>,
     held: Vec<LockTicket>,
 }
@@ -248,16 +250,16 @@ pub struct Closing {
 /// the commit. Returns `None` if there is nothing to do.
 pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     let file = fs.files.remove(handle)?;
-    let ended = fs.holdings.claims().closed(handle);
+    let ended = fs.locks.registry().closed(handle);
     // The kernel sends no unlock for the locks of an open file.
-    let unlock = |claim: &Claim| match claim.lock.kind {
-        LockKind::File(key, _) => fs.holdings.locks.table().unlock_all(key),
+    let unlock = |lock: &Lock| match lock.kind {
+        LockKind::File(key, _) => fs.locks.queues.table().unlock_all(key),
         LockKind::Znode(_) => None,
     };
     let held: Vec<_> = ended.iter().filter_map(unlock).collect();
-    let is_doomed = ended.iter().any(|claim| claim.znode().is_some());
+    let is_doomed = ended.iter().any(|lock| lock.znode().is_some());
     if is_doomed {
-        *file.held() = Default::default();
+        *file.fences() = Default::default();
     }
     // The commit of a killed process may still be pending.
     let changes = is_doomed || file.state().is_changed() || file.is_committing();
@@ -271,10 +273,10 @@ pub(crate) async fn finish_release(
     fs: &Filesystem,
     Closing { file, ended, barrier, held }: Closing,
 ) {
-    for claim in &ended {
-        fs.committer.end_held(claim).await;
+    for lock in &ended {
+        fs.committer.end_lock(lock).await;
     }
-    if let Some(znode) = ended.iter().find_map(Claim::own_znode) {
+    if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
         // A commit of the timer must not reach the znode of the next holder.
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;

@@ -18,7 +18,7 @@ use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
-use crate::locks::claims::Claim;
+use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
 use crate::tree::Tree;
@@ -178,9 +178,7 @@ impl Removal {
     ) -> Result<Removal> {
         // `rm -r` begins with the files of a lock.
         if may_be_lock_directory(&directory.znode.stat) || is_of_other_holder(directory) {
-            fs.holdings
-                .check_not_late(caller.thread, &directory.path, &directory.znode.stat)
-                .await?;
+            fs.locks.check_not_late(caller.thread, &directory.path, &directory.znode.stat).await?;
             if is_of_other_holder(directory) {
                 return Err(not_held(&directory.path));
             }
@@ -204,7 +202,7 @@ impl Removal {
         let mut removal = Removal { name, path, known, suffix, caller };
         // The known state may be that of an earlier znode.
         let known = known.unwrap_or_default();
-        let has_earlier = fs.holdings.claims().has_earlier(&removal.path, &known);
+        let has_earlier = fs.locks.registry().has_earlier(&removal.path, &known);
         if has_earlier || !removal.is_own(fs, &known).await {
             let found = fs.tree.stat(&removal.path, false).await?;
             removal.check_again(fs, &found).await?;
@@ -222,20 +220,20 @@ impl Removal {
 
     /// Checks the znode that has the name now.
     async fn check_again(&self, fs: &Filesystem, found: &Stat) -> Result<()> {
-        fs.holdings.check_not_late(self.caller.thread, &self.path, found).await?;
+        fs.locks.check_not_late(self.caller.thread, &self.path, found).await?;
         if self.is_own(fs, found).await { Ok(()) } else { Err(not_held(&self.path)) }
     }
 
     /// Commits what was written under the znode, if it is a lock. Any directory may be one.
     pub(super) async fn commit_writes(&self, fs: &Filesystem, is_directory: bool) -> Result<()> {
-        let (tenure, is_fenced) = {
-            let claims = fs.holdings.claims();
-            let held = claims.at(&self.path).rfind(|claim| !claim.is_lost());
-            let is_fenced = |held: &Claim| claims.is_fenced(held.tenure.id);
-            (held.map(|claim| claim.tenure.clone()), held.is_some_and(is_fenced))
+        let (fence, is_fenced) = {
+            let registry = fs.locks.registry();
+            let held = registry.at(&self.path).rfind(|lock| !lock.is_lost());
+            let is_fenced = |held: &Lock| registry.is_fenced(held.id());
+            (held.map(|lock| lock.fence.clone()), held.is_some_and(is_fenced))
         };
-        let trigger = match tenure {
-            Some(tenure) if is_fenced => return fs.committer.commit_held(&tenure).await,
+        let trigger = match fence {
+            Some(fence) if is_fenced => return fs.committer.commit_under(&fence).await,
             Some(_) => Trigger::LockClosed,
             None if is_directory => Trigger::RemoveDirectory,
             None => return Ok(()),
@@ -246,7 +244,7 @@ impl Removal {
             return Ok(());
         }
         let thread = self.caller.thread;
-        for process in inspect(&fs.holdings.processes, move |it| it.lineage(thread)).await {
+        for process in inspect(&fs.locks.processes, move |it| it.lineage(thread)).await {
             let occasion = Occasion { trigger, thread: process.pid, named: None };
             fs.committer.commit(occasion, files.clone()).await?;
         }
@@ -267,11 +265,10 @@ impl Removal {
         let asked = fs.cache.moment();
         let names_holder = self.suffix.is_some_and(|suffix| suffix.process.is_some());
         let deletion = Box::pin(delete(tree, path));
-        let ended =
-            fs.holdings.remove(self.caller.thread, &self.path, names_holder, deletion).await?;
+        let ended = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await?;
         fs.cache.answers().note_absent(asked, &self.path);
-        if let Some(claim) = ended {
-            fs.committer.end_held(&claim).await;
+        if let Some(lock) = ended {
+            fs.committer.end_lock(&lock).await;
         }
         Ok(())
     }

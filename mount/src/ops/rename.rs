@@ -251,7 +251,7 @@ async fn try_rename(
     let barriers = raise_barriers(fs, &sources, to);
     let asked = fs.cache.moment();
     let rename = fs.tree.rename(&operations, Some((source, &to.path)));
-    let rename = fs.holdings.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
+    let rename = fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
     drop_outdated_source(fs, from, to, source);

@@ -4,15 +4,15 @@ use fuser::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::directories::saved::SavedDirectory;
-use super::{Filesystem, claimant, locking};
+use super::{Filesystem, lock_znode, locking};
 use crate::cache::recent::SavedRecent;
 use crate::cache::view::saved::SavedView;
 use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
-use crate::locks::claims::LockKind;
 use crate::locks::holder::Holder;
-use crate::locks::holdings::saved::SavedHoldings;
-use crate::locks::succession::Waiter;
+use crate::locks::queues::succession::Waiter;
+use crate::locks::registry::LockKind;
+use crate::locks::saved::SavedLocks;
 use crate::tree::saved::SavedTree;
 
 /// The state of format 1, whose encoding is fixed. It must be usable without the [`Additions`].
@@ -23,7 +23,7 @@ pub(crate) struct SavedFilesystem {
     recent: SavedRecent,
     files: SavedHandles<SavedFile>,
     directories: SavedHandles<SavedDirectory>,
-    holdings: SavedHoldings,
+    locks: SavedLocks,
 }
 
 /// The state that format 2 appends. The default stands for a predecessor with format 1.
@@ -41,19 +41,19 @@ impl Additions {
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
 pub(crate) struct Inheritance {
-    holdings: SavedHoldings,
+    locks: SavedLocks,
 }
 
 impl Inheritance {
     /// Watches the locks and their holders again. Returns the calls that wait for a lock, which must
     /// be made again.
     pub(crate) fn resume(self, fs: &Filesystem) -> Vec<Waiter> {
-        let locks: Vec<_> =
-            fs.holdings.claims().all().map(|claim| (claim.tenure.id, claim.lock.clone())).collect();
-        let waiters = fs.holdings.resume(self.holdings, fs.cache.kernel().is_some());
+        let locks: Vec<_> = fs.locks.registry().all().cloned().collect();
+        let waiters = fs.locks.resume(self.locks, fs.cache.kernel().is_some());
         let is_read_only =
             |handle: &u64| fs.files.get(*handle).is_some_and(|it| !it.state().mode().write);
-        for (id, lock) in locks {
+        for lock in locks {
+            let id = lock.id();
             match (lock.kind, lock.holder) {
                 (LockKind::File(key, _), Holder::Owner(_, owner))
                     if lock.handles.iter().any(is_read_only) =>
@@ -62,10 +62,10 @@ impl Inheritance {
                 }
                 (LockKind::File(..), _) => {}
                 (LockKind::Znode(znode), _) => {
-                    match znode.process.map(|it| fs.holdings.processes.watch(it)) {
+                    match znode.process.map(|it| fs.locks.processes.watch(it)) {
                         None => {}
-                        Some(Ok(ended)) => claimant::end_with(fs, id, ended),
-                        Some(Err(Errno::ESRCH)) => claimant::end_with(fs, id, Box::pin(async {})),
+                        Some(Ok(ended)) => lock_znode::end_with(fs, id, ended),
+                        Some(Err(Errno::ESRCH)) => lock_znode::end_with(fs, id, Box::pin(async {})),
                         Some(Err(errno)) => tracing::error!(
                             path = %lock.path, errno = errno.code(),
                             "cannot watch a process; its znode remains until this mount ends"
@@ -82,7 +82,7 @@ impl Inheritance {
 impl SavedFilesystem {
     /// Returns whether a successor can continue all tasks and this number of pending calls.
     pub(crate) fn is_possible(fs: &Filesystem, calls: usize) -> bool {
-        fs.holdings.is_quiet(calls) && SavedView::is_possible(&fs.cache.lock())
+        fs.locks.is_quiet(calls) && SavedView::is_possible(&fs.cache.lock())
     }
 
     /// The file system must be at rest: no task runs, no replay is under way, and the only pending
@@ -95,7 +95,7 @@ impl SavedFilesystem {
             recent: fs.recent.save(),
             files: fs.files.save(SavedFile::of),
             directories: fs.listings.save(),
-            holdings: fs.holdings.save(),
+            locks: fs.locks.save(),
         }
     }
 
@@ -106,10 +106,10 @@ impl SavedFilesystem {
         self.tree.load(&fs.tree);
         self.view.load(&mut fs.cache.lock());
         fs.recent.load(self.recent);
-        fs.committer.load_files(self.files, &self.holdings.claims);
+        fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);
-        fs.holdings.load_claims(&mut self.holdings);
+        fs.locks.load_registry(&mut self.locks);
         fs.listings.load(self.directories);
-        Inheritance { holdings: self.holdings }
+        Inheritance { locks: self.locks }
     }
 }

@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::locks::claims::{ClaimId, FenceStore, Lock};
-use crate::locks::holdings::Holdings;
+use crate::locks::Locks;
+use crate::locks::registry::{FenceStore, Lock, LockId, StoredLock};
 use crate::system::{receive, send};
 
 /// The first number in each file.
@@ -32,30 +32,33 @@ impl FenceFiles {
     }
 
     /// Fences the holders of the locks that an earlier mount process has left.
-    pub(super) fn restore(&mut self, holdings: &Holdings) {
-        for (id, lock) in self.stored() {
-            self.put(id, lock.as_ref());
-            lock.into_iter().for_each(|lock| holdings.claims().restore(id, lock));
+    pub(super) fn restore(&mut self, locks: &Locks) {
+        for (id, stored) in self.stored() {
+            let mut registry = locks.registry();
+            if let Some(stored) = stored {
+                registry.restore(id, stored);
+            }
+            self.put(id, registry.get(id));
         }
     }
 
     /// Stores the fences that were taken over from now on, or forgets them without `is_fencing`.
-    pub(super) fn take_over(mut self, holdings: &Holdings, is_fencing: bool) {
-        let mut claims = holdings.claims();
+    pub(super) fn take_over(mut self, locks: &Locks, is_fencing: bool) {
+        let mut registry = locks.registry();
         let mut outdated = self.stored();
-        for claim in claims.fenced().filter(|_| is_fencing) {
-            outdated.remove(&claim.tenure.id);
-            self.put(claim.tenure.id, Some(&claim.lock));
+        for lock in registry.fenced().filter(|_| is_fencing) {
+            outdated.remove(&lock.id());
+            self.put(lock.id(), Some(lock));
         }
         outdated.into_keys().for_each(|id| self.put(id, None));
         if is_fencing {
-            claims.store = Some(Box::new(self));
+            registry.store = Some(Box::new(self));
         }
     }
 
-    /// Returns the lock of each claim in the first directory that has it; `None` if it has another
+    /// Returns each lock from the first directory that has it; `None` if it has another
     /// format.
-    fn stored(&mut self) -> BTreeMap<ClaimId, Option<Lock>> {
+    fn stored(&mut self) -> BTreeMap<LockId, Option<StoredLock>> {
         let mut stored = BTreeMap::new();
         for directory in &mut self.0 {
             let ids = directory.list().inspect_err(|error| directory.report(error));
@@ -68,7 +71,7 @@ impl FenceFiles {
 }
 
 impl FenceStore for FenceFiles {
-    fn put(&mut self, id: ClaimId, lock: Option<&Lock>) {
+    fn put(&mut self, id: LockId, lock: Option<&Lock>) {
         for directory in &mut self.0 {
             match lock {
                 Some(lock) => directory.write(id, lock).unwrap_or_else(|it| directory.report(&it)),
@@ -78,7 +81,7 @@ impl FenceStore for FenceFiles {
     }
 }
 
-/// One file for each lock, named by a prefix and the ID of its claim.
+/// One file for each lock, named by a prefix and its ID.
 struct FenceDirectory {
     path: PathBuf,
     /// The same for all mounts on a mountpoint since the machine has started.
@@ -89,16 +92,16 @@ struct FenceDirectory {
 }
 
 impl FenceDirectory {
-    fn file(&self, id: ClaimId) -> PathBuf {
+    fn file(&self, id: LockId) -> PathBuf {
         self.path.join(format!("{}{}", self.prefix, id.0))
     }
 
-    fn list(&mut self) -> io::Result<Vec<ClaimId>> {
+    fn list(&mut self) -> io::Result<Vec<LockId>> {
         self.prepare()?;
         self.in_use = File::open(&self.path).ok().filter(|it| it.try_lock_shared().is_ok());
         let names = fs::read_dir(&self.path)?.flatten().map(|entry| entry.file_name());
         let ids = names.filter_map(|name| name.to_str()?.strip_prefix(&self.prefix)?.parse().ok());
-        Ok(ids.map(ClaimId).collect())
+        Ok(ids.map(LockId).collect())
     }
 
     /// Creates the directory, which no other user may control.
@@ -113,10 +116,11 @@ impl FenceDirectory {
     }
 
     /// Replaces a file as a whole, so that a kill leaves the fence from before a rename of its lock.
-    fn write(&self, id: ClaimId, lock: &Lock) -> io::Result<()> {
+    fn write(&self, id: LockId, lock: &Lock) -> io::Result<()> {
         self.prepare()?;
         let new = self.path.join(format!("{}new", self.prefix));
-        send(&mut File::create(&new)?, (FORMAT, lock))?;
+        let Lock { path, holder, since, handles, kind, .. } = lock;
+        send(&mut File::create(&new)?, (FORMAT, (path, holder, since, handles, kind)))?;
         fs::rename(new, self.file(id))
     }
 
@@ -131,7 +135,7 @@ impl FenceDirectory {
     }
 }
 
-fn read(path: &Path) -> Option<Lock> {
+fn read(path: &Path) -> Option<StoredLock> {
     let mut file = io::BufReader::new(File::open(path).ok()?);
     (receive::<u32>(&mut file).ok()? == FORMAT).then(|| receive(&mut file).ok())?
 }
@@ -145,4 +149,28 @@ fn directories() -> Vec<PathBuf> {
         return vec!["/run/znodefs-fences".into()];
     }
     ["/dev/shm", "/tmp"].map(|parent| format!("{parent}/znodefs-fences-{user}").into()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::locks::registry::Registry;
+
+    #[test]
+    fn a_fence_of_format_1_is_read_and_written_byte_for_byte() {
+        // The directory `/l`, which process 7 holds.
+        let bytes = b"\x01\x02/l\0\x01\x07\x03\0\x04\0\0\x01\x02/l\x01\x0a\x01\x07\x03\0\x01\x01";
+        let temporary = tempfile::tempdir().unwrap();
+        let mut directory = FenceFiles::of(Path::new("/mnt")).0.remove(0);
+        directory.path = temporary.path().join("fences");
+        let old = temporary.path().join("old");
+        fs::write(&old, bytes).unwrap();
+        let id = LockId(1);
+        let mut registry = Registry::default();
+        registry.restore(id, read(&old).unwrap());
+        let lock = registry.get(id).unwrap();
+        assert!(lock.is_lost() && lock.is_znode_at("/l"));
+        directory.write(id, lock).unwrap();
+        assert_eq!(fs::read(directory.file(id)).unwrap(), bytes);
+    }
 }

@@ -388,12 +388,12 @@ impl KernelSide {
             let runtime = tokio::runtime::Handle::current();
             let options = plan.mount_options();
             let filesystem = plan.filesystem(service);
-            filesystem.holdings.device.get_or_init(|| identity.device_number());
+            filesystem.locks.device.get_or_init(|| identity.device_number());
             if options.fence {
                 let mut fences = FenceFiles::of(&mountpoint);
-                fences.restore(&filesystem.holdings);
-                filesystem.holdings.claims().store = Some(Box::new(fences));
-                filesystem.holdings.review_all();
+                fences.restore(&filesystem.locks);
+                filesystem.locks.registry().store = Some(Box::new(fences));
+                filesystem.locks.review_all();
             }
             let served = serve_filesystem(filesystem, &options, device, runtime, watching)
                 .context("FUSE handshake with the kernel failed")?;

@@ -31,7 +31,7 @@ pub(crate) const THEIRS: SessionId = SessionId(0x22);
 
 const OWNER: SessionOwner = SessionOwner(1);
 
-struct State {
+struct Server {
     tree: DataTree,
     processor: RequestProcessor,
     time_ms: i64,
@@ -55,7 +55,7 @@ enum Interlude {
 
 /// The service. Clones share the tree.
 #[derive(Clone)]
-pub(crate) struct TestTree(Arc<Mutex<State>>, EventHub);
+pub(crate) struct TestTree(Arc<Mutex<Server>>, EventHub);
 
 impl TestTree {
     /// Sets the state that the mount sees. Requests are answered in every state.
@@ -67,7 +67,7 @@ impl TestTree {
     pub(crate) fn new() -> TestTree {
         let options =
             RequestProcessorOptions { extended_types_enabled: true, ..Default::default() };
-        let state = State {
+        let state = Server {
             tree: DataTree::new(1),
             processor: RequestProcessor::new(options, 1),
             time_ms: 1_000_000,
@@ -95,7 +95,7 @@ impl TestTree {
     pub(crate) fn renew_session(&self, session: SessionId) {
         {
             let mut state = self.0.lock();
-            let State { tree, processor, time_ms, session: old, .. } = &mut *state;
+            let Server { tree, processor, time_ms, session: old, .. } = &mut *state;
             let txn = processor.prepare_close_session(tree, *old, 0, *time_ms).unwrap();
             state.apply(&txn);
             state.session = session;
@@ -199,7 +199,7 @@ impl TestTree {
     }
 }
 
-impl State {
+impl Server {
     fn serve(
         &mut self,
         session_id: SessionId,

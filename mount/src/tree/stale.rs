@@ -44,7 +44,7 @@ pub(crate) struct Staleness {
     pub link: Link,
 }
 
-struct State {
+struct Knowledge {
     known: LastKnown,
     link: Link,
     /// When the link was last [`Link::Quorum`], by both clocks.
@@ -62,7 +62,7 @@ pub(crate) struct Stale {
     limit: Duration,
     clock: Arc<dyn Timer>,
     /// Lock this after the cache's view.
-    state: Mutex<State>,
+    state: Mutex<Knowledge>,
     refresh_due: Notify,
     disconnected: Notify,
 }
@@ -75,7 +75,7 @@ impl Stale {
         clock: Arc<dyn Timer>,
     ) -> Stale {
         let (known, lost) = (LastKnown::new(bytes_max, identities), (clock.now(), clock.wall()));
-        let state = Mutex::new(State { known, link: Link::Quorum, lost });
+        let state = Mutex::new(Knowledge { known, link: Link::Quorum, lost });
         Stale { limit, clock, state, refresh_due: Notify::new(), disconnected: Notify::new() }
     }
 
@@ -122,7 +122,7 @@ impl Stale {
         sent
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn change(&self, change: impl FnOnce(&mut Knowledge)) {
         let mut state = self.state.lock();
         change(&mut state);
         if state.known.due() > 0 {
@@ -132,7 +132,7 @@ impl Stale {
 
     /// Returns `None` while the servers have a quorum.
     pub(crate) fn staleness(&self) -> Option<Staleness> {
-        let State { link, lost: (lost, since), .. } = *self.state.lock();
+        let Knowledge { link, lost: (lost, since), .. } = *self.state.lock();
         (link != Link::Quorum).then(|| Staleness {
             since,
             until: since + self.limit,
@@ -172,7 +172,7 @@ impl Stale {
     }
 
     pub(super) fn submit(self: &Arc<Self>, tree: &Tree, request: &Request<'_>) -> PendingReply {
-        let State { link, lost: (lost, _), .. } = *self.state.lock();
+        let Knowledge { link, lost: (lost, _), .. } = *self.state.lock();
         let read = Read::of(request).filter(|_| tree.accepts_stale);
         let (operation, path) = (request.op_code(), request.path().unwrap_or_default());
         if link == Link::ReadOnly && (read.is_none() || self.is_over(lost)) {

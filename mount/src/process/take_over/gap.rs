@@ -92,7 +92,7 @@ pub(super) struct Gap {
     pub end: Zxid,
 }
 
-enum Held {
+enum Delayed {
     Event(WatchedEvent),
     State(SessionState),
 }
@@ -102,23 +102,23 @@ enum Held {
 pub(super) struct Backlog {
     outside: RootEvents,
     events: Arc<EventStream>,
-    held: Arc<Mutex<Option<Vec<Held>>>>,
+    delayed: Arc<Mutex<Option<Vec<Delayed>>>>,
 }
 
 impl Sink for Backlog {
     fn deliver(&mut self, delivery: Delivery<'_>) {
         self.outside.take(delivery);
-        let mut held = self.held.lock();
-        match (held.as_mut(), delivery) {
-            (Some(held), Delivery::Event(event)) => held.push(Held::Event(event.clone())),
-            (Some(held), Delivery::State(state)) => held.push(Held::State(state)),
+        let mut delayed = self.delayed.lock();
+        match (delayed.as_mut(), delivery) {
+            (Some(delayed), Delivery::Event(event)) => delayed.push(Delayed::Event(event.clone())),
+            (Some(delayed), Delivery::State(state)) => delayed.push(Delayed::State(state)),
             (Some(_), _) => {}
             (None, _) => self.events.deliver(delivery),
         }
     }
 
     fn note_filter(&mut self, news: FilterNews<'_>) {
-        if self.held.lock().is_none() {
+        if self.delayed.lock().is_none() {
             self.events.note_filter(news);
         }
     }
@@ -126,25 +126,25 @@ impl Sink for Backlog {
 
 impl Backlog {
     pub(super) fn new(outside: RootEvents, events: Arc<EventStream>) -> Backlog {
-        Backlog { outside, events, held: Arc::new(Mutex::new(Some(Vec::new()))) }
+        Backlog { outside, events, delayed: Arc::new(Mutex::new(Some(Vec::new()))) }
     }
 
     /// Delivers the events of the gap and what has followed them, and holds nothing back after that.
     pub(super) fn release(&self, gap: Option<Gap>) {
-        let mut guard = self.held.lock();
-        let mut held = guard.take().unwrap_or_default().into_iter();
+        let mut guard = self.delayed.lock();
+        let mut delayed = guard.take().unwrap_or_default().into_iter();
         let mut end = None;
         if let Some(gap) = gap {
             // The session has connected, but for programs it was never interrupted.
-            held.next();
+            delayed.next();
             gap.events.iter().for_each(|event| self.events.deliver(Delivery::Event(event)));
             end = Some(gap.end);
         }
-        for held in held {
-            match held {
-                Held::Event(event) if event.zxid.is_some() && event.zxid <= end => {}
-                Held::Event(event) => self.events.deliver(Delivery::Event(&event)),
-                Held::State(state) => self.events.deliver(Delivery::State(state)),
+        for delayed in delayed {
+            match delayed {
+                Delayed::Event(event) if event.zxid.is_some() && event.zxid <= end => {}
+                Delayed::Event(event) => self.events.deliver(Delivery::Event(&event)),
+                Delayed::State(state) => self.events.deliver(Delivery::State(state)),
             }
         }
     }

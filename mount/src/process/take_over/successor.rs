@@ -211,7 +211,7 @@ impl Attempt<'_> {
         )?;
         let filesystem = successor.filesystem().clone();
         filesystem.committer.timer.set_disabled(plan.invocation.options.no_stream);
-        filesystem.holdings.device.get_or_init(|| identity.device_number());
+        filesystem.locks.device.get_or_init(|| identity.device_number());
         let resumed = self.wait_for_session(&client, &filesystem, ticket.session_id()).await?;
         let end = resumed.as_ref().map(|(end, _)| *end);
         let gap = resumed.and_then(|(end, recording)| {
@@ -227,7 +227,7 @@ impl Attempt<'_> {
         let events = self.offer.has_watches.then_some(events);
         let served = successor.start(|| {
             let Invocation { mountpoint, options, .. } = &plan.invocation;
-            FenceFiles::of(mountpoint).take_over(&filesystem.holdings, options.mount.fence);
+            FenceFiles::of(mountpoint).take_over(&filesystem.locks, options.mount.fence);
             let Some(events) = &events else { return backlog.release(None) };
             if gap.is_none() {
                 SavedView::miss(&mut filesystem.cache.lock(), ticket.last_zxid());

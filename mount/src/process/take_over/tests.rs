@@ -19,7 +19,7 @@ fn format() -> String {
     use crate::cache::{inode_table, listing, recent};
     use crate::events::{announced, echo, rename_detector};
     use crate::files::open_file;
-    use crate::locks::{claims, holder};
+    use crate::locks::{holder, registry};
     use crate::tree::{Shape, stale};
 
     let mut tracer = Tracer::new(TracerConfig::default());
@@ -31,7 +31,7 @@ fn format() -> String {
     trace!(inode_table::Presence, listing::EntryKind, recent::Act, echo::ZnodeChangeKind);
     trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
     trace!(open_file::Origin, open_file::Position, open_file::Progress);
-    trace!(claims::LockKind, holder::Holder, Offer, super::Identities, Handover);
+    trace!(registry::LockKind, holder::Holder, Offer, super::Identities, Handover);
     trace!(crate::files::looks::EarlyLook, crate::ops::saved::Additions);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");

@@ -14,9 +14,9 @@ use znodefs::recipe::LockTicket;
 use znodefs::recipe::contender::Contender;
 use znodefs::{SessionId, path};
 
-use super::table::LockTable;
-use super::{LockRequest, Locks};
+use super::{LockRequest, Queues};
 use crate::caller::Caller;
+use crate::locks::table::LockTable;
 use crate::naming::OWN_ZNODE;
 
 /// The time between attempts during an outage.
@@ -32,7 +32,7 @@ pub(crate) struct Waiter {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SavedLocks {
+pub(crate) struct SavedQueues {
     session: SessionId,
     table: LockTable,
     waiting: Vec<(Waiter, Option<LockTicket>)>,
@@ -56,17 +56,17 @@ struct Strays {
 
 /// Dropping it ends the wait of a call.
 pub(super) struct Waiting<'a> {
-    locks: &'a Locks,
+    queues: &'a Queues,
     id: u64,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.locks.shared.succession.waiting.lock().remove(&self.id);
+        self.queues.shared.succession.waiting.lock().remove(&self.id);
     }
 }
 
-impl Locks {
+impl Queues {
     /// Records a call that needs a contender. Also returns the one that a predecessor has made.
     pub(super) fn begin_waiting(&self, waiter: Waiter) -> (Waiting<'_>, Option<LockTicket>) {
         let succession = &self.shared.succession;
@@ -74,7 +74,7 @@ impl Locks {
         if waiter.request.waiting.is_some() {
             succession.waiting.lock().insert(waiter.id, (waiter, inherited.clone()));
         }
-        (Waiting { locks: self, id: waiter.id }, inherited)
+        (Waiting { queues: self, id: waiter.id }, inherited)
     }
 
     pub(super) fn note_place(&self, id: u64, own: &LockTicket) {
@@ -97,15 +97,15 @@ impl Locks {
         waiting.values().filter(|(_, place)| is_outage || place.is_some()).count()
     }
 
-    pub(crate) fn save(&self) -> SavedLocks {
+    pub(crate) fn save(&self) -> SavedQueues {
         let table = self.table().clone();
         let waiting = self.shared.succession.waiting.lock().values().cloned().collect();
-        SavedLocks { session: self.tree.session_id(), table, waiting }
+        SavedQueues { session: self.tree.session_id(), table, waiting }
     }
 
     /// Continues the locks of a predecessor, and returns the calls to make again. `lists_ephemerals`
     /// tells whether the servers can list those of a session.
-    pub(crate) fn resume(&self, saved: SavedLocks, lists_ephemerals: bool) -> Vec<Waiter> {
+    pub(crate) fn resume(&self, saved: SavedQueues, lists_ephemerals: bool) -> Vec<Waiter> {
         let succession = &self.shared.succession;
         let held = saved.table.all_held();
         *self.table() = saved.table;
@@ -120,8 +120,8 @@ impl Locks {
         if lists_ephemerals {
             let strays = Strays { session: saved.session, kept, removed: OnceCell::new() };
             succession.strays.get_or_init(|| strays);
-            let locks = self.clone();
-            tokio::spawn(async move { locks.remove_strays(true).await });
+            let queues = self.clone();
+            tokio::spawn(async move { queues.remove_strays(true).await });
         }
         saved.waiting.into_iter().map(|(waiter, _)| waiter).collect()
     }

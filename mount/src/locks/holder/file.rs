@@ -4,33 +4,33 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::processes::{Opening, ProcessId, Processes, TICK};
+use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
 
 /// An open file through which a lock was taken, or may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HeldFile {
+pub(crate) struct LockedFile {
     pub device: Option<u64>,
     pub opening: Opening,
-    /// Who took the lock, and when. The opener may be a thread that has ended.
+    /// The thread that took the lock, and the time. The opener may be a thread that has ended.
     pub locking: Opening,
 }
 
-impl HeldFile {
+impl LockedFile {
     /// Returns whether the first process of a lineage has this one of `all` open files of its inode.
     ///
     /// `/proc` shows how many open files of an inode a process has, but not which. They are among
     /// those that it has opened or can have inherited: first those of its nearest ancestors, and of
     /// these the last that was opened or locked before it started. It has no file that another opener
     /// is seen to keep for itself.
-    pub(crate) fn is_open_in(
+    pub(super) fn is_open_in(
         &self,
         processes: &dyn Processes,
         lineage: &[ProcessId],
-        all: &[HeldFile],
+        all: &[LockedFile],
     ) -> bool {
         let process = lineage[0];
         // Lower is more likely; `None` if the process cannot have the file.
-        let rank = |file: &HeldFile| {
+        let rank = |file: &LockedFile| {
             let user = file.user_among(processes, lineage);
             let times = [file.opening.time, file.locking.time].into_iter();
             let last =
@@ -41,14 +41,15 @@ impl HeldFile {
         let Some(count) = processes.count_open(process, self.device, self.opening) else {
             return own.0 == 0;
         };
-        let is_kept_apart = |file: &HeldFile| {
+        let is_kept_apart = |file: &LockedFile| {
             let Opening { thread, time, .. } = file.opening;
             file.user_among(processes, lineage) != Some(0)
                 && !all.iter().any(|it| it.opening.thread == thread && it.opening.time > time)
                 && processes.is_apart(process, self.device, file.opening)
         };
-        let is_preferred =
-            |other: &&HeldFile| rank(other).is_some_and(|rank| rank < own) && !is_kept_apart(other);
+        let is_preferred = |other: &&LockedFile| {
+            rank(other).is_some_and(|rank| rank < own) && !is_kept_apart(other)
+        };
         count > 0 && all.iter().filter(is_preferred).count() < count && !is_kept_apart(self)
     }
 

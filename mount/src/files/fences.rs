@@ -11,18 +11,18 @@ use super::commit::Committer;
 use super::policy::Trigger;
 use crate::caller::processes::{Opening, Processes, TICK, inspect};
 use crate::failure::Result;
-use crate::locks::claims::{Claim, Tenure};
+use crate::locks::registry::{Fence, Lock};
 use crate::locks::table::LockKey;
 
-/// The locks to which the pending changes of an open file belong.
+/// The fences of the locks to which the pending changes of an open file belong.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Held {
-    pub tenures: Vec<Arc<Tenure>>,
+pub(crate) struct Fences {
+    pub all: Vec<Arc<Fence>>,
     /// `None` if no holder has changed the file: a truncation then only depends on the locks.
     writer: Option<Writer>,
 }
 
-/// A thread holds the same locks until the generation of the claims changes, it closes a file, or its
+/// A thread holds the same locks until the registry's generation changes, it closes a file, or its
 /// ID is used again. The mount only sees the first, so it also asks again after a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Writer {
@@ -31,93 +31,93 @@ struct Writer {
     tick: u64,
 }
 
-impl Held {
-    fn is_under(&self, tenures: &[Arc<Tenure>]) -> bool {
-        self.tenures.iter().map(|it| it.id).eq(tenures.iter().map(|it| it.id))
+impl Fences {
+    fn is_under(&self, fences: &[Arc<Fence>]) -> bool {
+        self.all.iter().map(|it| it.id).eq(fences.iter().map(|it| it.id))
     }
 }
 
 impl Committer {
     fn writer(&self, thread: u32) -> Writer {
-        let tick = (self.holdings.processes.now().as_millis() / TICK.as_millis()) as u64;
-        Writer { thread, generation: self.holdings.claims().generation(), tick }
+        let tick = (self.locks.processes.now().as_millis() / TICK.as_millis()) as u64;
+        Writer { thread, generation: self.locks.registry().generation(), tick }
     }
 
     /// Returns the locks under which a thread changes a file.
-    pub(crate) async fn held_by(&self, thread: u32) -> Held {
+    pub(crate) async fn fences_of(&self, thread: u32) -> Fences {
         let writer = Some(self.writer(thread));
-        Held { tenures: self.holdings.tenures_of(thread).await, writer }
+        Fences { all: self.locks.fences_of(thread).await, writer }
     }
 
-    /// Call it before a thread changes an open file. Fails if the thread has lost a lock.
+    /// Records that a thread is about to change an open file. Fails if it has lost a lock.
     pub(crate) async fn note_writer(&self, file: &Arc<FileHandle>, thread: u32) -> Result<()> {
         let writer = self.writer(thread);
         // The kernel writes mapped pages back in no process.
-        if thread == 0 || file.held().writer == Some(writer) {
+        if thread == 0 || file.fences().writer == Some(writer) {
             return Ok(());
         }
-        let held = self.held_by(thread).await;
+        let fences = self.fences_of(thread).await;
         let has_data = file.state().has_data() || file.is_committing();
-        if let Err(refusal) = self.holdings.check_kept(&held.tenures, "") {
+        if let Err(refusal) = self.locks.check_kept(&fences.all, "") {
             // The `>` of its shell must not empty what the next holder writes.
             if !has_data {
-                self.hold(file, Held { writer: None, ..held });
+                self.set_fences(file, Fences { writer: None, ..fences });
             }
             return Err(refusal);
         }
-        if has_data && !file.held().is_under(&held.tenures) {
+        if has_data && !file.fences().is_under(&fences.all) {
             self.commit_named(Trigger::OtherLocks, file).await?;
-            if file.held().tenures.iter().any(|tenure| self.holdings.has_lost(tenure)) {
+            if file.fences().all.iter().any(|fence| self.locks.has_lost(fence)) {
                 let path = self.cache.inode(file.inode)?.path;
                 tracing::warn!(%path, "dropped data that was written under a lock that was lost");
                 file.state().discard_data();
             }
         }
-        self.hold(file, held);
+        self.set_fences(file, fences);
         Ok(())
     }
 
-    pub(crate) fn hold(&self, file: &Arc<FileHandle>, held: Held) {
-        if !held.tenures.is_empty() {
-            let mut files = self.held.lock();
+    pub(crate) fn set_fences(&self, file: &Arc<FileHandle>, fences: Fences) {
+        if !fences.all.is_empty() {
+            let mut files = self.fenced.lock();
             files.retain(|other| other.strong_count() > 0 && other.as_ptr() != Arc::as_ptr(file));
             files.push(Arc::downgrade(file));
         }
-        *file.held() = held;
+        *file.fences() = fences;
     }
 
     /// Makes the truncations that a thread has inherited depend on its new lock, as in
     /// `flock lock job > file`. On a local disk they would have happened before.
-    pub(crate) async fn note_locked(&self, thread: u32, tenure: &Arc<Tenure>) {
-        let is_unclaimed = |file: &Arc<FileHandle>| {
-            let is_free = file.lock_mark().is_none() && file.held().tenures.is_empty();
+    pub(crate) async fn note_locked(&self, thread: u32, fence: &Arc<Fence>) {
+        let is_unfenced = |file: &Arc<FileHandle>| {
+            let is_free = file.lock_mark().is_none() && file.fences().all.is_empty();
             let state = file.state();
             is_free && state.is_truncating() && !state.has_data()
         };
         let mut files = self.files.all();
-        files.retain(is_unclaimed);
+        files.retain(is_unfenced);
         if files.is_empty() {
             return;
         }
         let openings: Vec<Opening> = files.iter().map(|file| file.opening).collect();
-        let device = self.holdings.device.get().copied();
-        let inherited = inspect(&self.holdings.processes, move |processes: &dyn Processes| {
+        let device = self.locks.device.get().copied();
+        let inherited = inspect(&self.locks.processes, move |processes: &dyn Processes| {
             let process = processes.lineage(thread).first().copied();
             let count = |opening| processes.count_open(process?, device, opening);
             openings.into_iter().map(|opening| count(opening) > Some(0)).collect::<Vec<_>>()
         });
         for (file, is_inherited) in files.iter().zip(inherited.await) {
-            if is_inherited && is_unclaimed(file) {
-                self.hold(file, Held { tenures: vec![tenure.clone()], writer: None });
+            if is_inherited && is_unfenced(file) {
+                self.set_fences(file, Fences { all: vec![fence.clone()], writer: None });
             }
         }
     }
 
     /// Commits what was written under a lock. Fails only if the outcome is unknown: other errors are
     /// the writer's.
-    pub(crate) async fn commit_held(&self, tenure: &Tenure) -> Result<()> {
-        let mut files = self.held_under(tenure);
-        files.retain(|file| file.held().writer.is_some());
+    pub(crate) async fn commit_under(&self, fence: &Fence) -> Result<()> {
+        let mut files = self.files_under(fence);
+        files.retain(|file| file.fences().writer.is_some());
         files.sort_by_cached_key(|file| file.last_change());
         for file in files {
             match self.commit_named(Trigger::OtherLocks, &file).await {
@@ -128,42 +128,43 @@ impl Committer {
         Ok(())
     }
 
-    /// Ends the claim of a file lock at once. The future commits what was written under it.
+    /// Ends a file lock at once. The future commits what was written under it.
     pub(crate) fn end_file_lock(&self, key: LockKey) -> impl Future<Output = ()> {
-        let mut claims = self.holdings.claims();
-        let id = claims.of_file_lock(key).map(|claim| claim.tenure.id);
-        let ended = id.and_then(|id| claims.end(id));
+        let mut registry = self.locks.registry();
+        let id = registry.of_file_lock(key).map(Lock::id);
+        let ended = id.and_then(|id| registry.end(id));
         async move {
-            if let Some(claim) = ended {
-                self.end_held(&claim).await;
+            if let Some(lock) = ended {
+                self.end_lock(&lock).await;
             }
         }
     }
 
-    /// Commits what was written under a lock whose claim has ended. What cannot reach the servers
-    /// before the next holder must never reach them.
-    pub(crate) async fn end_held(&self, Claim { tenure, lock, .. }: &Claim) {
-        if self.commit_held(tenure).await.is_err() {
-            tenure.lose();
+    /// Commits what was written under a lock that has ended. Data that does not reach the servers
+    /// before the next holder gets the lock is dropped.
+    pub(crate) async fn end_lock(&self, lock: &Lock) {
+        let fence = &lock.fence;
+        if self.commit_under(fence).await.is_err() {
+            fence.raise();
         }
-        let is_lost = tenure.is_lost(self.tree.live_session());
-        for file in self.held_under(tenure) {
-            let is_due = file.state().is_changed() && (is_lost || file.held().writer.is_some());
+        let is_lost = fence.is_raised(self.tree.live_session());
+        for file in self.files_under(fence) {
+            let is_due = file.state().is_changed() && (is_lost || file.fences().writer.is_some());
             if !is_due {
-                file.held().tenures.retain(|other| other.id != tenure.id);
+                file.fences().all.retain(|other| other.id != fence.id);
             }
         }
         for file in lock.handles.iter().filter_map(|handle| self.files.get(*handle)) {
             if !(is_lost && file.state().is_changed()) {
-                file.lock_mark().take_if(|mark| mark.tenure.id == tenure.id);
+                file.lock_mark().take_if(|mark| mark.fence.id == fence.id);
             }
         }
     }
 
-    fn held_under(&self, tenure: &Tenure) -> Vec<Arc<FileHandle>> {
-        let files = self.held.lock().iter().filter_map(Weak::upgrade).collect::<Vec<_>>();
+    fn files_under(&self, fence: &Fence) -> Vec<Arc<FileHandle>> {
+        let files = self.fenced.lock().iter().filter_map(Weak::upgrade).collect::<Vec<_>>();
         let is_under =
-            |file: &Arc<FileHandle>| file.held().tenures.iter().any(|it| it.id == tenure.id);
+            |file: &Arc<FileHandle>| file.fences().all.iter().any(|it| it.id == fence.id);
         files.into_iter().filter(is_under).collect()
     }
 }

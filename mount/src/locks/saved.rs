@@ -1,4 +1,4 @@
-//! The claims and file locks that a successor takes over, and the work for them that no call waits
+//! The locks and queues that a successor takes over, and the work for them that no call waits
 //! for.
 
 use std::sync::{Arc, Weak};
@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::Holdings;
-use crate::locks::claims::Claims;
-use crate::locks::succession::{SavedLocks, Waiter};
+use super::Locks;
+use crate::locks::queues::succession::{SavedQueues, Waiter};
+use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
 
 /// The tasks that end locks.
@@ -20,13 +20,13 @@ pub(super) struct Unfinished {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SavedHoldings {
-    pub claims: Claims,
-    locks: SavedLocks,
+pub(crate) struct SavedLocks {
+    pub registry: Registry,
+    queues: SavedQueues,
     deletions: Vec<OwnZnode>,
 }
 
-impl Holdings {
+impl Locks {
     /// Delays take-overs until the result is dropped.
     pub(crate) fn begin_chore(&self) -> impl Send + use<> {
         self.unfinished.chores.clone()
@@ -52,26 +52,26 @@ impl Holdings {
         let is_outage = !self.tree.is_connected() || self.tree.service().is_read_only();
         Arc::strong_count(&self.unfinished.chores) == 1
             && (is_outage || self.deletions().is_empty())
-            && calls == self.locks.resting_waiters(is_outage)
+            && calls == self.queues.resting_waiters(is_outage)
     }
 
-    pub(crate) fn save(&self) -> SavedHoldings {
-        let claims = self.claims().copy();
-        SavedHoldings { claims, locks: self.locks.save(), deletions: self.deletions() }
+    pub(crate) fn save(&self) -> SavedLocks {
+        let registry = self.registry().copy();
+        SavedLocks { registry, queues: self.queues.save(), deletions: self.deletions() }
     }
 
-    /// Moves the claims out of a saved state.
-    pub(crate) fn load_claims(&self, saved: &mut SavedHoldings) {
-        *self.claims.lock() = std::mem::take(&mut saved.claims);
+    /// Moves the locks out of a saved state.
+    pub(crate) fn load_registry(&self, saved: &mut SavedLocks) {
+        *self.registry.lock() = std::mem::take(&mut saved.registry);
     }
 
     /// Continues the work of a predecessor, and returns the calls to make again.
     pub(crate) fn resume(
         self: &Arc<Self>,
-        saved: SavedHoldings,
+        saved: SavedLocks,
         lists_ephemerals: bool,
     ) -> Vec<Waiter> {
-        let waiters = self.locks.resume(saved.locks, lists_ephemerals);
+        let waiters = self.queues.resume(saved.queues, lists_ephemerals);
         for znode in saved.deletions {
             tokio::spawn(self.delete(znode));
         }

@@ -1,0 +1,404 @@
+//! The locks that programs have taken through this mount: file locks, and znodes with a limited
+//! life. A lost lock stays here: first to fence its holder until that gives it back, and then so that
+//! a late cleanup spares the next holder. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use znodefs::path::is_within;
+use znodefs::{SessionId, Stat, Zxid};
+
+use super::holder::{Finding, Holder};
+use super::table::{LockKey, Range};
+use crate::caller::processes::ProcessId;
+use crate::tree::lock_directory::may_be_lock_directory;
+use crate::tree::own_znode::OwnZnode;
+
+/// The maximum number of locks that only guard against late cleanups. Those of znodes that other
+/// clients delete would otherwise accumulate.
+const UNFENCED_MAX: usize = 10_000;
+
+/// The maximum number of such locks at one path.
+const OF_PATH_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LockId(pub u64);
+
+/// Stops the writes that were made under a lock, and is raised when that lock is lost. Open files
+/// share it, since their buffers can outlast the lock.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    pub id: LockId,
+    /// The session with which the lock ends; `None` for a TTL.
+    pub session: Option<SessionId>,
+    is_raised: AtomicBool,
+}
+
+impl Fence {
+    pub(crate) fn is_raised(&self, live: SessionId) -> bool {
+        self.is_raised.load(Ordering::Relaxed) || self.session.is_some_and(|own| own != live)
+    }
+
+    pub(crate) fn raise(&self) {
+        self.is_raised.store(true, Ordering::Relaxed);
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Lock {
+    /// The znode, or the locked file.
+    pub path: String,
+    pub holder: Holder,
+    /// When it was taken, by the clock of the processes.
+    pub since: Duration,
+    /// The open files with the last of which it ends.
+    pub handles: Vec<u64>,
+    pub kind: LockKind,
+    pub fence: Arc<Fence>,
+    /// Whether this mount is removing or renaming the znode.
+    pub is_leaving: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum LockKind {
+    /// With the range that an unlock must cover to give it back.
+    File(LockKey, Range),
+    Znode(LockZnode),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LockZnode {
+    /// The path before a counter was appended or the znode was renamed.
+    pub requested: String,
+    /// `None` after a rename whose reply was lost.
+    pub czxid: Option<Zxid>,
+    /// The process with which it ends.
+    pub process: Option<ProcessId>,
+    pub is_directory: bool,
+    /// False for a file like `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
+    pub excludes: bool,
+}
+
+/// The path, holder, start, handles and kind of a lock in a [`FenceStore`].
+pub(crate) type StoredLock = (String, Holder, Duration, Vec<u64>, LockKind);
+
+impl Lock {
+    pub(crate) fn id(&self) -> LockId {
+        self.fence.id
+    }
+
+    pub(crate) fn znode(&self) -> Option<&LockZnode> {
+        if let LockKind::Znode(znode) = &self.kind { Some(znode) } else { None }
+    }
+
+    pub(crate) fn own_znode(&self) -> Option<OwnZnode> {
+        let czxid = self.znode()?.czxid;
+        Some(OwnZnode { path: self.path.clone(), session: self.fence.session, czxid })
+    }
+
+    /// Returns whether a znode with this stat is this lock.
+    pub(crate) fn is(&self, found: &Stat) -> bool {
+        self.own_znode().is_some_and(|znode| znode.is(found))
+    }
+
+    pub(crate) fn is_znode_at(&self, path: &str) -> bool {
+        self.znode().is_some() && self.path == path
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.fence.is_raised.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a later znode of its path may be the same lock.
+    fn resembles(&self, found: &Stat) -> bool {
+        let is_ephemeral = found.ephemeral_owner.0 != 0 || may_be_lock_directory(found);
+        let is_directory = self.znode().is_some_and(|znode| znode.is_directory);
+        // No stat shows a TTL.
+        let may_be_file = self.fence.session.is_none() && found.num_children == 0;
+        let may_be_directory =
+            found.data_length == 0 || self.fence.session.is_none() && found.num_children > 0;
+        is_ephemeral || if is_directory { may_be_directory } else { may_be_file }
+    }
+}
+
+/// Keeps fences for the next mount process.
+pub(crate) trait FenceStore: Send {
+    /// Saves a fence, or forgets it.
+    fn put(&mut self, id: LockId, lock: Option<&Lock>);
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Registry {
+    /// Increases whenever a fenced lock is taken, lost or given back. IDs are taken from it.
+    generation: u64,
+    session: SessionId,
+    locks: BTreeMap<LockId, Lock>,
+    /// The locks of znodes.
+    by_path: BTreeSet<(String, LockId)>,
+    /// The locks whose holders must not write after a loss.
+    fenced: BTreeSet<LockId>,
+    /// Dropping one of these stops the task that waits for the process of its lock.
+    #[serde(skip)]
+    tasks: BTreeMap<LockId, oneshot::Sender<()>>,
+    #[serde(skip)]
+    pub store: Option<Box<dyn FenceStore>>,
+}
+
+impl Registry {
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    pub(crate) fn get(&self, id: LockId) -> Option<&Lock> {
+        self.locks.get(&id)
+    }
+
+    pub(crate) fn get_mut(&mut self, id: LockId) -> Option<&mut Lock> {
+        self.locks.get_mut(&id)
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Lock> {
+        self.locks.values()
+    }
+
+    pub(crate) fn fenced(&self) -> impl Iterator<Item = &Lock> {
+        self.fenced.iter().map(|id| &self.locks[id])
+    }
+
+    pub(crate) fn is_fenced(&self, id: LockId) -> bool {
+        self.fenced.contains(&id)
+    }
+
+    /// Returns the locks of a path's znodes, oldest first.
+    pub(crate) fn at(&self, path: &str) -> impl DoubleEndedIterator<Item = &Lock> + use<'_> {
+        let range = (path.to_string(), LockId(0))..=(path.to_string(), LockId(u64::MAX));
+        self.by_path.range(range).map(|(_, id)| &self.locks[id])
+    }
+
+    pub(crate) fn of_file_lock(&self, key: LockKey) -> Option<&Lock> {
+        self.fenced().find(|it| matches!(it.kind, LockKind::File(own, _) if own == key))
+    }
+
+    /// Returns the fence for a lock that is passed to [`Registry::begin`] next.
+    pub(crate) fn new_fence(&mut self, session: Option<SessionId>) -> Arc<Fence> {
+        self.generation += 1;
+        let is_raised = AtomicBool::new(session.is_some_and(|own| own != self.session));
+        Arc::new(Fence { id: LockId(self.generation), session, is_raised })
+    }
+
+    /// Adds a lock that was just taken, and returns its fence.
+    pub(crate) fn begin(&mut self, lock: Lock, is_fenced: bool) -> Arc<Fence> {
+        let is_znode = matches!(lock.kind, LockKind::Znode(_));
+        for (older, id) in
+            ids(self.at(&lock.path).rev().filter(|_| is_znode)).into_iter().enumerate()
+        {
+            self.note_deleted(id);
+            if older >= OF_PATH_MAX && !self.fenced.contains(&id) {
+                self.end(id);
+            }
+        }
+        if self.locks.len() - self.fenced.len() >= UNFENCED_MAX {
+            let oldest = self.locks.keys().copied().find(|id| !self.fenced.contains(id));
+            oldest.and_then(|id| self.end(id));
+        }
+        let fence = lock.fence.clone();
+        self.insert(lock, is_fenced);
+        fence
+    }
+
+    /// Returns a channel that closes when a lock ends.
+    pub(crate) fn ended(&mut self, id: LockId) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.tasks.extend(self.locks.contains_key(&id).then_some((id, sender)));
+        receiver
+    }
+
+    /// Returns the znodes whose deletion must be noticed.
+    pub(crate) fn held_paths(&self) -> impl Iterator<Item = &str> {
+        self.all().filter(|it| it.znode().is_some() && !it.is_lost()).map(|it| &*it.path)
+    }
+
+    /// Adds a lock that an earlier mount process has stored, and so has lost.
+    pub(crate) fn restore(&mut self, id: LockId, (path, holder, since, _, kind): StoredLock) {
+        self.generation = self.generation.max(id.0);
+        let holder = holder.after_restart();
+        let fence = Arc::new(Fence { id, session: None, is_raised: true.into() });
+        let handles = Vec::new();
+        self.insert(Lock { path, holder, since, handles, kind, fence, is_leaving: false }, true);
+    }
+
+    /// Returns the locks without their tasks and their store.
+    pub(crate) fn copy(&self) -> Registry {
+        Registry {
+            locks: self.locks.clone(),
+            tasks: BTreeMap::new(),
+            by_path: self.by_path.clone(),
+            fenced: self.fenced.clone(),
+            store: None,
+            ..*self
+        }
+    }
+
+    fn insert(&mut self, lock: Lock, is_fenced: bool) {
+        let id = lock.id();
+        self.by_path.extend(lock.znode().map(|_| (lock.path.clone(), id)));
+        self.locks.insert(id, lock);
+        self.fenced.extend(is_fenced.then_some(id));
+        self.save(id);
+    }
+
+    fn save(&mut self, id: LockId) {
+        if let Some(store) = self.store.as_mut().filter(|_| self.fenced.contains(&id)) {
+            store.put(id, Some(&self.locks[&id]));
+        }
+    }
+
+    pub(crate) fn lose(&mut self, id: LockId) {
+        self.get(id).inspect(|lock| lock.fence.raise());
+        self.generation += 1;
+    }
+
+    pub(crate) fn unfence(&mut self, id: LockId) {
+        if self.fenced.remove(&id) {
+            self.generation += 1;
+            self.store.iter_mut().for_each(|store| store.put(id, None));
+        }
+    }
+
+    pub(crate) fn end(&mut self, id: LockId) -> Option<Lock> {
+        self.unfence(id);
+        self.tasks.remove(&id);
+        let lock = self.locks.remove(&id)?;
+        self.by_path.remove(&(lock.path.clone(), id));
+        Some(lock)
+    }
+
+    /// Ends the locks that end with a closed file, and returns them.
+    pub(crate) fn closed(&mut self, handle: u64) -> Vec<Lock> {
+        let mut ended = Vec::new();
+        for id in ids(self.fenced().filter(|lock| lock.handles.contains(&handle))) {
+            let Some(lock) = self.get_mut(id) else { continue };
+            lock.handles.retain(|other| *other != handle);
+            if lock.handles.is_empty() {
+                ended.extend(self.end(id));
+            }
+        }
+        ended
+    }
+
+    /// Records the live session. The locks of all other sessions are lost.
+    pub(crate) fn enter(&mut self, session: SessionId) {
+        if std::mem::replace(&mut self.session, session) != session {
+            let ended = ids(self.locks.values().filter(|lock| lock.fence.is_raised(session)));
+            ended.into_iter().for_each(|id| self.lose(id));
+        }
+    }
+
+    /// Records that a znode is gone although its holder has not removed it.
+    pub(crate) fn note_deleted(&mut self, id: LockId) {
+        let Some(lock) = self.get(id).filter(|lock| !lock.is_lost()) else { return };
+        if lock.znode().is_some_and(|znode| !znode.excludes) {
+            // The znode excluded no other process, so open files keep a fence that is not raised.
+            let fence = Fence { is_raised: AtomicBool::new(true), ..*lock.fence };
+            self.locks.entry(id).and_modify(|lock| lock.fence = Arc::new(fence));
+            self.unfence(id);
+        }
+        self.lose(id);
+    }
+
+    /// Records that the znodes of a path that were created before `zxid` are gone, and returns
+    /// their locks.
+    pub(crate) fn note_gone(&mut self, path: &str, zxid: Option<Zxid>) -> Vec<LockId> {
+        let is_gone = |lock: &&Lock| {
+            let czxid = lock.znode().and_then(|znode| znode.czxid);
+            !lock.is_leaving && czxid.zip(zxid).is_none_or(|(created, zxid)| created < zxid)
+        };
+        let gone = ids(self.at(path).filter(is_gone));
+        gone.iter().for_each(|id| self.note_deleted(*id));
+        gone
+    }
+
+    /// Returns the lock of a znode that this mount still holds.
+    pub(crate) fn held(&self, path: &str, found: &Stat) -> Option<&Lock> {
+        self.at(path).rev().find(|lock| lock.is(found) && !lock.is_lost())
+    }
+
+    /// Returns whether a path has a lock other than that of the znode `found` there.
+    pub(crate) fn has_earlier(&self, path: &str, found: &Stat) -> bool {
+        self.at(path).count() > usize::from(self.held(path, found).is_some())
+    }
+
+    /// Returns whether the holder of a lost lock must leave `found` alone. That may be its own znode
+    /// on a server that lags.
+    pub(crate) fn protects(&self, id: LockId, found: &Stat) -> bool {
+        self.get(id).is_some_and(|it| it.is_lost() && it.resembles(found))
+    }
+
+    /// Returns the held locks of znodes that were created under the same name as a lost one.
+    pub(crate) fn retakes(&self, lost: &Lock) -> impl Iterator<Item = &Lock> {
+        let requested = lost.znode().map(|znode| &znode.requested);
+        let is_retake = move |lock: &&Lock| {
+            !lock.is_lost() && lock.znode().is_some_and(|it| Some(&it.requested) == requested)
+        };
+        let others = lost.is_lost().then(|| self.fenced().chain(self.at(&lost.path)));
+        others.into_iter().flatten().filter(is_retake)
+    }
+
+    /// Records what was found out about a caller. Returns the locks for whose holders it acts,
+    /// without lost ones that it has taken again.
+    pub(crate) fn settle(&mut self, findings: BTreeMap<LockId, Finding>) -> Vec<Arc<Fence>> {
+        let distance = |id: &LockId| findings.get(id)?.distance;
+        let mut fences = Vec::new();
+        for (id, finding) in &findings {
+            let Some(lock) = self.get(*id) else { continue };
+            let retakes = self.retakes(lock);
+            let retaken = retakes.filter_map(|retake| distance(&retake.id())).min();
+            let is_nearest = |own| retaken.is_none_or(|retaken| own < retaken);
+            fences.extend(finding.distance.is_some_and(is_nearest).then(|| lock.fence.clone()));
+            let is_over = retaken.is_some() && retaken == finding.distance;
+            let Some(lock) = self.get_mut(*id).filter(|lock| lock.is_lost()) else { continue };
+            // A slower search must not pass on a lock whose holder another one has settled.
+            let is_open =
+                |found: &&Holder| **found == Holder::NONE || !lock.holder.is_one_process();
+            if let Some(settled) = finding.settled.as_ref().filter(is_open) {
+                lock.holder = settled.clone();
+            }
+            if is_over || lock.holder == Holder::NONE {
+                self.end(*id);
+            }
+        }
+        fences
+    }
+
+    /// Returns the held locks at and below a path.
+    pub(crate) fn within(&self, path: &str) -> Vec<LockId> {
+        let following = self.by_path.range((path.to_string(), LockId(0))..);
+        let following = following.take_while(|(other, _)| other.starts_with(path));
+        let is_held =
+            |(other, id): &&(String, LockId)| is_within(other, path) && !self.locks[id].is_lost();
+        following.filter(is_held).map(|(_, id)| *id).collect()
+    }
+
+    /// Moves the locks at and below `from` after a rename that created their znodes again.
+    /// `created` maps paths to the new stats, except for those whose replies were lost.
+    pub(crate) fn moved(&mut self, from: &str, to: &str, created: &HashMap<String, Stat>) {
+        for id in self.within(from) {
+            let Some(lock) = self.locks.get_mut(&id) else { continue };
+            let path = format!("{to}{}", &lock.path[from.len()..]);
+            if let LockKind::Znode(znode) = &mut lock.kind {
+                znode.czxid = created.get(&path).map(|stat| stat.czxid);
+            }
+            self.by_path.remove(&(std::mem::replace(&mut lock.path, path.clone()), id));
+            self.by_path.insert((path, id));
+            self.save(id);
+        }
+    }
+}
+
+pub(crate) fn ids<'a>(locks: impl Iterator<Item = &'a Lock>) -> Vec<LockId> {
+    locks.map(Lock::id).collect()
+}

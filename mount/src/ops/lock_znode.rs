@@ -1,0 +1,160 @@
+//! Registers a new znode with a limited life as a lock, and deletes it when its process ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::Errno;
+use znodefs::Stat;
+use znodefs::client::Operations;
+
+use super::Filesystem;
+use crate::caller::Caller;
+use crate::caller::processes::{ProcessId, Processes, inspect};
+use crate::failure::{Failure, Result};
+use crate::files::commit::Committer;
+use crate::kernel::Waiting;
+use crate::locks::Locks;
+use crate::locks::holder::Holder;
+use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
+use crate::naming::suffix::Suffix;
+
+/// A znode that was just created.
+pub(super) struct NewZnode {
+    pub requested: String,
+    pub path: String,
+    pub stat: Stat,
+    pub is_directory: bool,
+    pub is_exclusive: bool,
+    /// Whether it is known not to have been deleted yet.
+    pub is_current: bool,
+    pub suffix: Suffix,
+    /// The creator and its ancestors.
+    pub lineage: Vec<ProcessId>,
+    /// The process of `@pid=N`, and its end.
+    pub process: Option<(ProcessId, Waiting<()>)>,
+}
+
+fn is_fenced(suffix: Suffix) -> bool {
+    suffix.process.is_some() || suffix.file_descriptor
+}
+
+/// Returns false if no cleanup can hit a successor: the znode is persistent, or its name is unique.
+fn is_lock(suffix: Suffix) -> bool {
+    is_fenced(suffix) || suffix.is_limited() && !suffix.sequential
+}
+
+/// Returns a thread's process and its ancestors, if the thread creates a lock.
+pub(super) async fn lineage(fs: &Filesystem, thread: u32, suffix: Suffix) -> Vec<ProcessId> {
+    if !is_lock(suffix) {
+        return Vec::new();
+    }
+    inspect(&fs.locks.processes, move |processes| processes.lineage(thread)).await
+}
+
+/// Records a znode, with the thread and the open file that have created it.
+pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle: Option<u64>) {
+    if !is_lock(new.suffix) {
+        return forget_lost(fs, thread, new).await;
+    }
+    let (process, ended) = new.process.unzip();
+    let is_fenced = is_fenced(new.suffix);
+    let handle = handle.filter(|_| new.suffix.file_descriptor);
+    let excludes = new.is_exclusive || process.is_none() && new.suffix.time_to_live.is_none();
+    let holder = match handle.and_then(|handle| fs.files.get(handle)) {
+        Some(file) if process.is_none() => Holder::File(fs.locks.locked_file(file.opening, thread)),
+        _ => Holder::of_creator(if excludes { new.lineage } else { Vec::new() }, process),
+    };
+    let kind = LockKind::Znode(LockZnode {
+        requested: new.requested,
+        czxid: Some(new.stat.czxid),
+        process,
+        is_directory: new.is_directory,
+        excludes,
+    });
+    let handles = handle.into_iter().collect();
+    // Without `@pid=N`, any ancestor could inherit a lost lock, so allow no grace period.
+    let since = if is_fenced { fs.locks.processes.now() } else { Duration::ZERO };
+    let owner = Some(new.stat.ephemeral_owner).filter(|owner| owner.0 != 0);
+    let session = new.suffix.is_ephemeral().then(|| owner.unwrap_or(fs.tree.session_id()));
+    let fence = {
+        let mut registry = fs.locks.registry();
+        let fence = registry.new_fence(session);
+        let lock = Lock { path: new.path, holder, since, handles, kind, fence, is_leaving: false };
+        registry.begin(lock, is_fenced)
+    };
+    if let Some(ended) = ended {
+        end_with(fs, fence.id, ended);
+    }
+    if is_fenced && !new.is_current {
+        fs.tree.doubt();
+    }
+    if is_fenced && excludes {
+        fs.committer.note_locked(thread, &fence).await;
+    }
+}
+
+/// Returns the process that a caller calls `pid`, and its end.
+pub(super) async fn watch(
+    processes: &Arc<dyn Processes>,
+    caller: Caller,
+    pid: u32,
+    path: &str,
+) -> Result<(ProcessId, Waiting<()>)> {
+    let watched = inspect(processes, move |processes| {
+        Some(processes.find(caller, pid).and_then(|found| Ok((found, processes.watch(found)?))))
+    });
+    watched.await.unwrap_or(Err(Errno::EIO)).map_err(|errno| {
+        let reason = match errno {
+            Errno::ESRCH => format!("no process {pid}"),
+            Errno::EPERM => format!(
+                "process {pid} does not belong to user {}, or the caller is outside the mount's pid \
+                 namespace",
+                caller.uid
+            ),
+            _ => format!("cannot watch process {pid}: {}", Failure::Plain(errno)),
+        };
+        Failure::explained(errno, path, reason)
+    })
+}
+
+/// Forgets the caller's lost lock, so that the caller may remove its new znode.
+async fn forget_lost(fs: &Filesystem, thread: u32, new: NewZnode) {
+    let gone = fs.locks.registry().note_gone(&new.path, Some(new.stat.czxid));
+    for fence in fs.locks.held_by(thread, |_| gone).await {
+        fs.locks.registry().end(fence.id);
+    }
+}
+
+/// Ends the znode of a lock when its process has ended.
+pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
+    let dropped = fs.locks.registry().ended(id);
+    let locks = fs.locks.clone();
+    let committer = fs.committer.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = ended => drop(expire(&locks, &committer, id).await),
+            _ = dropped => {}
+        }
+    });
+}
+
+async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option<()> {
+    let chore = locks.begin_chore();
+    let holder = locks.registry().get(id)?.holder.clone();
+    let goes_on = inspect(&locks.processes, move |processes| holder.runs(processes)).await;
+    let lock = locks.registry().get(id)?.clone();
+    let znode = lock.own_znode()?;
+    if goes_on {
+        // A subshell outlives the script that its lock names, and so loses it.
+        let _ = committer.commit_under(&lock.fence).await;
+        locks.registry().lose(id);
+        locks.review(vec![id]);
+    } else {
+        let lock = locks.registry().end(id)?;
+        committer.end_lock(&lock).await;
+    }
+    drop(chore);
+    locks.delete(znode).await;
+    Some(())
+}
