@@ -25,14 +25,14 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Notify;
 use znodefs::Stat;
 
-use crate::events::announcer::Announcer;
 use crate::failure::{Result, require};
 use crate::kernel::{Forget, Kernel, Timer};
+use crate::tree::{Content, Znode};
 use answers::Answers;
 use inode_table::InodeTable;
 pub(crate) use inode_table::{Dentry, Inode, Presence, ROOT};
 pub(crate) use journal::Moment;
-pub(crate) use view::KernelView;
+pub(crate) use view::{KernelView, calls::Outcome, replays::Progress};
 use view::{ViewEffect, ViewOptions};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
@@ -96,23 +96,45 @@ impl Cache {
     /// Locks the view at the current time. Never hold it across an await.
     pub(crate) fn lock(&self) -> LockedView<'_> {
         let mut view = self.view.lock();
-        view.answers_mut().now = self.clock.now();
+        view.answers.now = self.clock.now();
         LockedView { cache: self, guard: Some(view) }
     }
 
-    /// Locks the view for one of its parts, which have no effects.
-    pub(crate) fn inodes(&self) -> MappedMutexGuard<'_, InodeTable> {
-        MutexGuard::map(self.view.lock(), KernelView::inodes_mut)
+    /// Locks the view to read its inodes.
+    pub(crate) fn inodes(&self) -> impl Deref<Target = InodeTable> {
+        MutexGuard::map(self.view.lock(), |view| &mut view.inodes)
     }
 
-    pub(crate) fn answers(&self) -> MappedMutexGuard<'_, Answers> {
-        let mut answers = MutexGuard::map(self.view.lock(), KernelView::answers_mut);
+    fn answers(&self) -> MappedMutexGuard<'_, Answers> {
+        let mut answers = MutexGuard::map(self.view.lock(), |view| &mut view.answers);
         answers.now = self.clock.now();
         answers
     }
 
-    pub(crate) fn announcer(&self) -> MappedMutexGuard<'_, Announcer> {
-        MutexGuard::map(self.view.lock(), KernelView::announcer_mut)
+    #[cfg(test)]
+    pub(crate) fn announcer(&self) -> MappedMutexGuard<'_, crate::events::announcer::Announcer> {
+        MutexGuard::map(self.view.lock(), |view| &mut view.announcer)
+    }
+
+    /// Records that a reply has arrived.
+    pub(crate) fn note_reply(&self) {
+        self.answers().mirror.confirm();
+    }
+
+    /// Records that the server does not filter the mount's watch.
+    pub(crate) fn note_unfiltered(&self) {
+        self.answers().restart_mirror();
+    }
+
+    /// See [`Answers::known_value`].
+    pub(crate) fn known_value(&self, inode: &Inode, needs_acl: bool) -> Option<Content> {
+        self.answers().known_value(inode, needs_acl)
+    }
+
+    /// Returns the present state of a znode if every change of it is reported, even of its ACL.
+    pub(crate) fn reported_state(&self, znode: &str) -> Option<Znode> {
+        let Answers { mirror, now, .. } = &mut *self.answers();
+        mirror.has_all_events.then(|| mirror.state(znode, *now).cloned())?
     }
 
     /// Starts reporting remote changes to a kernel. Only the first one counts.
@@ -142,7 +164,7 @@ impl Cache {
     pub(crate) async fn extend(&self, number: u64, value: &[u8]) {
         let Some((kernel, last)) = self.kernel().zip(value.last()) else { return };
         kernel.extend(number, value.len() as u64, *last).await;
-        self.inodes().note_extended(number, value.len());
+        self.view.lock().inodes.note_extended(number, value.len());
     }
 
     /// Returns the moment before a request, which determines the validity of its answer.

@@ -116,7 +116,7 @@ impl Filesystem {
     pub fn asking(&self) -> Moment { self.cache.moment() }
     pub fn has_lost_its_name(&self, inode: u64) -> bool { cacheable::has_lost_its_name(self, inode) }
     pub fn has_old_name(&self, inode: u64) -> bool { self.cache.lock().transit().has_old_name(inode) }
-    pub fn is_caching(&self) -> bool { self.cache.answers().is_caching() }
+    pub fn is_caching(&self) -> bool { self.cache.lock().answers().is_caching() }
     pub fn is_current(&self, asked: Moment, inode: u64) -> bool
         { self.cache.lock().is_current(asked, inode) }
     pub fn entry_validity(&self, asked: Moment, parent: u64, name: &OsStr, inode: u64) -> Validity

@@ -7,7 +7,6 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use lru::LruCache;
 use znodefs::path;
 
@@ -16,7 +15,7 @@ use super::journal::{Journal, Moment};
 use super::mirror::{ACL_VALIDITY, Mirror};
 use super::value_cache::{self, ValueCache};
 use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Znode};
+use crate::tree::Content;
 
 /// The number of absent znodes to remember.
 const ABSENT_MAX: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
@@ -105,19 +104,9 @@ impl Answers {
         self.journal.after_own_acl(asked, znode).filter(|_| is_due)
     }
 
-    /// Returns the present state of a znode if every change of it is reported, even of its ACL.
-    pub(crate) fn reported_state(&mut self, znode: &str) -> Option<&Znode> {
-        self.mirror.has_all_events.then(|| self.mirror.state(znode, self.now))?
-    }
-
     /// Returns how long the kernel may cache the ACL that was last answered for a znode.
     pub(crate) fn acl_validity(&self, znode: &str) -> Duration {
         self.mirror.entry(znode).map_or(ACL_VALIDITY, |entry| self.mirror.validity(entry, self.now))
-    }
-
-    /// Records a reply from memory: neither it nor earlier pending replies may be cached.
-    pub(crate) fn interrupt(&mut self) {
-        self.journal.interrupt();
     }
 
     /// Records that a znode was deleted here by a request of that moment.
@@ -170,22 +159,6 @@ impl Answers {
         };
         let value = self.values.get(znode, self.now, age_max)?;
         Some(Content { stat: present.unwrap_or(last), ..value })
-    }
-
-    /// Returns what was last read of an inode's znode, however old.
-    pub(crate) fn last_value(&mut self, inode: &Inode) -> Option<Bytes> {
-        let value = self.values.last(&inode.path)?;
-        (value.stat.czxid == inode.czxid()).then(|| value.data.unwrap_or_default())
-    }
-
-    /// Returns the content of a removed file, which is kept until the kernel forgets the inode.
-    pub(crate) fn removed_content(&mut self, number: u64) -> Option<Bytes> {
-        Some(self.removed.last(&number)?.data.unwrap_or_default())
-    }
-
-    pub(crate) fn keep_removed(&mut self, inode: &Inode, content: Bytes) {
-        let value = Content { data: Some(content), stat: inode.znode.stat };
-        self.removed.insert(inode.number.into(), value, self.now);
     }
 
     /// Keeps the last value of a deleted znode for files that the kernel still holds.

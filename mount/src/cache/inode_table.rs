@@ -458,8 +458,8 @@ impl InodeTable {
 
     /// Updates an inode's znode. `None` or another czxid means that the znode was deleted; the
     /// inode then keeps its last state.
-    pub(crate) fn update(&mut self, number: u64, seen: Option<Znode>) -> Option<&Inode> {
-        let inode = self.inodes.get_mut(&number)?;
+    pub(crate) fn update(&mut self, number: u64, seen: Option<Znode>) {
+        let Some(inode) = self.inodes.get_mut(&number) else { return };
         match seen {
             _ if inode.presence != Presence::Live => {}
             Some(znode) if number == ROOT || inode.is(&znode.stat) => inode.see(znode),
@@ -470,7 +470,6 @@ impl InodeTable {
                     && moves::last_zxid(&znode.stat) < inode.existed_at() => {}
             _ => self.displace(number),
         }
-        self.inodes.get(&number)
     }
 
     /// Records the stat after a write to an inode's znode, or of a newer value that was read.

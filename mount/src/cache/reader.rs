@@ -31,7 +31,7 @@ impl Reader {
         let (granted, asked) = {
             let mut view = self.cache.lock();
             let Some(granted) = self.tree.request_attribute_events() else { return };
-            (granted, view.answers_mut().note_attribute_request())
+            (granted, view.answers.note_attribute_request())
         };
         if granted.await.is_ok() {
             self.cache.answers().note_attribute_events(asked);
@@ -59,7 +59,7 @@ impl Reader {
         path: &str,
         known: Option<&Znode>,
     ) -> Result<Option<Znode>> {
-        let reported = self.cache.answers().reported_state(path).cloned();
+        let reported = self.cache.reported_state(path);
         match reported {
             Some(state) => Ok(Some(state)),
             None => self.request(path, known).await,

@@ -7,9 +7,11 @@
 //! that the kernel knows it.
 
 pub(crate) mod attributes;
+pub(super) mod calls;
 mod invalidation;
 mod lookups;
 pub(crate) mod moved;
+pub(super) mod replays;
 pub(crate) mod saved;
 pub(crate) mod tasks;
 #[cfg(test)]
@@ -21,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use znodefs::client::SessionState;
-use znodefs::wire::filter::{Description, EventDetail};
+use znodefs::wire::filter::Description;
 use znodefs::wire::{Request, WatchedEvent};
 use znodefs::{Stat, Zxid, path};
 
@@ -77,12 +79,12 @@ pub(crate) struct ViewOptions {
     pub value_bytes_max: usize,
 }
 
-/// The state machine of what the kernel knows about the tree. Its parts can be borrowed for what
-/// concerns them alone. A change that concerns several is a method of the view.
+/// The state machine of what the kernel knows about the tree. Code outside `cache` only reads
+/// its parts, and reports what has happened: see [`calls`] and [`replays`].
 pub(crate) struct KernelView {
-    inodes: InodeTable,
-    answers: Answers,
-    announcer: Announcer,
+    pub(super) inodes: InodeTable,
+    pub(super) answers: Answers,
+    pub(super) announcer: Announcer,
     echoes: EchoFilter,
     renames: RenameDetector,
     moves: moved::Moves,
@@ -143,16 +145,8 @@ impl KernelView {
         &self.inodes
     }
 
-    pub(crate) fn inodes_mut(&mut self) -> &mut InodeTable {
-        &mut self.inodes
-    }
-
     pub(crate) fn answers(&self) -> &Answers {
         &self.answers
-    }
-
-    pub(crate) fn answers_mut(&mut self) -> &mut Answers {
-        &mut self.answers
     }
 
     pub(crate) fn announced(&self) -> &Announced {
@@ -161,14 +155,6 @@ impl KernelView {
 
     pub(crate) fn changes(&self) -> &RemoteChanges {
         self.announcer.changes()
-    }
-
-    pub(crate) fn announcer_mut(&mut self) -> &mut Announcer {
-        &mut self.announcer
-    }
-
-    pub(crate) fn attributes_mut(&mut self) -> &mut attributes::AttributeEvents {
-        &mut self.attributes
     }
 
     pub(crate) fn take_effects(&mut self) -> Vec<ViewEffect> {
@@ -295,23 +281,11 @@ impl KernelView {
         self.effects.push(ViewEffect::Wake);
     }
 
-    /// Records that a new local directory has no children, so that it need not be listed.
-    pub(crate) fn note_empty(&mut self, directory: &str) {
-        if self.is_announcing {
-            self.announcer.announced_mut().hold_empty(directory);
-        }
-    }
-
     /// Starts reporting changes of `@status/state`.
     pub(crate) fn note_status_seen(&mut self) {
         if self.status == StatusWatch::Unseen {
             self.status = StatusWatch::Current;
         }
-    }
-
-    /// Records the rest of the event of a filtered watch that is reported next.
-    pub(crate) fn note_detail(&mut self, detail: &EventDetail) {
-        self.described.expect(detail);
     }
 
     /// Returns the state of a znode if its last event has described it, and none can be missing.

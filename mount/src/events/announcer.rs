@@ -76,13 +76,6 @@ impl Announcer {
         std::mem::take(&mut self.is_comparison_due)
     }
 
-    /// Queues a difference found by a comparison. Returns false if the queue is full; retry after
-    /// the next replay.
-    pub(crate) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
-        self.announced.found(znode, reported_up_to);
-        self.changes.note_compared(znode, reported_up_to)
-    }
-
     /// Records a local change, which the kernel has reported itself. `held` is the type of the inode
     /// under the znode's name.
     pub(crate) fn note_own(&mut self, change: &ZnodeChange, held: Option<Shape>) {

@@ -21,7 +21,7 @@ use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
-use crate::cache::{Cache, Inode, Moment, Presence};
+use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::Locks;
@@ -245,11 +245,11 @@ impl Committer {
                 Err(failure) if failure.code() == Some(ErrorCode::NoNode) => {
                     // The task of a rename may not have seen its earlier reply yet.
                     drop(self.renaming.write().await);
-                    let mut inodes = self.cache.inodes();
-                    if inodes.get(file.inode).is_none_or(|now| {
+                    let mut view = self.cache.lock();
+                    if view.inodes().get(file.inode).is_none_or(|now| {
                         now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
                     }) {
-                        inodes.update(file.inode, None);
+                        view.note(Outcome::Found(file.inode, None));
                         break gone(&inode.path);
                     }
                 }
@@ -300,7 +300,7 @@ impl Committer {
         let finished = async {
             file.check_session(self.tree.session_id())?;
             // A successor of the znode may have version 0 too. Its event precedes any reply.
-            let known = self.cache.answers().known_value(&inode, false);
+            let known = self.cache.known_value(&inode, false);
             let stat = match known {
                 Some(known) => known.stat,
                 None => self.tree.stat(&inode.path, false).await?,
@@ -312,7 +312,7 @@ impl Committer {
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
-        self.cache.inodes().note_content(inode.number, &content);
+        self.cache.lock().note(Outcome::Shown(inode.number, &content));
         if file.has_other_name.load(Ordering::Relaxed) {
             self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
@@ -349,7 +349,7 @@ impl Committer {
     ) {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
-        self.cache.answers().keep_committed(asked, inode, content.clone());
+        self.cache.lock().note(Outcome::Committed(asked, inode, content.clone()));
         for other in self.files.of(file.inode) {
             // Not those that have emptied it since.
             if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {
@@ -358,7 +358,7 @@ impl Committer {
         }
         file.state().end_commit(value);
         self.commits.fetch_add(1, Ordering::Relaxed);
-        self.cache.inodes().note_content(inode.number, &content);
+        self.cache.lock().note(Outcome::Shown(inode.number, &content));
     }
 
     /// Lets a program write a file that it has created without write permission, as `cp`, tar and
@@ -439,7 +439,7 @@ impl Committer {
     /// Makes the open files of a removed inode share its content, including their changes.
     pub(crate) fn detach(&self, inode: Option<u64>) {
         let Some(inode) = inode.and_then(|inode| self.cache.inode(inode).ok()) else { return };
-        let content = self.cache.answers().removed_content(inode.number);
+        let content = self.cache.lock().removed_content(inode.number);
         for file in self.files.of(inode.number) {
             let mut state = file.state();
             state.detach(content.clone());
@@ -451,10 +451,10 @@ impl Committer {
 
     /// Commits changes to a file that was removed here, for all of its descriptors.
     fn commit_removed(&self, file: &FileHandle, inode: &Inode, pending: Commit) {
-        let mut answers = self.cache.answers();
-        let content = pending.apply(answers.removed_content(inode.number));
-        answers.keep_removed(inode, content.clone());
-        drop(answers);
+        let mut view = self.cache.lock();
+        let content = pending.apply(view.removed_content(inode.number));
+        view.keep_removed(inode, content.clone());
+        drop(view);
         for other in self.files.of(inode.number) {
             other.state().replace_detached(content.clone());
         }

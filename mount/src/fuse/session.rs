@@ -201,7 +201,7 @@ impl EventStream {
             }
             Delivery::Reply { request_id, zxid, result, .. } => {
                 note_progress(&filesystem, zxid);
-                filesystem.cache.answers().note_reply();
+                filesystem.cache.note_reply();
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
                         results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
@@ -232,12 +232,10 @@ impl EventStream {
         let Some(filesystem) = self.filesystem() else { return };
         match news {
             FilterNews::Detail(detail) => {
-                let mut view = filesystem.cache.lock();
-                view.note_detail(detail);
-                view.attributes_mut()
-                    .note_described(filesystem.tree.described(&detail.znode).flatten());
+                let state = filesystem.tree.described(&detail.znode).flatten();
+                attributes::note_detail(&mut filesystem.cache.lock(), detail, state);
             }
-            FilterNews::IsFiltered(false) => filesystem.cache.answers().restart_mirror(),
+            FilterNews::IsFiltered(false) => filesystem.cache.note_unfiltered(),
             FilterNews::Progress(zxid) => note_progress(&filesystem, zxid),
             _ => {}
         }
@@ -307,7 +305,7 @@ fn created_paths(request: &Request<'_>) -> Vec<String> {
 
 /// Tells the filtered watch of a new connection what programs may watch or hold.
 pub(crate) fn follow_again(filesystem: &Filesystem) {
-    let mut znodes = filesystem.cache.announcer().announced().directories();
+    let mut znodes = filesystem.cache.lock().announced().directories();
     znodes.extend(filesystem.locks.registry().held_paths().map(Arc::from));
     drop(filesystem.tree.follow(&znodes));
     attributes::want_attribute_events(&mut filesystem.cache.lock());

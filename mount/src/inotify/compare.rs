@@ -14,7 +14,7 @@ use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
-use crate::cache::Moment;
+use crate::cache::{Moment, Progress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless};
 use crate::tree::filter::probe_all;
@@ -46,7 +46,7 @@ impl Replayer {
     /// Compares everything that was reported with the servers. Returns false if more changes were
     /// missed meanwhile.
     pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
-        let Some(missed) = self.cache.announcer().announced().missed() else { return Ok(true) };
+        let Some(missed) = self.cache.lock().announced().missed() else { return Ok(true) };
         let reported_up_to = missed.reported_up_to;
         let begun = self.tree.now();
         // The root's data is not an entry of any other directory.
@@ -59,12 +59,12 @@ impl Replayer {
         for znode in unreported {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
-        let directories = self.cache.announcer().announced().directories();
+        let directories = self.cache.lock().announced().directories();
         for window in directories.chunks(COMPARED_AT_ONCE) {
             self.compare_directories(window, reported_up_to).await?;
         }
         tracing::info!(directories = directories.len(), "searched for missed changes");
-        Ok(self.cache.announcer().announced_mut().caught_up(missed))
+        Ok(self.cache.lock().note_compared(missed))
     }
 
     async fn compare_directories(
@@ -99,9 +99,9 @@ impl Replayer {
         stat: Stat,
         reported_up_to: Zxid,
     ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
-        let reported = self.cache.announcer().announced().names(directory);
+        let reported = self.cache.lock().announced().names(directory);
         let may_differ =
-            stat.pzxid > reported_up_to || self.cache.announcer().announced().may_be_restored();
+            stat.pzxid > reported_up_to || self.cache.lock().announced().may_be_restored();
         let listed = may_differ.then(|| self.tree.get_children(directory, false));
         async move {
             let Some((mut names, is_complete)) = reported else { return Ok(Vec::new()) };
@@ -130,9 +130,9 @@ impl Replayer {
             let paths: Vec<_> = window.iter().map(|(znode, _)| znode.as_str()).collect();
             let stats = probe_all(&self.tree, &paths).await?;
             for ((znode, is_complete), stat) in window.iter().zip(stats) {
-                let reported = self.cache.announcer().announced().child(znode);
+                let reported = self.cache.lock().announced().child(znode);
                 // The replay of an older change will alter what was reported.
-                let is_pending = self.cache.announcer().changes().is_pending(znode);
+                let is_pending = self.cache.lock().changes().is_pending(znode);
                 if is_pending || differs(reported, stat.as_ref(), reported_up_to, *is_complete) {
                     self.hand_to_replay(znode, reported_up_to).await;
                 }
@@ -147,7 +147,7 @@ impl Replayer {
 
     async fn hand_to_replay(&self, znode: &str, reported_up_to: Zxid) {
         loop {
-            let has_room = self.cache.announcer().note_compared(znode, reported_up_to);
+            let has_room = self.cache.lock().note_difference(znode, reported_up_to);
             self.cache.wake_replayer();
             if has_room {
                 return;
@@ -164,7 +164,7 @@ impl Replayer {
         let mut view = self.cache.lock();
         let is_unchanged = !view.answers().has_changed(begun, directory);
         if let Some(children) = children.filter(|_| is_unchanged) {
-            view.announcer_mut().announced_mut().surveyed(directory, children);
+            view.advance(Progress::Surveyed(directory, children));
         }
         is_unchanged
     }
@@ -184,7 +184,7 @@ impl Replayer {
         let asks_kinds = names.len() <= KINDS_MAX;
         let mut children: Vec<_> = names.into_iter().map(|name| (name, Child::default())).collect();
         for window in children.chunks_mut(self.window()).filter(|_| asks_kinds) {
-            if self.cache.answers().has_changed(begun, directory) {
+            if self.cache.lock().answers().has_changed(begun, directory) {
                 return Ok(None);
             }
             let znodes: Vec<_> =

@@ -8,7 +8,7 @@ use fuser::{Errno, FileType};
 use znodefs::Zxid;
 
 use crate::cache::view::moved;
-use crate::cache::{Dentry, Inode, KernelView, ROOT};
+use crate::cache::{Dentry, Inode, KernelView, Outcome, Progress, ROOT};
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::tree::{Shape, Znode};
@@ -116,7 +116,7 @@ impl Intents {
     pub(crate) fn lookup(&mut self, view: &mut KernelView, dentry: Dentry) -> Option<Inode> {
         let mut intent = self.get(as_intended(view, dentry));
         if dentry == Dentry::new(ROOT, OUTSIDE_NAME) {
-            return Some(view.inodes_mut().add_ghost(dentry, Shape::Directory, "/").clone());
+            return Some(view.add_ghost(dentry, Shape::Directory, "/"));
         }
         intent.take_if(|intent| intent.is_overtaken(view));
         let former = view.inodes().find_former(dentry).map(|inode| Intent::Inode(inode.number));
@@ -127,10 +127,8 @@ impl Intents {
             (Some(Intent::Reveal { path, znode }), _) => {
                 view.add_lookup(dentry, Shape::Directory, &path, znode)
             }
-            (Some(Intent::Inode(number)), _) => view.inodes_mut().look_up_again(number)?.clone(),
-            (Some(Intent::Ghost { shape, path, .. }), _) => {
-                view.inodes_mut().add_ghost(dentry, shape, &path).clone()
-            }
+            (Some(Intent::Inode(number)), _) => view.look_up_again(number)?,
+            (Some(Intent::Ghost { shape, path, .. }), _) => view.add_ghost(dentry, shape, &path),
             (Some(Intent::Modify { shape, path, znode }), Some(known)) => {
                 let is_other = known.czxid() != znode.stat.czxid || known.shape != shape;
                 let is_newer = is_other || known.znode.stat.mzxid > znode.stat.mzxid;
@@ -164,7 +162,7 @@ impl Intents {
         let (shape, path, znode) = match self.get(dentry).filter(|it| !it.is_overtaken(view))? {
             Intent::Appear { shape, path, znode } => (shape, path, znode),
             Intent::Ghost { shape, path, appears: true } if shape.file_type() == kind => {
-                return Some(view.inodes_mut().add_ghost(dentry, shape, &path).clone());
+                return Some(view.add_ghost(dentry, shape, &path));
             }
             _ => return None,
         };
@@ -188,14 +186,12 @@ impl Intents {
         // The kernel may still have the name of an inode that the mount has found deleted.
         let Some(found) = view.inodes().find(dentry.parent, dentry.name) else { return Ok(()) };
         let is_gone = found.czxid() < meant.gone_before;
-        let number = found.number;
-        if meant.inode == Some(number) {
-            view.inodes_mut().vanish(number, meant.lives_on);
-        } else if is_gone {
-            view.inodes_mut().vanish(number, false);
-        } else {
+        let is_meant = meant.inode == Some(found.number);
+        if !is_meant && !is_gone {
             return Err(Errno::EBUSY);
         }
+        let lives_on = is_meant && meant.lives_on;
+        view.advance(Progress::Removed { inode: found.number, lives_on });
         Ok(())
     }
 
@@ -216,7 +212,7 @@ impl Intents {
                 moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
             }
             (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
-                view.inodes_mut().displace_within(&rename.from, rename.zxid);
+                view.advance(Progress::LeftBehind(&rename.from, rename.zxid));
             }
             _ => return Err(Errno::EBUSY),
         }
@@ -231,7 +227,7 @@ impl Intents {
             && inode.czxid() == znode.stat.czxid
             && inode.znode.stat.mzxid < znode.stat.mzxid
         {
-            view.inodes_mut().update(number, Some(znode));
+            view.note(Outcome::Found(number, Some(znode)));
         }
         view.inodes().get(number).cloned()
     }

@@ -18,8 +18,9 @@ use super::intents::{Intent, Intents, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
 use crate::cache::view::attributes;
+use crate::cache::view::attributes::take_unannounced;
 use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::cache::{Cache, KernelView};
+use crate::cache::{Cache, KernelView, Progress};
 use crate::events::announcer::Replayed;
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::{PendingChange, ReplayBatch, Role};
@@ -120,7 +121,7 @@ impl Replayer {
                     self.tree.sleep(RETRY_PAUSE).await;
                 }
                 drop(slot);
-                self.cache.announcer().changes_mut().done(&batch.directory);
+                self.cache.lock().advance(Progress::BatchDone(&batch.directory));
                 self.cache.wake_replayer();
             }
             Task::Status => {
@@ -141,7 +142,7 @@ impl Replayer {
                     self.tree.sleep(RETRY_PAUSE).await;
                 }
                 if compared != Ok(true) {
-                    self.cache.announcer().compare_again();
+                    self.cache.lock().advance(Progress::ComparisonFailed);
                     self.cache.wake_replayer();
                 }
             }
@@ -156,7 +157,7 @@ impl Replayer {
                 self.cache.wake_replayer();
                 if !is_done {
                     self.tree.sleep(SURVEY_PAUSE).await;
-                    self.cache.announcer().announced_mut().survey_failed(&directory);
+                    self.cache.lock().advance(Progress::SurveyFailed(&directory));
                     self.cache.wake_replayer();
                 }
             }
@@ -179,7 +180,7 @@ impl Replayer {
             // Disconnected: retry until there is a connection.
             let Ok(Ok(reading)) = state.await else { return false };
             let _replaying = self.replaying.read().await;
-            let role = self.cache.announcer().changes().role(*number);
+            let role = self.cache.lock().changes().role(*number);
             let mut case = self.case(znode, *number, *remote, &reading);
             let is_done = match role {
                 Role::PartOfRename => true,
@@ -191,11 +192,11 @@ impl Replayer {
                 }
             };
             if !is_done {
-                self.cache.announcer().changes_mut().note_attempt(*number);
+                self.cache.lock().advance(Progress::ChangeFailed(*number));
                 return false;
             }
             self.replay_attributes(kernel, znode, reading.now.as_ref()).await;
-            self.cache.announcer().finish(znode, *number);
+            self.cache.lock().advance(Progress::ChangeDone(znode, *number));
         }
         true
     }
@@ -316,7 +317,7 @@ impl Replayer {
                 }
             }
         }
-        let were_events_lost = self.cache.announcer().announced().missed_of(znode).is_some();
+        let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
         note_replayed(&mut self.cache.lock(), case, &steps);
         let strays = plan::modify_strays(&self.cache.lock(), case);
         for step in &strays {
@@ -327,7 +328,7 @@ impl Replayer {
         let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
         if remote.was_there || were_events_lost {
             let before = deleted.filter(|_| !were_events_lost).unwrap_or(case.gone_before());
-            self.cache.inodes().displace_unreachable(znode, before);
+            self.cache.lock().advance(Progress::Gone(znode, before));
             self.remove_displaced_within(kernel, znode).await;
         } else {
             self.remove_displaced(kernel, znode).await;
@@ -337,7 +338,7 @@ impl Replayer {
 
     /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.
     async fn replay_attributes(&self, kernel: &dyn Kernel, znode: &str, now: Option<&Znode>) {
-        let is_due = self.cache.lock().attributes_mut().take_unannounced(znode);
+        let is_due = take_unannounced(&mut self.cache.lock(), znode);
         let Some(now) = now.filter(|_| is_due) else { return };
         let steps = plan::attributes(&self.cache.lock(), znode, now);
         for step in &steps {
@@ -355,7 +356,7 @@ impl Replayer {
 
     /// Removes the deleted inodes at a path that a lookup or a successor has overtaken.
     async fn remove_displaced(&self, kernel: &dyn Kernel, znode: &str) {
-        let displaced = self.cache.inodes().take_displaced(znode);
+        let displaced = self.cache.lock().take_displaced(znode);
         for (number, shape) in displaced {
             self.execute_patiently(kernel, &plan::remove_displaced(number, shape)).await;
         }
@@ -384,7 +385,7 @@ fn note_replayed(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
         _ => None,
     });
     if case.is_past() {
-        return view.announcer_mut().note_past(case.znode, &case.remote, appeared);
+        return view.advance(Progress::ReplayedPast(case.znode, &case.remote, appeared));
     }
     // The creation of a directory does not report its data.
     let has_value = steps.iter().any(|step| match step.intent {
@@ -394,5 +395,5 @@ fn note_replayed(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     // The value may be that of a later change, whose close is still to be reported.
     let has_value = has_value && !case.remote.omits_close;
     let replayed = Replayed { appeared, has_value, held: view.inodes().shown_shape(case.znode) };
-    view.announcer_mut().note_replayed(case.znode, &case.remote, case.now, replayed);
+    view.advance(Progress::Replayed(case.znode, &case.remote, case.now, replayed));
 }

@@ -10,7 +10,7 @@ use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
 use super::{Filesystem, lookup, privacy};
-use crate::cache::Inode;
+use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
 use crate::files::FileHandle;
@@ -108,7 +108,7 @@ async fn truncate(fs: &Filesystem, caller: Caller, number: u64, size: u64) -> Re
     fs.access.check(caller, &inode, want::WRITE).await?;
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
     let content = fs.committer.send(&inode.path, &Commit::Modify { changes, base: None }).await?;
-    fs.cache.inodes().note_content(number, &content);
+    fs.cache.lock().note(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
         if state.mode().write && caller.belongs_to(state.opener()) {
             state.forget_value();
@@ -138,7 +138,7 @@ async fn touch(fs: &Filesystem, caller: Caller, number: u64) -> Result<()> {
     // A concurrent change has the same effect.
     if let Some(touched) = fs.tree.update_data(&inode.path, data, stat.version, None).await? {
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
-        fs.cache.inodes().note_content(number, &touched);
+        fs.cache.lock().note(Outcome::Shown(number, &touched));
     }
     Ok(())
 }
@@ -239,7 +239,7 @@ pub(super) async fn store(
     change: impl Fn(&Znode) -> Vec<Acl>,
 ) -> Result<()> {
     let inode = fs.cache.inode(number)?;
-    let reported = fs.cache.answers().reported_state(&inode.path).cloned();
+    let reported = fs.cache.reported_state(&inode.path);
     let mut known =
         reported.filter(|it| it.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());
     while inode.is_live() {
@@ -289,18 +289,6 @@ pub(super) async fn set_acl(
     let Some(stat) = fs.tree.update_acl(&inode.path, &acl, aversion).await? else {
         return Ok(false);
     };
-    let mut view = fs.cache.lock();
-    let null_data = view.inodes().get(inode.number).and_then(|known| known.znode.null_data);
-    // It is unknown how the servers have expanded an `auth` entry.
-    if acl.iter().all(|acl| acl.scheme != "auth") {
-        let mut znode = Znode { stat, acl: acl.into(), null_data };
-        if let Some(as_of) = view.answers().after_own_acl(asked, &inode.path)
-            && stat.mzxid == inode.znode.stat.mzxid
-        {
-            view.answers_mut().keep_state(as_of, &inode.path, &mut znode, false);
-        }
-        view.inodes_mut().update(inode.number, Some(znode));
-    }
-    view.forget_attributes(&inode.path);
+    fs.cache.lock().note_acl_set(asked, inode, acl, stat);
     Ok(true)
 }

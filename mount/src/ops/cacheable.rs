@@ -12,7 +12,7 @@ use super::lookup::{self, LookupReply, seen_by};
 use super::moved::{Reach, check_path};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
-use crate::cache::{Inode, KernelView, Moment};
+use crate::cache::{Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result};
 use crate::naming::has_suffix;
@@ -247,8 +247,8 @@ pub(crate) async fn opendir(
         let inode = fs.cache.inode(number)?;
         if !fs.tree.is_connected() {
             // The known state must not answer a getattr after the reconnection.
-            fs.cache.answers().interrupt();
-        } else if fs.cache.announcer().announced().is_outdated(&inode.path) {
+            fs.cache.lock().note(Outcome::AnsweredFromMemory);
+        } else if fs.cache.lock().announced().is_outdated(&inode.path) {
             lookup::getattr(fs, number).await?;
         }
         check_name(fs, caller, number)?;

@@ -247,21 +247,11 @@ async fn create_znode(
     fs.recent.note(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
     let shown = new.file_name(path::name(&path))?;
     let znode = Znode { stat, acl: request.acl.into(), null_data: Some(data.is_none()) };
-    let shape = znode.shape(None);
+    let dentry = Dentry::new(directory.number, &shown);
     let mut view = fs.cache.lock();
-    let as_of = view.answers_mut().after_own(asked, &path);
-    if shape.is_directory() && as_of.is_some() {
-        view.note_empty(&path);
-    }
-    if let Some(as_of) = as_of {
-        view.answers_mut().keep_created(as_of, &path, &znode);
-    }
-    let inode = view.add_lookup(Dentry::new(directory.number, &shown), shape, &path, znode);
+    let (inode, as_of) = view.note_created(asked, dentry, &path, znode, data.clone());
     if new.requested != &*shown {
         view.note_other_name(&inode, fs.tree.service().last_zxid());
-    }
-    if let Some(as_of) = as_of.filter(|_| shape == Shape::File) {
-        view.answers_mut().keep_value(as_of, &inode, Content { data: data.clone(), stat });
     }
     let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
     drop(view);

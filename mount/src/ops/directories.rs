@@ -12,7 +12,7 @@ use znodefs::{ErrorCode, path};
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::Reader;
-use crate::cache::{Cache, Inode, Moment};
+use crate::cache::{Cache, Inode, Moment, Outcome};
 use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
@@ -87,7 +87,7 @@ impl Listings {
     }
 
     fn is_stale(&self, taken: Moment, directory: &Inode) -> bool {
-        self.cache.answers().is_listing_stale(taken, &directory.path)
+        self.cache.lock().answers().is_listing_stale(taken, &directory.path)
     }
 
     fn gives_old_listing(&self, open: &OpenDirectory) -> bool {
@@ -158,7 +158,7 @@ impl Listings {
         self.prefetcher.note_listing(&directory.path);
         let listing = self.request_names(directory).await?;
         *open.given.lock() = listing.taken;
-        self.cache.inodes().listed(directory.number, listing.taken);
+        self.cache.lock().note(Outcome::Listed(directory.number, listing.taken));
         Ok(listing)
     }
 
@@ -226,7 +226,7 @@ impl Listings {
         self.cache.lock().note_listing(closed.inode, false);
         if self.gives_old_listing(&closed) {
             // The kernel may have cached it after a newer one.
-            self.cache.inodes().listed(closed.inode, None);
+            self.cache.lock().note(Outcome::Listed(closed.inode, None));
         }
     }
 }

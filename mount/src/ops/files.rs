@@ -12,7 +12,7 @@ use super::access::want;
 use super::lifetimes::is_of_other_holder;
 use super::lookup::{note_found, request_content};
 use crate::cache::recent::Act;
-use crate::cache::{Inode, Presence};
+use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
 use crate::failure::{Failure, Result, Unless, require};
@@ -75,8 +75,7 @@ pub(crate) async fn open(
     let mut inode = fs.cache.live_inode(number)?;
     // A request for an ephemeral file must not write that of another holder.
     require(!(mode.write && is_of_other_holder(&inode)), Errno::EEXIST)?;
-    let known =
-        mode.is_plain_read().then(|| fs.cache.answers().known_value(&inode, false)).flatten();
+    let known = mode.is_plain_read().then(|| fs.cache.known_value(&inode, false)).flatten();
     let content = match known.filter(|known| known.stat.aversion <= inode.znode.stat.aversion) {
         Some(known) => Some(note_read(fs, &inode, known)),
         None => {
@@ -123,7 +122,7 @@ async fn content_to_open(
     mode: OpenMode,
 ) -> Result<(Option<Znode>, Option<Content>)> {
     let is_plain_write = !mode.read && !mode.synchronous;
-    let recent = is_plain_write.then(|| fs.cache.answers().known_value(inode, true)).flatten();
+    let recent = is_plain_write.then(|| fs.cache.known_value(inode, true)).flatten();
     if let Some(recent) = recent.filter(|recent| recent.stat.aversion == inode.znode.stat.aversion)
     {
         let acl = inode.znode.acl.clone();
@@ -162,11 +161,11 @@ pub(crate) async fn open_removed(
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
     let opener = if mode.write { process_of(fs, caller).await } else { caller.thread };
     let open = fs.files.of(number).iter().find_map(|file| file.state().last_value());
-    let mut answers = fs.cache.answers();
-    let kept = answers.removed_content(number).or_else(|| answers.last_value(&inode));
+    let mut view = fs.cache.lock();
+    let kept = view.last_content(&inode);
     let data = kept.or(open).or((inode.length() == 0).then(Bytes::new)).ok_or(Errno::ESTALE)?;
-    answers.keep_removed(&inode, data.clone());
-    drop(answers);
+    view.keep_removed(&inode, data.clone());
+    drop(view);
     let mut file =
         OpenFile::new(mode, opener, Some(Value { data, version: inode.znode.stat.version }));
     file.detach(None);
@@ -190,7 +189,7 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
 /// Records the stat of a value that a program reads, so that others see the same length.
 fn note_read(fs: &Filesystem, inode: &Inode, content: Content) -> Value {
     if inode.znode.stat.mzxid < content.stat.mzxid {
-        fs.cache.inodes().note_content(inode.number, &content);
+        fs.cache.lock().note(Outcome::Shown(inode.number, &content));
     }
     Value::of(content)
 }
@@ -216,14 +215,14 @@ pub(crate) async fn read(
         fs.barriers.settle(file.inode).await;
         let inode = fs.cache.inode(file.inode)?;
         if !inode.is_live() {
-            let content = fs.cache.answers().removed_content(file.inode);
+            let content = fs.cache.lock().removed_content(file.inode);
             file.state().detach(content);
             continue;
         }
         file.check_session(fs.tree.session_id())?;
         let synced = file.state().mode().synchronous;
         let synced = synced.then(|| fs.tree.sync(&inode.path));
-        let known = fs.cache.answers().known_value(&inode, false).filter(|_| synced.is_none());
+        let known = fs.cache.known_value(&inode, false).filter(|_| synced.is_none());
         if let Some(known) = known {
             file.state().supply(Value::of(known));
             continue;
@@ -271,7 +270,7 @@ async fn follow_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
 
 /// Returns the value of an inode's znode, if that still exists.
 async fn newest_value(fs: &Filesystem, inode: &Inode) -> Result<Option<Value>> {
-    let known = fs.cache.answers().known_value(inode, false);
+    let known = fs.cache.known_value(inode, false);
     let content = match known {
         Some(known) => Some(known),
         None => Box::pin(request_content(fs, inode, false)).await.unless(ErrorCode::NoNode)?,

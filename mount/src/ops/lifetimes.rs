@@ -128,7 +128,7 @@ pub(super) async fn note_absent(
         }
     };
     Box::pin(fences_at(fs, caller, &path)).await.first()?;
-    Some(fs.cache.inodes().add_ghost(Dentry::new(parent, name), shape, "").clone())
+    Some(fs.cache.lock().add_ghost(Dentry::new(parent, name), shape, ""))
 }
 
 /// Returns whether an inode is a stand-in of [`note_absent`], which has no path.

@@ -8,6 +8,7 @@ use znodefs::recipe::{LockMode, LockTicket};
 
 use super::Filesystem;
 use super::files::commit;
+use crate::cache::Outcome;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
@@ -280,7 +281,7 @@ pub(crate) async fn finish_release(
         // A commit of the timer must not reach the znode of the next holder.
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;
-        fs.cache.inodes().update(file.inode, None);
+        fs.cache.lock().note(Outcome::Found(file.inode, None));
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
         let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);
         tracing::error!(

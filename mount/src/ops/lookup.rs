@@ -13,7 +13,7 @@ use super::access::{Ownership, want};
 use super::lifetimes::{fits, holds, note_absent};
 use super::moved::{self, Reach};
 use crate::cache::recent::Act;
-use crate::cache::{Dentry, Inode, KernelView, Moment};
+use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
 use crate::metadata::{Metadata, natural_time};
@@ -45,7 +45,7 @@ pub(crate) async fn lookup(
         let known = view.last_known(parent, dentry.name).filter(|it| may_use(fs, memory, it));
         // The owner of an ephemeral znode may no longer be alive.
         let known = known.filter(|known| known.znode.stat.ephemeral_owner == SessionId(0))?.clone();
-        view.answers_mut().interrupt();
+        view.note(Outcome::AnsweredFromMemory);
         let inode = view.add_lookup(dentry, known.shape, &known.path, known.znode);
         Some(entry(fs, &mut view, &inode))
     };
@@ -172,7 +172,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
     };
     let known = |memory| {
         fs.cache.inode(number).ok().filter(|inode| may_use(fs, memory, inode))?;
-        fs.cache.answers().interrupt();
+        fs.cache.lock().note(Outcome::AnsweredFromMemory);
         cached_attributes(fs, number)
     };
     fs.tree.or_known(asked, known).await
@@ -191,7 +191,8 @@ pub(super) async fn note_found(
     let mut view = fs.cache.lock();
     let is_in_place = |now: &&Inode| now.path == inode.path && now.czxid() == inode.czxid();
     view.inodes().get(inode.number).filter(|now| now.is_root() || is_in_place(now))?;
-    view.inodes_mut().update(inode.number, found).filter(|now| now.is_live()).cloned()
+    view.note(Outcome::Found(inode.number, found));
+    view.inodes().get(inode.number).filter(|now| now.is_live()).cloned()
 }
 
 pub(crate) fn cached_attributes(fs: &Filesystem, number: u64) -> Option<FileAttr> {
@@ -209,8 +210,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
         stat = view.date(&inode.path, stat, fs.cache.since_epoch());
         stat.num_children.max(0) as usize
     } else {
-        let removed =
-            (!inode.is_live()).then(|| view.answers_mut().removed_content(inode.number)).flatten();
+        let removed = (!inode.is_live()).then(|| view.removed_content(inode.number)).flatten();
         removed
             .map_or_else(|| fs.files.future_length(inode.number, inode.length()), |data| data.len())
     };
@@ -276,7 +276,7 @@ pub(crate) async fn access(
 pub(crate) async fn readlink(fs: &Filesystem, number: u64) -> Result<Bytes> {
     let inode = fs.cache.inode(number)?;
     require(inode.shape == Shape::Link, Errno::EINVAL)?;
-    let known = fs.cache.answers().known_value(&inode, false);
+    let known = fs.cache.known_value(&inode, false);
     let target = match known {
         Some(known) => known.data,
         None => request_content(fs, &inode, true).await?.data,
@@ -296,7 +296,7 @@ pub(super) async fn request_content(
     let asked = fs.cache.moment();
     let tree = if accepts_stale { &fs.reads } else { &fs.tree };
     let content = Content::from(tree.get_data(&inode.path, false).await?);
-    fs.cache.answers().keep_value(asked, inode, content.clone());
+    fs.cache.lock().note(Outcome::Read(asked, inode, content.clone()));
     Ok(content)
 }
 

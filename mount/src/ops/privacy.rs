@@ -10,6 +10,7 @@ use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::{Acl, path};
 
 use super::Filesystem;
+use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
 use crate::tree::rename::MovedZnode;
@@ -67,7 +68,7 @@ async fn adapt(
                 continue;
             }
             let mut view = fs.cache.lock();
-            view.inodes_mut().set_acl(path, &acl);
+            view.note(Outcome::AclReplaced(path, &acl));
             view.forget_attributes(path);
         }
         if !is_directory {

@@ -12,7 +12,7 @@ use znodefs::{ErrorCode, Stat, path};
 use super::Filesystem;
 use super::lifetimes::{holds, is_of_other_holder};
 use super::lookup::{directory_to_change, settled_znode};
-use crate::cache::{Dentry, Inode};
+use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless, require};
@@ -39,7 +39,7 @@ pub(crate) async fn unlink(
     if dentry.name == naming::DATA {
         let content = without_name(fs, dentry, || fs.tree.replace_data(path, None));
         let content = content.await.map_err(refusal)?;
-        fs.cache.inodes().note_content(parent, &content);
+        fs.cache.lock().note(Outcome::Shown(parent, &content));
         return Ok(());
     }
     let delete = |tree: Tree, path: String| async move {
@@ -125,8 +125,8 @@ fn refusal(failure: Failure) -> Failure {
     if failure.code() == Some(ErrorCode::BadArguments) { Errno::EPERM.into() } else { failure }
 }
 
-fn remove_name(fs: &Filesystem, Dentry { parent, name }: Dentry) {
-    let unlinked = fs.cache.inodes().unlink(parent, name);
+fn remove_name(fs: &Filesystem, dentry: Dentry) {
+    let unlinked = fs.cache.lock().note_unlinked(dentry);
     fs.committer.detach(unlinked);
 }
 
@@ -138,7 +138,7 @@ pub(super) fn save_content<'a>(
 ) -> impl Future<Output = ()> + use<'a> {
     let inode = fs.cache.find(parent, name).filter(|inode| !inode.shape.is_directory());
     let request = |inode: Inode| {
-        let known = fs.cache.answers().known_value(&inode, false).map(|known| known.data);
+        let known = fs.cache.known_value(&inode, false).map(|known| known.data);
         let known = known.or((inode.length() == 0).then_some(Some(Bytes::new())));
         (known.ok_or_else(|| fs.tree.get_data(&inode.path, false)), inode)
     };
@@ -153,7 +153,7 @@ pub(super) fn save_content<'a>(
                 data
             }
         };
-        fs.cache.answers().keep_removed(&inode, data.unwrap_or_default());
+        fs.cache.lock().keep_removed(&inode, data.unwrap_or_default());
     }
 }
 
@@ -266,7 +266,7 @@ impl Removal {
         let names_holder = self.suffix.is_some_and(|suffix| suffix.process.is_some());
         let deletion = Box::pin(delete(tree, path));
         let ended = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await?;
-        fs.cache.answers().note_absent(asked, &self.path);
+        fs.cache.lock().note(Outcome::Deleted(asked, &self.path));
         if let Some(lock) = ended {
             fs.committer.end_lock(&lock).await;
         }

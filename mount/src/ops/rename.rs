@@ -16,7 +16,7 @@ use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
 use super::privacy::{AclChange, follow_rename};
 use super::remove::{Removal, save_content};
-use crate::cache::{Dentry, Inode, Moment};
+use crate::cache::{Dentry, Inode, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::barriers::Barrier;
@@ -103,7 +103,7 @@ impl Place {
     fn recall(&self, fs: &Filesystem) -> Option<Vec<MovedZnode>> {
         let inode =
             fs.cache.find(self.parent, &self.shown).filter(|inode| inode.shape.is_leaf())?;
-        let Content { data, stat } = fs.cache.answers().known_value(&inode, true)?;
+        let Content { data, stat } = fs.cache.known_value(&inode, true)?;
         let path = self.path.clone();
         let acl = inode.znode.acl.to_vec();
         (stat.aversion == inode.znode.stat.aversion)
@@ -113,7 +113,7 @@ impl Place {
     /// Caches the value that a rename has given the file, which the next one must save.
     fn remember(&self, fs: &Filesystem, asked: Moment, value: Content) {
         if let Some(inode) = fs.cache.find(self.parent, &self.shown) {
-            fs.cache.answers().keep_committed(asked, &inode, value);
+            fs.cache.lock().note(Outcome::Committed(asked, &inode, value));
         }
     }
 
@@ -183,7 +183,7 @@ pub(crate) async fn rename(
             // The kernel moves its cached names, which no late replay may take for earlier files.
             let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
             for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
-                fs.cache.announcer().changes_mut().note_own_name(&place.path);
+                fs.cache.lock().note(Outcome::NameTaken(&place.path));
             }
             return Ok(());
         }
@@ -212,7 +212,7 @@ async fn try_rename(
         check_kinds(shape, *target_shape, &target.stat)?;
     }
     // A new znode gets a copy of the ACL, which must be the present one.
-    let may_recall = target.is_some() || fs.cache.answers().reported_state(&from.path).is_some();
+    let may_recall = target.is_some() || fs.cache.reported_state(&from.path).is_some();
     let recalled = (is_first && may_recall).then(|| from.recall(fs)).flatten();
     let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
     let Some(mut sources) = sources else { return Ok(false) };
@@ -258,9 +258,10 @@ async fn try_rename(
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
-        let replaced = view.inodes_mut().rename(from.dentry(), to.dentry(), &to.path, &stats, acl);
-        new_acls(&operations).for_each(|(path, acl)| view.inodes_mut().set_acl(path, &acl.into()));
-        view.note_moved(&to.path);
+        let replaced = view.note_renamed((from.dentry(), to.dentry()), &to.path, &stats, acl);
+        for (path, acl) in new_acls(&operations) {
+            view.note(Outcome::AclReplaced(path, &acl.into()));
+        }
         replaced
     };
     fs.committer.detach(replaced);
@@ -325,15 +326,11 @@ async fn restrict_target(fs: &Filesystem, path: &str, target: &mut Znode, source
 /// inode that it has looked up, even if another client has replaced that znode since.
 fn drop_outdated_source(fs: &Filesystem, from: &Place, to: &Place, moved: &MovedZnode) {
     let mut view = fs.cache.lock();
-    if let Some(held) = view.inodes().find(from.parent, &from.shown) {
-        let number = held.number;
-        let is_same = held.czxid() == moved.stat.czxid;
-        if is_same && (held.shape.is_directory() || !moved.is_directory()) {
-            return;
-        }
-        view.inodes_mut().vanish(number, is_same);
+    let source = view.inodes().find(from.parent, &from.shown);
+    let same = source.filter(|it| it.czxid() == moved.stat.czxid).map(|it| it.shape);
+    if same.is_none_or(|shape| moved.is_directory() && !shape.is_directory()) {
+        view.note_outdated_source(from.dentry(), to.dentry(), same.is_some());
     }
-    view.expire(vec![(to.parent, to.shown.clone())]);
 }
 
 /// Makes requests about the inodes that move or are replaced wait for the rename.
@@ -393,9 +390,9 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
         }
     }
     let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
-    fs.cache.inodes().exchange(one.dentry(), other.dentry());
+    fs.cache.lock().note(Outcome::Exchanged(one.dentry(), other.dentry()));
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
-        fs.cache.inodes().set_acl(&place.path, &znode.acl);
+        fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, &stats);
         store_moved(fs, place, moved).await;
     }

@@ -27,11 +27,6 @@ impl Answers {
         self.mirror.has_all_events |= self.attributes_asked == Some(asked);
     }
 
-    /// Records that a reply has arrived.
-    pub(crate) fn note_reply(&mut self) {
-        self.mirror.confirm();
-    }
-
     /// Caches the state of a znode that was requested at a moment, unless it has changed since.
     /// `follows` says whether the request has followed the znode, and not only its directory.
     pub(crate) fn keep_state(

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
+use znodefs::wire::filter::EventDetail;
 use znodefs::{Acl, Zxid};
 
 use super::{KernelView, ViewEffect};
@@ -16,7 +17,7 @@ const HIDDEN_MAX: usize = 4096;
 
 /// The events about attributes on the present connection.
 #[derive(Default)]
-pub(crate) struct AttributeEvents {
+pub(super) struct AttributeEvents {
     /// Whether the server must be asked for them.
     pub(super) is_wanted: bool,
     /// The state that the next event describes.
@@ -30,16 +31,6 @@ pub(crate) struct AttributeEvents {
 }
 
 impl AttributeEvents {
-    /// Records the state that the next event describes.
-    pub(crate) fn note_described(&mut self, state: Option<Znode>) {
-        self.described = state;
-    }
-
-    /// Returns whether the caller must raise `IN_ATTRIB` for a znode.
-    pub(crate) fn take_unannounced(&mut self, znode: &str) -> bool {
-        self.unannounced.remove(znode)
-    }
-
     /// Passes an event to the mirror.
     pub(super) fn mirror_change(&mut self, change: &ZnodeChange, answers: &mut Answers) {
         let state = self.described.take();
@@ -55,6 +46,17 @@ impl AttributeEvents {
             }
         }
     }
+}
+
+/// Records the rest of the event that a filtered watch reports next, and the state that it describes.
+pub(crate) fn note_detail(view: &mut KernelView, detail: &EventDetail, state: Option<Znode>) {
+    view.described.expect(detail);
+    view.attributes.described = state;
+}
+
+/// Returns whether the caller must raise `IN_ATTRIB` for a znode.
+pub(crate) fn take_unannounced(view: &mut KernelView, znode: &str) -> bool {
+    view.attributes.unannounced.remove(znode)
 }
 
 /// Schedules the request for events about attributes.

@@ -111,7 +111,7 @@ impl KernelView {
     }
 
     /// Makes the kernel look up these names in these directories again.
-    pub(crate) fn expire(&mut self, names: Vec<(u64, String)>) {
+    pub(super) fn expire(&mut self, names: Vec<(u64, String)>) {
         if !names.is_empty() {
             self.effects.push(ViewEffect::Wake);
         }

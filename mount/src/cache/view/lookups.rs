@@ -38,6 +38,16 @@ impl KernelView {
         inode.clone()
     }
 
+    /// Counts the lookup of a name that has no znode.
+    pub(crate) fn add_ghost(&mut self, dentry: Dentry, shape: Shape, path: &str) -> Inode {
+        self.inodes.add_ghost(dentry, shape, path).clone()
+    }
+
+    /// Counts the helper's lookup of an inode that has lost its name.
+    pub(crate) fn look_up_again(&mut self, number: u64) -> Option<Inode> {
+        self.inodes.look_up_again(number).cloned()
+    }
+
     /// Records the type with which a listing shows a znode, since the survey of its directory may
     /// come only after that has changed.
     pub(crate) fn note_listed(&mut self, path: &str, shape: Shape, znode: &Znode) {
@@ -59,7 +69,7 @@ impl KernelView {
     }
 
     /// Records that the inodes at and below a path have moved there.
-    pub(crate) fn note_moved(&mut self, path: &str) {
+    pub(super) fn note_moved(&mut self, path: &str) {
         if !self.is_announcing {
             return;
         }

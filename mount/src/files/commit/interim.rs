@@ -7,6 +7,7 @@ use znodefs::client::{Error, Operations};
 use znodefs::{Acl, OpCode, Stat};
 
 use super::Committer;
+use crate::cache::Outcome;
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
 use crate::files::changes::Changes;
@@ -141,11 +142,11 @@ impl Committer {
 
     /// Records an ACL that was set, unless the inode has another znode or a newer value by now.
     pub(super) fn note_acl(&self, number: u64, acl: Vec<Acl>, stat: Stat) {
-        let mut inodes = self.cache.inodes();
-        let Some(known) = inodes.get(number).map(|inode| &inode.znode) else { return };
+        let mut view = self.cache.lock();
+        let Some(known) = view.inodes().get(number).map(|inode| &inode.znode) else { return };
         if known.stat.czxid == stat.czxid && known.stat.mzxid <= stat.mzxid {
             let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
-            inodes.update(number, Some(Znode { stat, acl: acl.into(), null_data }));
+            view.note(Outcome::Found(number, Some(Znode { stat, acl: acl.into(), null_data })));
         }
     }
 }

@@ -45,7 +45,7 @@ impl Committer {
         if !inode.was_renamed() {
             return Ok(());
         }
-        let known = self.cache.answers().known_value(inode, false);
+        let known = self.cache.known_value(inode, false);
         let found = match known {
             Some(known) => Some(known),
             None => self.tree.get_data(&inode.path, false).await.unless(NoAuth)?.map(Content::from),

@@ -7,6 +7,7 @@ use futures_util::future::join;
 use znodefs::Permissions;
 
 use super::{Committer, Stage};
+use crate::cache::Outcome;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
@@ -78,7 +79,8 @@ impl Committer {
             if let Some(stat) = stored.await.ok()? {
                 let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
                 let znode = Znode { stat, acl: acl.into(), null_data };
-                return self.cache.inodes().update(number, Some(znode)).map(drop);
+                self.cache.lock().note(Outcome::Found(number, Some(znode)));
+                return Some(());
             }
             known = self.tree.fetch(&inode.path, None).await.ok()??;
         }

@@ -5,6 +5,7 @@ use znodefs::client::Operations;
 use znodefs::{ErrorCode, Zxid, path};
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
+use crate::cache::Progress;
 use crate::cache::view::moved;
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::PendingChange;
@@ -83,11 +84,11 @@ impl Replayer {
             let _ = self.execute(kernel, &plan.look_up_source).await;
         }
         if result.is_ok() {
-            let mut announcer = self.cache.announcer();
-            announcer.note_past(source.znode, &source.remote, None);
+            let mut view = self.cache.lock();
+            view.advance(Progress::ReplayedPast(source.znode, &source.remote, None));
             if !rename.keeps_target {
                 let created = PendingChange { zxid: Some(rename.zxid), ..Default::default() };
-                announcer.note_past(&rename.to, &created, Some(plan.shape));
+                view.advance(Progress::ReplayedPast(&rename.to, &created, Some(plan.shape)));
             }
         }
         result.is_ok()

@@ -57,10 +57,6 @@ pub(super) async fn try_move(
         return Ok(false);
     }
     // The kernel gives the new name to the source's inode, which shows another znode.
-    let mut view = fs.cache.lock();
-    if let Some(number) = view.inodes().find(from.parent, &from.shown).map(|inode| inode.number) {
-        view.inodes_mut().vanish(number, false);
-    }
-    view.expire(vec![(to.parent, to.shown.clone())]);
+    fs.cache.lock().note_outdated_source(from.dentry(), to.dentry(), false);
     Ok(true)
 }

@@ -411,7 +411,8 @@ async fn only_with_stale_a_described_change_is_confirmed_before_its_replay() {
         filesystem.cache.lock().start_announcing();
         mount.inode("/file").await;
         mount.tree.delete("/file");
-        filesystem.cache.lock().note_detail(&EventDetail::new(true, Description::Absent));
+        let detail = EventDetail::new(true, Description::Absent);
+        crate::cache::view::attributes::note_detail(&mut filesystem.cache.lock(), &detail, None);
         change_elsewhere(&mount, filesystem, "/file", EventType::NodeDeleted);
         mount.tree.take_log();
         let reported = replay(filesystem, &next_batch(filesystem).unwrap()).await;

@@ -80,7 +80,7 @@ impl Scout {
         resumed: &Client,
         filesystem: &Filesystem,
     ) -> Result<Zxid, Error> {
-        let mut requested = filesystem.cache.announcer().announced().directories();
+        let mut requested = filesystem.cache.lock().announced().directories();
         let mut followed = BTreeMap::new();
         let counts = |event: &WatchedEvent| {
             !filesystem.tree.is_marker_change(event)

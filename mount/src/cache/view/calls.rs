@@ -1,0 +1,137 @@
+//! Records what system calls have read from the servers, and what they have changed there.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use znodefs::{Acl, Stat};
+
+use super::KernelView;
+use crate::cache::{Dentry, Inode, Moment};
+use crate::tree::{Content, Shape, Znode};
+
+/// The outcome of a request. A [`Moment`] is the one before the request was sent.
+pub(crate) enum Outcome<'a> {
+    /// A reply has shown the state of an inode's znode, or its absence.
+    Found(u64, Option<Znode>),
+    /// A program has read or written this value of an inode.
+    Shown(u64, &'a Content),
+    Read(Moment, &'a Inode, Content),
+    Committed(Moment, &'a Inode, Content),
+    Deleted(Moment, &'a str),
+    /// The kernel has got a listing of a directory; `None` if that may be outdated.
+    Listed(u64, Option<Moment>),
+    /// The znode at a path has got this ACL from a rename, or from a private directory above it.
+    AclReplaced(&'a str, &'a Arc<[Acl]>),
+    Exchanged(Dentry<'a>, Dentry<'a>),
+    /// A local rename has ended at this path. No late replay may take it for an earlier file.
+    NameTaken(&'a str),
+    /// Neither this reply nor earlier pending ones may be cached.
+    AnsweredFromMemory,
+}
+
+impl KernelView {
+    pub(crate) fn note(&mut self, outcome: Outcome<'_>) {
+        let KernelView { inodes, answers, announcer, .. } = self;
+        match outcome {
+            Outcome::Found(number, znode) => inodes.update(number, znode),
+            Outcome::Shown(number, value) => inodes.note_content(number, value),
+            Outcome::Read(asked, inode, value) => answers.keep_value(asked, inode, value),
+            Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
+            Outcome::Deleted(asked, path) => answers.note_absent(asked, path),
+            Outcome::Listed(number, taken) => inodes.listed(number, taken),
+            Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
+            Outcome::Exchanged(one, other) => inodes.exchange(one, other),
+            Outcome::NameTaken(path) => announcer.changes_mut().note_own_name(path),
+            Outcome::AnsweredFromMemory => answers.journal.interrupt(),
+        }
+    }
+
+    /// Records a new znode and counts its lookup. Also returns the moment as of which the znode is
+    /// known, unless another client may have changed it.
+    pub(crate) fn note_created(
+        &mut self,
+        asked: Moment,
+        dentry: Dentry,
+        path: &str,
+        znode: Znode,
+        data: Option<Bytes>,
+    ) -> (Inode, Option<Moment>) {
+        let shape = znode.shape(None);
+        let value = Content { data, stat: znode.stat };
+        let Some(as_of) = self.answers.after_own(asked, path) else {
+            return (self.add_lookup(dentry, shape, path, znode), None);
+        };
+        if shape.is_directory() && self.is_announcing {
+            self.announcer.announced_mut().hold_empty(path);
+        }
+        self.answers.keep_created(as_of, path, &znode);
+        let inode = self.add_lookup(dentry, shape, path, znode);
+        if shape == Shape::File {
+            self.answers.keep_value(as_of, &inode, value);
+        }
+        (inode, Some(as_of))
+    }
+
+    /// Records the ACL that a program has set, with the stat of the reply.
+    pub(crate) fn note_acl_set(&mut self, asked: Moment, inode: &Inode, acl: Vec<Acl>, stat: Stat) {
+        let null_data = self.inodes.get(inode.number).and_then(|known| known.znode.null_data);
+        // It is unknown how the servers have expanded an `auth` entry.
+        if acl.iter().all(|acl| acl.scheme != "auth") {
+            let mut znode = Znode { stat, acl: acl.into(), null_data };
+            if let Some(as_of) = self.answers.after_own_acl(asked, &inode.path)
+                && stat.mzxid == inode.znode.stat.mzxid
+            {
+                self.answers.keep_state(as_of, &inode.path, &mut znode, false);
+            }
+            self.inodes.update(inode.number, Some(znode));
+        }
+        self.forget_attributes(&inode.path);
+    }
+
+    /// Records a local removal, and returns the inode that has lost its name.
+    pub(crate) fn note_unlinked(&mut self, dentry: Dentry) -> Option<u64> {
+        self.inodes.unlink(dentry.parent, dentry.name)
+    }
+
+    /// Records a local rename that has created these znodes, and returns the replaced inode. `kept`
+    /// is the ACL of a target whose znode remains.
+    pub(crate) fn note_renamed(
+        &mut self,
+        (from, to): (Dentry, Dentry),
+        to_path: &str,
+        created: &HashMap<String, Stat>,
+        kept: Option<Arc<[Acl]>>,
+    ) -> Option<u64> {
+        let replaced = self.inodes.rename(from, to, to_path, created, kept);
+        self.note_moved(to_path);
+        replaced
+    }
+
+    /// Records that the kernel gives a new name to an inode that does not show the renamed znode.
+    /// With `lives_on`, only the type differs.
+    pub(crate) fn note_outdated_source(&mut self, from: Dentry, to: Dentry, lives_on: bool) {
+        if let Some(source) = self.inodes.find(from.parent, from.name) {
+            self.inodes.vanish(source.number, lives_on);
+        }
+        self.expire(vec![(to.parent, to.name.into())]);
+    }
+
+    /// Returns the content of a removed file, which is kept until the kernel forgets the inode.
+    pub(crate) fn removed_content(&mut self, number: u64) -> Option<Bytes> {
+        Some(self.answers.removed.last(&number)?.data.unwrap_or_default())
+    }
+
+    /// Returns the last known content of a removed file, however old.
+    pub(crate) fn last_content(&mut self, inode: &Inode) -> Option<Bytes> {
+        self.removed_content(inode.number).or_else(|| {
+            let value = self.answers.values.last(&inode.path)?;
+            (value.stat.czxid == inode.czxid()).then(|| value.data.unwrap_or_default())
+        })
+    }
+
+    pub(crate) fn keep_removed(&mut self, inode: &Inode, content: Bytes) {
+        let value = Content { data: Some(content), stat: inode.znode.stat };
+        self.answers.removed.insert(inode.number.into(), value, self.answers.now);
+    }
+}

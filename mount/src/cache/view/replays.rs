@@ -1,0 +1,72 @@
+//! Records what the replayer has done with its [tasks](super::tasks).
+
+use std::sync::Arc;
+
+use znodefs::Zxid;
+
+use super::KernelView;
+use crate::events::announced::{Child, Missed};
+use crate::events::announcer::Replayed;
+use crate::events::remote_changes::PendingChange;
+use crate::tree::{Shape, Znode};
+
+/// A step of a task. The paths are those of znodes.
+pub(crate) enum Progress<'a> {
+    /// Programs were notified of a change that has led to this state.
+    Replayed(&'a str, &'a PendingChange, Option<&'a Znode>, Replayed),
+    /// Programs were notified of a change that later ones have outdated, with the type it created.
+    ReplayedPast(&'a str, &'a PendingChange, Option<Shape>),
+    /// The helper has removed the name of an inode, whose znode may still exist.
+    Removed {
+        inode: u64,
+        lives_on: bool,
+    },
+    /// The helper has renamed a directory whose inodes cannot follow the transaction.
+    LeftBehind(&'a str, Zxid),
+    /// The znodes at and below a path that were created before a transaction are gone.
+    Gone(&'a str, Zxid),
+    ChangeDone(&'a str, u64),
+    ChangeFailed(u64),
+    BatchDone(&'a str),
+    Surveyed(&'a str, Vec<(String, Child)>),
+    SurveyFailed(&'a Arc<str>),
+    ComparisonFailed,
+}
+
+impl KernelView {
+    pub(crate) fn advance(&mut self, progress: Progress<'_>) {
+        let KernelView { inodes, announcer, .. } = self;
+        match progress {
+            Progress::Replayed(path, change, now, shown) => {
+                announcer.note_replayed(path, change, now, shown)
+            }
+            Progress::ReplayedPast(path, change, shape) => announcer.note_past(path, change, shape),
+            Progress::Removed { inode, lives_on } => inodes.vanish(inode, lives_on),
+            Progress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
+            Progress::Gone(path, before) => inodes.displace_unreachable(path, before),
+            Progress::ChangeDone(path, number) => announcer.finish(path, number),
+            Progress::ChangeFailed(number) => announcer.changes_mut().note_attempt(number),
+            Progress::BatchDone(directory) => announcer.changes_mut().done(directory),
+            Progress::Surveyed(path, found) => announcer.announced_mut().surveyed(path, found),
+            Progress::SurveyFailed(path) => announcer.announced_mut().survey_failed(path),
+            Progress::ComparisonFailed => announcer.compare_again(),
+        }
+    }
+
+    /// Queues a difference that a comparison has found. Returns false if the queue is full; retry
+    /// after the next replay.
+    pub(crate) fn note_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+        self.announcer.announced_mut().found(znode, reported_up_to);
+        self.announcer.changes_mut().note_compared(znode, reported_up_to)
+    }
+
+    /// Records the end of a comparison. Returns false if more changes were missed meanwhile.
+    pub(crate) fn note_compared(&mut self, missed: Missed) -> bool {
+        self.announcer.announced_mut().caught_up(missed)
+    }
+
+    /// Returns the deleted inodes at a path whose removal the caller must replay.
+    pub(crate) fn take_displaced(&mut self, znode: &str) -> Vec<(u64, Shape)> {
+        self.inodes.take_displaced(znode)
+    }
+}
