@@ -15,6 +15,8 @@ use std::sync::{LazyLock, Once};
 
 use nix::errno::Errno;
 use nix::unistd::Pid;
+use procfs_core::process::{Stat, Status};
+use procfs_core::{FromBufRead, FromRead};
 
 /// The user, group and thread behind a request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -77,8 +79,7 @@ impl Caller {
 
     /// Returns the PID of the calling thread, or 0 if unknown.
     pub fn process(&self) -> u32 {
-        let status = read_proc(self.thread, "status").unwrap_or_default();
-        number_of(&status, "Tgid:", 10).unwrap_or(0) as u32
+        status_of(self.thread).map_or(0, |status| status.tgid as u32)
     }
 
     /// Returns the name of the calling program.
@@ -88,22 +89,19 @@ impl Caller {
 
     /// Returns whether the caller belongs to a group, including supplementary ones.
     pub fn is_in_group(&self, gid: u32) -> bool {
-        self.gid == gid
-            || read_proc(self.thread, "status")
-                .is_some_and(|status| groups(&status).any(|one| one == gid))
+        self.gid == gid || status_of(self.thread).is_some_and(|status| status.groups.contains(&gid))
     }
 
     /// Returns whether the caller has a capability for the files of a user, who must exist in the
     /// caller's user namespace.
     pub fn is_capable(&self, capability: Capability, owner: u32) -> bool {
-        let read = |name| read_proc(self.thread, name).unwrap_or_default();
+        let users = || read_proc(self.thread, "uid_map").unwrap_or_default();
         let maps_owner = |line: &str| {
             let mut numbers = line.split_whitespace().skip(1).map(|text| text.parse::<u32>().ok());
             Some(owner.checked_sub(numbers.next()??)? < numbers.next()??)
         };
-        number_of(&read("status"), "CapEff:", 16)
-            .is_some_and(|set| set >> capability as u32 & 1 == 1)
-            && read("uid_map").lines().any(|line| maps_owner(line) == Some(true))
+        status_of(self.thread).is_some_and(|status| status.capeff >> capability as u32 & 1 == 1)
+            && users().lines().any(|line| maps_owner(line) == Some(true))
     }
 
     /// Returns whether the calling process has an open descriptor of this inode, as far as that can
@@ -165,6 +163,14 @@ fn read_proc(thread: u32, name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+fn stat_of(thread: u32) -> Option<Stat> {
+    Stat::from_read(read_proc(thread, "stat")?.as_bytes()).ok()
+}
+
+fn status_of(thread: u32) -> Option<Status> {
+    Status::from_buf_read(read_proc(thread, "status")?.as_bytes()).ok()
+}
+
 /// Returns a text that differs after each start of the machine.
 pub(crate) fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
@@ -183,13 +189,12 @@ pub(crate) fn warn_invisible() {
 
 /// Returns the threads of a thread's process, oldest first.
 fn threads_of(thread: u32) -> Vec<u32> {
-    let entries = std::fs::read_dir(format!("/proc/{thread}/task")).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    numbers_in(&format!("/proc/{thread}/task")).collect()
 }
 
-/// Returns the rest of the line that starts with `name` in a file of `/proc`.
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    text.lines().find_map(|line| line.strip_prefix(name))
+fn numbers_in(directory: &str) -> impl Iterator<Item = u32> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Returns a path that leads to a file that this process has open.
@@ -206,11 +211,6 @@ pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
     result == 0 || Errno::last() == Errno::EPERM
 }
 
-fn groups(status: &str) -> impl Iterator<Item = u32> {
-    let line = field(status, "Groups:").unwrap_or_default();
-    line.split_whitespace().filter_map(|group| group.parse().ok())
-}
-
 fn inode_of(descriptor: &str) -> Option<u64> {
     number_of(descriptor, "ino:", 10)
 }
@@ -220,8 +220,9 @@ pub(crate) fn exists(thread: u32) -> bool {
     thread != 0 && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
 }
 
+/// Returns a field of proc_pid_fdinfo(5), which `procfs_core` does not parse.
 fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
-    u64::from_str_radix(field(text, name)?.trim(), radix).ok()
+    u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }
 
 #[cfg(test)]
@@ -230,9 +231,9 @@ mod tests {
 
     #[test]
     fn supplementary_groups_count() {
-        let status = "Tgid:\t7\nGroups:\t4 27 1000 \nVmPeak:\t1 kB\n";
-        assert_eq!(groups(status).collect::<Vec<_>>(), [4, 27, 1000]);
-        assert_eq!(groups("Groups:\t\n").count(), 0);
+        let caller = Caller { uid: 1, gid: u32::MAX, thread: std::process::id() };
+        assert!(nix::unistd::getgroups().unwrap().iter().all(|it| caller.is_in_group(it.as_raw())));
+        assert!(!caller.is_in_group(u32::MAX - 1));
         assert!(Caller { uid: 1, gid: 5, thread: 0 }.is_in_group(5));
         assert!(!Caller { uid: 1, gid: 5, thread: 0 }.is_in_group(4));
     }
@@ -250,8 +251,9 @@ mod tests {
 
     #[test]
     fn a_thread_whose_name_is_cut_inside_a_character_has_a_process() {
-        nix::sys::prctl::set_name(c"обработчик").unwrap();
+        nix::sys::prctl::set_name(c") Z:\n(обработчик").unwrap();
         let thread = nix::unistd::gettid().as_raw() as u32;
+        assert_eq!(stat_of(thread).unwrap().ppid, nix::unistd::getppid().as_raw());
         assert_eq!(Caller { uid: 0, gid: 0, thread }.process(), std::process::id());
     }
 

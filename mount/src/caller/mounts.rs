@@ -1,10 +1,10 @@
 //! The mounts of this process's namespace and of others, from `/proc/PID/mountinfo`.
 
-use std::collections::HashSet;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
+use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use procfs_core::process::MountInfo;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountEntry {
@@ -18,18 +18,18 @@ pub(crate) struct MountEntry {
     pub kind: String,
     /// The source, such as the server list.
     pub source_name: String,
-    /// The options of the file system, separated by commas.
-    options: String,
+    /// The options of the file system.
+    options: HashMap<String, Option<String>>,
 }
 
 impl MountEntry {
     /// Returns the user and the group that have made a FUSE mount.
     pub(crate) fn owner(&self) -> Option<(u32, u32)> {
-        Some((self.option("user_id=")?.parse().ok()?, self.option("group_id=")?.parse().ok()?))
+        Some((self.option("user_id")?.parse().ok()?, self.option("group_id")?.parse().ok()?))
     }
 
     fn option(&self, name: &str) -> Option<&str> {
-        self.options.split(',').find_map(|option| option.strip_prefix(name))
+        self.options.get(name)?.as_deref()
     }
 }
 
@@ -51,9 +51,9 @@ impl Automount {
     fn among(entries: &[MountEntry], path: &Path) -> Option<Automount> {
         let is_above = |entry: &&MountEntry| path.starts_with(&entry.mountpoint);
         let entry = entries.iter().filter(is_above).rfind(|entry| entry.kind == "autofs")?;
-        let seconds = entry.option("timeout=")?.parse().ok().filter(|seconds| *seconds > 0);
+        let seconds = entry.option("timeout")?.parse().ok().filter(|seconds| *seconds > 0);
         let idle_timeout = seconds.map(Duration::from_secs);
-        Some(Automount { group: entry.option("pgrp=")?.parse().ok()?, idle_timeout })
+        Some(Automount { group: entry.option("pgrp")?.parse().ok()?, idle_timeout })
     }
 }
 
@@ -106,34 +106,41 @@ fn entries_of(process: &Path) -> Vec<MountEntry> {
     parse(&String::from_utf8_lossy(&std::fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
+/// Returns the device of a mount in the namespace of a process.
+pub(super) fn device_of(pid: u32, mount: u64) -> Option<u64> {
+    let table = super::read_proc(pid, "mountinfo")?;
+    let start = format!("{mount} ");
+    let (major, minor) = parse(table.lines().find(|line| line.starts_with(&start))?).pop()?.device;
+    Some(libc::makedev(major, minor))
+}
+
 /// Parses the lines of proc_pid_mountinfo(5), and ignores invalid ones.
 fn parse(text: &str) -> Vec<MountEntry> {
-    let entry = |line: &str| {
-        let (place, kind) = line.split_once(" - ")?;
-        let mut kind_words = kind.split(' ');
-        let mut place_words = place.split(' ').skip(2);
-        let (major, minor) = place_words.next()?.split_once(':')?;
+    let entry = |line| {
+        let info = MountInfo::from_line(line).ok()?;
+        let (major, minor) = info.majmin.split_once(':')?;
         Some(MountEntry {
             device: (major.parse().ok()?, minor.parse().ok()?),
-            root: OsString::from_vec(unescape(place_words.next()?)).into(),
-            mountpoint: OsString::from_vec(unescape(place_words.next()?)).into(),
-            is_read_only: place_words.next()?.split(',').any(|option| option == "ro"),
-            kind: kind_words.next()?.to_owned(),
-            source_name: String::from_utf8_lossy(&unescape(kind_words.next()?)).into_owned(),
-            options: kind_words.next()?.to_owned(),
+            root: unescape(&info.root).into(),
+            mountpoint: unescape(info.mount_point.to_str()?).into(),
+            is_read_only: info.mount_options.contains_key("ro"),
+            kind: info.fs_type,
+            source_name: unescape(info.mount_source.as_deref().unwrap_or("none")),
+            options: info.super_options,
         })
     };
     text.lines().filter_map(entry).collect()
 }
 
 /// The kernel escapes spaces, tabs, newlines and backslashes as three octal digits.
-fn unescape(word: &str) -> Vec<u8> {
+fn unescape(word: &str) -> String {
     let mut parts = word.split('\\');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    let mut text = parts.next().unwrap_or_default().to_owned();
     for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        bytes.extend(u8::from_str_radix(digits, 8).into_iter().chain(rest.bytes()));
+        text.extend(u8::from_str_radix(digits, 8).map(char::from));
+        text.push_str(rest);
     }
-    bytes
+    text
 }
 
 #[cfg(test)]

@@ -10,16 +10,18 @@ use nix::errno::Errno::{EMFILE, ENFILE, ENOMEM, ENOSYS};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+use procfs_core::process::Stat;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use super::system_call::{is_removing, removal_call, wants_process_lock};
-use super::{Caller, exists, field, inode_of, is_thread_of, number_of, read_proc, warn_invisible};
+use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
+use super::{mounts, stat_of, status_of, warn_invisible};
 use crate::kernel::Waiting;
 use crate::system::{Descriptor, pidfd_open};
 
-/// PIDs that are reused while they are read could form a circle.
+/// The maximum number of ancestors. PIDs that are reused during the search could form a cycle.
 const DEPTH_MAX: usize = 256;
 
 const SEARCHED_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
@@ -36,30 +38,14 @@ impl Default for Proc {
     }
 }
 
-/// The part of proc_pid_stat(5) that identifies a process.
-#[derive(Debug, PartialEq, Eq)]
-struct Stat {
-    parent: u32,
-    started: Duration,
-    is_zombie: bool,
+fn identify(stat: &Stat) -> ProcessId {
+    let started = Duration::from_millis(stat.starttime * TICK.as_millis() as u64);
+    ProcessId { pid: stat.pid as u32, started }
 }
 
-impl Stat {
-    fn of(pid: u32) -> Option<Stat> {
-        Stat::parse(&read_proc(pid, "stat")?)
-    }
-
-    fn parse(text: &str) -> Option<Stat> {
-        // The name before the other fields may contain anything.
-        let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
-        let ticks: u64 = fields.get(19)?.parse().ok()?;
-        Some(Stat {
-            parent: fields[1].parse().ok()?,
-            started: Duration::from_millis(ticks * TICK.as_millis() as u64),
-            // The first thread can exit before the others.
-            is_zombie: matches!(fields[0], "Z" | "X") && matches!(fields[17], "0" | "1"),
-        })
-    }
+fn is_zombie(stat: &Stat) -> bool {
+    // The first thread can exit before the others.
+    matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 
 impl Processes for Proc {
@@ -82,12 +68,12 @@ impl Processes for Proc {
             false => Caller::of_thread(thread).process(),
         };
         while pid != 0 && lineage.len() < DEPTH_MAX {
-            let Some(stat) = Stat::of(pid) else {
+            let Some(stat) = stat_of(pid) else {
                 lineage.extend(exists(pid).then_some(ProcessId { pid, started: Duration::ZERO }));
                 break;
             };
-            lineage.push(ProcessId { pid, started: stat.started });
-            pid = stat.parent;
+            lineage.push(identify(&stat));
+            pid = stat.ppid as u32;
         }
         if lineage.first().map_or(exists(thread), |own| own.started.is_zero() && own.pid != 1) {
             warn_invisible();
@@ -96,15 +82,15 @@ impl Processes for Proc {
     }
 
     fn runs(&self, process: ProcessId) -> bool {
-        match Stat::of(process.pid) {
-            Some(stat) => stat.started == process.started && !stat.is_zombie,
+        match stat_of(process.pid) {
+            Some(stat) => identify(&stat) == process && !is_zombie(&stat),
             None => exists(process.pid),
         }
     }
 
     fn all(&self) -> Vec<ProcessId> {
-        let identify = |pid| Some(ProcessId { pid, started: Stat::of(pid)?.started });
-        let mut all: Vec<_> = numbers_in("/proc").filter_map(identify).collect();
+        let mut all: Vec<_> =
+            numbers_in("/proc").filter_map(stat_of).map(|stat| identify(&stat)).collect();
         all.sort_by_key(|process| process.started);
         all
     }
@@ -144,11 +130,11 @@ impl Processes for Proc {
     }
 
     fn find(&self, caller: Caller, pid: u32) -> Result<ProcessId, Errno> {
-        let depth = pids_of(&read_proc(caller.thread, "status").ok_or(Errno::EPERM)?).len();
+        let depth = status_of(caller.thread).ok_or(Errno::EPERM)?.nspid.unwrap_or_default().len();
         let pid = if depth > 1 { self.translate(caller.thread, depth, pid)? } else { pid };
-        let stat = Stat::of(pid).filter(|stat| !stat.is_zombie && is_thread_of(pid, pid));
-        let process = ProcessId { pid, started: stat.ok_or(Errno::ESRCH)?.started };
-        let owner = read_proc(pid, "status").as_deref().and_then(real_user).ok_or(Errno::ESRCH)?;
+        let stat = stat_of(pid).filter(|stat| !is_zombie(stat) && is_thread_of(pid, pid));
+        let process = identify(&stat.ok_or(Errno::ESRCH)?);
+        let owner = status_of(pid).ok_or(Errno::ESRCH)?.ruid;
         if caller.uid == 0 || caller.uid == owner { Ok(process) } else { Err(Errno::EPERM) }
     }
 
@@ -178,8 +164,8 @@ impl Proc {
     /// Returns our PID of the process that a thread, which is `depth` namespaces deep, calls `pid`.
     fn translate(&self, thread: u32, depth: usize, pid: u32) -> Result<u32, Errno> {
         let has_pid = |ours: &u32| {
-            let pids = pids_of(&read_proc(*ours, "status").unwrap_or_default());
-            pids.len() == depth && pids.last() == Some(&pid)
+            let pids = status_of(*ours).and_then(|status| status.nspid).unwrap_or_default();
+            pids.len() == depth && pids.last() == Some(&(pid as i32))
         };
         // An ancestor that is as deep is in the same namespace.
         let ancestor = self.lineage(thread).into_iter().map(|process| process.pid).find(has_pid);
@@ -224,7 +210,7 @@ fn open_files(all: &[Open], device: Option<u64>, inode: u64) -> Vec<Descriptor> 
     let mut found: Vec<Descriptor> = Vec::new();
     for &Open { descriptor, mount, .. } in all.iter().filter(|open| open.inode == inode) {
         // All mounts of a tree have the same inode numbers. A detached mount is in no table.
-        let actual = mount.and_then(|id| device_of(descriptor.thread, id));
+        let actual = mount.and_then(|id| mounts::device_of(descriptor.thread, id));
         let is_elsewhere = device.zip(actual).is_some_and(|(wanted, actual)| wanted != actual);
         if !is_elsewhere && !found.iter().any(|other| other.is_same_file(descriptor) == Some(true))
         {
@@ -232,28 +218,6 @@ fn open_files(all: &[Open], device: Option<u64>, inode: u64) -> Vec<Descriptor> 
         }
     }
     found
-}
-
-/// Returns the device of a mount in the namespace of a process.
-fn device_of(pid: u32, mount: u64) -> Option<u64> {
-    let table = read_proc(pid, "mountinfo")?;
-    let (major, minor) = field(&table, &format!("{mount} "))?.split(' ').nth(1)?.split_once(':')?;
-    Some(libc::makedev(major.parse().ok()?, minor.parse().ok()?))
-}
-
-fn numbers_in(directory: &str) -> impl Iterator<Item = u32> + use<> {
-    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
-/// Returns the PIDs of a thread in its nested namespaces, ours first; none in a kernel without them.
-fn pids_of(status: &str) -> Vec<u32> {
-    let line = field(status, "NSpid:").unwrap_or_default();
-    line.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
-}
-
-fn real_user(status: &str) -> Option<u32> {
-    field(status, "Uid:")?.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -323,14 +287,5 @@ mod tests {
         let _again = file.reopen().unwrap();
         assert_eq!(count(metadata.dev()), Some(2));
         assert_eq!(count(metadata.dev() + 1), Some(0));
-    }
-
-    #[test]
-    fn the_files_of_a_process_are_parsed() {
-        assert_eq!(pids_of("Name:\tx\nNSpid:\t812\t5\n"), [812, 5]);
-        assert_eq!(real_user("Uid:\t1000\t0\t0\t0\n"), Some(1000));
-        let text = "7 (a) Z (b) S 3 7 7 0 -1 4194304 1 0 0 0 0 0 0 0 20 0 1 0 250 0 0";
-        let started = Duration::from_millis(2500);
-        assert_eq!(Stat::parse(text), Some(Stat { parent: 3, started, is_zombie: false }));
     }
 }

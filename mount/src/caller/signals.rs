@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use super::{Caller, exists, number_of, read_proc, threads_of};
+use procfs_core::process::{Stat, StatFlags, Status};
+
+use super::{Caller, exists, stat_of, status_of, threads_of};
 
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -62,16 +64,20 @@ impl InterruptChecks {
 pub(crate) async fn killed(thread: u32) {
     let mut looks_at_exit = 0;
     wait_for(thread, |signals, stat| {
-        looks_at_exit += u32::from(is_exiting(stat));
-        let is_due = signals.is_fatal() || was_killed(stat) || looks_at_exit > EXIT_LOOKS_MAX;
+        looks_at_exit += u32::from(stat.is_some_and(is_exiting));
+        let is_due =
+            signals.is_fatal() || stat.is_some_and(was_killed) || looks_at_exit > EXIT_LOOKS_MAX;
         (!is_due).then_some(INTERVAL)
     })
     .await;
 }
 
 /// Checks a thread until `next_pause` returns `None` for its signals and `/proc/TID/stat`. The
-/// latter is empty while the thread still has its memory, which it releases before its files.
-async fn wait_for(thread: u32, mut next_pause: impl FnMut(&SignalSets, &str) -> Option<Duration>) {
+/// latter is `None` while the thread still has its memory, which it releases before its files.
+async fn wait_for(
+    thread: u32,
+    mut next_pause: impl FnMut(&SignalSets, Option<&Stat>) -> Option<Duration>,
+) {
     if thread == 0 {
         return std::future::pending().await;
     }
@@ -80,7 +86,7 @@ async fn wait_for(thread: u32, mut next_pause: impl FnMut(&SignalSets, &str) -> 
     while let Some(pause) = next {
         tokio::time::sleep(pause).await;
         next = match Caller::of_thread(thread).inspect(read_state).await {
-            Some((signals, stat)) => next_pause(&signals, &stat),
+            Some((signals, stat)) => next_pause(&signals, stat.as_ref()),
             // `/proc` may hide the thread (hidepid), or no descriptor is left.
             None => exists(thread).then_some(pause),
         };
@@ -88,13 +94,12 @@ async fn wait_for(thread: u32, mut next_pause: impl FnMut(&SignalSets, &str) -> 
 }
 
 /// Reads the arguments for [`wait_for`]. A thread keeps its ID until its request is answered.
-fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, String)> {
-    let status = read_proc(thread, "status")?;
+fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, Option<Stat>)> {
+    let status = status_of(thread)?;
     // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
     // this mount to close a file.
-    let stat =
-        if status.contains("\nVmSize:") { String::new() } else { read_proc(thread, "stat")? };
-    let mut signals = SignalSets::read(&status)?;
+    let stat = if status.vmsize.is_some() { None } else { Some(stat_of(thread)?) };
+    let mut signals = SignalSets::of(&status);
     if signals.pending() == PendingSignal::ForAll {
         signals.is_receiver = receiver(thread, signals.process_pending) == Some(thread);
     }
@@ -104,27 +109,17 @@ fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, String)> {
 /// Returns the thread to which Linux gives a signal for the process: the oldest one that does not
 /// block it. Interrupting any other would leak the kernel's errno 512 to the program.
 fn receiver(thread: u32, pending: u64) -> Option<u32> {
-    threads_of(thread).into_iter().find(|other| {
-        let blocked = read_proc(*other, "status").and_then(|text| number_of(&text, "SigBlk:", 16));
-        blocked.is_some_and(|blocked| pending & !blocked != 0)
-    })
+    let accepts = |status: Status| pending & !status.sigblk != 0;
+    threads_of(thread).into_iter().find(|other| status_of(*other).is_some_and(accepts))
 }
 
-/// Returns whether a signal terminated a thread that is now closing its files, according to its
-/// exit code, the last field of `/proc/TID/stat`.
-fn was_killed(stat: &str) -> bool {
-    let exit_code = stat.split_ascii_whitespace().next_back().and_then(|code| code.parse().ok());
-    exit_code.is_some_and(|code: i32| code & 0x7f != 0)
+/// Returns whether a signal terminated a thread that is now closing its files.
+fn was_killed(stat: &Stat) -> bool {
+    stat.exit_code.is_some_and(|code| code & 0x7f != 0)
 }
 
-/// Returns whether a thread is exiting, according to its flags, the ninth field of
-/// `/proc/TID/stat`.
-fn is_exiting(stat: &str) -> bool {
-    /// `PF_EXITING`
-    const EXITING: u32 = 4;
-    // The name, in parentheses, may contain anything.
-    let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_ascii_whitespace().nth(6));
-    flags.and_then(|flags| flags.parse::<u32>().ok()).is_some_and(|flags| flags & EXITING != 0)
+fn is_exiting(stat: &Stat) -> bool {
+    stat.flags & StatFlags::PF_EXITING.bits() != 0
 }
 
 /// Signals that by default terminate a process with a core dump.
@@ -159,18 +154,16 @@ enum PendingSignal {
 }
 
 impl SignalSets {
-    /// Parses `/proc/TID/status`.
-    fn read(status: &str) -> Option<SignalSets> {
-        let set = |name| number_of(status, name, 16);
-        Some(SignalSets {
-            thread_pending: set("SigPnd:")?,
-            process_pending: set("ShdPnd:")?,
-            blocked: set("SigBlk:")?,
-            ignored: set("SigIgn:")?,
-            caught: set("SigCgt:")?,
-            threads: number_of(status, "Threads:", 10)?,
+    fn of(status: &Status) -> SignalSets {
+        SignalSets {
+            thread_pending: status.sigpnd,
+            process_pending: status.shdpnd,
+            blocked: status.sigblk,
+            ignored: status.sigign,
+            caught: status.sigcgt,
+            threads: status.threads,
             is_receiver: false,
-        })
+        }
     }
 
     /// Returns whether a pending signal terminates the process. For most signals the kernel makes
@@ -199,85 +192,70 @@ impl SignalSets {
 mod tests {
     use super::*;
 
-    fn status(thread: &str, process: &str, blocked: &str, ignored: &str, threads: u32) -> String {
-        format!(
-            "Name:\tflock\nThreads:\t{threads}\nSigQ:\t0/1\nSigPnd:\t{thread}\nShdPnd:\t{process}\n\
-             SigBlk:\t{blocked}\nSigIgn:\t{ignored}\nSigCgt:\t0\n"
-        )
-    }
-
-    fn pending(
-        thread: &str,
-        process: &str,
-        blocked: &str,
-        ignored: &str,
-        threads: u32,
-    ) -> PendingSignal {
-        SignalSets::read(&status(thread, process, blocked, ignored, threads)).unwrap().pending()
+    fn signals(thread: u64, process: u64, blocked: u64, ignored: u64, threads: u64) -> SignalSets {
+        let mut status = status_of(std::process::id()).unwrap();
+        status.sigpnd = thread;
+        status.shdpnd = process;
+        status.sigblk = blocked;
+        status.sigign = ignored;
+        status.threads = threads;
+        SignalSets::of(&status)
     }
 
     #[test]
     fn blocked_and_ignored_signals_do_not_interrupt() {
-        assert_eq!(pending("0", "0", "0", "0", 1), PendingSignal::No);
-        assert_eq!(pending("0000000000000100", "0", "0", "0", 5), PendingSignal::ForThread);
-        assert_eq!(pending("0", "4000", "0", "0", 1), PendingSignal::ForThread);
-        assert_eq!(pending("0", "4000", "4000", "0", 1), PendingSignal::No);
-        assert_eq!(pending("4000", "0", "0", "4000", 1), PendingSignal::No);
-        assert_eq!(pending("0", "4100", "4000", "0", 1), PendingSignal::ForThread);
+        assert_eq!(signals(0, 0, 0, 0, 1).pending(), PendingSignal::No);
+        assert_eq!(signals(0x100, 0, 0, 0, 5).pending(), PendingSignal::ForThread);
+        assert_eq!(signals(0, 0x4000, 0, 0, 1).pending(), PendingSignal::ForThread);
+        assert_eq!(signals(0, 0x4000, 0x4000, 0, 1).pending(), PendingSignal::No);
+        assert_eq!(signals(0x4000, 0, 0, 0x4000, 1).pending(), PendingSignal::No);
+        assert_eq!(signals(0, 0x4100, 0x4000, 0, 1).pending(), PendingSignal::ForThread);
     }
 
     #[test]
     fn a_process_signal_may_be_handled_by_another_thread() {
-        assert_eq!(pending("0", "4000", "0", "0", 2), PendingSignal::ForAll);
+        assert_eq!(signals(0, 0x4000, 0, 0, 2).pending(), PendingSignal::ForAll);
     }
 
     #[test]
     fn a_long_wait_is_checked_less_often_until_a_signal_is_pending() {
         let mut checks = InterruptChecks::default();
         let mut check = |process| {
-            let mut signals = SignalSets::read(&status("0", process, "0", "0", 2)).unwrap();
+            let mut signals = signals(0, process, 0, 0, 2);
             signals.is_receiver = true;
             checks.next_pause(&signals).map(|pause| pause.as_millis())
         };
-        assert_eq!(["0"; 6].map(&mut check), [20, 40, 80, 160, 200, 200].map(Some));
-        assert_eq!(["2", "0", "2", "2"].map(check), [Some(20), Some(200), Some(20), None]);
+        assert_eq!([0; 6].map(&mut check), [20, 40, 80, 160, 200, 200].map(Some));
+        assert_eq!([2, 0, 2, 2].map(check), [Some(20), Some(200), Some(20), None]);
     }
 
     #[test]
     fn only_signals_that_end_the_process_are_fatal() {
-        let is_fatal = |thread: &str, process: &str, caught: &str| {
-            let status = status(thread, process, "0", "0", 2);
-            let status = status.replace("SigCgt:\t0", &format!("SigCgt:\t{caught}"));
-            SignalSets::read(&status).unwrap().is_fatal()
+        let is_fatal = |thread, process, caught| {
+            SignalSets { caught, ..signals(thread, process, 0, 0, 2) }.is_fatal()
         };
-        assert!(is_fatal("100", "0", "0"), "SIGKILL, or what the kernel makes of SIGTERM");
-        assert!(is_fatal("0", "4", "0"), "SIGQUIT");
-        assert!(!is_fatal("0", "4", "4"), "SIGQUIT with a handler");
-        assert!(!is_fatal("0", "12000", "12000"), "SIGCHLD and SIGALRM with handlers");
-        assert!(!is_fatal("0", "0", "0"));
+        assert!(is_fatal(0x100, 0, 0), "SIGKILL, or what the kernel makes of SIGTERM");
+        assert!(is_fatal(0, 4, 0), "SIGQUIT");
+        assert!(!is_fatal(0, 4, 4), "SIGQUIT with a handler");
+        assert!(!is_fatal(0, 0x12000, 0x12000), "SIGCHLD and SIGALRM with handlers");
+        assert!(!is_fatal(0, 0, 0));
     }
 
     #[test]
     fn a_killed_thread_is_recognized_while_it_closes_its_files() {
-        assert!(was_killed("7 (a b) D 1 2 3 9\n"));
-        assert!(!was_killed("7 (exit) D 1 2 3 0\n"));
-        assert!(!was_killed("7 (exit 3) D 1 2 3 768\n"));
-        assert!(!was_killed(""));
+        let mut stat = stat_of(std::process::id()).unwrap();
+        for (code, expected) in [(9, true), (0, false), (768, false)] {
+            stat.exit_code = Some(code);
+            assert_eq!(was_killed(&stat), expected, "{code}");
+        }
     }
 
     #[test]
     fn exiting_threads_are_recognized() {
-        assert!(is_exiting("7 (a ) b) D 1 7 7 0 -1 4194308 90 0"));
-        assert!(!is_exiting("7 (a ) b) D 1 7 7 0 -1 4194304 90 0"));
-        assert!(!is_exiting(""));
-        assert!(!is_exiting(&std::fs::read_to_string("/proc/thread-self/stat").unwrap()));
-    }
-
-    #[test]
-    fn the_kernel_provides_the_required_fields() {
-        let own = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-        assert!(SignalSets::read(&own).is_some());
-        assert!(SignalSets::read("Name:\tx\n").is_none());
+        let mut stat = stat_of(std::process::id()).unwrap();
+        assert!(!is_exiting(&stat));
+        stat.flags = 0x40_0004;
+        assert!(is_exiting(&stat));
     }
 
     #[tokio::test]

@@ -7,6 +7,8 @@ use std::collections::HashSet;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpid};
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ProcessInfo {
@@ -81,26 +83,15 @@ fn processes() -> Vec<ProcessInfo> {
     let pids = names.filter_map(|name| name.to_str()?.parse::<i32>().ok());
     pids.filter_map(|pid| {
         // Fails if the process has exited since.
-        let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-        parse_stat(&String::from_utf8_lossy(&stat))
+        let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+        Some(ProcessInfo {
+            pid: Pid::from_raw(pid),
+            parent: Pid::from_raw(stat.ppid),
+            group: Pid::from_raw(stat.pgrp),
+            is_zombie: matches!(stat.state, 'Z' | 'X'),
+        })
     })
     .collect()
-}
-
-/// Parses /proc/PID/stat (proc(5)): `PID (NAME) STATE PARENT GROUP …`. The name may contain spaces
-/// and parentheses.
-fn parse_stat(line: &str) -> Option<ProcessInfo> {
-    let (pid, rest) = line.split_once(" (")?;
-    let (_, rest) = rest.rsplit_once(") ")?;
-    let mut fields = rest.split(' ');
-    let state = fields.next()?;
-    let mut number = || Some(Pid::from_raw(fields.next()?.parse().ok()?));
-    Some(ProcessInfo {
-        pid: Pid::from_raw(pid.parse().ok()?),
-        parent: number()?,
-        group: number()?,
-        is_zombie: matches!(state, "Z" | "X"),
-    })
 }
 
 #[cfg(test)]
@@ -116,15 +107,6 @@ mod tests {
         let (group, earlier_children) = (Pid::from_raw(20), vec![Pid::from_raw(15)]);
         let tree = ProcessTree { group, earlier_children };
         members(all, &tree, Pid::from_raw(10)).into_iter().map(Pid::as_raw).collect()
-    }
-
-    #[test]
-    fn program_names_may_contain_parentheses_and_spaces() {
-        let line = "17 (a) S 1 (b) Z 5 6 7 8 -1 4194304 100";
-        let expected = ProcessInfo { is_zombie: true, ..process(17, 5, 6) };
-        assert_eq!(parse_stat(line), Some(expected));
-        assert_eq!(parse_stat("17 (a"), None);
-        assert_eq!(parse_stat("17 (a) S x"), None);
     }
 
     #[test]

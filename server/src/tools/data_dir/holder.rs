@@ -4,27 +4,24 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use procfs_core::{FromBufRead, Lock, LockType, Locks};
+
 use crate::persistence::disk::file::LOCK_NAME;
 
 /// Returns the process ID that holds the lock of a replica's directory, if visible to this user.
 /// Reads `/proc/locks`: taking the lock to test it could keep a replica from starting.
 pub(crate) fn holder(directory: &Path) -> Option<String> {
     let lock = directory.join(LOCK_NAME);
-    let inode = fs::metadata(&lock).ok()?.ino().to_string();
-    let pid = fs::read_to_string(&lock).ok()?;
-    let pid = pid.trim();
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    let holds = |line: &str| {
-        let mut fields = line.split_whitespace().skip(1);
-        let is_flock = fields.next() == Some("FLOCK");
-        let mut fields = fields.skip(2);
-        let has_pid = fields.next() == Some(pid);
-        // The device number may differ from that of stat(2) (btrfs, overlayfs).
-        let has_inode =
-            fields.next().and_then(|file| file.rsplit(':').next()) == Some(inode.as_str());
-        is_flock && has_pid && has_inode
+    let inode = fs::metadata(&lock).ok()?.ino();
+    let pid: i32 = fs::read_to_string(&lock).ok()?.trim().parse().ok()?;
+    let table = fs::read_to_string("/proc/locks").ok()?;
+    // A line that cannot be parsed must not hide the others.
+    let lines = table.lines().filter_map(|line| Locks::from_buf_read(line.as_bytes()).ok());
+    // The device number may differ from that of stat(2) (btrfs, overlayfs).
+    let holds = |it: Lock| {
+        matches!(it.lock_type, LockType::FLock) && it.pid == Some(pid) && it.inode == inode
     };
-    locks.lines().any(holds).then(|| pid.to_owned())
+    lines.flat_map(|locks| locks.0).any(holds).then(|| pid.to_string())
 }
 
 #[cfg(test)]
