@@ -1,6 +1,6 @@
 //! What becomes of a watch event before it is replayed. [`echo`] removes the mount's own changes,
 //! [`rename_detector`] groups those of a rename, and [`remote_changes`] queues the rest.
-//! [`announced`] is what programs have been told, and [`announcer`] connects it with the queue.
+//! [`announced`] is the state reported to programs, and [`announcer`] connects it with the queue.
 //! These are state machines that know nothing of inodes.
 
 pub(crate) mod announced;

@@ -11,7 +11,7 @@ pub(crate) mod table;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use fuser::Errno;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,6 +21,7 @@ use znodefs::{Stat, Zxid};
 use crate::caller::processes::{Opening, ProcessId, Processes};
 use crate::failure::{Failure, Result};
 use crate::tree::Tree;
+use crate::tree::own_znode::OwnZnode;
 use holder::{LockedFile, PASSING};
 use queues::Queues;
 use registry::{Lock, LockId, Registry, ids};
@@ -41,7 +42,9 @@ pub(crate) struct Locks {
     is_fencing: bool,
     /// The count of possibly missed deletions when the locks were last verified.
     verified: AtomicU64,
-    unfinished: saved::Unfinished,
+    /// Each task that a successor cannot continue has a clone.
+    chores: Arc<()>,
+    deletions: Mutex<Vec<Weak<OwnZnode>>>,
 }
 
 impl Locks {
@@ -61,7 +64,8 @@ impl Locks {
             device: OnceLock::new(),
             is_fencing,
             verified: AtomicU64::new(0),
-            unfinished: saved::Unfinished::default(),
+            chores: Arc::default(),
+            deletions: Mutex::default(),
         }
     }
 
@@ -152,7 +156,7 @@ impl Locks {
         let holder = self.held_by(thread, |_| own.into_iter().collect());
         let (result, fences) = tokio::join!(biased; change, holder);
         mark(false);
-        // Deletions by others were ignored meanwhile.
+        // Deletions by other clients were ignored during the change, so verify the locks.
         let result = result.inspect_err(|_| self.tree.doubt())?;
         Ok((result, own.map(|id| (id, !fences.is_empty()))))
     }

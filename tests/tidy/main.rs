@@ -34,6 +34,8 @@ const PURE: &[&str] = &[
     "mount/src/inotify/case.rs",
     "mount/src/inotify/plan.rs",
     "mount/src/inotify/policy.rs",
+    "mount/src/locks/holder",
+    "mount/src/locks/holder.rs",
     "mount/src/locks/table.rs",
     "mount/src/metadata/permission.rs",
     "mount/src/naming",

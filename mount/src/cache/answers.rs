@@ -117,11 +117,7 @@ impl Answers {
     }
 
     /// Caches a value requested at a moment, unless it has changed since.
-    pub(crate) fn keep_value(&mut self, asked: Moment, inode: &Inode, value: Content) {
-        self.keep_value_at(asked, inode.path.clone(), value);
-    }
-
-    pub(super) fn keep_value_at(&mut self, asked: Moment, znode: Arc<str>, value: Content) {
+    pub(super) fn keep_value(&mut self, asked: Moment, znode: Arc<str>, value: Content) {
         if self.may_keep(asked, &znode) {
             self.mirror.keep_content(&znode, &value, self.now);
             self.values.insert(znode, value, self.now);
@@ -137,7 +133,7 @@ impl Answers {
             self.removed.insert(inode.number.into(), value.clone(), self.now);
         }
         if let Some(as_of) = self.journal.after_own(asked, &inode.path) {
-            self.keep_value(as_of, inode, value);
+            self.keep_value(as_of, inode.path.clone(), value);
         }
     }
 

@@ -106,7 +106,7 @@ impl Prefetcher {
             self.values_requested.fetch_add(1, Ordering::Relaxed);
             let asked = cache.moment();
             let content = tree.get_data(&znode, false).await?.into();
-            cache.answers().keep_value_at(asked, znode.into(), content);
+            cache.answers().keep_value(asked, znode.into(), content);
             return Ok(());
         }
         let (state, listed) = join(self.reader.fetch(&znode, None), self.list(&znode)).await;

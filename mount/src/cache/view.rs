@@ -150,14 +150,14 @@ impl KernelView {
     }
 
     pub(crate) fn announced(&self) -> &Announced {
-        self.announcer.announced()
+        &self.announcer.announced
     }
 
     pub(crate) fn changes(&self) -> &RemoteChanges {
-        self.announcer.changes()
+        &self.announcer.changes
     }
 
-    pub(crate) fn take_effects(&mut self) -> Vec<ViewEffect> {
+    pub(super) fn take_effects(&mut self) -> Vec<ViewEffect> {
         std::mem::take(&mut self.effects)
     }
 
@@ -197,7 +197,7 @@ impl KernelView {
             self.change_decided(&decided);
         }
         if let ViewInput::Reported { .. } = event {
-            self.described.trim(|znode| self.announcer.changes().is_pending(znode));
+            self.described.trim(|znode| self.announcer.changes.is_pending(znode));
         }
         // All events of a transaction precede the next reply.
         if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
@@ -207,7 +207,7 @@ impl KernelView {
 
     /// Starts reporting remote changes to local programs.
     pub(crate) fn start_announcing(&mut self) {
-        self.announcer.announced_mut().hold(&"/".into());
+        self.announcer.announced.hold(&"/".into());
         self.is_announcing = true;
     }
 
@@ -231,7 +231,7 @@ impl KernelView {
             && !moved::completes_rename(self, &decided.change)
             && self.concerns(znode)
         {
-            has_room = self.announcer.changes_mut().note(znode, *kind, *zxid, *after);
+            has_room = self.announcer.changes.note(znode, *kind, *zxid, *after);
         }
         if *kind == ZnodeChangeKind::Created
             && let Some(parent) = path::parent(znode)
@@ -242,7 +242,7 @@ impl KernelView {
                     .is_some_and(|known| known.kind == AnnouncedKind::File))
         {
             // A file that gets a child becomes a directory.
-            has_room &= self.announcer.changes_mut().note_shape(parent, *after);
+            has_room &= self.announcer.changes.note_shape(parent, *after);
             is_due = true;
         }
         if !has_room {
@@ -320,7 +320,7 @@ impl KernelView {
         self.moves.last_stats.remove(&number);
         let is_directory = |inode: &Inode| inode.shape.is_directory();
         if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
-            self.announcer.announced_mut().release(&inode.path);
+            self.announcer.announced.release(&inode.path);
         }
         let is_remembered = inode.is_live() && !is_connected;
         if is_remembered && self.forgotten.len() < FORGOTTEN_MAX {

@@ -25,7 +25,7 @@ const BYSTANDER_LOOKS_MAX: u32 = 100;
 /// in another PID namespace.
 pub(crate) async fn interrupted(thread: u32) {
     let mut checks = InterruptChecks::default();
-    wait_for(thread, |signals, _| checks.next_pause(signals)).await;
+    wait_for(thread, |signals| checks.next_pause(signals)).await;
 }
 
 /// The schedule of [`interrupted`].
@@ -39,7 +39,7 @@ struct InterruptChecks {
 
 impl InterruptChecks {
     /// Returns the time until the next check, or `None` if the thread is interrupted.
-    fn next_pause(&mut self, signals: &SignalSets) -> Option<Duration> {
+    fn next_pause(&mut self, signals: &Signals) -> Option<Duration> {
         match signals.pending() {
             PendingSignal::No => {
                 self.looks = 0;
@@ -63,7 +63,8 @@ impl InterruptChecks {
 /// checks: it no longer gets signals and cannot use an error. Never returns for thread 0.
 pub(crate) async fn killed(thread: u32) {
     let mut looks_at_exit = 0;
-    wait_for(thread, |signals, stat| {
+    wait_for(thread, |signals| {
+        let stat = signals.stat.as_ref();
         looks_at_exit += u32::from(stat.is_some_and(is_exiting));
         let is_due =
             signals.is_fatal() || stat.is_some_and(was_killed) || looks_at_exit > EXIT_LOOKS_MAX;
@@ -72,12 +73,8 @@ pub(crate) async fn killed(thread: u32) {
     .await;
 }
 
-/// Checks a thread until `next_pause` returns `None` for its signals and `/proc/TID/stat`. The
-/// latter is `None` while the thread still has its memory, which it releases before its files.
-async fn wait_for(
-    thread: u32,
-    mut next_pause: impl FnMut(&SignalSets, Option<&Stat>) -> Option<Duration>,
-) {
+/// Checks a thread until `next_pause` returns `None`.
+async fn wait_for(thread: u32, mut next_pause: impl FnMut(&Signals) -> Option<Duration>) {
     if thread == 0 {
         return std::future::pending().await;
     }
@@ -86,24 +83,24 @@ async fn wait_for(
     while let Some(pause) = next {
         tokio::time::sleep(pause).await;
         next = match Caller::of_thread(thread).inspect(read_state).await {
-            Some((signals, stat)) => next_pause(&signals, stat.as_ref()),
+            Some(signals) => next_pause(&signals),
             // `/proc` may hide the thread (hidepid), or no descriptor is left.
             None => exists(thread).then_some(pause),
         };
     }
 }
 
-/// Reads the arguments for [`wait_for`]. A thread keeps its ID until its request is answered.
-fn read_state(Caller { thread, .. }: Caller) -> Option<(SignalSets, Option<Stat>)> {
+/// Checks a thread, which keeps its ID until its request is answered.
+fn read_state(Caller { thread, .. }: Caller) -> Option<Signals> {
     let status = status_of(thread)?;
     // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
     // this mount to close a file.
     let stat = if status.vmsize.is_some() { None } else { Some(stat_of(thread)?) };
-    let mut signals = SignalSets::of(&status);
+    let mut signals = Signals { status, stat, is_receiver: false };
     if signals.pending() == PendingSignal::ForAll {
-        signals.is_receiver = receiver(thread, signals.process_pending) == Some(thread);
+        signals.is_receiver = receiver(thread, signals.status.shdpnd) == Some(thread);
     }
-    Some((signals, stat))
+    Some(signals)
 }
 
 /// Returns the thread to which Linux gives a signal for the process: the oldest one that does not
@@ -133,14 +130,11 @@ fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-/// The signal sets of a thread.
-struct SignalSets {
-    thread_pending: u64,
-    process_pending: u64,
-    blocked: u64,
-    ignored: u64,
-    caught: u64,
-    threads: u64,
+/// What one check has read about a thread.
+struct Signals {
+    status: Status,
+    /// `None` while the thread still has its memory, which it releases before its files.
+    stat: Option<Stat>,
     /// Whether the signals that are pending for the process are meant for this thread.
     is_receiver: bool,
 }
@@ -153,34 +147,22 @@ enum PendingSignal {
     ForThread,
 }
 
-impl SignalSets {
-    fn of(status: &Status) -> SignalSets {
-        SignalSets {
-            thread_pending: status.sigpnd,
-            process_pending: status.shdpnd,
-            blocked: status.sigblk,
-            ignored: status.sigign,
-            caught: status.sigcgt,
-            threads: status.threads,
-            is_receiver: false,
-        }
-    }
-
+impl Signals {
     /// Returns whether a pending signal terminates the process. For most signals the kernel makes
     /// SIGKILL pending for all threads; signals with a core dump remain as they are.
     fn is_fatal(&self) -> bool {
         let dumping = CORE_SIGNALS.iter().fold(0, |set, signal| set | bit(*signal));
-        let dumping = dumping & !self.blocked & !self.ignored & !self.caught;
-        (self.thread_pending | self.process_pending) & (bit(libc::SIGKILL) | dumping) != 0
+        let dumping = dumping & !self.status.sigblk & !self.status.sigign & !self.status.sigcgt;
+        (self.status.sigpnd | self.status.shdpnd) & (bit(libc::SIGKILL) | dumping) != 0
     }
 
     fn pending(&self) -> PendingSignal {
-        let wanted = !self.blocked & !self.ignored;
-        if self.thread_pending & wanted != 0 {
+        let wanted = !self.status.sigblk & !self.status.sigign;
+        if self.status.sigpnd & wanted != 0 {
             PendingSignal::ForThread
-        } else if self.process_pending & wanted == 0 {
+        } else if self.status.shdpnd & wanted == 0 {
             PendingSignal::No
-        } else if self.threads == 1 {
+        } else if self.status.threads == 1 {
             PendingSignal::ForThread
         } else {
             PendingSignal::ForAll
@@ -192,14 +174,14 @@ impl SignalSets {
 mod tests {
     use super::*;
 
-    fn signals(thread: u64, process: u64, blocked: u64, ignored: u64, threads: u64) -> SignalSets {
+    fn signals(thread: u64, process: u64, blocked: u64, ignored: u64, threads: u64) -> Signals {
         let mut status = status_of(std::process::id()).unwrap();
         status.sigpnd = thread;
         status.shdpnd = process;
         status.sigblk = blocked;
         status.sigign = ignored;
         status.threads = threads;
-        SignalSets::of(&status)
+        Signals { status, stat: None, is_receiver: false }
     }
 
     #[test]
@@ -232,7 +214,9 @@ mod tests {
     #[test]
     fn only_signals_that_end_the_process_are_fatal() {
         let is_fatal = |thread, process, caught| {
-            SignalSets { caught, ..signals(thread, process, 0, 0, 2) }.is_fatal()
+            let mut signals = signals(thread, process, 0, 0, 2);
+            signals.status.sigcgt = caught;
+            signals.is_fatal()
         };
         assert!(is_fatal(0x100, 0, 0), "SIGKILL, or what the kernel makes of SIGTERM");
         assert!(is_fatal(0, 4, 0), "SIGQUIT");

@@ -282,7 +282,7 @@ impl Announced {
     }
 
     /// Records a difference found by a comparison, which is still to be reported.
-    pub(super) fn found(&mut self, znode: &str, reported_up_to: Zxid) {
+    pub(crate) fn found(&mut self, znode: &str, reported_up_to: Zxid) {
         self.due.entry(znode.into()).or_insert(reported_up_to);
     }
 

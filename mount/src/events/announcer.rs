@@ -9,11 +9,11 @@ use super::echo::{ZnodeChange, ZnodeChangeKind};
 use super::remote_changes::{PendingChange, RemoteChanges};
 use crate::tree::{Shape, Znode};
 
-/// What programs have been told, and what they are still to be told.
+/// The state that was reported to programs, and the changes that are still to be reported.
 #[derive(Default)]
 pub(crate) struct Announcer {
-    announced: Announced,
-    changes: RemoteChanges,
+    pub announced: Announced,
+    pub changes: RemoteChanges,
     is_comparison_due: bool,
 }
 
@@ -33,22 +33,6 @@ impl Announcer {
         announced.survey_again();
         changes.take_back();
         Announcer { is_comparison_due: announced.missed().is_some(), announced, changes }
-    }
-
-    pub(crate) fn announced(&self) -> &Announced {
-        &self.announced
-    }
-
-    pub(crate) fn announced_mut(&mut self) -> &mut Announced {
-        &mut self.announced
-    }
-
-    pub(crate) fn changes(&self) -> &RemoteChanges {
-        &self.changes
-    }
-
-    pub(crate) fn changes_mut(&mut self) -> &mut RemoteChanges {
-        &mut self.changes
     }
 
     pub(crate) fn session_changed(&mut self, state: SessionState, answered: Zxid) {

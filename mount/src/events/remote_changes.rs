@@ -173,7 +173,7 @@ impl RemoteChanges {
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.
-    pub(super) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         let compared = Some(reported_up_to);
         self.put(
             znode,

@@ -4,6 +4,7 @@
 pub(crate) mod stream;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::changes::Changes;
 use super::looks::EarlyLook;
@@ -11,7 +12,7 @@ use crate::tree::Content;
 use stream::Stream;
 
 /// How a file was opened.
-#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenMode {
     pub read: bool,
     pub write: bool,
@@ -43,7 +44,7 @@ impl OpenMode {
 }
 
 /// A value of the znode with its version.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Value {
     /// The data. Null counts as empty.
     pub data: Bytes,
@@ -117,7 +118,7 @@ impl Commit {
 pub(crate) struct TooLarge;
 
 /// How much of its value a program has read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Progress {
     #[default]
     Nothing,
@@ -126,7 +127,7 @@ pub(crate) enum Progress {
 }
 
 /// Where reads and writes take place.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum Position {
     /// At the kernel's offset.
     #[default]
@@ -138,18 +139,7 @@ pub(crate) enum Position {
 }
 
 /// How the file came to be open.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Origin {
     #[default]
     Existing,
@@ -159,7 +149,7 @@ pub(crate) enum Origin {
     Temporary,
 }
 
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenFile {
     mode: OpenMode,
     /// The process that opened it for writing, or the thread that opened it for reading; 0 if

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use znodefs::client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
@@ -143,18 +144,7 @@ pub struct EventStream {
 }
 
 /// The last transaction that events have reported, with their number. Markers do not count.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct EventPosition {
     zxid: Zxid,
     count: u32,

@@ -59,7 +59,7 @@ impl Case<'_> {
         }
     }
 
-    /// Returns whether the change contains no close that programs are still to be told of.
+    /// Returns whether the change contains no close that is still to be reported.
     pub(super) fn omits_close(&self, announced: &Announced) -> bool {
         let child = self.remote.compared.and(announced.child(self.znode)).unwrap_or_default();
         let reported = self.remote.after.max(child.mzxid);
@@ -152,7 +152,7 @@ impl Case<'_> {
         State::Data { was_shown, data }
     }
 
-    /// Returns whether the server has told that a znode was created after the change.
+    /// Returns whether the server has reported that a znode was created after the change.
     fn is_newer(&self, czxid: Zxid) -> bool {
         self.remote.zxid.is_some_and(|zxid| czxid > zxid)
     }

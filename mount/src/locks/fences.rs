@@ -111,7 +111,7 @@ impl Locks {
             async move { locks.check(thread, retaken.as_deref()).await }
         });
         condition.check().await?;
-        // A killed caller cannot be recognized any more.
+        // A retry cannot identify a caller that was killed, so the change must not outlive the session.
         let session = Some(self.tree.live_session()).filter(|session| session.0 != 0);
         self.tree.bound_to(session, condition.applied_to(change)).await
     }
@@ -181,19 +181,16 @@ impl Locks {
     }
 
     async fn find_broken(&self) -> Result<(), Error> {
-        let held: Vec<_> = {
-            let registry = self.registry();
-            let held = registry.fenced().filter(|lock| !lock.is_lost() && !lock.is_leaving);
-            held.map(|lock| (lock.id(), lock.znode().map(|_| lock.path.clone()))).collect()
-        };
+        let is_held = |lock: &&Lock| !lock.is_lost() && !lock.is_leaving;
+        let held: Vec<_> = self.registry().fenced().filter(is_held).cloned().collect();
         if held.is_empty() {
             return Ok(());
         }
-        // The next server may lag.
+        // After a reconnection, the server may not have applied the deletion yet.
         self.tree.sync("/").await?;
-        let znodes = held.iter().filter_map(|(id, path)| Some((*id, path.as_ref()?)));
+        let znodes = held.iter().filter(|lock| lock.znode().is_some());
         let asked: Vec<_> =
-            znodes.map(|(id, path)| (id, path, self.tree.exists(path, false))).collect();
+            znodes.map(|it| (it.id(), &it.path, self.tree.exists(&it.path, false))).collect();
         for (id, path, found) in asked {
             let found = match found.await {
                 Err(error) if error.code() == Some(ErrorCode::NoAuth) => continue,

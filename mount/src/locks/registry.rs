@@ -53,9 +53,9 @@ pub(crate) struct Lock {
     /// The znode, or the locked file.
     pub path: String,
     pub holder: Holder,
-    /// When it was taken, by the clock of the processes.
+    /// When the lock was taken, as of `Processes::now`.
     pub since: Duration,
-    /// The open files with the last of which it ends.
+    /// The lock ends when the last of these open files is closed.
     pub handles: Vec<u64>,
     pub kind: LockKind,
     pub fence: Arc<Fence>,
@@ -76,7 +76,7 @@ pub(crate) struct LockZnode {
     pub requested: String,
     /// `None` after a rename whose reply was lost.
     pub czxid: Option<Zxid>,
-    /// The process with which it ends.
+    /// The process of `@pid=N`.
     pub process: Option<ProcessId>,
     pub is_directory: bool,
     /// False for a file like `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
@@ -125,9 +125,9 @@ impl Lock {
     }
 }
 
-/// Keeps fences for the next mount process.
+/// Keeps the fenced locks for the next mount process.
 pub(crate) trait FenceStore: Send {
-    /// Saves a fence, or forgets it.
+    /// Saves a lock, or forgets it.
     fn put(&mut self, id: LockId, lock: Option<&Lock>);
 }
 
@@ -192,10 +192,8 @@ impl Registry {
 
     /// Adds a lock that was just taken, and returns its fence.
     pub(crate) fn begin(&mut self, lock: Lock, is_fenced: bool) -> Arc<Fence> {
-        let is_znode = matches!(lock.kind, LockKind::Znode(_));
-        for (older, id) in
-            ids(self.at(&lock.path).rev().filter(|_| is_znode)).into_iter().enumerate()
-        {
+        let earlier = ids(self.at(&lock.path).rev().filter(|_| lock.znode().is_some()));
+        for (older, id) in earlier.into_iter().enumerate() {
             self.note_deleted(id);
             if older >= OF_PATH_MAX && !self.fenced.contains(&id) {
                 self.end(id);
@@ -348,8 +346,8 @@ impl Registry {
         others.into_iter().flatten().filter(is_retake)
     }
 
-    /// Records what was found out about a caller. Returns the locks for whose holders it acts,
-    /// without lost ones that it has taken again.
+    /// Records what was found out about a caller. Returns the fences of its locks, except for lost
+    /// locks that it has taken again.
     pub(crate) fn settle(&mut self, findings: BTreeMap<LockId, Finding>) -> Vec<Arc<Fence>> {
         let distance = |id: &LockId| findings.get(id)?.distance;
         let mut fences = Vec::new();

@@ -1,23 +1,13 @@
-//! The locks and queues that a successor takes over, and the work for them that no call waits
-//! for.
+//! The locks and queues that a successor takes over, and their background work.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Locks;
 use crate::locks::queues::succession::{SavedQueues, Waiter};
 use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
-
-/// The tasks that end locks.
-#[derive(Default)]
-pub(super) struct Unfinished {
-    /// Each task that a successor cannot continue has a clone.
-    chores: Arc<()>,
-    deletions: Mutex<Vec<Weak<OwnZnode>>>,
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedLocks {
@@ -29,13 +19,13 @@ pub(crate) struct SavedLocks {
 impl Locks {
     /// Delays take-overs until the result is dropped.
     pub(crate) fn begin_chore(&self) -> impl Send + use<> {
-        self.unfinished.chores.clone()
+        self.chores.clone()
     }
 
     /// Deletes a znode whose process has ended. During an outage, a successor can continue that.
     pub(crate) fn delete(&self, znode: OwnZnode) -> impl Future<Output = ()> + Send + use<> {
         let znode = Arc::new(znode);
-        let mut deletions = self.unfinished.deletions.lock();
+        let mut deletions = self.deletions.lock();
         deletions.retain(|other| other.strong_count() > 0);
         deletions.push(Arc::downgrade(&znode));
         let tree = self.tree.clone();
@@ -43,14 +33,14 @@ impl Locks {
     }
 
     fn deletions(&self) -> Vec<OwnZnode> {
-        let deletions = self.unfinished.deletions.lock();
+        let deletions = self.deletions.lock();
         deletions.iter().filter_map(|znode| znode.upgrade().as_deref().cloned()).collect()
     }
 
     /// Returns whether a successor can continue all tasks and this number of pending calls.
     pub(crate) fn is_quiet(&self, calls: usize) -> bool {
         let is_outage = !self.tree.is_connected() || self.tree.service().is_read_only();
-        Arc::strong_count(&self.unfinished.chores) == 1
+        Arc::strong_count(&self.chores) == 1
             && (is_outage || self.deletions().is_empty())
             && calls == self.queues.resting_waiters(is_outage)
     }

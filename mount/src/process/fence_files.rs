@@ -56,8 +56,7 @@ impl FenceFiles {
         }
     }
 
-    /// Returns each lock from the first directory that has it; `None` if it has another
-    /// format.
+    /// Returns each lock from the first directory that has it; `None` for another format.
     fn stored(&mut self) -> BTreeMap<LockId, Option<StoredLock>> {
         let mut stored = BTreeMap::new();
         for directory in &mut self.0 {
@@ -140,7 +139,7 @@ fn read(path: &Path) -> Option<StoredLock> {
     (receive::<u32>(&mut file).ok()? == FORMAT).then(|| receive(&mut file).ok())?
 }
 
-/// They do not depend on the environment, which differs between a shell and a service. logind
+/// The paths ignore the environment, which differs between a shell and a service. logind
 /// removes a user's files in `/dev/shm` at logout, but it is the only place that earlier releases
 /// know, and that a read-only container can write.
 fn directories() -> Vec<PathBuf> {

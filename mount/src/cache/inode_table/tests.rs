@@ -110,18 +110,22 @@ fn a_deleted_inode_keeps_what_was_known() {
     let number = add(&mut table, ROOT, "/a", znode(5));
     table.unlink(ROOT, "a");
     assert!(table.find(ROOT, "a").is_none());
-    let inode = table.update(number, None).unwrap();
+    table.update(number, None);
+    let inode = table.get(number).unwrap();
     assert_eq!(inode.presence, Presence::Unlinked);
     assert_eq!(inode.czxid(), Zxid(5));
-    assert_eq!(table.update(ROOT, None).unwrap().presence, Presence::Live);
+    table.update(ROOT, None);
+    assert_eq!(table.get(ROOT).unwrap().presence, Presence::Live);
 }
 
 #[test]
 fn a_replaced_znode_counts_as_deleted() {
     let mut table = InodeTable::new();
     let number = add(&mut table, ROOT, "/a", znode(5));
-    assert_eq!(table.update(number, Some(znode(5))).unwrap().presence, Presence::Live);
-    assert_eq!(table.update(number, Some(znode(9))).unwrap().presence, Presence::Gone);
+    table.update(number, Some(znode(5)));
+    assert_eq!(table.get(number).unwrap().presence, Presence::Live);
+    table.update(number, Some(znode(9)));
+    assert_eq!(table.get(number).unwrap().presence, Presence::Gone);
 }
 
 #[test]

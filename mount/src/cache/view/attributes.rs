@@ -104,7 +104,7 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
     if !view.is_announcing || is_own || !view.concerns(znode) {
         return;
     }
-    let changes = view.announcer.changes_mut();
+    let changes = &mut view.announcer.changes;
     let is_queued = match is_revealed {
         true => changes.note(znode, ZnodeChangeKind::Created, *zxid, *after),
         false => is_visible && changes.note_shape(znode, *after),

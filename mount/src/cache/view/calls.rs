@@ -36,13 +36,15 @@ impl KernelView {
         match outcome {
             Outcome::Found(number, znode) => inodes.update(number, znode),
             Outcome::Shown(number, value) => inodes.note_content(number, value),
-            Outcome::Read(asked, inode, value) => answers.keep_value(asked, inode, value),
+            Outcome::Read(asked, inode, value) => {
+                answers.keep_value(asked, inode.path.clone(), value)
+            }
             Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
             Outcome::Deleted(asked, path) => answers.note_absent(asked, path),
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
-            Outcome::NameTaken(path) => announcer.changes_mut().note_own_name(path),
+            Outcome::NameTaken(path) => announcer.changes.note_own_name(path),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }
@@ -63,12 +65,12 @@ impl KernelView {
             return (self.add_lookup(dentry, shape, path, znode), None);
         };
         if shape.is_directory() && self.is_announcing {
-            self.announcer.announced_mut().hold_empty(path);
+            self.announcer.announced.hold_empty(path);
         }
         self.answers.keep_created(as_of, path, &znode);
         let inode = self.add_lookup(dentry, shape, path, znode);
         if shape == Shape::File {
-            self.answers.keep_value(as_of, &inode, value);
+            self.answers.keep_value(as_of, inode.path.clone(), value);
         }
         (inode, Some(as_of))
     }

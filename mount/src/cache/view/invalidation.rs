@@ -21,7 +21,7 @@ impl KernelView {
         self.answers.values.outdate(&*change.path);
         self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {
-            self.announcer.announced_mut().outdate(&change.path);
+            self.announcer.announced.outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
             if let Some(zxid) = change.zxid {
                 moved::note_last_stats(self, &change.path, zxid);
@@ -91,7 +91,7 @@ impl KernelView {
     /// that watch the directory are notified.
     pub(crate) fn note_other_name(&mut self, inode: &Inode, answered: Zxid) {
         if self.is_announcing
-            && self.announcer.changes_mut().note_suffixed(&inode.path, inode.shape, answered)
+            && self.announcer.changes.note_suffixed(&inode.path, inode.shape, answered)
         {
             self.effects.push(ViewEffect::Wake);
         }
@@ -103,9 +103,7 @@ impl KernelView {
     /// Reports a local change of a file that the kernel has reported too early or under another name,
     /// and with `is_closed` also its close.
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
-        if self.is_announcing
-            && self.announcer.changes_mut().note_own_value(znode, zxid, !is_closed)
-        {
+        if self.is_announcing && self.announcer.changes.note_own_value(znode, zxid, !is_closed) {
             self.effects.push(ViewEffect::Wake);
         }
     }

@@ -32,7 +32,7 @@ impl KernelView {
         znode: Znode,
     ) -> Inode {
         let inode = self.inodes.add_lookup(dentry, shape, path, znode);
-        if self.is_announcing && note_shown(self.announcer.announced_mut(), inode) {
+        if self.is_announcing && note_shown(&mut self.announcer.announced, inode) {
             self.effects.push(ViewEffect::Wake);
         }
         inode.clone()
@@ -53,7 +53,7 @@ impl KernelView {
     pub(crate) fn note_listed(&mut self, path: &str, shape: Shape, znode: &Znode) {
         if self.is_announcing && shape.is_name() {
             let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
-            self.announcer.announced_mut().observe(path, child);
+            self.announcer.announced.observe(path, child);
         }
     }
 
@@ -61,7 +61,7 @@ impl KernelView {
     pub(super) fn note_accessed(&mut self, mut number: u64) {
         while let Some(inode) = self.inodes.access(number) {
             if self.is_announcing && inode.is_live() && inode.shape.is_directory() {
-                self.announcer.announced_mut().hold_anew(&inode.path);
+                self.announcer.announced.hold_anew(&inode.path);
                 self.effects.push(ViewEffect::Wake);
             }
             number = inode.parent;
@@ -76,7 +76,7 @@ impl KernelView {
         let moved =
             self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
         for inode in moved {
-            if note_shown(self.announcer.announced_mut(), inode) {
+            if note_shown(&mut self.announcer.announced, inode) {
                 self.effects.push(ViewEffect::Wake);
             }
         }

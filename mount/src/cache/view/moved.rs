@@ -55,11 +55,11 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
     if !may_rename(view, &change.path) {
         return false;
     }
-    match view.renames.step(change, view.announcer.changes().next_number()) {
+    match view.renames.step(change, view.announcer.changes.next_number()) {
         Finding::Nothing => false,
         Finding::Mistake => {
             view.moves.detected = None;
-            view.announcer.changes_mut().cancel_rename(change.zxid);
+            view.announcer.changes.cancel_rename(change.zxid);
             false
         }
         Finding::Rename(rename) => {
@@ -71,7 +71,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             }
             // Only a replayed rename takes working directories along.
             let is_needed = view.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
-            let queue = view.announcer.changes_mut();
+            let queue = &mut view.announcer.changes;
             let is_queued =
                 (is_needed || queue.is_exact()) && queue.note_rename(&rename, change.after);
             view.moves.detected = Some(rename);
@@ -171,7 +171,7 @@ pub(crate) fn note_located(
     let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
     if !is_reported {
         view.forget_attributes(file);
-        view.announcer.changes_mut().note(file, kind, Some(as_of), moved);
+        view.announcer.changes.note(file, kind, Some(as_of), moved);
         view.effects.push(ViewEffect::Wake);
     }
 }
@@ -210,7 +210,7 @@ pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
     let has_directories = view.moves.of_directories.contains_key(&rename.zxid);
     forget_move(view, rename);
     view.inodes.displace_within(&rename.from, rename.zxid);
-    view.announcer.announced_mut().release_within(&rename.from);
+    view.announcer.announced.release_within(&rename.from);
     view.note_moved(&rename.from);
     if has_directories {
         view.note_moved(&rename.to);

@@ -45,10 +45,10 @@ impl KernelView {
             Progress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
             Progress::Gone(path, before) => inodes.displace_unreachable(path, before),
             Progress::ChangeDone(path, number) => announcer.finish(path, number),
-            Progress::ChangeFailed(number) => announcer.changes_mut().note_attempt(number),
-            Progress::BatchDone(directory) => announcer.changes_mut().done(directory),
-            Progress::Surveyed(path, found) => announcer.announced_mut().surveyed(path, found),
-            Progress::SurveyFailed(path) => announcer.announced_mut().survey_failed(path),
+            Progress::ChangeFailed(number) => announcer.changes.note_attempt(number),
+            Progress::BatchDone(directory) => announcer.changes.done(directory),
+            Progress::Surveyed(path, found) => announcer.announced.surveyed(path, found),
+            Progress::SurveyFailed(path) => announcer.announced.survey_failed(path),
             Progress::ComparisonFailed => announcer.compare_again(),
         }
     }
@@ -56,13 +56,13 @@ impl KernelView {
     /// Queues a difference that a comparison has found. Returns false if the queue is full; retry
     /// after the next replay.
     pub(crate) fn note_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
-        self.announcer.announced_mut().found(znode, reported_up_to);
-        self.announcer.changes_mut().note_compared(znode, reported_up_to)
+        self.announcer.announced.found(znode, reported_up_to);
+        self.announcer.changes.note_compared(znode, reported_up_to)
     }
 
     /// Records the end of a comparison. Returns false if more changes were missed meanwhile.
     pub(crate) fn note_compared(&mut self, missed: Missed) -> bool {
-        self.announcer.announced_mut().caught_up(missed)
+        self.announcer.announced.caught_up(missed)
     }
 
     /// Returns the deleted inodes at a path whose removal the caller must replay.

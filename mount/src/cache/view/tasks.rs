@@ -58,13 +58,13 @@ impl KernelView {
             return Some(Task::Compare);
         }
         if capacity.replays
-            && let Some(batch) = self.announcer.changes_mut().take(batch_max)
+            && let Some(batch) = self.announcer.changes.take(batch_max)
         {
             return Some(Task::Replay(batch));
         }
         // Missed changes have priority.
         if capacity.surveys && self.announced().missed().is_none() {
-            return self.announcer.announced_mut().next_unsurveyed().map(Task::Survey);
+            return self.announcer.announced.next_unsurveyed().map(Task::Survey);
         }
         None
     }
@@ -95,7 +95,7 @@ impl KernelView {
     /// Records that a program has opened or closed a directory.
     pub(crate) fn note_listing(&mut self, directory: u64, is_open: bool) {
         if let Some(inode) = self.inodes.get(directory) {
-            self.announcer.announced_mut().note_listing(&inode.path, is_open, self.answers.now);
+            self.announcer.announced.note_listing(&inode.path, is_open, self.answers.now);
         }
     }
 

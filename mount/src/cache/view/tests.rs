@@ -82,7 +82,7 @@ fn a_file_deleted_right_after_a_commit_keeps_the_committed_content() {
         Content { data: Some(data.into()), stat }
     };
     let asked = view.answers.moment();
-    view.answers.keep_value(asked, &inode, value(2, "old"));
+    view.answers.keep_value(asked, inode.path.clone(), value(2, "old"));
     report(&mut view, EventType::NodeDataChanged, "/d/f", 3);
     report(&mut view, EventType::NodeDeleted, "/d/f", 4);
     assert_eq!(view.answers.removed.last(&file), Some(value(2, "old")));

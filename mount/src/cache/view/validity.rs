@@ -95,7 +95,7 @@ impl KernelView {
     pub(crate) fn note_existing(&mut self, znode: &str) {
         self.answers.absent.pop(znode);
         if self.seems_free(znode) {
-            self.announcer.announced_mut().note(znode, Child::default());
+            self.announcer.announced.note(znode, Child::default());
         }
     }
 }

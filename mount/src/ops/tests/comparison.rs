@@ -15,7 +15,11 @@ use crate::tree::Service;
 
 /// A kernel that only records replays.
 #[derive(Default)]
-struct Recorder(parking_lot::Mutex<Vec<(String, ReplayAction)>>);
+pub(super) struct Recorder {
+    /// A program that acts during the first replay.
+    pub program: parking_lot::Mutex<Option<Waiting<()>>>,
+    pub replayed: parking_lot::Mutex<Vec<ReplayCommand>>,
+}
 
 impl Kernel for Recorder {
     fn forget(&self, _: Forget) -> std::io::Result<()> {
@@ -31,8 +35,14 @@ impl Kernel for Recorder {
     }
 
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
-        self.0.lock().push((command.name, command.action));
-        Box::pin(async { Ok(()) })
+        self.replayed.lock().push(command);
+        let program = self.program.lock().take();
+        Box::pin(async {
+            if let Some(program) = program {
+                program.await;
+            }
+            Ok(())
+        })
     }
 }
 
@@ -70,7 +80,7 @@ async fn found(filesystem: &Arc<Filesystem>) -> Vec<String> {
 }
 
 pub(super) fn miss(mount: &Mount, filesystem: &Filesystem) {
-    filesystem.cache.announcer().announced_mut().miss(mount.tree.last_zxid());
+    filesystem.cache.announcer().announced.miss(mount.tree.last_zxid());
 }
 
 #[tokio::test]
@@ -111,7 +121,7 @@ async fn changes_during_a_comparison_are_compared_again() {
     miss(&mount, &filesystem);
     let again = filesystem.clone();
     mount.tree.before(OpCode::Exists, move |tree| {
-        again.cache.announcer().announced_mut().miss(tree.last_zxid());
+        again.cache.announcer().announced.miss(tree.last_zxid());
         tree.set("/d/other", "2");
     });
     assert_eq!(filesystem.replayer.compare().await, Ok(false));
@@ -151,8 +161,8 @@ pub(super) fn next_batch(filesystem: &Filesystem) -> Option<ReplayBatch> {
 async fn replay(filesystem: &Filesystem, batch: &ReplayBatch) -> Vec<(String, ReplayAction)> {
     let kernel = Recorder::default();
     assert!(filesystem.replayer.replay(&kernel, batch).await);
-    filesystem.cache.announcer().changes_mut().done(&batch.directory);
-    kernel.0.into_inner()
+    filesystem.cache.announcer().changes.done(&batch.directory);
+    kernel.replayed.into_inner().into_iter().map(|it| (it.name, it.action)).collect()
 }
 
 #[tokio::test]
@@ -191,8 +201,8 @@ async fn a_missed_creation_is_reported_with_a_later_change() {
 async fn differences_are_reported_even_if_a_program_saw_them() {
     let (mount, filesystem) = announcing().await;
     let directory = filesystem.lookup(ROOT_USER, ROOT, OsStr::new("d")).await.unwrap();
-    filesystem.cache.announcer().announced_mut().release("/d");
-    filesystem.cache.announcer().announced_mut().hold(&"/d".into());
+    filesystem.cache.announcer().announced.release("/d");
+    filesystem.cache.announcer().announced.hold(&"/d".into());
     miss(&mount, &filesystem);
     mount.tree.create("/d/new", Some("1"));
     mount.tree.create("/d/also", Some("1"));
@@ -309,10 +319,10 @@ async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
     mount.mkdir("/d/lock@eph").await.unwrap();
     // The echo of the creation makes it count as reported.
     let created = Child::created(mount.tree.last_zxid(), AnnouncedKind::Directory);
-    filesystem.cache.announcer().announced_mut().note("/d/lock", created);
+    filesystem.cache.announcer().announced.note("/d/lock", created);
     miss(&mount, &filesystem);
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
-    assert!(filesystem.cache.announcer().changes().has_compared("/d/lock"));
+    assert!(filesystem.cache.announcer().changes.has_compared("/d/lock"));
     let reported = replay(&filesystem, &next_batch(&filesystem).unwrap()).await;
     assert_eq!(reported, [("lock".into(), ReplayAction::CreateDirectory)]);
 }
@@ -337,7 +347,7 @@ async fn a_local_rename_overtakes_the_queued_changes_of_the_names_that_it_gives(
             change_elsewhere(&mount, &filesystem, znode, EventType::NodeDataChanged);
         }
         mount.rename_as("/d/file", "/d/other", kind).await.unwrap();
-        let is_overtaken = |znode| filesystem.cache.announcer().changes().is_overtaken(znode);
+        let is_overtaken = |znode| filesystem.cache.announcer().changes.is_overtaken(znode);
         assert_eq!(["/d/file", "/d/other"].map(is_overtaken), [kind == RenameKind::Exchange, true]);
     }
 }
@@ -350,7 +360,7 @@ async fn a_file_that_was_renamed_here_and_forgotten_is_reported_when_it_gets_a_c
     let echoed = filesystem.clone();
     mount.tree.before(OpCode::Multi, move |tree| {
         let created = Child::created(Zxid(tree.last_zxid().0 + 1), AnnouncedKind::Unknown);
-        echoed.cache.announcer().announced_mut().note("/d/new", created);
+        echoed.cache.announcer().announced.note("/d/new", created);
     });
     mount.rename("/d/file", "/d/new").await.unwrap();
     filesystem.forget(inode, u64::MAX);

@@ -4,44 +4,17 @@
 use parking_lot::Mutex;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
-use super::comparison::{announcing, miss, next_batch};
+use super::comparison::{Recorder, announcing, miss, next_batch};
 use super::*;
 use crate::cache::Dentry;
 use crate::cache::view::ViewInput;
 use crate::tree::{Service, Shape};
 
-/// A kernel in which a program acts during the first replay.
-struct Interleaved {
-    program: Mutex<Option<Waiting<()>>>,
-    removed: Mutex<Vec<String>>,
-}
-
-impl Kernel for Interleaved {
-    fn forget(&self, _: Forget) -> std::io::Result<()> {
-        Ok(())
-    }
-
-    fn expire_names(&self, _: u64, _: Vec<String>) -> Waiting<()> {
-        Box::pin(async {})
-    }
-
-    fn drop_name(&self, _: u64, _: &str) -> Waiting<()> {
-        Box::pin(async {})
-    }
-
-    fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
-        // A displaced predecessor is removed elsewhere.
-        if command.action == ReplayAction::Unlink && command.directory != "@replay" {
-            self.removed.lock().push(command.name);
-        }
-        let program = self.program.lock().take();
-        Box::pin(async {
-            if let Some(program) = program {
-                program.await;
-            }
-            Ok(())
-        })
-    }
+/// Returns the unlinked names. A displaced predecessor is removed elsewhere.
+fn removed(kernel: Recorder) -> Vec<String> {
+    let counts =
+        |it: &ReplayCommand| it.action == ReplayAction::Unlink && it.directory != "@replay";
+    kernel.replayed.into_inner().into_iter().filter(counts).map(|it| it.name).collect()
 }
 
 /// Reports a change as ZooKeeper 3.8 does, without its zxid.
@@ -62,10 +35,10 @@ async fn removed_while_creating(mount: Mount, path: &'static str) -> Vec<String>
     let filesystem = mount.filesystem.clone();
     let program = async move { mount.create(path, libc::O_WRONLY | libc::O_EXCL).await.map(drop) };
     let program: Waiting<()> = Box::pin(async { program.await.unwrap() });
-    let kernel = Interleaved { program: Mutex::new(Some(program)), removed: Mutex::default() };
+    let kernel = Recorder { program: Mutex::new(Some(program)), replayed: Mutex::default() };
     assert!(filesystem.replayer.replay(&kernel, &next_batch(&filesystem).unwrap()).await);
     assert!(kernel.program.lock().is_none(), "the program has run");
-    kernel.removed.into_inner()
+    removed(kernel)
 }
 
 #[tokio::test]
@@ -128,8 +101,8 @@ async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_succes
             assert_eq!(view.inodes().find(parent, "file").is_some(), is_successor);
         };
         let program = Mutex::new(Some(Box::pin(program) as Waiting<()>));
-        let kernel = Interleaved { program, removed: Mutex::default() };
+        let kernel = Recorder { program, replayed: Mutex::default() };
         assert!(filesystem.replayer.replay(&kernel, &next_batch(&filesystem).unwrap()).await);
-        assert_eq!(kernel.removed.into_inner(), ["file"]);
+        assert_eq!(removed(kernel), ["file"]);
     }
 }

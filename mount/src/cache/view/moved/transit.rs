@@ -80,7 +80,7 @@ impl<'a> Transit<'a> {
     /// Returns the inode that has followed a rename, unless a local change has overtaken that.
     pub(crate) fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
         let inode = self.inodes.get(*self.moves.sources.get(&rename.zxid)?)?;
-        let is_last_move = self.announcer.changes().is_renamed(&inode.path);
+        let is_last_move = self.announcer.changes.is_renamed(&inode.path);
         (inode.presence != Presence::Unlinked && is_last_move).then_some(inode)
     }
 
@@ -107,9 +107,9 @@ impl<'a> Transit<'a> {
             && (inode.shape.is_leaf() || !rename.keeps_target)
             && self
                 .announcer
-                .announced()
+                .announced
                 .missed_of(&inode.path)
                 .is_none_or(|up_to| up_to >= rename.zxid)
-            && !self.announcer.changes().deletions(&inode.path).any(is_earlier)
+            && !self.announcer.changes.deletions(&inode.path).any(is_earlier)
     }
 }
