@@ -23,10 +23,6 @@ fn waits_for_mount(pid: u32) -> bool {
 #[test]
 fn a_program_waiting_for_unresponsive_servers_can_be_killed() {
     let mut server = Znoded::start();
-    let mount = Mount::of(&server.address(), &[]);
-    mount.sh("echo 1 > file; mkdir directory; exec 9> open; echo 2 >&9").ok();
-    let mut waiting = Vec::new();
-    server.process().signal(Signal::SIGSTOP);
     let scripts = [
         "exec cat new",
         "exec ls new-directory",
@@ -35,12 +31,22 @@ fn a_program_waiting_for_unresponsive_servers_can_be_killed() {
         "exec rm file",
         "exec mv file moved",
         "exec dd if=/dev/zero of=file bs=10 count=1 conv=fsync",
+        // Python handles SIGINT, so it must get another signal. A shim would wait in a child.
+        "exec /usr/bin/python3 -c 'import os; f = os.open(\"file\", os.O_WRONLY); os.write(f, b\"x\"); os.close(f)'",
         "exec ls directory",
-        "exec python3 -c 'import os; f = os.open(\"file\", os.O_WRONLY); os.write(f, b\"x\"); os.close(f)'",
     ];
-    for script in scripts {
+    // Each has a directory of its own, or it would wait for the kernel's lock of the directory and
+    // never reach the mount. Another mount fills them, so that the cache cannot answer.
+    let for_each = |script| format!("for d in $(seq 0 {}); do {script}; done", scripts.len() - 1);
+    let fill = for_each("mkdir -p $d/directory/entry; echo 1 > $d/file");
+    Mount::of(&server.address(), &[]).sh(&fill).ok();
+    let mount = Mount::of(&server.address(), &[]);
+    mount.sh(&for_each("test -f $d/file")).ok();
+    let mut waiting = Vec::new();
+    server.process().signal(Signal::SIGSTOP);
+    for (place, script) in scripts.into_iter().enumerate() {
         let mut command = Command::new("sh");
-        command.arg("-c").arg(script).current_dir(&*mount);
+        command.arg("-c").arg(format!("cd {place} && {script}")).current_dir(&*mount);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         waiting.push((script, command.spawn().expect("a shell")));
     }
