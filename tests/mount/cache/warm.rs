@@ -76,7 +76,7 @@ fn a_mount_becomes_warm_again_after_a_take_over_and_an_outage() {
     proxy.cut();
     wait_for_output(&mount, "grep -cx connected @status/state", "0");
     there.sh("chmod 600 t/status").ok();
-    proxy.mend();
+    mend_and_await_comparison(&proxy, &mut mount);
     wait_for_output(&mount, "stat -c %a t/status", "600");
     assert_warm(&mount);
 }
@@ -90,12 +90,17 @@ fn the_comparison_after_an_outage_needs_no_request_for_each_directory() {
     let before = sent_when_quiet(&mount);
     proxy.cut();
     wait_for_output(&mount, "grep -cx connected @status/state", "0");
-    proxy.mend();
-    wait_until("the comparison ends", LIMIT, || {
-        mount.process().log_text().contains("searched for")
-    });
+    mend_and_await_comparison(&proxy, &mut mount);
     let sent = sent_when_quiet(&mount) - before;
     assert!(sent < 30, "{sent}");
+}
+
+/// A comparison pauses after its first request, so a quiet mount may not have finished it.
+fn mend_and_await_comparison(proxy: &Proxy, mount: &mut Mount) {
+    let mut comparisons = || mount.process().log_text().matches("searched for").count();
+    let before = comparisons();
+    proxy.mend();
+    wait_until("the comparison ends", LIMIT, || comparisons() > before);
 }
 
 #[track_caller]
