@@ -20,6 +20,7 @@ use replica::mutation::Mutation;
 use replica::plan::{Limits, Plan};
 use replica::report::{Counts, describe, run};
 use replica::world::World;
+use znodefs_core::mutation::Mutation as CoreMutation;
 
 /// A part of each run, in simulated seconds.
 const SHORT: Limits = Limits { duration_us: 20_000_000, ..Limits::NONE };
@@ -92,23 +93,35 @@ fn one_seed_is_one_run() {
     }
 }
 
-/// Some mutations that are detected early. `scripts/simulate --mutation all` tries all of them.
+/// The mutations of replicas that a few short runs detect.
+const EARLY: [Mutation; 8] = [
+    Mutation::Core(CoreMutation::AckBeforeFsync),
+    Mutation::Core(CoreMutation::CommitOnMinority),
+    Mutation::Core(CoreMutation::ReuseEpoch),
+    Mutation::Core(CoreMutation::StaleUpToDate),
+    Mutation::Core(CoreMutation::WatchFiresTwice),
+    Mutation::Core(CoreMutation::ClosingSessionStillWrites),
+    Mutation::ReadOvertakesWrite,
+    Mutation::ReadOnlyAcknowledgesWrites,
+];
+
+fn assert_caught(mutation: Mutation, seeds: u64, limits: Limits) {
+    let fails = |seed| run(seed, Some(mutation), limits, Detail::Nothing).violation.is_some();
+    assert!((0..seeds).any(fails), "{} is not caught", mutation.name());
+}
+
 #[test]
 fn mutations_are_caught() {
-    let early = [
-        "AckBeforeFsync",
-        "CommitOnMinority",
-        "ReuseEpoch",
-        "StaleUpToDate",
-        "WatchFiresTwice",
-        "ReadOvertakesWrite",
-        "ClosingSessionStillWrites",
-        "ReadOnlyAcknowledgesWrites",
-    ];
-    for mutation in Mutation::all().into_iter().filter(|one| early.contains(&one.name().as_str())) {
-        let caught = (0..20)
-            .any(|seed| run(seed, Some(mutation), SHORT, Detail::Nothing).violation.is_some());
-        assert!(caught, "{} is not caught", mutation.name());
+    for mutation in EARLY {
+        assert_caught(mutation, 20, SHORT);
+    }
+}
+
+#[test]
+#[ignore = "needs hundreds of seeds; scripts/simulate --mutation all checks the same faster"]
+fn all_other_mutations_are_caught() {
+    for mutation in Mutation::all().into_iter().filter(|mutation| !EARLY.contains(mutation)) {
+        assert_caught(mutation, 1000, Limits::NONE);
     }
 }
 
