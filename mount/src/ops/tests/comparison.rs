@@ -469,3 +469,27 @@ async fn a_file_that_was_listed_between_two_outages_is_reported_as_deleted() {
         assert_eq!(found(&filesystem).await, [""; 0], "it is reported once");
     }
 }
+
+#[tokio::test]
+async fn the_release_of_a_log_reports_a_close_that_an_outage_has_hidden() {
+    for is_shared in [false, true] {
+        let (mount, filesystem) = announcing().await;
+        let handle = mount.open("/d/file", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+        mount.write(handle, 0, "ours\n").await.unwrap();
+        while filesystem.committer.commits() == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        miss(&mount, &filesystem);
+        if is_shared {
+            mount.tree.set("/d/file", "1ours\ntheirs\n");
+        }
+        mount.call(0, Call::Release(handle)).await.unwrap();
+        filesystem.barriers.settle(None).await;
+        let mut reported = Vec::new();
+        while let Some(batch) = next_batch(&filesystem) {
+            reported.extend(replay(&filesystem, &batch).await);
+        }
+        let closed = is_shared.then(|| ("file".to_string(), ReplayAction::Modify));
+        assert_eq!(reported, Vec::from_iter(closed));
+    }
+}
