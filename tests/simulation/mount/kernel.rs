@@ -157,7 +157,9 @@ impl Machine {
 
     /// Frees the process and the machine, which refer to each other. No task may run afterwards.
     pub fn unmount(&self) {
-        *self.mounted.lock() = None;
+        if let Some(process) = self.mounted.lock().take() {
+            process.stop_listening();
+        }
     }
 
     /// Sends further requests, and those that wait for locks, to another process.

@@ -73,6 +73,11 @@ impl Process {
         self.events.attach(&self.filesystem);
     }
 
+    /// Makes the session drop its reference to the process.
+    pub fn stop_listening(&self) {
+        self.surroundings.client.0.deliver_to(Arc::default());
+    }
+
     /// Begins to cache and to replay.
     pub fn serve(&self) {
         self.filesystem.start_caching();
