@@ -128,14 +128,27 @@ fn all_other_mutations_are_caught() {
 /// The number of seeds to run with mounts.
 const MOUNT_SEEDS: u64 = 100;
 
-#[test]
-fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
+/// The first of them, which include each kind of servers and options.
+const FEW_MOUNT_SEEDS: u64 = 12;
+
+fn total_of_mounts(seeds: std::ops::Range<u64>) -> mount::Counts {
     let mut total = mount::Counts::default();
-    for seed in 0..MOUNT_SEEDS {
+    for seed in seeds {
         let outcome = mount::run(seed, None, Detail::Nothing);
         assert!(outcome.violation.is_none(), "{}", mount::report::describe(seed, None));
         total.add(&outcome.counts);
     }
+    total
+}
+
+#[test]
+fn mounts_hold_their_invariants_for_a_few_seeds() {
+    assert!(total_of_mounts(0..FEW_MOUNT_SEEDS).changes > 0);
+}
+
+#[test]
+fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
+    let total = total_of_mounts(FEW_MOUNT_SEEDS..MOUNT_SEEDS);
     let mount::Counts { looks, changes, events, outages, expiries, renames, locks, .. } = total;
     let mount::Counts { stale_looks, fences, .. } = total;
     let tried = [looks, changes, events, outages, expiries, renames, locks, stale_looks, fences];
