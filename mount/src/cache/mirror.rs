@@ -155,8 +155,11 @@ impl Mirror {
         }
         znode.acl = self.last_acl.clone();
         let is_directory = znode.shape(None).is_directory();
-        let was_followed =
-            |old: &Entry| old.is_followed && old.znode.stat.czxid == znode.stat.czxid;
+        // A late answer may precede the following, and lack children that no event has reported.
+        let was_followed = |old: &Entry| {
+            let Stat { czxid, pzxid, .. } = old.znode.stat;
+            old.is_followed && czxid == znode.stat.czxid && pzxid <= znode.stat.pzxid
+        };
         let entry = Entry {
             znode: znode.clone(),
             seen: now,

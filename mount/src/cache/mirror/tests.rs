@@ -104,3 +104,15 @@ fn the_root_of_a_chroot_can_be_deleted() {
     mirror.confirm();
     assert_eq!(mirror.state("/", NOW), None);
 }
+
+#[test]
+fn a_late_answer_from_before_a_directory_was_followed_is_not_used() {
+    let mut mirror = Mirror::new();
+    let mut newer = directory(2);
+    newer.stat.pzxid = Zxid(9);
+    mirror.keep("/d", &mut newer, true, NOW);
+    mirror.keep("/d", &mut newer, false, NOW);
+    assert_eq!(mirror.state("/d", NOW), Some(&newer));
+    mirror.keep("/d", &mut directory(1), false, NOW);
+    assert_eq!(mirror.state("/d", NOW), None);
+}
