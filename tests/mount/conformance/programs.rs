@@ -1,10 +1,9 @@
 //! Real programs, which were written for local disks. Each script in `programs` works on two mounts
 //! of one tree, `$M` and `$N`, and on a tmpfs directory that is both, and must print the same. The
-//! long form (`$SIZE` above 1) handles more files, and includes programs that few machines have.
+//! long form (`$SIZE` above 1) handles more files.
 
 use std::path::Path;
 
-use znodefs_tests::feature::note;
 use znodefs_tests::{Backend, Directory, Shell, World};
 
 use crate::{LIMIT, rounds};
@@ -33,26 +32,10 @@ fn run(script: &str, one: &Path, two: &Path) -> String {
     shell.sh(&format!("set -o errexit -o nounset -o pipefail\numask 022\n{script}")).ok()
 }
 
-/// Returns whether to run a program of the long form. If not, reports the test as skipped.
-fn is_wanted(program: &str) -> bool {
-    if rounds() == 1 {
-        note("skipped, only the long form runs it: scripts/conformance");
-        return false;
-    }
-    let is_installed = Shell::new(Path::new("/")).sh(&format!("command -v {program}")).code == 0;
-    if !is_installed {
-        note(&format!("skipped, {program} is not installed"));
-    }
-    is_installed
-}
-
 macro_rules! programs {
-    ($($name:ident: $script:literal $(if $program:literal)?),* $(,)?) => {
+    ($($name:ident: $script:literal),* $(,)?) => {
         $(#[test]
         fn $name() {
-            $(if !is_wanted($program) {
-                return;
-            })?
             prints_the_same_as_on_tmpfs(include_str!(concat!("programs/", $script)));
         })*
     };
@@ -67,7 +50,7 @@ programs! {
     logrotate_keeps_as_many_logs_as_configured: "logrotate.sh",
     a_mapped_file_can_be_read_and_changed: "mmap.sh",
     make_rebuilds_only_what_has_changed: "build.sh",
-    pip_installs_into_a_virtual_environment: "python.sh" if "python3",
-    nginx_reloads_a_replaced_configuration: "nginx.sh" if "nginx",
-    npm_installs_commands: "npm.sh" if "npm",
+    pip_installs_into_a_virtual_environment: "python.sh",
+    nginx_reloads_a_replaced_configuration: "nginx.sh",
+    npm_installs_commands: "npm.sh",
 }

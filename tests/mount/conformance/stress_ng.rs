@@ -4,9 +4,8 @@ use znodefs_tests::{World, on_every_backend};
 
 use crate::{LIMIT, rounds};
 
-/// The stressors, and whether they check what they see. Two do not:
-/// - `utime` compares the times that it has set, which znodes do not keep;
-/// - `open` opens with random flags, some of which ask for sequential and ephemeral znodes here.
+/// The stressors, and whether they check what they see. `open` cannot: it opens with random flags,
+/// some of which ask for sequential and ephemeral znodes here.
 const STRESSORS: &[(&str, bool)] = &[
     ("flock", true),
     ("lockf", true),
@@ -16,7 +15,7 @@ const STRESSORS: &[(&str, bool)] = &[
     ("dirmany", true),
     ("rename", true),
     ("open", false),
-    ("utime", false),
+    ("utime", true),
 ];
 
 /// How long each stressor runs per round, in seconds.

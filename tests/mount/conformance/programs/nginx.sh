@@ -11,6 +11,7 @@ error_log $OUTSIDE/error;
 events {}
 http {
     access_log off;
+    $(for use in client_body proxy fastcgi uwsgi scgi; do echo "${use}_temp_path $OUTSIDE/$use;"; done)
     server {
         listen unix:$OUTSIDE/socket;
         root $M/www;
