@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::feature::note;
+use crate::feature::skip;
 
 /// Returns the path of one of the project's binaries.
 ///
@@ -39,7 +39,7 @@ impl LastRelease {
     #[must_use = "a test without the release must return"]
     pub fn find() -> Option<LastRelease> {
         let Some(directory) = std::env::var_os("ZNODEFS_TEST_LAST_RELEASE") else {
-            note("skipped, no programs of the last release: run scripts/test in a whole clone");
+            skip("no programs of the last release: run scripts/test in a whole clone");
             return None;
         };
         Some(LastRelease { directory: source_directory().join(directory) })

@@ -411,6 +411,18 @@ async fn new_certificates_apply_to_new_connections_and_invalid_ones_are_ignored(
     two.connected().await;
 }
 
+/// Demands a time to live that no packet has. Unlike a socket filter, that needs no privilege.
+fn drop_incoming_packets(stream: &impl std::os::fd::AsRawFd) {
+    let minimum: libc::c_int = 255;
+    let length = size_of_val(&minimum) as libc::socklen_t;
+    // SAFETY: the pointer and the length describe `minimum`, which outlives the call.
+    let result = unsafe {
+        let value = (&raw const minimum).cast();
+        libc::setsockopt(stream.as_raw_fd(), libc::IPPROTO_IP, libc::IP_MINTTL, value, length)
+    };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+}
+
 #[tokio::test]
 async fn a_link_whose_packets_are_dropped_is_dialled_again() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -422,8 +434,7 @@ async fn a_link_whose_packets_are_dropped_is_dialled_again() {
     let own = Hello { own_id, plane, ensemble_id: ENSEMBLE, instance: 1, meant: None };
     handshake::accept(&mut stream, &own, |_| None).await.unwrap();
     assert!(matches!(dialler.events.recv().await, Some(LinkEvent::Connected { .. })));
-    let drop_all = socket2::SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
-    SockRef::from(&stream).attach_filter(&[drop_all]).unwrap();
+    drop_incoming_packets(&stream);
     assert!(dialler.links.send(ServerId(1), b"vote"));
     // Without a limit, TCP gives up after a quarter of an hour.
     let dialled = tokio::time::timeout(Duration::from_secs(40), listener.accept()).await;

@@ -62,7 +62,7 @@ fn the_client_builds_without_the_dependencies_of_the_command_line() {
     assert!(has("tokio") && !has("clap") && !has("ratatui"), "{tree}");
 }
 
-on_znoded![|server| &mut super::Service::of(server);
+on_znoded![steady; |server| &mut super::Service::of(server);
     the_watch_prints_each_value,
     the_lock_waits_for_znode_lock_and_loses_no_update,
 ];

@@ -62,7 +62,7 @@ fn a_missing_chroot_is_reported_with_the_command_that_creates_it(service: &Servi
     service.sh(&format!("znode -s {address}/no/app create /x")).ok();
 }
 
-on_znoded![|server| &crate::znode::Service::of(server);
+on_znoded![steady; |server| &crate::znode::Service::of(server);
     members_that_never_answer_do_not_fail_a_command,
     a_host_is_reached_at_its_second_address_if_the_first_refuses,
     server_lists_are_accepted_in_the_format_of_other_programs,

@@ -41,4 +41,4 @@ fn a_transaction_is_applied_whole_or_names_the_failed_line(server: &mut dyn Serv
     txn("").says_only(2, &["no operation"]);
 }
 
-on_every_server![a_transaction_is_applied_whole_or_names_the_failed_line];
+on_every_server![steady; a_transaction_is_applied_whole_or_names_the_failed_line];

@@ -1,5 +1,6 @@
 //! Features that only some machines have. They are detected by trying them. If one is missing, the
-//! test reports itself as skipped, which `scripts/test` repeats at the end.
+//! test reports itself as skipped, which `scripts/test` repeats at the end. In continuous
+//! integration it fails instead, unless `tests/skips.txt` lists it.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -9,6 +10,9 @@ use crate::{Directory, Shell};
 
 /// The environment variable with the file for notes.
 const NOTES: &str = "ZNODEFS_TEST_NOTES";
+
+/// The environment variable that makes unlisted skips fail.
+const STRICT: &str = "ZNODEFS_TEST_STRICT";
 
 /// A feature of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +33,8 @@ pub enum Feature {
     Overlays,
     /// `unshare --pid`.
     PidNamespaces,
+    /// The rights of root, such as becoming another user.
+    Root,
     /// Small file systems in memory.
     Tmpfs,
     /// `strace`.
@@ -45,7 +51,7 @@ impl Feature {
         match self.probe() {
             Ok(()) => true,
             Err(reason) => {
-                note(&format!("skipped, this machine has no {}: {reason}", self.name()));
+                skip(&format!("this machine has no {}: {reason}", self.name()));
                 false
             }
         }
@@ -61,6 +67,7 @@ impl Feature {
             Feature::NetworkNamespaces => "network namespaces for tests",
             Feature::Overlays => "overlay file systems for tests",
             Feature::PidNamespaces => "PID namespaces for tests",
+            Feature::Root => "root user for tests",
             Feature::Tmpfs => "tmpfs for tests",
             Feature::Tracing => "tracing of system calls",
             Feature::WaitChannel => "/proc/PID/wchan",
@@ -93,6 +100,9 @@ impl Feature {
                 cd /run; mkdir upper work
                 mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe /etc'"),
             Feature::PidNamespaces => run("exec unshare --pid --fork true"),
+            Feature::Root => {
+                run("[ $EUID = 0 ] || { echo 'they run as another user' >&2; exit 1; }")
+            }
             Feature::Tmpfs => {
                 run("exec unshare --mount --propagation private mount -t tmpfs -o size=1m probe .")
             }
@@ -117,11 +127,20 @@ fn run(script: &str) -> Result<(), String> {
     }
 }
 
-/// Reports something about the running test that is not a failure.
-pub fn note(text: &str) {
+/// Returns whether `tests/skips.txt` lists a test, with a reason.
+fn may_skip(test: &str) -> bool {
+    let mut listed = include_str!("../../skips.txt").lines().filter_map(|it| it.split_once(" | "));
+    listed.any(|(name, reason)| name == test && !reason.is_empty())
+}
+
+/// Reports the running test as skipped.
+pub(crate) fn skip(reason: &str) {
     let test = std::env::var("NEXTEST_TEST_NAME").ok();
     let test = test.or_else(|| std::thread::current().name().map(str::to_string));
-    let line = format!("{}: {text}\n", test.unwrap_or_default());
+    let test = test.unwrap_or_default();
+    let line = format!("{test}: skipped, {reason}\n");
+    let is_allowed = std::env::var_os(STRICT).is_none() || may_skip(&test);
+    assert!(is_allowed, "{line}but tests/skips.txt does not list it");
     eprint!("{line}");
     if let Some(path) = std::env::var_os(NOTES) {
         let file = std::fs::File::options().create(true).append(true).open(Path::new(&path));

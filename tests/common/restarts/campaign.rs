@@ -16,7 +16,7 @@ const CHOICE: &str = "ZNODEFS_RESTARTS";
 const REPORT: &str = "ZNODEFS_RESTARTS_REPORT";
 
 /// The number of tests in the sample of a module.
-const SAMPLE: usize = 1;
+const SAMPLE: usize = 2;
 
 /// The number of inconclusive rounds after which a test fails.
 const INCONCLUSIVE_MAX: usize = 12;
@@ -48,7 +48,7 @@ struct Figures {
     failures: Vec<String>,
 }
 
-/// Runs the tests of a module on ensembles whose members are restarted.
+/// Runs the selected tests of a module on ensembles whose members are restarted.
 ///
 /// # Panics
 ///
@@ -61,9 +61,10 @@ pub fn pass(module: &str, cases: &[Case]) {
     };
     let mut cases: Vec<Case> = cases.to_vec();
     cases.retain(|case| !is(Exception::LeftOut, case));
-    if cases.is_empty() {
-        crate::feature::note("skipped, exceptions.txt leaves out every test of the module");
-    }
+    assert!(
+        !cases.is_empty(),
+        "exceptions.txt leaves out every test: begin the list with `steady;`"
+    );
     let mut random = Random::announced();
     match std::env::var(CHOICE).ok().as_deref() {
         Some("all") => {}

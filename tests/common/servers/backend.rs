@@ -87,10 +87,10 @@ impl World {
 }
 
 /// Turns these functions of a [`World`] into tests on every backend, and on an ensemble whose
-/// members are restarted.
+/// members are restarted. `steady;` before the list, here and below, leaves out the restarts.
 #[macro_export]
 macro_rules! on_every_backend {
-    ($($name:ident),* $(,)?) => {
+    (steady; $($name:ident),* $(,)?) => {
         mod znoded {
             $(#[test] fn $name() { super::$name(&$crate::World::new($crate::Backend::Znoded)); })*
         }
@@ -100,6 +100,9 @@ macro_rules! on_every_backend {
         mod zookeeper {
             $(#[test] fn $name() { super::$name(&$crate::World::new($crate::Backend::ZooKeeper)); })*
         }
+    };
+    ($($name:ident),* $(,)?) => {
+        $crate::on_every_backend![steady; $($name),*];
         $crate::on_restarts![|server| &$crate::World::of(server, &[]); $($name),*];
     };
 }
@@ -108,13 +111,16 @@ macro_rules! on_every_backend {
 /// verifies their expectations, and on an ensemble whose members are restarted.
 #[macro_export]
 macro_rules! on_every_server {
-    ($($name:ident),* $(,)?) => {
+    (steady; $($name:ident),* $(,)?) => {
         mod znoded {
             $(#[test] fn $name() { super::$name(&mut $crate::Znoded::start()); })*
         }
         mod zookeeper {
             $(#[test] fn $name() { super::$name(&mut $crate::DebianZooKeeper::start()); })*
         }
+    };
+    ($($name:ident),* $(,)?) => {
+        $crate::on_every_server![steady; $($name),*];
         $crate::on_restarts![$($name),*];
     };
 }
@@ -126,13 +132,16 @@ macro_rules! on_znoded {
     ($($name:ident),* $(,)?) => {
         $crate::on_znoded![|server| server; $($name),*];
     };
-    (|$server:ident| $world:expr; $($name:ident),* $(,)?) => {
+    (steady; |$server:ident| $world:expr; $($name:ident),* $(,)?) => {
         mod znoded {
             $(#[test] fn $name() {
                 let $server: &mut dyn $crate::Server = &mut $crate::Znoded::start();
                 super::$name($world);
             })*
         }
+    };
+    (|$server:ident| $world:expr; $($name:ident),* $(,)?) => {
+        $crate::on_znoded![steady; |$server| $world; $($name),*];
         $crate::on_restarts![|$server| $world; $($name),*];
     };
 }
@@ -155,7 +164,8 @@ macro_rules! in_production {
     };
 }
 
-/// Creates one test that runs these functions on an ensemble whose members are restarted.
+/// Creates one test that runs a random sample of these functions on an ensemble whose members are
+/// restarted. `scripts/restarts` makes it run all of them.
 #[macro_export]
 macro_rules! on_restarts {
     ($($name:ident),* $(,)?) => {
@@ -164,7 +174,7 @@ macro_rules! on_restarts {
     (|$server:ident| $world:expr; $($name:ident),* $(,)?) => {
         mod restarts {
             #[test]
-            fn all_pass_while_members_are_restarted() {
+            fn a_sample_passes_while_members_are_restarted() {
                 $crate::restarts::pass(module_path!(), &[
                     $($crate::restarts::Case {
                         name: stringify!($name),

@@ -12,7 +12,7 @@ use znodefs_tests::{Mount, Proxy, Server, World, Znoded, on_every_backend};
 
 use crate::sent_when_quiet;
 
-on_every_backend!(changes_send_the_minimum_number_of_requests);
+on_every_backend!(steady; changes_send_the_minimum_number_of_requests);
 
 /// Checks the maximum number of requests for each change.
 fn changes_send_the_minimum_number_of_requests(world: &World) {

@@ -9,7 +9,7 @@ use znodefs_tests::{Backend, World, on_every_backend, wait_for, wait_until};
 
 use crate::{LIMIT, sent_when_quiet, statistic};
 
-on_every_backend!(
+on_every_backend!(steady;
     repeated_reads_and_listings_send_no_requests,
     attributes_are_requested_at_most_once_a_second,
     changes_by_another_mount_invalidate_the_cache,

@@ -5,6 +5,9 @@ use crate::fixture::{Inotifywait, TwoMounts, on_steady_znoded};
 on_steady_znoded![each_change_of_attributes_is_reported_once_on_every_mount];
 
 fn each_change_of_attributes_is_reported_once_on_every_mount(mounts: &mut TwoMounts) {
+    if !znodefs_tests::Feature::Root.is_available() {
+        return;
+    }
     mounts.there.sh("mkdir -p top/d; echo x > top/f; ln -s f top/l").ok();
     mounts.here.sh("sync .").ok();
     let watchers = [&mounts.here, &mounts.there]

@@ -202,7 +202,7 @@ fn the_parent_of_a_holder_that_has_ended_breaks_the_next_lock(server: &mut dyn S
     assert_eq!(results(parent), "broken, broken");
 }
 
-on_every_server![
+on_every_server![steady;
     the_parent_of_a_holder_that_has_ended_breaks_the_next_lock,
     two_jobs_that_share_a_pid_are_two_holders,
     a_subshell_loses_its_lock_with_the_script_that_it_names,

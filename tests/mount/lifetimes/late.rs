@@ -122,7 +122,7 @@ fn the_holder_of_a_broken_lock_cannot_write(server: &mut dyn Server) {
     assert_stale(&[holder.process().log_text()], 1);
 }
 
-on_every_server![
+on_every_server![steady;
     a_late_cleanup_removes_nothing,
     a_holder_that_has_lost_its_lock_cannot_write,
     a_holder_writes_again_without_the_lock_or_with_a_new_one,

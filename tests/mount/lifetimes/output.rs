@@ -98,7 +98,7 @@ fn a_lock_that_guards_no_output_publishes_none(server: &mut dyn Server) {
     assert_eq!(stage.read("file"), "new\n");
 }
 
-on_every_server![
+on_every_server![steady;
     output_is_in_the_tree_before_the_next_holder_gets_the_lock,
     numbers_that_dash_redirects_are_not_doubled,
     a_holder_that_has_lost_its_lock_does_not_overwrite_its_successor,

@@ -94,7 +94,7 @@ for remove in os.rmdir, os.unlink:
     assert_eq!(results(holder), ["ENOENT ENOENT ESTALE, ENOENT ok"; 2].join(", "));
 }
 
-on_every_server![a_holder_takes_two_lost_locks_again];
+on_every_server![steady; a_holder_takes_two_lost_locks_again];
 
 mod giving_back {
     use super::*;

@@ -71,6 +71,9 @@ fn invalid_suffixes_are_logged_with_the_fix(server: &mut dyn Server) {
 }
 
 fn invalid_processes_are_logged_with_the_reason(server: &mut dyn Server) {
+    if !znodefs_tests::Feature::Root.is_available() {
+        return;
+    }
     let mut world = World::of(server, &["-o", "allow_other,umask=0"]);
     let mut log = Log::of(&mut world.mount);
     log.refuses("mkdir a@pid=4194304", "No such process", &["path=/a", "4194304"]);
