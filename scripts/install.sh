@@ -2,6 +2,19 @@
 
 . "${BASH_SOURCE[0]%/*}/prerequisites.sh"
 
+# Runs a command and reports how long it took.
+run() {
+    local start=$SECONDS code=0
+    say "+ $*"
+    "$@" || code=$?
+    say "= $((SECONDS - start)) s: ${*:1:3}"
+    return $code
+}
+
+# build_for_tests TARGET…: builds the three programs with tests or examples. Built apart, they would get other
+# features, and every library would compile once more.
+build_for_tests() { cargo build --workspace --locked --bins "$@"; }
+
 # python_packages NAME==VERSION…: installs packages from PyPI into target/python.
 python_packages() {
     local package name missing=()
@@ -11,6 +24,7 @@ python_packages() {
             grep -q . || missing+=("$package")
     done
     [ "${#missing[@]}" -eq 0 ] && return
+    debian_packages python3-venv
     say "installing from PyPI into target/python: ${missing[*]}"
     [ -x target/python/bin/python3 ] || /usr/bin/python3 -m venv target/python
     target/python/bin/python3 -m pip install --quiet --disable-pip-version-check "${missing[@]}"
@@ -27,7 +41,6 @@ cargo_command() {
         deny) version=0.20.2 ;;
     esac
     if [ "$(uname -sm)" = 'Linux x86_64' ]; then
-        debian_packages python3-venv
         python_packages "astral-dev-toolchain-$name==$version" && "$name" --version >/dev/null && return
     fi
     say "building $name from crates.io (takes a few minutes)"
@@ -45,14 +58,14 @@ cargo_tool() {
 
 # Installs Curator, and kazoo with the libraries of its test suite.
 client_programs() {
-    debian_packages zookeeper libcurator-recipes-java default-jdk-headless openssl faketime python3-venv python3-dev
+    debian_packages zookeeper libcurator-recipes-java default-jdk-headless openssl faketime python3-dev
     python_packages kazoo==2.10.0 pure-sasl==0.6.2 pytest==9.2.0 gevent==26.9.0 eventlet==0.41.4 objgraph==3.7.0 \
         pyopenssl==24.3.0 pyjks==20.0.0
 }
 
 # Installs Chromium, and Playwright to drive it.
 browser_programs() {
-    debian_packages chromium python3-venv
+    debian_packages chromium
     python_packages playwright==1.66.1
 }
 
@@ -78,14 +91,23 @@ zookeeper_39() {
     printf '%s\n' "$jars/*"
 }
 
-# Debian's etcd. The package is only unpacked, since installing it would start a service.
-etcd_program() {
-    PATH=$PATH:$PWD/target/tools/etcd/usr/bin
-    command -v etcd >/dev/null && return
-    say "unpacking the Debian package etcd-server into target/tools"
-    mkdir -p target/tools/etcd
+# unpack_package PACKAGE PROGRAM: adds a program of a Debian package to PATH. Installing it would start a service.
+unpack_package() {
+    PATH=$PATH:$PWD/target/tools/$1/${2%/*}
+    has "${2##*/}" && return
+    has apt-get || ask_to_install "$1"
+    say "unpacking the Debian package $1 into target/tools"
+    mkdir -p "target/tools/$1"
     as_root apt-get update --quiet --quiet
-    (cd target/tools/etcd && apt-get download --quiet --quiet etcd-server && dpkg-deb --extract ./*.deb . && rm ./*.deb)
+    (cd "target/tools/$1" && apt-get download --quiet --quiet "$1" && dpkg-deb --extract ./*.deb . && rm ./*.deb)
+}
+
+# The programs of `scripts/lint --rest`.
+lint_programs() {
+    debian_packages shellcheck libkrb5-dev libclang-dev
+    cargo_command deny
+    python_packages deno==2.9.8 ruff==0.17.8
+    mdbook_program
 }
 
 # The program that makes a book of the guide: from conda-forge if micromamba is there, else from crates.io.

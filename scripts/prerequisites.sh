@@ -21,15 +21,20 @@ is_present() {
     case $1 in
         attr) has getfattr ;;
         busybox | fish | git | logrotate | make | nano | openssl | pkg-config | python3 | rsync) has "$1" ;;
-        chromium | entr | faketime | shellcheck | sqlite3 | strace | stress-ng | tmux | vim | zsh) has "$1" ;;
+        chromium | curl | entr | faketime | npm | shellcheck | sqlite3 | strace | stress-ng | tmux | vim | zsh) has "$1" ;;
         default-jdk-headless) has javac ;;
         default-jre-headless) has java ;;
+        e2fsprogs) has chattr ;;
         fuse3) has fusermount3 ;;
         gcc) has cc ;;
+        groff-base) has groff ;;
         inotify-tools) has inotifywait ;;
+        iproute2) has ss ;;
         libc6-dev) cc -E - <<<'#include <stdio.h>' ;;
         libssl-dev) pkg-config --atleast-version 3 openssl || [ -e /usr/include/openssl/provider.h ] ;;
         nodejs) has node ;;
+        procps) has pgrep ;;
+        systemd) has systemctl ;;
         python3-venv) /usr/bin/python3 -c 'import ensurepip' ;;
         *) false ;;
     esac >/dev/null 2>&1
@@ -47,6 +52,8 @@ package_name() {
         apk:libssl-dev) echo openssl-dev ;;
         dnf:pkg-config) echo pkgconf-pkg-config ;;
         pacman:pkg-config | apk:pkg-config) echo pkgconf ;;
+        pacman:python3*) echo python ;;
+        dnf:python3-venv | zypper:python3-venv | apk:python3-venv) echo python3 ;;
         *) echo "$2" ;;
     esac
 }

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
 
 last_release=ea76859
@@ -14,7 +15,7 @@ extract_release() {
 
 # build_release COMMIT PROFILE PROGRAM…: sets release_programs to a directory with these programs, and builds them once.
 build_release() {
-    local directory=$PWD/target/releases/$1 shared program crate options=()
+    local directory=$PWD/target/releases/$1 shared program options=()
     release_programs=$directory/${2/#dev/debug}
     for program in "${@:3}"; do
         [ -x "$release_programs/$program" ] || options+=(--bin "$program")
@@ -23,9 +24,8 @@ build_release() {
     say "building $1 into target/releases (takes a few minutes)"
     extract_release "$1" "$directory/sources"
     if [ "$2" = dev ]; then
-        for crate in znodefs{,-client,-server,-mount}; do
-            options+=("--config=profile.dev.package.$crate."{opt-level=0,debug=false})
-        done
+        sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >"$directory/profile.toml"
+        options+=(--config "$directory/profile.toml")
     else
         options+=(--exclude znodefs-tests --exclude znodefs-fuzz)
     fi

@@ -1,0 +1,71 @@
+# shellcheck shell=bash
+# Sourced by scripts/test, after install.sh and releases.sh. Says which tests need which programs, and installs them.
+
+# Prints the test programs that the profile `short` names.
+short_programs() {
+    sed -n '/^\[profile.short\]/,/^$/p' .config/nextest.toml | grep -o 'binary([a-z_]*)' | sed 's/binary(//; s/)//' | sort -u
+}
+
+# list_tests ARGUMENT…: prints the end-to-end tests that `cargo nextest run ARGUMENT…` would run, as PROGRAM::TEST.
+list_tests() {
+    local selection=()
+    while [ $# -gt 0 ]; do
+        # `list` refuses the options that only concern a run.
+        case $1 in
+            --no-capture | --nocapture | --*fail* | --*-output=* | --*-level=* | --test-threads=* | --stress-*=* | -j?*) ;;
+            --*-output | --*-level | --test-threads | --stress-* | -j) shift ;;
+            *) selection+=("$1") ;;
+        esac
+        shift
+    done
+    cargo nextest list --color never --message-format oneline "${selection[@]}" | sed -n 's/^znodefs-tests::\([a-z_]*\) /\1::/p'
+}
+
+# install_needs FILE: installs or builds what the tests in a result of list_tests need.
+install_needs() {
+    local tests=$1 packages=()
+    any() { grep -Eq "$1" "$tests"; }
+    need() { if any "$1"; then packages+=("${@:2}"); fi; }
+
+    if grep -Evq '^(simulation|tidy)::' "$tests"; then packages+=(fuse3 inotify-tools attr python3); fi
+    need '^tidy::|::git_' git
+    need '^system_calls::local::metadata::' git make rsync
+    need 'zookeeper($|:|_[a-z])|to_znoded_and_back|unsupported_ttls|^locks::cut::' zookeeper default-jre-headless
+    need '^system_calls::programs::' vim nano tmux git
+    need '^data_commands::completion::' zsh fish
+    need '^(crash::sync_before_reply|host_faults::readiness|mounting::take_over)::' strace
+    need '^(coordination::lock|mounting::units)::' procps
+    need '^mounting::(fstab|units)::' systemd
+    need '^(chaos|ensemble::faults::frozen_disk|mounting::(seal|units))::' e2fsprogs
+    need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|production::setup)::' iproute2
+    need '^(host_faults::machine|production::setup)::' faketime
+    need '^(ensemble::(roles|tls)|production::setup)::' openssl
+    need '^production::commands::' curl
+    need '^distribution::manual::' groff-base
+    need '^distribution::quickstart::' busybox
+    need '^production::access::|::rsync_' rsync
+    need 'posix_shell_script' shellcheck
+    need '::a_mapped_file_' default-jdk-headless
+    need 'sqlite|::a_database_' sqlite3
+    need 'logrotate' logrotate
+    need '::watchers_that_read_' nodejs
+    need '::vim_' vim
+    need '::make_' make
+    need '::pip_' python3-venv
+    need '::npm_' npm
+    need '::stress_ng::' stress-ng
+    debian_packages "${packages[@]}"
+
+    if any '^(third_party_clients|coordination::locks)::'; then client_programs; fi
+    if any 'kazoo|^(ensemble::(faults::read_only|membership::reconfig)|production::setup::running)::'; then
+        python_packages kazoo==2.10.0
+    fi
+    if any '^(inotify::programs|locks::libraries)::'; then python_packages watchdog==6.0.0 filelock==4.7.0 portalocker==4.5.0; fi
+    if any '^web::browser::'; then browser_programs; fi
+    if any '::nginx_'; then unpack_package nginx usr/sbin/nginx; fi
+    if any '::pjdfstest::'; then cargo_tool pjdfstest 0.2.2; fi
+    if any '::fsx::'; then cargo_tool fsx 0.3.2; fi
+    if any '^chaos::'; then build_for_tests --example znoded_with_mutation; fi
+    if any '^coordination::library::'; then build_for_tests --example lock --example watch; fi
+    if any 'last_release|upgrade_(and|keeps)|in_an_upgrade|a_rollback|warm_again'; then find_last_release; fi
+}
