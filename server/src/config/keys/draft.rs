@@ -264,12 +264,14 @@ impl ConfigDraft {
         };
         let address = match (self.client_port, in_line) {
             // Without clientPort, the port for TLS is the only one.
-            (None, None) if let Some(port) = self.client_tls.port.take() => {
+            (None, None) => {
+                let Some(port) = self.client_tls.port.take() else {
+                    return Err(missing(file, "clientPort", "add clientPort=2181"));
+                };
                 security = PortSecurity::Tls;
                 let host = self.client_tls.host.take();
                 HostPort { host: host.unwrap_or_else(|| "0.0.0.0".into()), port }
             }
-            (None, None) => return Err(missing(file, "clientPort", "add clientPort=2181")),
             (None, Some(in_line)) => match self.client_host.take() {
                 Some(host) if is_any_address(&in_line.host) => HostPort { host, ..in_line },
                 _ => in_line,
