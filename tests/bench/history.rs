@@ -16,8 +16,8 @@ const ZNODES: usize = 10_000;
 const WINDOW: usize = 500;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let writes: usize = std::env::args().nth(1).map_or(Ok(3_600_000), |text| text.parse())?;
+pub async fn run() -> Result<()> {
+    let writes: usize = std::env::args().nth(2).map_or(Ok(3_600_000), |text| text.parse())?;
     let server = Znoded::configured("forceSync=no\n", "");
     let data = server.data_directory().display().to_string();
     let client = Client::connect(&server.address().parse()?, ClientOptions::default()).await?;

@@ -20,8 +20,8 @@ const AT_ONCE: usize = 64;
 
 const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000\n";
 
-fn main() -> Result<()> {
-    let count = std::env::args().nth(1).map_or(Ok(10_000), |count| count.parse())?;
+pub fn run() -> Result<()> {
+    let count = std::env::args().nth(2).map_or(Ok(10_000), |count| count.parse())?;
     println!("{count} sessions; median and range of {ROUNDS} rounds");
     for with_tls in [false, true] {
         let costs = rounds(|| measure(count, with_tls))?;

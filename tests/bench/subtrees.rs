@@ -22,7 +22,7 @@ const DATA: &[u8] = &[b'x'; 100];
 const BATCH: usize = 400;
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+pub async fn run() -> Result<()> {
     let directory = Directory::new();
     let text = directory.join("exported");
     let (znodes, mut rounds) = (znodes("/client"), Vec::new());

@@ -39,8 +39,8 @@ struct Subject {
     gets: Vec<f64>,
 }
 
-fn main() -> anyhow::Result<()> {
-    let programs: Vec<PathBuf> = std::env::args_os().skip(1).map(PathBuf::from).collect();
+pub fn run() -> anyhow::Result<()> {
+    let programs: Vec<PathBuf> = std::env::args_os().skip(2).map(PathBuf::from).collect();
     let programs = if programs.is_empty() { vec![binary("znoded")] } else { programs };
     let mut subjects: Vec<Subject> = programs.iter().map(|path| Subject::start(path)).collect();
     for _ in 0..ROUNDS {

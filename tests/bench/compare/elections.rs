@@ -8,7 +8,7 @@ use std::time::Duration;
 use znodefs::Epoch;
 use znodefs_tests::server::last_zxid;
 
-use crate::system::System;
+use crate::compare::system::System;
 
 /// Elections within this time count as one. Epochs of `znoded` depend on the clock, so their
 /// difference does not give the number of elections.

@@ -9,10 +9,10 @@ use anyhow::Result;
 use tokio::runtime::Runtime;
 use znodefs_tests::deadline::pause;
 
-use crate::results::{Results, Unit};
-use crate::system::System;
-use crate::workload::{Counts, Workload};
-use crate::{Settings, now};
+use crate::compare::results::{Results, Unit};
+use crate::compare::system::System;
+use crate::compare::workload::{Counts, Workload};
+use crate::compare::{Settings, now};
 
 /// The share of reads in the paper.
 const READS_PERCENT: u64 = 70;

@@ -13,9 +13,9 @@ use znodefs::wire::{
 };
 use znodefs::{SessionId, Stat, Zxid};
 
-use crate::Settings;
-use crate::results::Results;
-use crate::workload;
+use crate::compare::Settings;
+use crate::compare::results::Results;
+use crate::compare::workload;
 
 /// Measures reads and writes.
 pub fn measure(runtime: &Runtime, settings: &Settings, results: &mut Results) -> Result<()> {

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::process::Command;
 
-use crate::now;
+use crate::compare::now;
 
 /// Returns a sentence each for the machine, the disk and the versions.
 pub fn description() -> Vec<String> {

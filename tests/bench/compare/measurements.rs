@@ -14,9 +14,9 @@ use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs_tests::WireClient;
 
-use crate::results::{Results, Unit};
-use crate::system::System;
-use crate::{Settings, now, workload};
+use crate::compare::results::{Results, Unit};
+use crate::compare::system::System;
+use crate::compare::{Settings, now, workload};
 
 /// The requests of each kind in a round of latencies.
 const REQUESTS: usize = 200;

@@ -6,8 +6,8 @@ use anyhow::Result;
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
-use crate::failures::Timeline;
-use crate::results::Results;
+use crate::compare::failures::Timeline;
+use crate::compare::results::Results;
 
 const WIDTH: u32 = 840;
 const COLOURS: [RGBColor; 3] =

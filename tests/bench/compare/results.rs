@@ -9,9 +9,9 @@ use anyhow::{Context, Result};
 use znodefs_tests::Spread;
 use znodefs_tests::binaries::source_directory;
 
-use crate::failures::Timeline;
-use crate::system::System;
-use crate::{Settings, machine, plots};
+use crate::compare::failures::Timeline;
+use crate::compare::system::System;
+use crate::compare::{Settings, machine, plots};
 
 /// The page of the guide, and the lines between which its results are.
 const PAGE: &str = "docs/performance.md";

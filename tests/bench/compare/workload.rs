@@ -16,7 +16,7 @@ use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 
-use crate::now;
+use crate::compare::now;
 
 /// The clients of each server.
 const CLIENTS: usize = 4;

@@ -12,7 +12,7 @@ use znodefs::{Acl, CreateMode};
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Mount, Server, WireClient, Znoded};
 
-use crate::now;
+use crate::events::now;
 
 const CHANGES_PER_SECOND: usize = 10_000;
 const CHANGES: usize = 3 * CHANGES_PER_SECOND;

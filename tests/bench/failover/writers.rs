@@ -13,8 +13,8 @@ use znodefs::acl::Acl;
 use znodefs::client::{Client, ClientOptions, Operations};
 use znodefs_tests::wait_until;
 
-use crate::etcd::EtcdClient;
-use crate::now;
+use crate::failover::etcd::EtcdClient;
+use crate::failover::now;
 
 const LIMIT: Duration = Duration::from_secs(60);
 

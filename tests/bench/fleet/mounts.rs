@@ -13,9 +13,9 @@ use znodefs::wire::{Request, Response};
 use znodefs_tests::process::die_with_this_thread;
 use znodefs_tests::{Spread, WireClient, wait_for};
 
-use crate::hosts::{Host, Hosts};
-use crate::system::System;
-use crate::{Column, add, milliseconds};
+use crate::fleet::hosts::{Host, Hosts};
+use crate::fleet::system::System;
+use crate::fleet::{Column, add, milliseconds};
 
 /// How long a repeated operation is measured.
 const PERIOD: Duration = Duration::from_secs(2);

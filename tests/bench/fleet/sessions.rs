@@ -12,8 +12,8 @@ use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Operations
 use znodefs::wire::AddWatchMode;
 use znodefs_tests::{Spread, WireClient};
 
-use crate::system::System;
-use crate::{Column, add, milliseconds};
+use crate::fleet::system::System;
+use crate::fleet::{Column, add, milliseconds};
 
 const PERIOD: Duration = Duration::from_secs(4);
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 use plotters::prelude::*;
 
-use crate::Subject;
-use crate::workloads::WORKLOADS;
+use crate::mount::Subject;
+use crate::mount::workloads::WORKLOADS;
 
 /// Draws a chart with a logarithmic time axis.
 pub fn draw(file: &Path, subjects: &[Subject]) -> Result<()> {

@@ -15,7 +15,7 @@ use znodefs_tests::{
     DebianZooKeeper, Directory, Mount, Production, Proxy, Server, Shell, Spread, WireClient, Znoded,
 };
 
-use crate::requests_sent;
+use crate::mount::requests_sent;
 use rows::{GROUPS, PRELUDE, Row};
 
 pub struct Options {

@@ -8,7 +8,7 @@ use anyhow::Result;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Mount, Server, WireClient, Znoded};
 
-use crate::{now, workloads};
+use crate::mount::{now, workloads};
 
 const ROUNDS: usize = 7;
 

@@ -68,8 +68,8 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
     Ok(options)
 }
 
-fn main() -> Result<()> {
-    let options = parse(std::env::args().skip(1))?;
+pub fn run() -> Result<()> {
+    let options = parse(std::env::args().skip(2))?;
     znodefs::program::descriptors::raise_limit();
     let waiters = &options.waiters;
     print_table("mounts", &options, &options.mounts, |system, count, column| {

@@ -31,8 +31,8 @@ const LIMIT: Duration = Duration::from_secs(10);
 const USAGE: &str = "usage: scripts/bench events [ZNODE-MOUNT...]
   ZNODE-MOUNT   other builds of znode-mount to compare";
 
-fn main() -> Result<()> {
-    let others: Vec<String> = std::env::args().skip(1).collect();
+pub fn run() -> Result<()> {
+    let others: Vec<String> = std::env::args().skip(2).collect();
     if others.iter().any(|argument| argument.starts_with('-')) {
         eprintln!("{USAGE}");
         std::process::exit(2);

@@ -32,7 +32,7 @@ pub struct Settings {
     pub rounds: usize,
     /// The percentages of reads.
     pub reads: Vec<u64>,
-    /// The duration of a measurement of throughput.
+    /// The duration of a measurement of throughput. It must span snapshots and garbage collections.
     pub duration: Duration,
     /// The sessions that are opened, and notified of a change.
     pub sessions: usize,
@@ -45,7 +45,7 @@ pub struct Settings {
 const SHORT: Settings = Settings {
     rounds: 3,
     reads: Vec::new(),
-    duration: Duration::from_secs(1),
+    duration: Duration::from_secs(10),
     sessions: 1000,
     znodes: 100_000,
     failure_interval: Duration::from_secs(4),
@@ -59,9 +59,9 @@ struct Arguments {
 }
 
 fn arguments() -> Result<Arguments> {
-    let mut settings = Settings { reads: vec![0, 25, 50, 75, 90, 100], ..SHORT };
+    let mut settings = Settings { reads: vec![0, 50, 90, 100], ..SHORT };
     let (mut jars, mut update_docs) = (None, false);
-    let mut given = std::env::args().skip(1);
+    let mut given = std::env::args().skip(2);
     while let Some(argument) = given.next() {
         let mut value = || given.next().with_context(|| format!("{argument} requires a value"));
         match argument.as_str() {
@@ -69,7 +69,6 @@ fn arguments() -> Result<Arguments> {
                 settings = Settings {
                     rounds: 5,
                     reads: (0..=100).step_by(10).collect(),
-                    duration: Duration::from_secs(3),
                     znodes: 1_000_000,
                     failure_interval: Duration::from_secs(8),
                     ..settings
@@ -86,7 +85,7 @@ fn arguments() -> Result<Arguments> {
     Ok(Arguments { settings, jars, update_docs })
 }
 
-fn main() -> Result<()> {
+pub fn run() -> Result<()> {
     let Arguments { settings, jars, update_docs } = arguments()?;
     let runtime = Runtime::new()?;
     let mut results = Results::default();

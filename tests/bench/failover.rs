@@ -77,7 +77,7 @@ fn cell(gaps_ms: &[f64]) -> String {
 }
 
 fn rounds() -> anyhow::Result<usize> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments: Vec<String> = std::env::args().skip(2).collect();
     let text = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => return Ok(ROUNDS_DEFAULT),
         ["--rounds", text] | [text] => text,
@@ -87,7 +87,7 @@ fn rounds() -> anyhow::Result<usize> {
     rounds.with_context(|| format!("invalid number of rounds '{text}'"))
 }
 
-fn main() -> anyhow::Result<()> {
+pub fn run() -> anyhow::Result<()> {
     let (rounds, runtime) = (rounds()?, Runtime::new()?);
     let mut systems = [
         System::new("znoded", Protocol::ZooKeeper, Ensemble::start_with(3, 0, SETTINGS)),

@@ -5,7 +5,7 @@
 //! changes. Prints medians, and writes `target/bench/mount.csv` and `target/bench/mount.svg`.
 
 mod chart;
-mod memory_fs;
+pub mod memory_fs;
 mod round_trips;
 mod take_over;
 mod workloads;
@@ -75,13 +75,8 @@ struct Subject {
     samples: Vec<Vec<Sample>>,
 }
 
-fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let [flag, mountpoint] = &arguments[..]
-        && flag == "-f"
-    {
-        return memory_fs::serve(Path::new(mountpoint));
-    }
+pub fn run() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(2).collect();
     let (flags, others): (Vec<_>, Vec<_>) =
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
     let mut trips = round_trips::Options::default();

@@ -1,0 +1,31 @@
+//! The benchmarks of `scripts/bench`. The first argument names one, which reads the others.
+
+mod compare;
+mod events;
+mod failover;
+mod fleet;
+mod history;
+mod mount;
+mod sessions;
+mod subtrees;
+mod write;
+
+use anyhow::{Result, bail};
+
+fn main() -> Result<()> {
+    let argument = |number| std::env::args().nth(number).unwrap_or_default();
+    match argument(1).as_str() {
+        "compare" => compare::run(),
+        "events" => events::run(),
+        "failover" => failover::run(),
+        "fleet" => fleet::run(),
+        "history" => history::run(),
+        "mount" => mount::run(),
+        "sessions" => sessions::run(),
+        "subtrees" => subtrees::run(),
+        "write" => write::run(),
+        // `mount` starts this program like `znode-mount`.
+        "-f" => mount::memory_fs::serve(argument(2).as_ref()),
+        other => bail!("unknown benchmark '{other}', see scripts/bench --help"),
+    }
+}
