@@ -167,6 +167,11 @@ impl Cache {
         self.view.lock().inodes.note_extended(number, value.len());
     }
 
+    /// Records a truncation, which the kernel applies to its length even if it is never committed.
+    pub(crate) fn note_truncated(&self, number: u64, length: usize) {
+        self.view.lock().inodes.note_truncated(number, length);
+    }
+
     /// Returns the moment before a request, which determines the validity of its answer.
     pub(crate) fn moment(&self) -> Moment {
         self.view.lock().answers().moment()

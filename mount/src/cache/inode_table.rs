@@ -489,6 +489,13 @@ impl InodeTable {
         }
     }
 
+    /// Records that the kernel may have only this length for a file.
+    pub(super) fn note_truncated(&mut self, number: u64, length: usize) {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.shortest = inode.shortest.min(length);
+        }
+    }
+
     /// Records that the kernel has at least this length for a file.
     pub(super) fn note_extended(&mut self, number: u64, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {

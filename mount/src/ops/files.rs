@@ -96,9 +96,8 @@ pub(crate) async fn open(
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
     if let Some(Value { data, .. }) = content.as_ref().filter(|_| mode.read)
         && data.len() > inode.shortest
-        && fs.files.future_length(number, data.len()) == data.len()
     {
-        fs.cache.extend(number, data).await;
+        extend_for_reader(fs, caller, number, data).await;
     }
     if mode.read {
         fs.tree.keep_readable(Read::Data, &inode.path);
@@ -113,6 +112,17 @@ pub(crate) async fn open(
         fs.files.get(opened.handle).inspect(|file| file.note_other_name());
     }
     Ok(opened)
+}
+
+/// Gives the kernel the length of a reader's value, unless a writer's mappings depend on another.
+async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) {
+    let length = value.len();
+    let future = fs.files.future_length(number, length);
+    if future == length || fs.files.length_seen_by(caller, None, number, length).await == length {
+        fs.cache.extend(number, value).await;
+        // A writer's next fstat(2) restores its own length.
+        fs.cache.note_truncated(number, future);
+    }
 }
 
 /// Returns the current znode, with its value if that will be read or appended to.
@@ -182,6 +192,7 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
     let file = FileHandle::new(opening, file, fs.tree.own_session(&inode.znode.stat));
     if mode.truncate {
         fs.committer.note_change(&file, true);
+        fs.cache.note_truncated(inode.number, 0);
     }
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
 }
@@ -330,6 +341,7 @@ pub(super) async fn truncate(
     fs.committer.note_writer(file, caller.thread).await?;
     fs.committer.commit_named(Trigger::Overwrite, file).await?;
     change(fs, file, size == 0, |state, length_max| state.truncate(size, length_max))?;
+    fs.cache.note_truncated(file.inode, size as usize);
     fs.committer.commit_named(Trigger::Change, file).await
 }
 

@@ -1,7 +1,7 @@
 //! Writes beyond the largest value.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{Seek, SeekFrom, Write};
 
 use znodefs_tests::Mount;
 
@@ -42,6 +42,28 @@ fn a_value_that_is_too_large_leaves_the_old_one(mounts: &mut TwoMounts) {
     assert_eq!(events_of("new", &watching, &mounts.there), ["CREATE"]);
 }
 
+/// BusyBox's `cat` uses sendfile(2) and no fstat(2), so it relies on the kernel's length.
+fn sendfile_copies_the_old_value_during_and_after_an_uncommitted_truncation(
+    mounts: &mut TwoMounts,
+) {
+    let cat =
+        "exec python3 -c 'import os; os.sendfile(1, os.open(\"f\", os.O_RDONLY), 0, 100)' | cat";
+    for at_open in [true, false] {
+        mounts.here.sh("echo the old value > f; cat f").ok();
+        let path = mounts.here.join("f");
+        let mut file = File::options().write(true).truncate(at_open).open(path).unwrap();
+        if !at_open {
+            file.set_len(0).unwrap();
+        }
+        file.write_all(b"new").unwrap();
+        assert_eq!(mounts.here.sh(cat).ok(), "the old value\n");
+        assert_eq!(file.seek(SeekFrom::End(0)).unwrap(), 3);
+        file.write_all(&vec![0; 2 << 20]).unwrap_err();
+        drop(file);
+        assert_eq!(mounts.here.sh(cat).ok(), "the old value\n");
+    }
+}
+
 fn what_write_accepts_at_a_long_path_is_committed(mounts: &mut TwoMounts) {
     let directory = format!("/{}", "d".repeat(174)).repeat(4);
     mounts.here.sh(&format!("mkdir -p .{directory}{directory}")).ok();
@@ -66,6 +88,7 @@ fn a_full_log_goes_on_after_a_truncation(mounts: &mut TwoMounts) {
 
 everywhere![
     a_value_that_is_too_large_leaves_the_old_one,
+    sendfile_copies_the_old_value_during_and_after_an_uncommitted_truncation,
     what_write_accepts_at_a_long_path_is_committed,
     a_full_log_goes_on_after_a_truncation,
 ];
