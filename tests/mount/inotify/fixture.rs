@@ -90,6 +90,8 @@ impl Inotifywait {
     }
 
     fn start(path: &Path, flags: &str) -> Inotifywait {
+        // Another mount may just have created it, through another member.
+        znodefs_tests::wait_until("the path to watch exists", LIMIT, || path.exists());
         let directory = Directory::new();
         let mut command = Command::new("inotifywait");
         command.args([flags, "--format", "%e %w%f"]);
