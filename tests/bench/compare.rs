@@ -5,7 +5,6 @@
 //! load generator, `idle_server.rs` measures its limit, `measurements.rs` and `failures.rs` use it,
 //! `results.rs` collects the values, `plots.rs` draws them.
 
-mod elections;
 mod failures;
 mod idle_server;
 mod machine;
@@ -20,7 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use tokio::runtime::Runtime;
 
-use elections::Elections;
+use crate::elections::Elections;
 use measurements::Measurement;
 use results::{Results, Unit};
 use system::System;
@@ -95,7 +94,8 @@ pub fn run() -> Result<()> {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;
     }
-    let watching: Vec<Elections> = systems.iter().map(Elections::watch).collect();
+    let watching: Vec<Elections> =
+        systems.iter().map(System::addresses).map(Elections::watch).collect();
     for round in 1..=settings.rounds {
         for measurement in Measurement::ALL {
             for system in &mut systems {
@@ -120,7 +120,7 @@ pub fn run() -> Result<()> {
     }
     for system in &mut systems {
         eprintln!("{} znodes, {}", settings.znodes, system.name);
-        let elections = Elections::watch(system);
+        let elections = Elections::watch(system.addresses());
         measurements::many_znodes(&runtime, &settings, system, &mut results)?;
         let name =
             format!("elections while {} znodes are written and snapshotted", settings.znodes);

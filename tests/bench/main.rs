@@ -1,6 +1,7 @@
 //! The benchmarks of `scripts/bench`. The first argument names one, which reads the others.
 
 mod compare;
+mod elections;
 mod events;
 mod failover;
 mod fleet;

@@ -9,10 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use znodefs::wire::{Request, Response};
+use znodefs::wire::Request;
 use znodefs_tests::process::die_with_this_thread;
 use znodefs_tests::{Spread, WireClient, wait_for};
 
+use crate::elections::Elections;
 use crate::fleet::hosts::{Host, Hosts};
 use crate::fleet::system::System;
 use crate::fleet::{Column, add, milliseconds};
@@ -282,16 +283,14 @@ impl Fleet {
             let mut client = WireClient::try_connect(survivor).ok()?;
             let data = Some(value.to_owned().into());
             let set = Request::SetData { path: "/etc/app", data, version: -1 };
-            match client.try_call(&set).ok()? {
-                Ok(Response::Stat(stat)) => Some(stat.mzxid.0 >> 32),
-                _ => None,
-            }
+            client.try_call(&set).ok()?.ok()
         };
-        let epoch = |value| wait_for(LIMIT, || write(value)).context("the servers accept no write");
-        let epoch_before = epoch("before\n")?;
+        let set = |value| wait_for(LIMIT, || write(value)).context("the servers accept no write");
+        set("before\n")?;
+        let elections = Elections::watch(vec![survivor.clone()]);
         let start = Instant::now();
         self.system.servers.kill(leader);
-        epoch("after\n")?;
+        set("after\n")?;
         each(&self.mounts, |_, mount| {
             let read = || fs::read(mount.join("etc/app")).ok().filter(|value| value == b"after\n");
             wait_for(LIMIT, read).map(drop).context("a mount does not show the new value")
@@ -303,7 +302,8 @@ impl Fleet {
         row("until all have read a new value, s", seconds);
         row("requests of each mount", requests / self.mounts.len() as f64);
         row("sessions lost", lost.count() as f64);
-        row("elections", (epoch("last\n")? - epoch_before) as f64);
+        set("last\n")?;
+        row("elections", elections.count() as f64);
         Ok(leader)
     }
 }

@@ -8,8 +8,6 @@ use std::time::Duration;
 use znodefs::Epoch;
 use znodefs_tests::server::last_zxid;
 
-use crate::compare::system::System;
-
 /// Elections within this time count as one. Epochs of `znoded` depend on the clock, so their
 /// difference does not give the number of elections.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -21,8 +19,8 @@ pub struct Elections {
 }
 
 impl Elections {
-    pub fn watch(system: &System) -> Elections {
-        let (servers, (stop, stopped)) = (system.addresses(), channel());
+    pub fn watch(servers: Vec<String>) -> Elections {
+        let (stop, stopped) = channel();
         let newest =
             move || servers.iter().filter_map(|server| Some(last_zxid(server)?.epoch())).max();
         let mut epochs = BTreeSet::from_iter(newest());
