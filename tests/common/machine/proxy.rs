@@ -221,6 +221,8 @@ fn forward(from: &TcpStream, to: &TcpStream, flags: &Arc<Flags>, is_from_server:
             }
             match from.read(&mut buffer) {
                 Ok(0) => break,
+                // The cut came while this thread waited.
+                Ok(_) if flags.is_cut.load(Ordering::Relaxed) => break,
                 Ok(length) => {
                     let delay = flags.delay_us.load(Ordering::Relaxed);
                     let arrival = Deadline::after(Duration::from_micros(delay));

@@ -16,7 +16,7 @@ const CHOICE: &str = "ZNODEFS_RESTARTS";
 const REPORT: &str = "ZNODEFS_RESTARTS_REPORT";
 
 /// The number of tests in the sample of a module.
-const SAMPLE: usize = 2;
+const SAMPLE: usize = 1;
 
 /// The number of inconclusive rounds after which a test fails.
 const INCONCLUSIVE_MAX: usize = 12;

@@ -77,7 +77,9 @@ impl Default for Java {
     /// Durability is not under test, and disks may be slow.
     fn default() -> Java {
         let options = [
-            "-Xmx256m",
+            // It keeps the last 500 transactions, of up to 1 MiB each.
+            "-Xms64m",
+            "-Xmx1g",
             "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1",
             "-XX:-UsePerfData",
