@@ -156,16 +156,14 @@ client.start(); client.create("/own/kazoo", b"x"); client.stop()'
 }
 
 #[test]
-fn an_open_znode_in_a_private_directory_is_restored() {
+fn an_open_znode_in_a_private_directory_is_restored_as_private() {
     let Some(machines) = joined(1) else { return };
-    let script =
-        "znode create -p /d/f x; znode acl set /d x509:CN=web1:cdrwa; znode export /d > old
+    let script = "znode create -p /d/f x; znode acl set /d x509:CN=web1:cdrwa
         znoded backup /etc/znodefs/zoo.cfg backup; znode rm -r /d; znoded restore backup --path /d";
     machines.sh("zk1", script).ok();
     assert_eq!(machines.sh("web1", "znode get /d/f").ok(), "x");
-    machines
-        .sh("zk1", "znoded restore backup --path /d --replace; znode export /d | diff old -")
-        .ok();
+    machines.sh("zk1", "znoded restore backup --path /d --replace").ok();
+    assert_eq!(machines.sh("zk1", "znode acl get /d/f").ok(), "x509:CN=web1:cdrwa\n");
 }
 
 #[test]
