@@ -15,6 +15,9 @@ run() {
 # features, and every library would compile once more.
 build_for_tests() { cargo build --workspace --locked --bins "$@"; }
 
+# Makes later debug builds optimize the programs a little, which pays off in long runs.
+optimize() { export CARGO_PROFILE_DEV_OPT_LEVEL=1; }
+
 # python_packages NAME==VERSION…: installs packages from PyPI into target/python.
 python_packages() {
     local package name missing=()
@@ -52,7 +55,7 @@ cargo_command() {
 cargo_tool() {
     [ "$(target/tools/bin/"$1" --version 2>/dev/null)" = "$1 $2" ] && return
     say "building $1 from crates.io into target/tools (takes a minute)"
-    cargo install --quiet --locked --debug --config profile.dev.debug=false \
+    cargo install --quiet --locked --debug --config profile.dev.debug=false --config profile.dev.opt-level=0 \
         --root target/tools --version "$2" "$1"
 }
 
