@@ -134,6 +134,9 @@ impl Answers {
         }
         if let Some(as_of) = self.journal.after_own(asked, &inode.path) {
             self.keep_value(as_of, inode.path.clone(), value);
+        } else if self.is_caching && self.journal.after_own_value(asked, &inode.path).is_some() {
+            // Its stat is older than the ACL, so the mirror must not get it.
+            self.values.insert(inode.path.clone(), value, self.now);
         }
     }
 

@@ -106,6 +106,12 @@ impl Journal {
         (changes.count() == 1).then_some(self.now())
     }
 
+    /// Like [`Journal::after_own`], if later ACLs do not matter either.
+    pub(crate) fn after_own_value(&self, since: Moment, znode: &str) -> Option<Moment> {
+        let changes = self.changes(since, znode)?.filter(|it| it.kind != Kind::Acl);
+        (changes.count() == 1).then_some(self.now())
+    }
+
     /// Like [`Journal::after_own`], for a caller that has set the ACL.
     pub(crate) fn after_own_acl(&self, since: Moment, znode: &str) -> Option<Moment> {
         self.changes(since, znode)?.map(|it| it.kind).eq([Kind::Acl]).then_some(self.now())

@@ -1,6 +1,7 @@
 //! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
 
 mod interim;
+mod marks;
 mod moved;
 pub(crate) mod times;
 
@@ -25,7 +26,6 @@ use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::locks::Locks;
-use crate::metadata::Metadata;
 use crate::metadata::permission::ProvedIdentities;
 use crate::tree::{Content, Tree, next_version};
 
@@ -317,26 +317,6 @@ impl Committer {
             self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
         self.remove_marks(file).await;
-    }
-
-    /// Takes the marks out of the ACL of a complete file. That of a new file alone is worth a request
-    /// only with credentials, whose users audit ACLs. A mark that remains has no meaning.
-    async fn remove_marks(&self, file: &FileHandle) {
-        let was_interim = std::mem::take(&mut file.state().stream.is_interim);
-        if !was_interim && self.identities.is_empty() {
-            return;
-        }
-        let Ok(Inode { path, znode, .. }) = self.cache.live_inode(file.inode) else { return };
-        let mut metadata = Metadata::of(&znode.acl);
-        let spent = metadata.interim.take_if(|mark| was_interim && mark.is_spent(&znode.stat));
-        if metadata.created.take().is_none() && spent.is_none() {
-            return;
-        }
-        let acl = metadata.stored_in(&znode.acl);
-        let removed = Box::pin(self.tree.update_acl(&path, &acl, Some(znode.stat.aversion))).await;
-        if let Ok(Some(stat)) = removed {
-            self.note_acl(file.inode, acl, stat);
-        }
     }
 
     fn note_committed(

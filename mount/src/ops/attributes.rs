@@ -152,9 +152,11 @@ async fn set_ownership(
 ) -> Result<()> {
     let inode = fs.cache.inode(number)?;
     fs.access.check_ownership_change(caller, &inode, change).await?;
+    let mut pending_times = None;
     if fs.access.has_credentials() {
-        if incomplete_file(fs, caller, &inode).is_none() {
-            commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?;
+        match incomplete_file(fs, caller, &inode) {
+            Some(file) => pending_times = file.times(),
+            None => commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?,
         }
         fs.files.of(number).iter().for_each(|file| file.state().mode_changed());
     }
@@ -182,8 +184,16 @@ async fn set_ownership(
     if let Some(contents) = contents.take_if(|_| is_listable) {
         contents.await?;
     }
-    let change =
-        |znode: &Znode| fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
+    let change = |znode: &Znode| {
+        let acl = fs.access.with_ownership(&znode.acl, &directory, type_bits, change);
+        // The times of a new file go along, which saves its commit a request.
+        match pending_times.filter(|_| znode.is_unfinished() && *acl != *znode.acl) {
+            Some(times) => {
+                Metadata { times: Some(times.of_version(1)), ..Metadata::of(&acl) }.stored_in(&acl)
+            }
+            None => acl,
+        }
+    };
     let stored = store(fs, number, change).await;
     match contents {
         Some(contents) if stored.is_ok() => contents.await,

@@ -1,8 +1,11 @@
 //! What the changes of a system call depend on: a session, and conditions. Both are checked before
 //! each attempt to send a change, since much may have happened while a reply was lost.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
+use futures_util::future::join;
+use tokio::sync::oneshot;
 use znodefs::SessionId;
 use znodefs::client::Error;
 
@@ -14,6 +17,8 @@ tokio::task_local! {
     /// The only session in which the current system call may change the tree.
     static SESSION: Option<SessionId>;
     static CONDITIONS: Vec<Condition>;
+    /// Wakes the request that follows the next change.
+    static SENT: Cell<Option<oneshot::Sender<()>>>;
 }
 
 /// A check that may read the tree, but not change it.
@@ -48,7 +53,22 @@ fn session() -> Option<SessionId> {
     SESSION.try_with(|session| *session).ok().flatten()
 }
 
+pub(super) fn note_sent() {
+    let _ = SENT.try_with(|sent| sent.take().map(|sent| sent.send(())));
+}
+
 impl Tree {
+    /// Runs `work`, and `next` as soon as a change has passed its checks and was sent with a marker.
+    pub(crate) async fn followed_by<F: Future, N: Future>(
+        &self,
+        work: F,
+        next: impl FnOnce() -> N,
+    ) -> (F::Output, Option<N::Output>) {
+        let (sent, was_sent) = oneshot::channel();
+        let next = async { Some(was_sent.await.ok().map(|()| next())?.await) };
+        join(SENT.scope(Cell::new(Some(sent)), work), next).await
+    }
+
     /// Runs `work`, whose changes fail once this session has ended.
     pub(crate) async fn bound_to<F: Future>(&self, only: Option<SessionId>, work: F) -> F::Output {
         SESSION.scope(session().or(only), work).await

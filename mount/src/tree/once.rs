@@ -187,7 +187,9 @@ async fn send_marked(
     let mut all = vec![Request::SetData { path, data: marker.next_data(), version: *version }];
     all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
     let request = Request::Multi(all);
-    multi_records(&request, tree.submit_for(&request, operations).await?.response)
+    let reply = tree.submit_for(&request, operations);
+    super::binding::note_sent();
+    multi_records(&request, reply.await?.response)
 }
 
 async fn take_marker(tree: &Tree) -> Result<Option<Marker>> {

@@ -8,7 +8,10 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, mkdirat};
-use znodefs_tests::{Mount, Proxy, Server, World, Znoded, on_every_backend};
+use znodefs_tests::server::write_private;
+use znodefs_tests::{
+    Directory, Mount, Proxy, Server, WireClient, World, Znoded, binary, on_every_backend,
+};
 
 use crate::sent_when_quiet;
 
@@ -69,4 +72,41 @@ fn accessing_every_entry_of_a_directory_waits_for_few_replies() {
     println!("{taken:?} for {FILES} entries");
     assert_eq!(listed.trim(), (FILES + 1).to_string());
     assert!(taken < latency * FILES / 2, "{taken:?}: requests were not pipelined");
+}
+
+#[test]
+fn a_new_file_loses_its_mark_together_with_a_commit_that_succeeds() {
+    let server = Znoded::configured("enforceQuota=true\n", "");
+    let proxy = Proxy::of(&server.address());
+    let local = Directory::new();
+    let credentials = local.join("credentials");
+    write_private(&credentials, "digest:ann:a good password\n");
+    let options = format!("timeout=40,credentials={}", credentials.display());
+    let mount = Mount::of(proxy.address(), &["-o", &options]);
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let znode = format!("{znode} --credentials {}", credentials.display());
+    let source = local.join("source").display().to_string();
+    mount
+        .sh(&format!("mkdir r a full {source}; for n in $(seq 20); do echo x > {source}/$n; done"))
+        .ok();
+    mount.sh(&format!("touch -d @1000 {source}/*")).ok();
+    proxy.delay(Duration::from_millis(100));
+    for (option, each) in [("r", 2), ("a", 3)] {
+        let before = proxy.round_trips();
+        mount.sh(&format!("cp -{option} {source}/* {option}")).ok();
+        let taken = proxy.round_trips() - before;
+        assert!(taken < 20 * (each + 1), "cp -{option}: {taken} round trips");
+    }
+    let is_marked = |path| {
+        let acl = WireClient::connect(&server.address()).acl(path);
+        acl.iter().any(|entry| entry.id.contains("created="))
+    };
+    assert!(!is_marked("/r/20") && !is_marked("/a/20"));
+    assert_eq!(
+        server.mount(&[]).sh("stat -c '%Y %a' a/20").ok(),
+        "1000 444\n",
+        "as a guest sees it"
+    );
+    mount.sh(&format!("{znode} quota set /full --hard-bytes 1 && ! cp {source}/1 full")).ok();
+    assert!(is_marked("/full/1"));
 }

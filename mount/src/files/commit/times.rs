@@ -4,7 +4,6 @@
 
 use fuser::Errno;
 use futures_util::future::join;
-use znodefs::Permissions;
 
 use super::{Committer, Stage};
 use crate::cache::Outcome;
@@ -41,15 +40,18 @@ impl Committer {
         stage: Stage,
     ) -> Result<Content> {
         let Some(times) = file.times() else {
-            return self.send_as_creator(file, path, commit, stage).await;
+            return self.send_and_unmark(file, path, commit, stage).await;
         };
         let znode = self.cache.inode(file.inode)?.znode;
         let expected = next_version(znode.stat.version);
-        let stored = Box::pin(self.store_times(file.inode, Some(times.of_version(expected))));
+        let before = Metadata::of(&znode.acl).times;
+        let wanted = Some(times.of_version(expected));
+        let stored = Box::pin(self.store_times(file.inode, wanted));
         let sent = Box::pin(self.send_as_creator(file, path, commit, stage));
-        // Servers keep the order, so only a commit that changes the ACL itself must wait.
-        let may_write = self.identities.rights(&znode.acl).owner.intersects(Permissions::WRITE);
-        let sent = if may_write && matches!(stage, Stage::Complete) {
+        let sent = if before == wanted {
+            Box::pin(self.send_and_unmark(file, path, commit, stage)).await
+        } else if self.leaves_acl_alone(&znode, stage) {
+            // The mark waits for the replies: its condition could match another client's ACL.
             join(stored, sent).await.1
         } else {
             stored.await;
@@ -60,7 +62,7 @@ impl Committer {
             Ok(content) => Some(Some(times.of_version(content.stat.version))),
             Err(failure) if failure.errno() == Errno::ETIMEDOUT => None,
             // They must not apply to the next value that is written.
-            Err(_) => Some(Metadata::of(&znode.acl).times),
+            Err(_) => Some(before.filter(|times| times.version != expected)),
         };
         if let Some(times) = correction {
             Box::pin(self.store_times(file.inode, times)).await;
