@@ -8,12 +8,14 @@ use crate::local::prints_the_same_as_on_tmpfs;
 
 /// Common functions of the programs.
 const PRELUDE: &str = r#"
-import shutil, stat
+import contextlib, shutil, stat
 os.umask(0o022)
 def seen(look, expected):
     for _ in range(500):
-        if look() == expected:
-            return 'seen'
+        # The other mount may use a member that has not applied the creation yet.
+        with contextlib.suppress(FileNotFoundError):
+            if look() == expected:
+                return 'seen'
         time.sleep(0.01)
     return look()
 def run(command, **options):
