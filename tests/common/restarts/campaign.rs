@@ -9,14 +9,12 @@ use super::loss::{Verdict, judge};
 use crate::deadline::pause;
 use crate::{Random, Server};
 
-/// Selects tests: `all`, or a comma-separated list of names. By default, a sample of each module.
+/// Selects tests: `all`, or a comma-separated list of names. By default, the first and the last of
+/// each module, so that a run can be repeated. `scripts/restarts` runs all.
 const CHOICE: &str = "ZNODEFS_RESTARTS";
 
 /// The file to which every module appends its results.
 const REPORT: &str = "ZNODEFS_RESTARTS_REPORT";
-
-/// The number of tests in the sample of a module.
-const SAMPLE: usize = 1;
 
 /// The number of inconclusive rounds after which a test fails.
 const INCONCLUSIVE_MAX: usize = 12;
@@ -69,11 +67,7 @@ pub fn pass(module: &str, cases: &[Case]) {
     match std::env::var(CHOICE).ok().as_deref() {
         Some("all") => {}
         Some(names) => cases.retain(|case| names.split(',').any(|name| name == case.name)),
-        None => {
-            while cases.len() > SAMPLE {
-                cases.remove(random.between(0, cases.len() as u64) as usize);
-            }
-        }
+        None => drop(cases.drain(1..cases.len().max(2) - 1)),
     }
     let mut figures = Figures::default();
     for case in cases {
