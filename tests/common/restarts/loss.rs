@@ -8,9 +8,14 @@ use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// How kazoo and zkCli.sh, and `znode`, report an unknown outcome of any request. zkCli.sh's
-/// `deleteall` ignores the error, so that only the event shows it.
-const OF_CLIENTS: [&str; 3] =
-    ["ConnectionLoss", "the operation may have been applied", "state:Disconnected"];
+/// `deleteall` ignores the error, so that only the event shows it. `znode lock -n` waits only a second
+/// for the answer of a member that may have been killed.
+const OF_CLIENTS: [&str; 4] = [
+    "ConnectionLoss",
+    "the operation may have been applied",
+    "state:Disconnected",
+    "no server answered within 0 s",
+];
 
 /// ETIMEDOUT in the words of the C library. A quorum returns within the session timeout, so a mount
 /// must complete every call, whatever replies are lost.
