@@ -36,7 +36,7 @@ pub use {
     store::StoreFile,
     subject::subject_of,
     transport::{SocketReady, Transport},
-    verifier::{Side, Verifier},
+    verifier::{Revocations, Side, Verifier},
 };
 
 /// The files with which a client uses TLS.

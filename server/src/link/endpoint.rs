@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use znodefs::program::log::Limiter;
-use znodefs::tls::{Transport, key_id, role_of};
+use znodefs::tls::{Revocations, Transport, key_id, role_of};
 use znodefs::wire::role::Role;
 
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};

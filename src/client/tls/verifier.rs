@@ -3,6 +3,7 @@
 //! certificate that is itself presented, and several algorithms.
 
 use std::ffi::c_int;
+use std::panic::AssertUnwindSafe;
 
 use foreign_types::ForeignType;
 use openssl::error::ErrorStack;
@@ -35,6 +36,12 @@ pub enum Side {
     Server,
 }
 
+/// The keys that a server no longer accepts.
+pub trait Revocations: std::fmt::Debug + Send + Sync {
+    /// Returns whether a certificate's key is revoked.
+    fn bars(&self, certificate: &CertificateDer<'_>) -> bool;
+}
+
 /// Accepts the certificates in a trust store, and those that its authorities have signed.
 #[derive(Debug)]
 pub struct Verifier {
@@ -45,6 +52,7 @@ pub struct Verifier {
     pub checks_host: bool,
     /// Whether a client must present a certificate; true at first.
     pub requires_certificate: bool,
+    revoked: Option<AssertUnwindSafe<Box<dyn Revocations>>>,
 }
 
 impl Verifier {
@@ -56,7 +64,19 @@ impl Verifier {
         names.sort();
         names.dedup();
         let issuers = names.into_iter().map(DistinguishedName::from).collect();
-        Ok(Verifier { trusted, issuers, checks_host: true, requires_certificate: true })
+        Ok(Verifier {
+            trusted,
+            issuers,
+            checks_host: true,
+            requires_certificate: true,
+            revoked: None,
+        })
+    }
+
+    /// Rejects revoked clients within the handshake, so that an alert gives them the reason.
+    #[doc(hidden)]
+    pub fn reject(&mut self, revoked: impl Revocations + 'static) {
+        self.revoked = Some(AssertUnwindSafe(Box::new(revoked)));
     }
 
     /// Checks everything about a certificate but its host.
@@ -241,6 +261,9 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.check(certificate, intermediates, Side::Client, now)?;
+        if self.revoked.as_ref().is_some_and(|revoked| revoked.bars(certificate)) {
+            return Err(CertificateError::Revoked.into());
+        }
         Ok(ClientCertVerified::assertion())
     }
 

@@ -16,7 +16,7 @@ use znodefs::tls::{StoreFile, Verifier, certified_key, describe_own, errors, sub
 use super::health::CertificateState;
 use crate::config::client_tls::{ClientAuth, ClientTlsConfig};
 use crate::security::reload::{Reloaded, Watched};
-use crate::security::revoked::{RevokedKeys, UnlessRevoked};
+use crate::security::revoked::RevokedKeys;
 
 pub struct ClientPortTls(Arc<Reloaded<Loaded>>);
 
@@ -73,10 +73,10 @@ fn load(config: &ClientTlsConfig, revoked: Option<RevokedKeys>) -> Result<Loaded
         Some(file) => {
             let mut verifier = Verifier::load(file)?;
             verifier.requires_certificate = matches!(config.client_auth, ClientAuth::Required(_));
-            match revoked {
-                Some(revoked) => Arc::new(UnlessRevoked { verifier, revoked }),
-                None => Arc::new(verifier),
+            if let Some(revoked) = revoked {
+                verifier.reject(revoked);
             }
+            Arc::new(verifier)
         }
     };
     let credentials = store::credentials(&config.key_store)?;
