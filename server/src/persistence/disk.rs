@@ -216,3 +216,19 @@ pub(crate) fn remove_if_exists(disk: &dyn Disk, name: &str) -> Result<(), DiskEr
         other => other,
     }
 }
+
+/// Reads until `buffer` is full or the file ends; returns the number of bytes.
+pub(crate) fn read_full(
+    file: &dyn DiskFile,
+    offset: u64,
+    buffer: &mut [u8],
+) -> Result<usize, DiskError> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match file.read_at(offset + filled as u64, &mut buffer[filled..])? {
+            0 => break,
+            count => filled += count,
+        }
+    }
+    Ok(filled)
+}

@@ -7,11 +7,11 @@ mod trim;
 use tracing::warn;
 use znodefs::Zxid;
 
-use super::disk::{Disk, DiskError};
+use super::disk::{Disk, DiskError, read_full};
 use super::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use super::files::committed::CommittedPosition;
 use super::files::epoch::IDENTITY_NAME;
-use super::log::format::{RecordReader, Salt, read_full};
+use super::log::format::{RecordReader, Salt};
 use super::log::index::parse_segment_name;
 use super::log::reader::LogReader;
 use super::snapshot::files::SnapshotFiles;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::disk::{Disk, DiskError, DiskFile};
+use super::disk::{Disk, DiskError, DiskFile, read_full};
 use super::file_header::{
     BLOCK_HEADER_LENGTH, EnsembleId, FileHeader, FileKind, HEADER_LENGTH, WrongFile, u32_at, u64_at,
 };
@@ -141,7 +141,8 @@ impl SnapshotReader {
             return Err(damaged(length, "the file is too short"));
         }
         let trailer_offset = length - TRAILER_LENGTH as u64;
-        if !read_exact(&*file, 0, &mut head)? || !read_exact(&*file, trailer_offset, &mut trailer)?
+        if read_full(&*file, 0, &mut head)? < HEADER_LENGTH
+            || read_full(&*file, trailer_offset, &mut trailer)? < TRAILER_LENGTH
         {
             return Err(damaged(length, "the file is too short"));
         }
@@ -246,29 +247,8 @@ impl SnapshotReader {
         let rest = (self.info.length - self.offset.min(self.info.length)) as usize;
         let room = length.max(CHUNK_LENGTH).min(rest).max(filled);
         self.buffer.resize(room, 0);
-        while filled < room {
-            match self.file.read_at(self.offset + filled as u64, &mut self.buffer[filled..])? {
-                0 => break,
-                count => filled += count,
-            }
-        }
+        filled += read_full(&*self.file, self.offset + filled as u64, &mut self.buffer[filled..])?;
         self.buffer.truncate(filled);
         Ok(filled >= length)
     }
-}
-
-/// Fills `buffer`; returns `false` if the file is shorter.
-pub(super) fn read_exact(
-    file: &dyn DiskFile,
-    offset: u64,
-    buffer: &mut [u8],
-) -> Result<bool, DiskError> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(offset + filled as u64, &mut buffer[filled..])? {
-            0 => return Ok(false),
-            count => filled += count,
-        }
-    }
-    Ok(true)
 }

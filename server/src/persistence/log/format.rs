@@ -22,7 +22,7 @@ use std::ops::Range;
 use znodefs::Zxid;
 use znodefs_core::codec::RECORD_LENGTH_MAX;
 
-use crate::persistence::disk::{DiskError, DiskFile};
+use crate::persistence::disk::{DiskError, DiskFile, read_full};
 use crate::persistence::file_header::{EnsembleId, HEADER_LENGTH, u32_at, u64_at};
 
 /// Length of a record's header in bytes.
@@ -233,34 +233,11 @@ impl RecordReader {
         let room = self.limit.saturating_sub(self.offset).min(length.max(READ_CHUNK_LENGTH) as u64)
             as usize;
         self.buffer.resize(room.max(filled), 0);
-        while filled < room {
-            let count = self
-                .file
-                .read_at(self.buffer_offset + filled as u64, &mut self.buffer[filled..])?;
-            if count == 0 {
-                break;
-            }
-            filled += count;
-        }
+        let from = self.buffer_offset + filled as u64;
+        filled += read_full(&*self.file, from, &mut self.buffer[filled..])?;
         self.buffer.truncate(filled);
         Ok(filled >= length)
     }
-}
-
-/// Reads until `buffer` is full or the file ends; returns the number of bytes.
-pub(crate) fn read_full(
-    file: &dyn DiskFile,
-    offset: u64,
-    buffer: &mut [u8],
-) -> Result<usize, DiskError> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(offset + filled as u64, &mut buffer[filled..])? {
-            0 => break,
-            count => filled += count,
-        }
-    }
-    Ok(filled)
 }
 
 /// Returns the position of the last nonzero byte in `from..to`.

@@ -8,8 +8,8 @@ use std::iter::successors;
 
 use znodefs::Zxid;
 
-use super::format::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind, Salt, may_follow, read_full};
-use crate::persistence::disk::{DiskError, DiskFile};
+use super::format::{RECORD_HEADER_LENGTH, RecordHeader, RecordKind, Salt, may_follow};
+use crate::persistence::disk::{DiskError, DiskFile, read_full};
 use crate::persistence::file_header::u32_at;
 
 /// The smallest unit that a disk writes atomically, in bytes.

@@ -8,12 +8,10 @@
 use tracing::{info, warn};
 use znodefs::Zxid;
 
-use crate::persistence::disk::{Disk, DiskError, DiskFile};
+use crate::persistence::disk::{Disk, DiskError, DiskFile, read_full};
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::log::error::{LogError, check_order, damaged};
-use crate::persistence::log::format::{
-    ALIGNMENT, RecordHeader, RecordReader, Salt, last_nonzero, read_full,
-};
+use crate::persistence::log::format::{ALIGNMENT, RecordHeader, RecordReader, Salt, last_nonzero};
 use crate::persistence::log::index::{LogIndex, LogView, Segment, parse_segment_name};
 use crate::persistence::log::{ActiveSegment, TxnLogOptions, last_record};
 
