@@ -179,10 +179,37 @@ impl Storage {
     /// Fails with `StorageError::SnapshotsMissing` if a snapshot is needed and none is valid.
     pub fn restore<T>(
         &self,
-        load: impl FnMut(&mut SnapshotReader) -> Result<T, CallerError>,
+        mut load: impl FnMut(&mut SnapshotReader) -> Result<T, CallerError>,
     ) -> Result<Option<(Zxid, T)>, StorageError> {
-        let Some(parts) = &self.parts else { return Ok(None) };
-        restore(&parts.snapshots, &parts.reader, load)
+        let Some(StorageParts { snapshots, reader: log, .. }) = &self.parts else {
+            return Ok(None);
+        };
+        let base = log.base();
+        for info in snapshots.list()? {
+            if info.zxid < base {
+                break;
+            }
+            let loaded = snapshots.open(&info).map_err(CallerError::from).and_then(|mut reader| {
+                let state = load(&mut reader)?;
+                // Check the blocks that `load` did not read, too.
+                while reader.next_block()?.is_some() {}
+                Ok(state)
+            });
+            match loaded {
+                Ok(state) => {
+                    info!(zxid = %info.zxid, file = %info.name, "restored snapshot");
+                    return Ok(Some((info.zxid, state)));
+                }
+                Err(error) => warn!(
+                    file = %info.name, %error, "cannot restore snapshot, trying an older one"
+                ),
+            }
+        }
+        if base == Zxid::ZERO && snapshots.generation() == 0 {
+            return Ok(None);
+        }
+        let path = log.disk().path().display().to_string();
+        Err(StorageError::SnapshotsMissing { path, base })
     }
 
     /// Passes every transaction after `zxid` to `apply`; returns the last one.
@@ -191,8 +218,7 @@ impl Storage {
         zxid: Zxid,
         apply: impl FnMut(Zxid, &[u8]) -> Result<(), CallerError>,
     ) -> Result<Zxid, StorageError> {
-        let Some(parts) = &self.parts else { return Ok(zxid) };
-        replay_after(&parts.reader, zxid, apply)
+        self.replay_between(zxid, Zxid(i64::MAX), apply)
     }
 
     /// Like [`replay_after`](Self::replay_after), but stops after `through`.
@@ -265,56 +291,6 @@ impl Storage {
         self.parts = Some(StorageParts { identity, log, reader, snapshots, epochs });
         Ok(())
     }
-}
-
-/// Like [`Storage::restore`], for a running replica that rebuilds its tree.
-pub(crate) fn restore<T>(
-    snapshots: &SnapshotFiles,
-    log: &LogReader,
-    mut load: impl FnMut(&mut SnapshotReader) -> Result<T, CallerError>,
-) -> Result<Option<(Zxid, T)>, StorageError> {
-    let base = log.base();
-    for info in snapshots.list()? {
-        if info.zxid < base {
-            break;
-        }
-        let loaded = snapshots.open(&info).map_err(CallerError::from).and_then(|mut reader| {
-            let state = load(&mut reader)?;
-            // Check the blocks that `load` did not read, too.
-            while reader.next_block()?.is_some() {}
-            Ok(state)
-        });
-        match loaded {
-            Ok(state) => {
-                info!(zxid = %info.zxid, file = %info.name, "restored snapshot");
-                return Ok(Some((info.zxid, state)));
-            }
-            Err(error) => warn!(
-                file = %info.name, %error, "cannot restore snapshot, trying an older one"
-            ),
-        }
-    }
-    if base == Zxid::ZERO && snapshots.generation() == 0 {
-        return Ok(None);
-    }
-    let path = log.disk().path().display().to_string();
-    Err(StorageError::SnapshotsMissing { path, base })
-}
-
-/// Like [`Storage::replay_after`], for a running replica that rebuilds its tree.
-pub(crate) fn replay_after(
-    log: &LogReader,
-    zxid: Zxid,
-    mut apply: impl FnMut(Zxid, &[u8]) -> Result<(), CallerError>,
-) -> Result<Zxid, StorageError> {
-    let mut cursor = log.read_after(zxid)?;
-    let mut last = zxid;
-    while let Some((zxid, payload)) = cursor.next_record()? {
-        apply(zxid, payload)
-            .map_err(|error| StorageError::Replay { zxid, reason: error.to_string() })?;
-        last = zxid;
-    }
-    Ok(last)
 }
 
 fn remove_temporary_files(disk: &dyn Disk) -> Result<(), DiskError> {
