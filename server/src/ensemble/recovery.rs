@@ -67,8 +67,7 @@ pub(crate) fn write_password_key(
     ensemble_id: EnsembleId,
     key: &PasswordKey,
 ) -> Result<(), StartError> {
-    let kind = FileKind::Identity;
-    let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO };
+    let header = FileHeader::new(FileKind::Identity, ensemble_id);
     files::replace(&*disks.data, PASSWORD_KEY_NAME, &header, &key.0).map_err(StorageError::Disk)?;
     Ok(())
 }

@@ -117,6 +117,11 @@ impl HeaderError {
 }
 
 impl FileHeader {
+    /// Returns a header whose flags, generation and zxid are zero.
+    pub(crate) fn new(kind: FileKind, ensemble_id: EnsembleId) -> FileHeader {
+        FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO }
+    }
+
     pub fn encode(&self) -> [u8; HEADER_LENGTH] {
         let mut bytes = [0; HEADER_LENGTH];
         bytes[..8].copy_from_slice(&self.kind.magic());

@@ -172,7 +172,7 @@ impl EpochFiles {
     }
 
     fn replace(&self, name: &str, flags: u32, epoch: Epoch) -> Result<(), EpochError> {
-        let header = FileHeader { flags, ..header(FileKind::Epoch, self.ensemble_id) };
+        let header = FileHeader { flags, ..FileHeader::new(FileKind::Epoch, self.ensemble_id) };
         let payload = encode(&*self.disk, name, &epoch)?;
         Ok(files::overwrite(&*self.disk, name, &header, &payload)?)
     }
@@ -227,7 +227,7 @@ impl ReplicaIdentity {
     pub fn write(&self, disk: &dyn Disk) -> Result<(), EpochError> {
         let payload =
             encode(disk, IDENTITY_NAME, &IdentityPayload { replica_id: self.replica_id })?;
-        let header = header(FileKind::Identity, self.ensemble_id);
+        let header = FileHeader::new(FileKind::Identity, self.ensemble_id);
         Ok(files::replace(disk, IDENTITY_NAME, &header, &payload)?)
     }
 
@@ -236,17 +236,19 @@ impl ReplicaIdentity {
     pub fn write_over(&self, left: EnsembleId, disk: &dyn Disk) -> Result<(), EpochError> {
         let changed = ChangedPayload { replica_id: self.replica_id, left: left.0 };
         let payload = encode(disk, IDENTITY_NAME, &changed)?;
-        let header =
-            FileHeader { flags: LEFT_ANOTHER, ..header(FileKind::Identity, self.ensemble_id) };
+        let header = FileHeader {
+            flags: LEFT_ANOTHER,
+            ..FileHeader::new(FileKind::Identity, self.ensemble_id)
+        };
         Ok(files::replace(disk, IDENTITY_NAME, &header, &payload)?)
     }
 }
 
-fn header(kind: FileKind, ensemble_id: EnsembleId) -> FileHeader {
-    FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO }
-}
-
-fn encode<T: Serialize>(disk: &dyn Disk, name: &str, value: &T) -> Result<Vec<u8>, EpochError> {
+pub(crate) fn encode<T: Serialize>(
+    disk: &dyn Disk,
+    name: &str,
+    value: &T,
+) -> Result<Vec<u8>, EpochError> {
     let mut payload = Vec::new();
     codec::encode_into(value, &mut payload)
         .map_err(|source| EpochError::Contents { file: path(disk, name), source })?;

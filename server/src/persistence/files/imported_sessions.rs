@@ -2,12 +2,11 @@
 //! continue their sessions.
 
 use tracing::warn;
-use znodefs::Zxid;
 use znodefs_core::codec;
 use znodefs_core::session_id::ImportedSessions;
 
 use crate::persistence::file_header::{FileHeader, FileKind};
-use crate::persistence::{Disk, EnsembleId, EpochError, StorageError, files};
+use crate::persistence::{Disk, EnsembleId, StorageError, files};
 
 pub(crate) const IMPORTED_SESSIONS_NAME: &str = "importedSessions";
 
@@ -17,13 +16,8 @@ pub(crate) fn write(
     ensemble_id: EnsembleId,
     sessions: &ImportedSessions,
 ) -> Result<(), StorageError> {
-    let mut payload = Vec::new();
-    codec::encode_into(sessions, &mut payload).map_err(|source| EpochError::Contents {
-        file: disk.path_of(IMPORTED_SESSIONS_NAME).display().to_string(),
-        source,
-    })?;
-    let kind = FileKind::Identity;
-    let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO };
+    let payload = files::epoch::encode(disk, IMPORTED_SESSIONS_NAME, sessions)?;
+    let header = FileHeader::new(FileKind::Identity, ensemble_id);
     Ok(files::replace(disk, IMPORTED_SESSIONS_NAME, &header, &payload)?)
 }
 

@@ -1,12 +1,11 @@
 //! The file `writeTimes` with the ages of TTL znodes, so that a restart does not reset them.
 
 use tracing::warn;
-use znodefs::Zxid;
 use znodefs_core::codec;
 use znodefs_core::request_processor::SavedWriteTimes;
 
 use crate::persistence::file_header::{FileHeader, FileKind};
-use crate::persistence::{Disk, EnsembleId, EpochError, StorageError, files};
+use crate::persistence::{Disk, EnsembleId, StorageError, files};
 
 pub(crate) const WRITE_TIMES_NAME: &str = "writeTimes";
 
@@ -16,13 +15,8 @@ pub(crate) fn write(
     ensemble_id: EnsembleId,
     times: &SavedWriteTimes,
 ) -> Result<(), StorageError> {
-    let mut payload = Vec::new();
-    codec::encode_into(times, &mut payload).map_err(|source| EpochError::Contents {
-        file: disk.path_of(WRITE_TIMES_NAME).display().to_string(),
-        source,
-    })?;
-    let kind = FileKind::Identity;
-    let header = FileHeader { kind, flags: 0, ensemble_id, generation: 0, zxid: Zxid::ZERO };
+    let payload = files::epoch::encode(disk, WRITE_TIMES_NAME, times)?;
+    let header = FileHeader::new(FileKind::Identity, ensemble_id);
     Ok(files::replace(disk, WRITE_TIMES_NAME, &header, &payload)?)
 }
 

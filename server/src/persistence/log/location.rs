@@ -120,18 +120,8 @@ pub(crate) fn record(data: &dyn Disk, log: &dyn Disk, id: EnsembleId) -> Result<
         }
         (None, moves) => moves.unwrap_or(1),
     };
-    let header = FileHeader {
-        kind: FileKind::Identity,
-        flags: 0,
-        ensemble_id: id,
-        generation: moves,
-        zxid: Zxid::ZERO,
-    };
+    let header = FileHeader { generation: moves, ..FileHeader::new(FileKind::Identity, id) };
     files::replace(log, LOG_IDENTITY_NAME, &header, &[])?;
-    let mut payload = Vec::new();
-    codec::encode_into(&LocationPayload { directory }, &mut payload).map_err(|source| {
-        let file = data.path_of(LOG_DIRECTORY_NAME).display().to_string();
-        EpochError::Contents { file, source }
-    })?;
+    let payload = files::epoch::encode(data, LOG_DIRECTORY_NAME, &LocationPayload { directory })?;
     Ok(files::replace(data, LOG_DIRECTORY_NAME, &header, &payload)?)
 }
