@@ -17,7 +17,7 @@ use znodefs::program::log;
 use znodefs_core::tree::DataTree;
 
 use super::credentials::CredentialArguments;
-use super::data_dir::location::{Location, LocationDisks, open_parent};
+use super::data_dir::location::{Location, open_parent};
 use super::data_dir::moment::Moment;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
 use super::data_dir::standing::{Standing, has_peers};
@@ -27,7 +27,7 @@ use super::data_dir::timeline::Timeline;
 use super::error::{ToolError, cannot_write};
 use super::report::{say, timestamp};
 use crate::persistence::snapshot::snapshot_name;
-use crate::persistence::{Disk, EnsembleId, FileDisk, SnapshotFiles, SnapshotInfo};
+use crate::persistence::{Disk, Disks, EnsembleId, FileDisk, SnapshotFiles, SnapshotInfo};
 
 /// Attempts to read a directory while a running replica purges or truncates files.
 const ATTEMPTS: usize = 5;
@@ -196,7 +196,7 @@ fn refuse_existing(file: &Path) -> Result<(), ToolError> {
 /// Reads the newest state of a directory that a replica may be writing to.
 pub(super) fn consistent_state(
     location: &Location,
-    disks: &LocationDisks,
+    disks: &Disks,
 ) -> Result<(Survey, DataTree), ToolError> {
     let mut attempt = 1;
     loop {

@@ -9,7 +9,7 @@ use znodefs_core::codec;
 use znodefs_core::tree::{DataTree, TreeRestorer};
 use znodefs_core::txn::Txn;
 
-use super::data_dir::location::{Location, LocationDisks};
+use super::data_dir::location::Location;
 use super::data_dir::log_scan::SegmentEnd;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
 use super::data_dir::state::{self, LostTxns};
@@ -20,7 +20,7 @@ use super::report::timestamp;
 use crate::persistence::disk::{Disk, DiskError};
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::files::committed::COMMITTED_NAME;
-use crate::persistence::{EpochFiles, SnapshotFiles, Storage, StorageOptions};
+use crate::persistence::{Disks, EpochFiles, SnapshotFiles, Storage, StorageOptions};
 
 /// Bytes copied at once.
 const CHUNK_LENGTH: usize = 1 << 20;
@@ -206,7 +206,7 @@ pub(crate) fn loss(plan: &RepairPlan, lost: &LostTxns) -> String {
 pub(super) fn apply(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
 ) -> Result<Vec<PathBuf>, ToolError> {
     let suffix = format!("cut-{}", timestamp::for_names(timestamp::now_ms()));
     let mut kept = Vec::new();
@@ -251,7 +251,7 @@ pub(super) fn apply(
 fn accept_loss(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
     suffix: &str,
 ) -> Result<Option<PathBuf>, ToolError> {
     let data = &disks.data;
@@ -271,7 +271,7 @@ fn accept_loss(
 fn install_snapshot(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
     tree: &DataTree,
 ) -> Result<(), ToolError> {
     let Some(ensemble_id) = survey.ensemble_id() else {
@@ -319,7 +319,7 @@ fn truncate(disk: &dyn Disk, name: &str, offset: u64, suffix: &str) -> Result<Pa
 }
 
 /// Recovers from the repaired files like a replica would.
-pub(super) fn try_start(survey: &Survey, disks: &LocationDisks) -> Result<TreeSize, ToolError> {
+pub(super) fn try_start(survey: &Survey, disks: &Disks) -> Result<TreeSize, ToolError> {
     let replica_id =
         survey.identity.as_ref().ok().copied().flatten().map_or(0, |one| one.replica_id);
     let options = StorageOptions::new(replica_id, None);

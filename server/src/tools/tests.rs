@@ -9,14 +9,13 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
 
-use super::data_dir::location::LocationDisks;
 use super::data_dir::plan::{RepairAction, RepairPlan, plan};
 use super::data_dir::state;
 use super::data_dir::survey::{SnapshotState, Survey};
 use super::repair;
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::{
-    CommittedFile, CommittedPosition, Disk, EnsembleId, EpochFiles, MemoryDisk, Storage,
+    CommittedFile, CommittedPosition, Disk, Disks, EnsembleId, EpochFiles, MemoryDisk, Storage,
     StorageOptions,
 };
 
@@ -62,9 +61,9 @@ fn assert_state(tree: &DataTree, count: u32) {
     }
 }
 
-fn disks(disk: &MemoryDisk) -> LocationDisks {
+fn disks(disk: &MemoryDisk) -> Disks {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    LocationDisks { data: Arc::clone(&shared), log: shared }
+    Disks { data: Arc::clone(&shared), log: shared }
 }
 
 /// Creates the files of a stopped replica: transactions 1 to `count`, a snapshot after each of

@@ -8,7 +8,7 @@ use crate::config::ServerConfig;
 use crate::persistence::directories::{apache_data, is_same};
 use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::log::location;
-use crate::persistence::{Disk, FileDisk};
+use crate::persistence::{Disk, Disks, FileDisk};
 use crate::tools::error::ToolError;
 
 /// A replica's directories.
@@ -19,15 +19,6 @@ pub(crate) struct Location {
     pub log_dir: Option<PathBuf>,
     /// The replica's ID, if read from a configuration.
     pub replica_id: Option<u64>,
-}
-
-/// The directories of a location, opened as disks.
-#[derive(Clone)]
-pub(crate) struct LocationDisks {
-    /// Holds identity, epochs and snapshots.
-    pub data: Arc<dyn Disk>,
-    /// Holds the log; may be the same disk.
-    pub log: Arc<dyn Disk>,
 }
 
 impl Location {
@@ -98,21 +89,21 @@ impl Location {
     }
 
     /// Opens the directories for reading, without locks.
-    pub(crate) fn read_only(&self) -> LocationDisks {
-        LocationDisks {
+    pub(crate) fn read_only(&self) -> Disks {
+        Disks {
             data: Arc::new(FileDisk::read_only(self.data_path())),
             log: Arc::new(FileDisk::read_only(self.log_path())),
         }
     }
 
     /// Opens the directories and locks them until the disks are dropped.
-    pub(crate) fn locked(&self) -> Result<LocationDisks, ToolError> {
+    pub(crate) fn locked(&self) -> Result<Disks, ToolError> {
         let data: Arc<dyn Disk> = Arc::new(FileDisk::open(&self.data_dir)?);
         let log = match &self.log_dir {
             Some(log_dir) => Arc::new(FileDisk::open(log_dir)?),
             None => Arc::clone(&data),
         };
-        Ok(LocationDisks { data, log })
+        Ok(Disks { data, log })
     }
 
     /// Returns the ID of the process that uses the data.

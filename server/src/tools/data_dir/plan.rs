@@ -9,13 +9,12 @@ use std::path::PathBuf;
 
 use znodefs::{Epoch, Zxid};
 
-use super::location::LocationDisks;
 use super::log_scan::{ScannedSegment, SegmentEnd, SegmentHeader, TxnRun};
 use super::survey::{SnapshotState, Survey, newest_known};
-use crate::persistence::SnapshotInfo;
 use crate::persistence::files::committed::COMMITTED_NAME;
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location;
+use crate::persistence::{Disks, SnapshotInfo};
 
 /// Advice for data that these files do not contain.
 const OTHER_SOURCES: &str = "restore a backup with `znoded restore`, or empty the dataDir so that the \
@@ -98,7 +97,7 @@ struct Chain<'a> {
 }
 
 /// Plans the repair of a surveyed replica.
-pub(crate) fn plan(survey: &Survey, disks: &LocationDisks) -> RepairPlan {
+pub(crate) fn plan(survey: &Survey, disks: &Disks) -> RepairPlan {
     let chain = chain(survey);
     let known = newest_known(&chain.segments, &chain.snapshots);
     let mut damages: Vec<Damage> =
@@ -157,7 +156,7 @@ fn missing(survey: &Survey, generation: u64, end: Zxid) -> Option<Zxid> {
     is_missing.then_some(committed.zxid)
 }
 
-fn missing_commits(committed: Zxid, end: Zxid, disks: &LocationDisks) -> Damage {
+fn missing_commits(committed: Zxid, end: Zxid, disks: &Disks) -> Damage {
     let file = disks.data.path_of(COMMITTED_NAME);
     let reason = format!(
         "{}: transactions up to {committed} were committed, but the log ends at {end}: the disk lost \
@@ -167,7 +166,7 @@ fn missing_commits(committed: Zxid, end: Zxid, disks: &LocationDisks) -> Damage 
     Damage { file, offset: None, reason }
 }
 
-fn no_vote(disks: &LocationDisks) -> Damage {
+fn no_vote(disks: &Disks) -> Damage {
     let file = disks.data.path().to_owned();
     let reason = format!(
         "{}: the replica cannot vote until it has caught up with the others, because its disk lost \
@@ -250,12 +249,12 @@ fn gaps(segments: &[&ScannedSegment]) -> Vec<Gap> {
     found
 }
 
-fn damage(found: &Gap, chain: &Chain<'_>, disks: &LocationDisks) -> Damage {
+fn damage(found: &Gap, chain: &Chain<'_>, disks: &Disks) -> Damage {
     let file = disks.log.path_of(&chain.segments[found.position].name);
     Damage { file, offset: Some(found.offset), reason: found.reason.clone() }
 }
 
-fn missing_log(chain: &Chain<'_>, disks: &LocationDisks) -> Damage {
+fn missing_log(chain: &Chain<'_>, disks: &Disks) -> Damage {
     let last = chain.segments.last().and_then(|segment| segment.last()).unwrap_or_default();
     let newest = chain.snapshots.iter().map(|info| info.newest).max().unwrap_or_default();
     let reason = format!(
@@ -266,7 +265,7 @@ fn missing_log(chain: &Chain<'_>, disks: &LocationDisks) -> Damage {
 }
 
 /// Describes files that belong to another replica, ensemble or version, which must not be changed.
-fn foreign_data(survey: &Survey, disks: &LocationDisks) -> Option<String> {
+fn foreign_data(survey: &Survey, disks: &Disks) -> Option<String> {
     if let Err(error) = location::check(&*disks.data, &*disks.log) {
         return Some(error.to_string());
     }

@@ -13,7 +13,6 @@ use znodefs_core::session_id::ImportedSessions;
 use znodefs_core::tree::{DataTree, SnapshotCursor};
 use znodefs_core::txn::Txn;
 
-use super::location::LocationDisks;
 use super::log_scan;
 use super::origin::Nonce;
 use super::plan::RepairPlan;
@@ -21,7 +20,7 @@ use super::survey::{Survey, load_snapshot};
 use crate::persistence::disk::file::DIRECTORY_NAME;
 use crate::persistence::files::imported_sessions;
 use crate::persistence::{
-    Disk, EpochFiles, FileDisk, ReplicaIdentity, SnapshotFiles, SnapshotWriter,
+    Disk, Disks, EpochFiles, FileDisk, ReplicaIdentity, SnapshotFiles, SnapshotWriter,
 };
 use crate::tools::error::ToolError;
 use crate::tools::report::describe;
@@ -37,7 +36,7 @@ const PATHS_NAMED_MAX: usize = 20;
 pub(crate) fn rebuild(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
 ) -> Result<DataTree, ToolError> {
     let (mut last, mut tree) = match &plan.base {
         None => (Zxid::ZERO, DataTree::new(0)),
@@ -75,7 +74,7 @@ pub(crate) fn rebuild(
 fn each_txn(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
     mut visit: impl FnMut(Zxid, &[u8]),
 ) -> Result<(), ToolError> {
     for segment in &survey.segments {
@@ -106,7 +105,7 @@ pub(crate) struct LostTxns {
 pub(crate) fn lost(
     survey: &Survey,
     plan: &RepairPlan,
-    disks: &LocationDisks,
+    disks: &Disks,
 ) -> Result<LostTxns, ToolError> {
     let mut lost = LostTxns::default();
     each_txn(survey, plan, disks, |zxid, payload| {

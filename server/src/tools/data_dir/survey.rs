@@ -6,7 +6,6 @@ use std::sync::Arc;
 use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::{DataTree, TreeRestorer};
 
-use super::location::LocationDisks;
 use super::log_scan::{self, ScannedSegment};
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::files::CONFIGURATION_NAME;
@@ -19,8 +18,8 @@ use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location::{LOG_DIRECTORY_NAME, LOG_IDENTITY_NAME};
 use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{
-    CommittedPosition, Disk, DiskError, EnsembleId, EpochFiles, ReplicaIdentity, SnapshotError,
-    SnapshotInfo, SnapshotReader,
+    CommittedPosition, Disk, DiskError, Disks, EnsembleId, EpochFiles, ReplicaIdentity,
+    SnapshotError, SnapshotInfo, SnapshotReader,
 };
 use crate::shared::clients::CLIENTS_NAMES;
 use crate::tools::error::ToolError;
@@ -124,7 +123,7 @@ impl SurveyedSnapshot {
 
 impl Survey {
     /// Reads all files. Fails only on I/O errors.
-    pub(crate) fn take(disks: &LocationDisks) -> Result<Survey, ToolError> {
+    pub(crate) fn take(disks: &Disks) -> Result<Survey, ToolError> {
         let identity = ReplicaIdentity::read(&*disks.data).map_err(|error| error.to_string());
         let ensemble_id = identity.as_ref().ok().copied().flatten().map(|one| one.ensemble_id);
         let epochs = match ensemble_id {

@@ -11,7 +11,7 @@ use znodefs::calendar::format_time;
 use znodefs::program::log;
 use znodefs_core::tree::DataTree;
 
-use super::location::{Location, LocationDisks};
+use super::location::Location;
 use super::moment::Moment;
 use super::standing::{Standing, has_peers};
 use crate::persistence::file_header::FileKind;
@@ -19,7 +19,7 @@ use crate::persistence::history::{HISTORY_PREFIX, header};
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::snapshot::parse_snapshot_name;
 use crate::persistence::{
-    CommittedPosition, Disk, EnsembleId, ReplicaIdentity, SnapshotInfo, SnapshotReader,
+    CommittedPosition, Disk, Disks, EnsembleId, ReplicaIdentity, SnapshotInfo, SnapshotReader,
 };
 use crate::tools::error::ToolError;
 pub(crate) use span::Span;
@@ -52,7 +52,7 @@ fn names(disk: &dyn Disk, parse: fn(&str) -> Option<Zxid>) -> Result<Vec<String>
 
 /// Reads the headers of the files, and leaves out unreadable ones.
 fn generations(
-    disks: &LocationDisks,
+    disks: &Disks,
     ensemble_id: EnsembleId,
 ) -> Result<BTreeMap<u64, Generation>, ToolError> {
     let mut generations = BTreeMap::<u64, Generation>::new();
@@ -86,10 +86,7 @@ impl Timeline {
     }
 
     /// Ends with the last commit of a member's `standing`, or else with the log.
-    pub(crate) fn read(
-        disks: &LocationDisks,
-        standing: Option<&Standing>,
-    ) -> Result<Timeline, ToolError> {
+    pub(crate) fn read(disks: &Disks, standing: Option<&Standing>) -> Result<Timeline, ToolError> {
         let shown = disks.data.path().display();
         let identity = ReplicaIdentity::read(&*disks.data)?;
         let identity = identity

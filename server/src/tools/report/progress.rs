@@ -10,23 +10,17 @@ pub(crate) struct Progress(ProgressBar);
 impl Progress {
     /// Creates a bar that counts steps.
     pub(crate) fn new(what: &'static str, steps: usize) -> Progress {
-        let bar = ProgressBar::with_draw_target(
-            Some(steps as u64),
-            // indicatif hides it unless standard error is a terminal.
-            ProgressDrawTarget::stderr(),
-        );
-        let style = ProgressStyle::with_template("{msg} [{bar:30}] {pos}/{len} {elapsed}");
-        if let Ok(style) = style {
-            bar.set_style(style);
-        }
-        bar.set_message(what);
-        Progress(bar)
+        Progress::start(what, Some(steps as u64), "{msg} [{bar:30}] {pos}/{len} {elapsed}")
     }
 
     /// Creates a bar that counts bytes; `None` if the total is unknown.
     pub(crate) fn bytes(what: &'static str, length: Option<u64>) -> Progress {
+        Progress::start(what, length, "{msg} [{bar:30}] {bytes}/{total_bytes} {elapsed}")
+    }
+
+    fn start(what: &'static str, length: Option<u64>, template: &str) -> Progress {
+        // indicatif hides it unless standard error is a terminal.
         let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
-        let template = "{msg} [{bar:30}] {bytes}/{total_bytes} {elapsed}";
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use znodefs_core::tree::DataTree;
 
 use crate::persistence::{Disk, Disks, EnsembleId, ReplicaIdentity};
-use crate::tools::data_dir::location::LocationDisks;
 use crate::tools::data_dir::origin;
 use crate::tools::data_dir::plan::plan;
 use crate::tools::data_dir::state::{self, NewDirectory};
@@ -20,8 +19,7 @@ pub struct SimulatedBackup {
 
 impl SimulatedBackup {
     /// Backs up a replica; `None` if it is empty or damaged.
-    pub fn take(Disks { data, log }: Disks) -> Option<SimulatedBackup> {
-        let disks = LocationDisks { data, log };
+    pub fn take(disks: Disks) -> Option<SimulatedBackup> {
         let survey = Survey::take(&disks).ok()?;
         let plan = Some(plan(&survey, &disks)).filter(|plan| plan.is_healthy())?;
         let tree = state::rebuild(&survey, &plan, &disks).ok()?;

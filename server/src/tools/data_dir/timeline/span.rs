@@ -9,14 +9,13 @@ use znodefs_core::txn::Txn;
 
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::format::{RecordKind, RecordReader, Salt, may_follow};
-use crate::persistence::{EnsembleId, SnapshotInfo};
-use crate::tools::data_dir::location::LocationDisks;
+use crate::persistence::{Disks, EnsembleId, SnapshotInfo};
 use crate::tools::data_dir::moment::Moment;
 use crate::tools::data_dir::survey::load_snapshot;
 use crate::tools::error::ToolError;
 
 pub(crate) struct Span {
-    disks: LocationDisks,
+    disks: Disks,
     ensemble_id: EnsembleId,
     /// Oldest first, and at least one.
     starts: Vec<Start>,
@@ -44,7 +43,7 @@ pub(super) fn either_name<T, E>(name: &str, open: impl Fn(&str) -> Result<T, E>)
 impl Span {
     /// Returns `None` if the log continues none of the snapshots. Both are oldest first.
     pub(super) fn new(
-        disks: &LocationDisks,
+        disks: &Disks,
         ensemble_id: EnsembleId,
         generation: u64,
         snapshots: Vec<SnapshotInfo>,
