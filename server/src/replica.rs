@@ -203,7 +203,7 @@ impl Replica {
             container_check: None,
             write_times,
             save_write_times_at_ms: now.monotonic_ms + container_check_ms,
-            role_state: RoleState::new(),
+            role_state: RoleState::default(),
             audit: parts.audit.map(AuditTrail::new),
             digests: Digests::default(),
             database: parts.database,

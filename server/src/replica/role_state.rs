@@ -28,9 +28,10 @@ use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
 use crate::shared::core_event::WriteRequest;
 
 /// The current role of this replica in its ensemble.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ServingRole {
     /// Looking for a leader or synchronizing, without serving clients.
+    #[default]
     NotServing,
     /// Preparing the transactions of the ensemble.
     Leading,
@@ -52,7 +53,7 @@ struct Reattaching {
 }
 
 /// The state that depends on the role.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RoleState {
     pub role: ServingRole,
     pub submitted: SubmittedRequests,
@@ -81,20 +82,6 @@ const NO_SESSION: &str = "session expired or unknown";
 
 /// The connection of a request that a replica makes itself. Those of clients begin at 1.
 const NO_CONNECTION: u64 = 0;
-
-impl RoleState {
-    pub(crate) fn new() -> RoleState {
-        RoleState {
-            role: ServingRole::NotServing,
-            submitted: SubmittedRequests::default(),
-            identities: ForwardedIdentities::default(),
-            reattaching: HashMap::new(),
-            rejecting: HashMap::new(),
-            released: Vec::new(),
-            touches_sent_ms: 0,
-        }
-    }
-}
 
 impl Replica {
     /// Returns whether this replica prepares transactions.

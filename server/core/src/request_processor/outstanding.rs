@@ -61,7 +61,7 @@ struct Undo {
 }
 
 /// The states of all paths that prepared transactions change.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OutstandingChanges {
     records: Slab<Record>,
     index: HashTable<u32>,
@@ -81,16 +81,7 @@ fn is_ephemeral(state: &Option<NodeState>) -> bool {
 
 impl OutstandingChanges {
     pub(crate) fn new(hash_seed: u64) -> OutstandingChanges {
-        OutstandingChanges {
-            records: Slab::new(),
-            index: HashTable::new(),
-            hash_state: FixedState::with_seed(hash_seed),
-            order: VecDeque::new(),
-            ephemerals: 0,
-            ephemerals_length: 0,
-            undo: Vec::new(),
-            in_multi: false,
-        }
+        OutstandingChanges { hash_state: FixedState::with_seed(hash_seed), ..Default::default() }
     }
 
     /// Updates the totals of ephemeral znodes for an added or removed state.

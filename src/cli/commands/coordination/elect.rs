@@ -115,7 +115,7 @@ impl ElectCommand {
                     Err(ObserveError::Client(error)) => {
                         return Failure::operation(&self.path, error, |_| None);
                     }
-                    Err(ObserveError::Output(failure)) => return failure,
+                    Err(ObserveError::Output(error)) => return Failure::from(error),
                     Ok(()) => {}
                 }
             }
@@ -198,19 +198,10 @@ impl ElectCommand {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
 enum ObserveError {
-    Client(Error),
-    Output(Failure),
-}
-
-impl From<Error> for ObserveError {
-    fn from(error: Error) -> ObserveError {
-        ObserveError::Client(error)
-    }
-}
-
-impl From<std::io::Error> for ObserveError {
-    fn from(error: std::io::Error) -> ObserveError {
-        ObserveError::Output(error.into())
-    }
+    #[error(transparent)]
+    Client(#[from] Error),
+    #[error(transparent)]
+    Output(#[from] std::io::Error),
 }
