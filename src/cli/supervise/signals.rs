@@ -84,9 +84,7 @@ fn with_disposition(signal: Signal, handler: SigHandler, work: impl FnOnce()) {
 /// Stops our process group as an uncaught stop signal from the terminal would. Returns when
 /// continued, or at once in an orphaned process group, which nothing could continue.
 pub fn stop(signal: Signal) {
-    with_disposition(signal, SigHandler::SigIgn, || {
-        let _ = killpg(getpgrp(), signal);
-    });
+    signal_own_group(signal);
     with_disposition(signal, SigHandler::SigDfl, || {
         let _ = raise(signal);
     });

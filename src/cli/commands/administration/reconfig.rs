@@ -114,10 +114,7 @@ impl ReconfigCommand {
     fn request(&self) -> Result<ReconfigRequest, Failure> {
         let joined = |list: &[String]| (!list.is_empty()).then(|| list.join(","));
         let leaving: Vec<String> = self.remove.iter().map(u8::to_string).collect();
-        let members = match &self.members {
-            None => None,
-            Some(file) => Some(read_members(file)?),
-        };
+        let members = self.members.as_deref().map(read_members).transpose()?;
         let (joining, leaving) = (joined(&self.add), joined(&leaving));
         Ok(ReconfigRequest { joining, leaving, members, from_version: self.if_version })
     }
