@@ -297,7 +297,7 @@ mod tests {
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     use super::*;
-    use crate::link::Plane;
+    use crate::link::tests::options;
 
     struct PortHarness {
         port: QuorumPort,
@@ -306,18 +306,7 @@ mod tests {
 
     async fn replica(id: u32, unsent_bytes_max: usize) -> PortHarness {
         let (sender, events) = unbounded_channel();
-        let options = LinkOptions {
-            own_id: ServerId(id),
-            plane: Plane::Quorum,
-            unsent_bytes_max,
-            frame_length_max: 1 << 20,
-            instance: u64::from(id),
-            accepts_unknown: false,
-            tls: None,
-            own_addresses: Vec::new(),
-            resolver: Default::default(),
-            revoked: None,
-        };
+        let options = LinkOptions { unsent_bytes_max, ..options(id, None) };
         let sink: PortSink = Arc::new(move |event| {
             // Fails after the end of the test.
             let _ = sender.send(event);

@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::handshake::HandshakeError;
 use super::*;
 use crate::config::tls::{QuorumKeys, QuorumTlsConfig};
-use crate::security::tls::tests::{self as certificates, Authority, quorum_tls};
+use crate::security::tls::tests::{Authority, files, quorum_tls};
 
 const ENSEMBLE: Option<EnsembleId> = Some(EnsembleId([1; 16]));
 
@@ -19,6 +19,21 @@ struct Replica {
     id: ServerId,
     links: LinkSet,
     events: UnboundedReceiver<LinkEvent>,
+}
+
+pub(super) fn options(id: u32, tls: Option<Arc<QuorumTls>>) -> LinkOptions {
+    LinkOptions {
+        own_id: ServerId(id),
+        plane: Plane::Quorum,
+        unsent_bytes_max: 1 << 20,
+        frame_length_max: 1 << 20,
+        instance: u64::from(id),
+        accepts_unknown: false,
+        tls,
+        own_addresses: Vec::new(),
+        resolver: Default::default(),
+        revoked: None,
+    }
 }
 
 async fn replica(id: u32, ensemble_id: Option<EnsembleId>, unsent_bytes_max: usize) -> Replica {
@@ -32,18 +47,7 @@ async fn replica_with(
     tls: Option<Arc<QuorumTls>>,
 ) -> Replica {
     let (sender, events) = unbounded_channel();
-    let options = LinkOptions {
-        own_id: ServerId(id),
-        plane: Plane::Quorum,
-        unsent_bytes_max,
-        frame_length_max: 1 << 20,
-        instance: u64::from(id),
-        accepts_unknown: false,
-        tls,
-        own_addresses: Vec::new(),
-        resolver: Default::default(),
-        revoked: None,
-    };
+    let options = LinkOptions { unsent_bytes_max, ..options(id, tls) };
     let sink: LinkSink = Arc::new(move |event| {
         // Fails after the end of the test.
         let _ = sender.send(event);
@@ -53,12 +57,16 @@ async fn replica_with(
     Replica { id: ServerId(id), links, events }
 }
 
-fn introduce(replicas: &[&Replica]) {
+/// Introduces two replicas to each other, and waits for their link.
+async fn connect(one: &mut Replica, two: &mut Replica) {
+    let replicas = [&*one, &*two];
     let peers: HashMap<_, _> = replicas
         .iter()
         .map(|replica| (replica.id, vec![replica.links.listening().first().to_string()]))
         .collect();
     replicas.iter().for_each(|replica| replica.links.set_peers(peers.clone()));
+    one.connected().await;
+    two.connected().await;
 }
 
 impl Replica {
@@ -85,9 +93,7 @@ impl Replica {
 #[tokio::test]
 async fn messages_arrive_in_order_in_both_directions() {
     let (mut one, mut two) = (replica(1, ENSEMBLE, 1 << 20).await, replica(2, None, 1 << 20).await);
-    introduce(&[&one, &two]);
-    one.connected().await;
-    two.connected().await;
+    connect(&mut one, &mut two).await;
     for number in 0..100u8 {
         assert!(one.links.send(ServerId(2), &[number]));
         assert!(two.links.send(ServerId(1), &[number, number]));
@@ -104,9 +110,7 @@ async fn messages_arrive_in_order_in_both_directions() {
 #[tokio::test]
 async fn both_sides_report_a_lost_link_and_reconnect() {
     let (mut one, mut two) = (replica(1, ENSEMBLE, 1 << 20).await, replica(2, None, 1 << 20).await);
-    introduce(&[&one, &two]);
-    one.connected().await;
-    two.connected().await;
+    connect(&mut one, &mut two).await;
     one.links.disconnect(ServerId(2), "test");
     assert!(matches!(one.next().await, LinkEvent::Lost { reason, .. } if reason == "test"));
     assert!(matches!(two.next().await, LinkEvent::Lost { .. }));
@@ -170,21 +174,7 @@ async fn both_replicas_of_a_pair_report_connection_errors() {
 
 #[tokio::test]
 async fn errors_name_the_protocol_of_foreign_connections() {
-    let one = Endpoint::new(
-        LinkOptions {
-            own_id: ServerId(1),
-            plane: Plane::Quorum,
-            unsent_bytes_max: 1 << 20,
-            frame_length_max: 1 << 20,
-            instance: 1,
-            accepts_unknown: false,
-            tls: None,
-            own_addresses: Vec::new(),
-            resolver: Default::default(),
-            revoked: None,
-        },
-        ENSEMBLE,
-    );
+    let one = Endpoint::new(options(1, None), ENSEMBLE);
     let cases: [(&[u8], &str); 4] = [
         (b"\0\0\0\x2d\0\0\0\0", "clients must use clientPort"),
         (b"ruok", "send it to clientPort"),
@@ -271,9 +261,7 @@ async fn tls_links_transfer_messages_of_any_size() {
     let tls = quorum_tls(directory.path(), &authority, &[&authority], false);
     let mut one = replica_with(1, ENSEMBLE, 4 << 20, Some(Arc::clone(&tls))).await;
     let mut two = replica_with(2, None, 4 << 20, Some(tls)).await;
-    introduce(&[&one, &two]);
-    one.connected().await;
-    two.connected().await;
+    connect(&mut one, &mut two).await;
     for length in [0, 1, 16 << 10, 1 << 20] {
         assert!(one.links.send(ServerId(2), &vec![1; length]));
         assert!(two.links.send(ServerId(1), &vec![2; length]));
@@ -288,27 +276,21 @@ async fn tls_links_transfer_messages_of_any_size() {
     one.connected().await;
 }
 
+fn with_certificate_for(authority: &Authority, host: &str, verify_dialler: bool) -> Arc<QuorumTls> {
+    let directory = tempfile::tempdir().unwrap();
+    let mut files = files(directory.path(), &authority.key_store(host, |_| {}), &[authority]);
+    files.verify_dialler = verify_dialler;
+    let keys = QuorumKeys::Certificates(files);
+    QuorumTls::load(&QuorumTlsConfig { keys, dials: true, accepts_plaintext: false }).unwrap()
+}
+
 /// Returns the errors of replica 1 with `acceptor` and replica 2 with `dialler`, which must not
 /// connect.
 async fn tls_errors(
     acceptor: Option<Arc<QuorumTls>>,
     dialler: Option<Arc<QuorumTls>>,
 ) -> (String, String) {
-    let endpoint = |id, tls| {
-        let options = LinkOptions {
-            own_id: ServerId(id),
-            plane: Plane::Quorum,
-            unsent_bytes_max: 1 << 20,
-            frame_length_max: 1 << 20,
-            instance: u64::from(id),
-            accepts_unknown: false,
-            tls,
-            own_addresses: Vec::new(),
-            resolver: Default::default(),
-            revoked: None,
-        };
-        Endpoint::new(options, ENSEMBLE)
-    };
+    let endpoint = |id, tls| Endpoint::new(options(id, tls), ENSEMBLE);
     let (acceptor, dialler) = (endpoint(1, acceptor), endpoint(2, dialler));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = [listener.local_addr().unwrap().to_string()];
@@ -327,20 +309,13 @@ async fn tls_errors(
 #[tokio::test]
 async fn both_sides_report_why_a_certificate_was_rejected() {
     let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
-    let directories = [(); 4].map(|()| tempfile::tempdir().unwrap());
-    let [good, foreign, believer, wrong_host] = &directories;
+    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let [good, foreign, believer] = &directories;
     let good = || Some(quorum_tls(good.path(), &ours, &[&ours], false));
     let foreign = || Some(quorum_tls(foreign.path(), &theirs, &[&theirs], false));
     // Trusts replica 1, but is not trusted.
     let believer = Some(quorum_tls(believer.path(), &theirs, &[&ours, &theirs], false));
-    let files =
-        certificates::files(wrong_host.path(), &ours.key_store("zoo9.example", |_| {}), &[&ours]);
-    let config = QuorumTlsConfig {
-        keys: QuorumKeys::Certificates(files),
-        dials: true,
-        accepts_plaintext: false,
-    };
-    let wrong_host = Some(QuorumTls::load(&config).unwrap());
+    let wrong_host = Some(with_certificate_for(&ours, "zoo9.example", true));
     let cases = [
         ("foreign dialler", good(), foreign(), "does not trust the authority", "not signed by"),
         ("untrusted dialler", good(), believer, "not signed by", "does not trust the authority"),
@@ -366,7 +341,7 @@ async fn replicas_with_and_without_tls_connect_with_unified_ports() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new("one");
     let key_store = authority.key_store("127.0.0.1", |_| {});
-    let files = certificates::files(directory.path(), &key_store, &[&authority]);
+    let files = files(directory.path(), &key_store, &[&authority]);
     let tls = |dials| {
         let keys = QuorumKeys::Certificates(files.clone());
         let config = QuorumTlsConfig { keys, dials, accepts_plaintext: true };
@@ -375,9 +350,7 @@ async fn replicas_with_and_without_tls_connect_with_unified_ports() {
     for dials in [false, true] {
         let mut one = replica_with(1, ENSEMBLE, 1 << 20, tls(true)).await;
         let mut two = replica_with(2, ENSEMBLE, 1 << 20, tls(dials)).await;
-        introduce(&[&one, &two]);
-        one.connected().await;
-        two.connected().await;
+        connect(&mut one, &mut two).await;
     }
 }
 
@@ -406,9 +379,7 @@ async fn new_certificates_apply_to_new_connections_and_invalid_ones_are_ignored(
     }
     let mut one = replica_with(1, ENSEMBLE, 1 << 20, Some(tls)).await;
     let mut two = replica_with(2, ENSEMBLE, 1 << 20, Some(peer)).await;
-    introduce(&[&one, &two]);
-    one.connected().await;
-    two.connected().await;
+    connect(&mut one, &mut two).await;
 }
 
 /// Demands a time to live that no packet has. Unlike a socket filter, that needs no privilege.
@@ -430,9 +401,7 @@ async fn a_link_whose_packets_are_dropped_is_dialled_again() {
     let address = listener.local_addr().unwrap().to_string();
     dialler.links.set_peers(HashMap::from([(ServerId(1), vec![address])]));
     let (mut stream, _) = listener.accept().await.unwrap();
-    let (own_id, plane) = (ServerId(1), Plane::Quorum);
-    let own = Hello { own_id, plane, ensemble_id: ENSEMBLE, instance: 1, meant: None };
-    handshake::accept(&mut stream, &own, |_| None).await.unwrap();
+    handshake::accept(&mut stream, &hello(1), |_| None).await.unwrap();
     assert!(matches!(dialler.events.recv().await, Some(LinkEvent::Connected { .. })));
     drop_incoming_packets(&stream);
     assert!(dialler.links.send(ServerId(1), b"vote"));

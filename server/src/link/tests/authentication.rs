@@ -5,20 +5,13 @@ use std::path::Path;
 
 use super::*;
 use crate::config::tls::{QuorumKeys, QuorumTlsConfig, StoreFile};
-use crate::security::tls::tests::{Authority, files, quorum_tls};
+use crate::security::tls::tests::{Authority, quorum_tls};
 
 fn endpoint(id: u32, tls: &Arc<QuorumTls>) -> Endpoint {
     let options = LinkOptions {
-        own_id: ServerId(id),
-        plane: Plane::Quorum,
-        unsent_bytes_max: 1 << 20,
-        frame_length_max: 1 << 20,
-        instance: u64::from(id),
         accepts_unknown: true,
-        tls: Some(Arc::clone(tls)),
         own_addresses: vec!["zoo1.example:2888".into()],
-        resolver: Default::default(),
-        revoked: None,
+        ..options(id, Some(Arc::clone(tls)))
     };
     Endpoint::new(options, ENSEMBLE)
 }
@@ -42,14 +35,6 @@ async fn claim(acceptor: &Arc<QuorumTls>, dialler: &Arc<QuorumTls>, id: u32) -> 
         assert!(there.reason.contains(here), "the errors differ: {here}; {}", there.reason);
     }
     here
-}
-
-fn with_certificate_for(authority: &Authority, host: &str, verify_dialler: bool) -> Arc<QuorumTls> {
-    let directory = tempfile::tempdir().unwrap();
-    let mut files = files(directory.path(), &authority.key_store(host, |_| {}), &[authority]);
-    files.verify_dialler = verify_dialler;
-    let keys = QuorumKeys::Certificates(files);
-    QuorumTls::load(&QuorumTlsConfig { keys, dials: true, accepts_plaintext: false }).unwrap()
 }
 
 #[tokio::test]
@@ -101,9 +86,7 @@ fn with_secret(text: &str, required: bool) -> Option<Arc<QuorumTls>> {
 async fn assert_connect(one: Option<Arc<QuorumTls>>, two: Option<Arc<QuorumTls>>) {
     let mut one = replica_with(1, ENSEMBLE, 1 << 20, one).await;
     let mut two = replica_with(2, ENSEMBLE, 1 << 20, two).await;
-    introduce(&[&one, &two]);
-    one.connected().await;
-    two.connected().await;
+    connect(&mut one, &mut two).await;
     assert!(one.links.send(ServerId(2), b"proposal"));
     let LinkEvent::Message { payload, .. } = two.next().await else { panic!("no message") };
     assert_eq!(payload, b"proposal");
