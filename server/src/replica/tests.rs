@@ -87,12 +87,18 @@ impl Core {
         self.proposed.iter().map(|entry| entry.zxid).collect()
     }
 
-    /// A client asks for an existing session on a new connection.
-    fn resume(&mut self, session_id: SessionId) -> Arc<Connection> {
+    /// A client sends its first request on a new connection.
+    fn greet(&mut self, request: ConnectRequest) -> Arc<Connection> {
         self.connections += 1;
         let peer = "127.0.0.1:9".parse().unwrap();
         let connection =
             Arc::new(Connection::new(ConnectionId(self.connections), peer, 0, 0, Arc::default()));
+        self.handle(CoreEvent::Connect { connection: Arc::clone(&connection), request });
+        connection
+    }
+
+    /// A client asks for an existing session on a new connection.
+    fn resume(&mut self, session_id: SessionId) -> Arc<Connection> {
         let password = Some(PasswordKey([1; 32]).password(session_id));
         let request = ConnectRequest {
             timeout_ms: 10_000,
@@ -100,18 +106,12 @@ impl Core {
             password,
             ..ConnectRequest::default()
         };
-        self.handle(CoreEvent::Connect { connection: Arc::clone(&connection), request });
-        connection
+        self.greet(request)
     }
 
     fn begin_connecting(&mut self) -> Arc<Connection> {
-        self.connections += 1;
-        let peer = "127.0.0.1:9".parse().unwrap();
-        let connection =
-            Arc::new(Connection::new(ConnectionId(self.connections), peer, 0, 0, Arc::default()));
         let request = ConnectRequest { timeout_ms: 10_000, ..ConnectRequest::default() };
-        self.handle(CoreEvent::Connect { connection: Arc::clone(&connection), request });
-        connection
+        self.greet(request)
     }
 
     fn connect(&mut self) -> Arc<Connection> {
@@ -124,10 +124,14 @@ impl Core {
 
     fn create(&mut self, connection: &Arc<Connection>, xid: i32, path: &str) {
         let create = CreateRequest::new(path, None, Acl::open(), CreateMode::Persistent, 0);
+        self.write(connection, xid, &Request::Create(create));
+    }
+
+    fn write(&mut self, connection: &Arc<Connection>, xid: i32, request: &Request<'_>) {
         let mut out = BytesMut::new();
-        put_request(&mut out, xid, &Request::Create(create));
+        put_request(&mut out, xid, request);
         let body = out.freeze().slice(12..);
-        let op_code = OpCode::Create2;
+        let op_code = request.op_code();
         let body_length = body.len();
         let code = op_code as i32;
         connection.outbox().push_pending(UnansweredRequest::Core {
@@ -224,10 +228,7 @@ fn a_session_whose_end_was_refused_by_a_full_disk_can_be_resumed() {
     let mut core = Core::new();
     let former = core.connect();
     let session_id = former.outbox().session_id;
-    let (op_code, code) = (OpCode::CloseSession, OpCode::CloseSession as i32);
-    former.outbox().push_pending(UnansweredRequest::Core { xid: 1, op_code: code, body_length: 0 });
-    let writes = vec![WriteRequest { op_code, request: raw(1, code, Bytes::new()) }];
-    core.handle(CoreEvent::Requests { connection: former, writes });
+    core.write(&former, 1, &Request::CloseSession);
     core.replica.refuse_writes(&mut core.effects);
     assert_eq!(core.resume(session_id).outbox().phase, Phase::Established);
 }

@@ -4,7 +4,6 @@ use znodefs::wire::request::CreateRequest;
 use znodefs_core::txn::TxnChange;
 
 use super::*;
-use crate::shared::core_event::{CoreEvent, WriteRequest};
 use crate::shared::database::Database;
 
 const DAY_MS: i64 = 86_400_000;
@@ -30,18 +29,7 @@ impl Core {
         let connection = self.connect();
         let mode = CreateMode::PersistentWithTtl;
         let request = Request::Create(CreateRequest::new(path, None, Acl::open(), mode, TTL_MS));
-        let mut out = BytesMut::new();
-        put_request(&mut out, 1, &request);
-        let body = out.freeze().slice(12..);
-        let (op_code, body_length) = (OpCode::CreateTtl, body.len());
-        let code = op_code as i32;
-        connection.outbox().push_pending(UnansweredRequest::Core {
-            xid: 1,
-            op_code: code,
-            body_length,
-        });
-        let writes = vec![WriteRequest { op_code, request: raw(1, code, body) }];
-        self.handle(CoreEvent::Requests { connection, writes });
+        self.write(&connection, 1, &request);
         self.commit_all();
         assert!(self.has(path));
     }
@@ -105,13 +93,8 @@ fn suspended_time_does_not_count_towards_times_to_live() {
 
 /// Returns whether a client that has seen transaction `seen` may connect.
 fn takes(core: &mut Core, seen: Zxid) -> bool {
-    let peer = "127.0.0.1:9".parse().unwrap();
-    core.connections += 1;
-    let connection =
-        Arc::new(Connection::new(ConnectionId(core.connections), peer, 0, 0, Arc::default()));
     let request = ConnectRequest { last_zxid_seen: seen, ..ConnectRequest::default() };
-    core.handle(CoreEvent::Connect { connection: Arc::clone(&connection), request });
-    connection.outbox().phase == Phase::Connecting
+    core.greet(request).outbox().phase == Phase::Connecting
 }
 
 #[test]

@@ -99,10 +99,14 @@ impl TestClient {
         request: &ConnectRequest,
     ) -> Option<TestClient> {
         let mut client = TestClient::open(address).await;
+        client.greet(request).await.map(|_| client)
+    }
+
+    pub(crate) async fn greet(&mut self, request: &ConnectRequest) -> Option<ConnectResponse> {
         let mut out = BytesMut::new();
         put_frame(&mut out, |out| request.encode(out));
-        client.send_bytes(&out).await;
-        client.read_connect_response().await.map(|_| client)
+        self.send_bytes(&out).await;
+        self.read_connect_response().await
     }
 
     /// Opens a connection without sending anything.

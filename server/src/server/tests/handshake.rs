@@ -28,10 +28,7 @@ async fn the_reply_has_a_read_only_flag_only_if_the_request_had_one() {
     for read_only in [None, Some(false), Some(true)] {
         let mut client = TestClient::open(server.server.address()).await;
         let request = ConnectRequest { read_only, ..new_session() };
-        let mut out = BytesMut::new();
-        put_frame(&mut out, |out| request.encode(out));
-        client.send_bytes(&out).await;
-        let response = client.read_connect_response().await.unwrap();
+        let response = client.greet(&request).await.unwrap();
         assert_eq!(response.read_only, read_only.map(|_| false));
     }
 }
@@ -44,10 +41,7 @@ async fn the_read_only_flag_of_a_rejection_is_that_of_the_replica() {
         let password = Some(Bytes::from_static(&[1; 16]));
         let request = ConnectRequest { password, read_only, ..owner.reconnect_request() };
         let mut client = TestClient::open(server.server.address()).await;
-        let mut out = BytesMut::new();
-        put_frame(&mut out, |out| request.encode(out));
-        client.send_bytes(&out).await;
-        let response = client.read_connect_response().await.unwrap();
+        let response = client.greet(&request).await.unwrap();
         assert_eq!(response.session_id, SessionId(0));
         assert_eq!(response.read_only, read_only.map(|_| false));
     }
@@ -74,10 +68,7 @@ async fn a_wrong_session_password_is_rejected_and_does_not_affect_the_session() 
     for password in [None, Some(Bytes::from_static(&[1; 16])), Some(Bytes::from_static(b"short"))] {
         let request = ConnectRequest { password, ..owner.reconnect_request() };
         let mut thief = TestClient::open(server.server.address()).await;
-        let mut out = BytesMut::new();
-        put_frame(&mut out, |out| request.encode(out));
-        thief.send_bytes(&out).await;
-        let response = thief.read_connect_response().await.unwrap();
+        let response = thief.greet(&request).await.unwrap();
         assert_eq!((response.timeout_ms, response.session_id), (0, SessionId(0)));
         assert_eq!(&response.password[..], &[0; 16]);
         assert!(thief.is_closed_silently().await);
