@@ -68,6 +68,35 @@ impl Replica {
         Replica::new(id, voters, observers, &recovered(1, 1, zxid(1, 3), zxid(1, 3)))
     }
 
+    /// Like [`Replica::with_history`], after it has begun its first election.
+    pub(super) fn started(id: u32, voters: u32, observers: u32) -> Replica {
+        let mut replica = Replica::with_history(id, voters, observers);
+        replica.step(Event::Start);
+        replica
+    }
+
+    /// Creates replica 3 of three, just elected, to which replica 1 has connected.
+    pub(super) fn elected_leader() -> Replica {
+        let mut leader = Replica::with_history(3, 3, 0);
+        leader.elect();
+        leader.learner_connects(1);
+        leader
+    }
+
+    /// Creates replica 3 of three, which leads replica 1 in epoch 2.
+    pub(super) fn serving_leader() -> Replica {
+        let mut leader = Replica::with_history(3, 3, 0);
+        leader.establish();
+        leader
+    }
+
+    /// Creates one of three replicas, which follows replica 3 in epoch 2.
+    pub(super) fn serving_follower(id: u32) -> Replica {
+        let mut follower = Replica::with_history(id, 3, 0);
+        follower.follow_to_broadcast();
+        follower
+    }
+
     /// Creates the leader of epoch 2 among three voters, whose weight is a quorum by itself.
     pub(super) fn heavy_leader() -> Replica {
         let vote_of = |id| GroupVote { group: 1, weight: if id == server(3) { 3 } else { 1 } };
@@ -122,6 +151,11 @@ impl Replica {
         self.step(Event::Notification { from: ServerId(from), notification })
     }
 
+    pub(super) fn connect_to(&mut self, leader: u32, connection: u64) -> Vec<Effect> {
+        let connection = PeerConnectionId(connection);
+        self.step(Event::Connected { connection, peer: ServerId(leader), outgoing: true })
+    }
+
     /// Connects a learner, whose connection gets its id.
     pub(super) fn learner_connects(&mut self, id: u32) {
         let connected = Event::Connected {
@@ -158,8 +192,7 @@ impl Replica {
         if self.zab.role() == RoleKind::Looking {
             self.pass(20);
         }
-        let (connection, peer) = (PeerConnectionId(9), ServerId(leader));
-        self.step(Event::Connected { connection, peer, outgoing: true })
+        self.connect_to(leader, 9)
     }
 
     /// Makes the replica the leader of epoch 2, with replica 1 synchronized.
@@ -269,4 +302,8 @@ pub(super) fn looked(effects: &[Effect]) -> Option<&'static str> {
 
 pub(super) fn proposal(entries: &[LogEntry]) -> Packet {
     Packet::Proposal { entries: entries.into() }
+}
+
+pub(super) fn commit(epoch: u32, counter: u32) -> Packet {
+    Packet::Commit { zxid: zxid(epoch, counter) }
 }

@@ -15,15 +15,12 @@ fn connect_again(replica: &mut Replica) {
     let vote = Vote { epoch: Epoch(9), zxid: zxid(9, 9), leader: server(3) };
     replica.hear(3, looking(2, vote));
     replica.pass(20);
-    let (connection, peer) = (PeerConnectionId(10), server(3));
-    replica.step(Event::Connected { connection, peer, outgoing: true });
+    replica.connect_to(3, 10);
 }
 
 #[test]
 fn the_new_epoch_is_above_all_epochs_accepted_by_a_quorum() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.elect();
-    replica.learner_connects(1);
+    let mut replica = Replica::elected_leader();
     let effects = replica.packet(1, Packet::FollowerInfo(learner_info(6)));
     assert!(matches!(effects[0], Effect::PersistAcceptedEpoch { epoch: Epoch(7), .. }));
     assert_eq!(sent(&effects, 1), [Packet::LeaderInfo { epoch: Epoch(7), counts: true }]);
@@ -31,9 +28,7 @@ fn the_new_epoch_is_above_all_epochs_accepted_by_a_quorum() {
 
 #[test]
 fn a_leader_sends_no_history_before_its_own_promise_is_durable() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.elect();
-    replica.learner_connects(1);
+    let mut replica = Replica::elected_leader();
     replica.learner_connects(2);
     let promise = last_ticket(&replica.packet(1, Packet::FollowerInfo(learner_info(1)))).unwrap();
     replica.packet(2, Packet::FollowerInfo(learner_info(1)));
@@ -74,9 +69,7 @@ fn observers_affect_neither_the_epoch_nor_the_quorum() {
 
 #[test]
 fn an_empty_replica_does_not_count_towards_the_quorum_for_an_epoch() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.elect();
-    replica.learner_connects(1);
+    let mut replica = Replica::elected_leader();
     let info = LearnerInfo { data_state: EMPTY, ..learner_info(0) };
     assert!(replica.packet(1, Packet::FollowerInfo(info)).is_empty());
 }
@@ -134,8 +127,7 @@ fn a_pending_promise_is_completed_even_if_it_does_not_count() {
 
 #[test]
 fn leader_adopts_the_epoch_on_a_quorum_of_promises() {
-    let mut replica = Replica::with_history(5, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(5, 5, 0);
     let vote = Vote { epoch: Epoch(1), zxid: zxid(1, 3), leader: server(5) };
     replica.hear(1, looking(1, vote));
     replica.hear(2, looking(1, vote));
@@ -156,9 +148,7 @@ fn leader_adopts_the_epoch_on_a_quorum_of_promises() {
 #[test]
 fn a_leader_steps_down_if_a_follower_has_a_more_recent_history() {
     for (epoch, last) in [(1, zxid(1, 4)), (2, zxid(1, 1))] {
-        let mut replica = Replica::with_history(3, 3, 0);
-        replica.elect();
-        replica.learner_connects(1);
+        let mut replica = Replica::elected_leader();
         replica.packet_and_sync(1, Packet::FollowerInfo(learner_info(2)));
         let ack = AckEpoch::forged(Epoch(epoch), last);
         let effects = replica.packet(1, Packet::AckEpoch(ack));
@@ -168,8 +158,7 @@ fn a_leader_steps_down_if_a_follower_has_a_more_recent_history() {
 
 #[test]
 fn a_voter_that_promised_a_later_epoch_causes_an_election() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.establish();
+    let mut replica = Replica::serving_leader();
     replica.learner_connects(2);
     let effects = replica.packet(2, Packet::FollowerInfo(learner_info(5)));
     assert_eq!(looked(&effects), Some("voter has promised a later epoch"));
@@ -187,9 +176,7 @@ fn a_leader_that_is_a_quorum_by_itself_overtakes_the_epochs_of_other_voters() {
 
 #[test]
 fn a_learner_with_a_newer_configuration_is_rejected() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.elect();
-    replica.learner_connects(1);
+    let mut replica = Replica::elected_leader();
     let info = LearnerInfo { configuration: zxid(1, 1), ..learner_info(1) };
     let effects = replica.packet(1, Packet::FollowerInfo(info));
     assert!(effects.iter().any(|e| matches!(e, Effect::Disconnect(PeerConnectionId(1)))));
@@ -197,8 +184,7 @@ fn a_learner_with_a_newer_configuration_is_rejected() {
 
 #[test]
 fn packets_that_arrive_before_the_election_ends_are_handled_later() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     replica.learner_connects(1);
     replica.packet(1, Packet::FollowerInfo(learner_info(1)));
     let vote = Vote { epoch: Epoch(1), zxid: zxid(1, 3), leader: server(3) };
@@ -208,9 +194,7 @@ fn packets_that_arrive_before_the_election_ends_are_handled_later() {
 
 #[test]
 fn second_connection_of_a_learner_replaces_the_first() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.elect();
-    replica.learner_connects(1);
+    let mut replica = Replica::elected_leader();
     replica.packet_and_sync(1, Packet::FollowerInfo(learner_info(1)));
     let (connection, peer) = (PeerConnectionId(77), server(1));
     replica.step(Event::Connected { connection, peer, outgoing: false });
@@ -223,15 +207,13 @@ fn second_connection_of_a_learner_replaces_the_first() {
 #[test]
 fn a_follower_keeps_early_learners_until_it_is_appointed() {
     let introduces = Packet::FollowerInfo(learner_info(1));
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     replica.learner_connects(2);
     assert!(replica.packet(2, introduces.clone()).is_empty());
     let effects = replica.packet(9, Packet::Handover { successor: server(1) });
     assert!(effects.iter().any(|e| matches!(e, Effect::PersistAcceptedEpoch { .. })));
 
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     replica.learner_connects(2);
     replica.packet(2, introduces);
     assert_eq!(replica.zab.deadline(), Some(replica.now + 50));

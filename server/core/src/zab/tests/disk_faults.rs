@@ -15,8 +15,7 @@ fn on_disk(epoch: u32, last: Zxid, delivered: Zxid) -> Event {
 
 #[test]
 fn a_leader_with_a_full_disk_appoints_a_successor() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.join(2);
     leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
     leader.step(Event::Propose(vec![entry(2, 1)]));
@@ -32,8 +31,7 @@ fn a_leader_with_a_full_disk_appoints_a_successor() {
 
 #[test]
 fn a_replica_with_a_full_disk_sends_nothing() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     replica.step(Event::DiskFull);
     assert_eq!(replica.zab.deadline(), None);
     let vote = Vote { epoch: Epoch(9), zxid: zxid(9, 9), leader: server(3) };
@@ -49,8 +47,7 @@ fn a_replica_with_a_full_disk_sends_nothing() {
 
 #[test]
 fn lost_writes_are_neither_acknowledged_nor_part_of_a_vote() {
-    let mut follower = Replica::with_history(1, 3, 0);
-    follower.follow_to_broadcast();
+    let mut follower = Replica::serving_follower(1);
     let last = follower.zab.last_logged();
     let proposal = Packet::Proposal { entries: vec![entry(2, 1), entry(2, 2)].into() };
     let effects = follower.packet(9, proposal);
@@ -122,8 +119,7 @@ fn pass_with_follower(leader: &mut Replica, milliseconds: u64) -> Vec<Effect> {
 
 #[test]
 fn a_leader_whose_disk_does_not_respond_hands_over_and_stays_out_until_it_does() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let first = last_ticket(&leader.step(Event::Propose(vec![entry(2, 1)]))).unwrap();
     let second = last_ticket(&leader.step(Event::Propose(vec![entry(2, 2)]))).unwrap();
     leader.packet(1, Packet::Ack(Ack::forged(zxid(2, 2))));
@@ -140,8 +136,7 @@ fn a_leader_whose_disk_does_not_respond_hands_over_and_stays_out_until_it_does()
 
 #[test]
 fn a_slow_disk_that_always_has_work_is_not_stalled() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let mut pending = None;
     for counter in 1..=5 {
         let next = last_ticket(&leader.step(Event::Propose(vec![entry(2, counter)])));
@@ -165,8 +160,7 @@ fn the_only_voter_waits_for_its_disk() {
 
 #[test]
 fn a_disk_that_completes_the_syncs_of_one_operation_is_not_stalled() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.step(Event::Propose(vec![entry(2, 1)]));
     for _ in 0..3 {
         pass_with_follower(&mut leader, STALL_MS - 1);

@@ -1,17 +1,8 @@
 //! Reproductions of known bugs of ZooKeeper, named after their ticket and item in
 //! `tests/KNOWN_FAILURES.md`.
 
-use super::synchronization::{leader_with_window, sync_with};
+use super::synchronization::{follower, leader_with_window, sync_with};
 use super::*;
-
-/// A follower that has answered LEADERINFO of epoch 2, with 1.1 to 1.3 in its log and 1.1
-/// delivered.
-fn follower() -> Replica {
-    let mut replica = Replica::new(1, 3, 0, &recovered(1, 1, zxid(1, 3), zxid(1, 1)));
-    replica.follow(3);
-    replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });
-    replica
-}
 
 /// Closes a connection, follows a new leader on connection 10 and promises epoch 3. Returns the
 /// ticket of the promise.
@@ -28,8 +19,7 @@ fn bounce(replica: &mut Replica, lost: u64, leader: u32) -> DiskTicket {
         replica.pass(20);
     }
     assert_eq!(replica.zab.role(), RoleKind::Following(server(leader)));
-    let (connection, peer) = (PeerConnectionId(10), server(leader));
-    replica.step(Event::Connected { connection, peer, outgoing: true });
+    replica.connect_to(leader, 10);
     let effects = replica.packet(10, Packet::LeaderInfo { epoch: Epoch(3), counts: true });
     assert!(sent(&effects, 10).is_empty(), "not durable yet: {effects:?}");
     last_ticket(&effects).unwrap()
@@ -114,8 +104,7 @@ fn zookeeper_3642_item_6_a_durable_snapshot_counts_after_its_leader_is_lost() {
 
 #[test]
 fn zookeeper_2845_item_9_uncommitted_entries_are_not_applied_before_the_next_election() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.establish();
+    let mut replica = Replica::serving_leader();
     let effects = replica.step_and_sync(Event::Propose(vec![entry(2, 1), entry(2, 2)]));
     assert!(delivered(&effects).is_empty(), "not committed");
     assert_eq!(replica.zab.last_logged(), zxid(2, 2));
@@ -140,9 +129,7 @@ fn zookeeper_2845_item_9_uncommitted_entries_are_not_applied_before_the_next_ele
 
 #[test]
 fn zookeeper_4352_item_12_an_empty_follower_gets_no_diff_from_an_empty_window() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.elect();
-    leader.learner_connects(1);
+    let mut leader = Replica::elected_leader();
     leader.packet_and_sync(1, Packet::FollowerInfo(learner_info(1)));
     let ack = AckEpoch::forged(Epoch(0), Zxid::ZERO);
     let effects = leader.packet_and_sync(1, Packet::AckEpoch(ack));
@@ -158,8 +145,7 @@ fn zookeeper_4352_item_12_an_empty_follower_gets_no_diff_from_an_empty_window() 
 
 #[test]
 fn zookeeper_2355_item_25_a_follower_that_lost_a_proposal_synchronizes_again() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     replica.packet_and_sync(9, proposal(&[entry(2, 1)]));
     // The end of a session was lost on its way.
     let effects = replica.packet(9, proposal(&[entry(2, 3)]));

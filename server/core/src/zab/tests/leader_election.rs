@@ -28,8 +28,7 @@ fn a_single_voter_leads_without_an_election() {
 
 #[test]
 fn a_greater_vote_is_adopted_and_sent_to_all_voters() {
-    let mut replica = Replica::with_history(2, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(2, 5, 0);
     let better = vote(1, zxid(1, 4), 1);
     let effects = replica.hear(1, looking(1, better));
     assert_eq!(notified(&effects), [(vec![1, 3, 4, 5], looking(1, better))]);
@@ -37,8 +36,7 @@ fn a_greater_vote_is_adopted_and_sent_to_all_voters() {
 
 #[test]
 fn a_smaller_vote_is_answered() {
-    let mut replica = Replica::with_history(2, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(2, 5, 0);
     let effects = replica.hear(5, looking(1, vote(1, zxid(1, 2), 5)));
     assert_eq!(notified(&effects), [(vec![5], looking(1, vote(1, zxid(1, 3), 2)))]);
 }
@@ -47,8 +45,7 @@ fn a_smaller_vote_is_answered() {
 /// candidate.
 #[test]
 fn a_later_round_restarts_the_election() {
-    let mut replica = Replica::with_history(2, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(2, 5, 0);
     replica.hear(1, looking(1, vote(1, zxid(1, 9), 1)));
     let effects = replica.hear(3, looking(7, vote(1, zxid(1, 1), 3)));
     let expected = looking(7, vote(1, zxid(1, 3), 2));
@@ -57,8 +54,7 @@ fn a_later_round_restarts_the_election() {
 
 #[test]
 fn a_vote_from_an_earlier_round_is_answered_but_not_counted() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     replica.hear(1, looking(5, vote(1, zxid(1, 1), 1)));
     let effects = replica.hear(2, looking(4, vote(1, zxid(1, 3), 3)));
     assert_eq!(notified(&effects), [(vec![2], looking(5, vote(1, zxid(1, 3), 3)))]);
@@ -67,15 +63,13 @@ fn a_vote_from_an_earlier_round_is_answered_but_not_counted() {
 
 #[test]
 fn the_wait_for_a_better_vote_ends_when_all_reachable_voters_have_voted() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     replica.step(Event::LinkUp(server(1)));
     let own = vote(1, zxid(1, 3), 3);
     replica.hear(1, looking(1, own));
     assert_eq!(replica.zab.role(), RoleKind::Leading, "2 is not reachable");
 
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     replica.step(Event::LinkUp(server(1)));
     replica.step(Event::LinkUp(server(2)));
     replica.hear(1, looking(1, own));
@@ -86,8 +80,7 @@ fn the_wait_for_a_better_vote_ends_when_all_reachable_voters_have_voted() {
 
 #[test]
 fn the_wait_for_a_better_vote_lasts_at_most_twenty_milliseconds() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     replica.step(Event::LinkUp(server(2)));
     replica.hear(1, looking(1, vote(1, zxid(1, 3), 3)));
     assert_eq!(replica.zab.deadline(), Some(replica.now + 20));
@@ -99,8 +92,7 @@ fn the_wait_for_a_better_vote_lasts_at_most_twenty_milliseconds() {
 
 #[test]
 fn a_better_vote_ends_the_wait() {
-    let mut replica = Replica::with_history(3, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 5, 0);
     replica.step(Event::LinkUp(server(5)));
     replica.hear(1, looking(1, vote(1, zxid(1, 3), 3)));
     replica.hear(2, looking(1, vote(1, zxid(1, 3), 3)));
@@ -111,8 +103,7 @@ fn a_better_vote_ends_the_wait() {
 
 #[test]
 fn the_vote_of_an_observer_is_answered_but_not_counted() {
-    let mut replica = Replica::with_history(3, 3, 2);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 2);
     let effects = replica.hear(4, looking(1, vote(1, zxid(1, 3), 3)));
     assert_eq!(notified(&effects).len(), 1);
     assert_eq!(replica.zab.role(), RoleKind::Looking);
@@ -120,8 +111,7 @@ fn the_vote_of_an_observer_is_answered_but_not_counted() {
 
 #[test]
 fn a_later_round_of_an_observer_is_adopted() {
-    let mut replica = Replica::with_history(3, 3, 1);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 1);
     let effects = replica.hear(4, looking(7, vote(1, zxid(1, 3), 2)));
     let expected = looking(7, vote(1, zxid(1, 3), 3));
     assert_eq!(notified(&effects), [(vec![1, 2], expected.clone()), (vec![4], expected)]);
@@ -129,8 +119,7 @@ fn a_later_round_of_an_observer_is_adopted() {
 
 #[test]
 fn observers_do_not_answer_each_other_endlessly() {
-    let mut replica = Replica::with_history(4, 3, 2);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(4, 3, 2);
     let other = looking(1, vote(1, zxid(1, 3), 5));
     assert_eq!(notified(&replica.hear(5, other.clone())).len(), 1, "it may count our vote");
     assert_eq!(notified(&replica.hear(5, other)), []);
@@ -138,8 +127,7 @@ fn observers_do_not_answer_each_other_endlessly() {
 
 #[test]
 fn the_same_answer_is_not_repeated_immediately() {
-    let mut replica = Replica::with_history(3, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 5, 0);
     let smaller = looking(1, vote(1, zxid(1, 2), 1));
     assert_eq!(notified(&replica.hear(1, smaller.clone())).len(), 1);
     assert_eq!(notified(&replica.hear(1, smaller.clone())), [], "already answered");
@@ -154,8 +142,7 @@ fn the_same_answer_is_not_repeated_immediately() {
 /// configuration yet.
 #[test]
 fn a_candidate_with_a_more_recent_history_need_not_be_a_known_voter() {
-    let mut replica = Replica::with_history(3, 3, 1);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 1);
     let equal = vote(1, zxid(1, 3), 4);
     assert_eq!(notified(&replica.hear(1, looking(1, equal))), []);
     assert_eq!(replica.zab.role(), RoleKind::Looking);
@@ -165,8 +152,7 @@ fn a_candidate_with_a_more_recent_history_need_not_be_a_known_voter() {
 
 #[test]
 fn the_vote_of_an_empty_replica_does_not_count() {
-    let mut replica = Replica::with_history(3, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(3, 3, 0);
     let empty = Notification { data_state: EMPTY, ..looking(1, vote(1, zxid(1, 3), 3)) };
     replica.hear(1, empty.clone());
     replica.hear(2, empty);
@@ -227,8 +213,7 @@ fn a_replica_that_lost_data_is_neither_counted_nor_treated_as_empty() {
 /// It needs the votes of a quorum for one leader, and that leader's own statement that it leads.
 #[test]
 fn zookeeper_1818_and_1732_item_30_a_late_replica_joins_the_established_leader() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 3, 0);
     replica.hear(2, settled(PeerState::Following, 40, 3));
     assert_eq!(replica.zab.role(), RoleKind::Looking);
     let other = Notification { vote: vote(2, zxid(2, 7), 3), ..settled(PeerState::Leading, 41, 3) };
@@ -240,8 +225,7 @@ fn zookeeper_1818_and_1732_item_30_a_late_replica_joins_the_established_leader()
 
 #[test]
 fn a_replica_does_not_join_a_leader_without_a_quorum() {
-    let mut replica = Replica::with_history(1, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 5, 0);
     replica.hear(3, settled(PeerState::Leading, 40, 3));
     replica.hear(2, settled(PeerState::Following, 40, 3));
     assert_eq!(replica.zab.role(), RoleKind::Looking, "two of five");
@@ -249,8 +233,7 @@ fn a_replica_does_not_join_a_leader_without_a_quorum() {
 
 #[test]
 fn a_replica_with_a_leader_answers_notifications() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let effects = replica.hear(2, looking(70, vote(1, zxid(1, 1), 2)));
     let [(to, notification)] = &notified(&effects)[..] else { panic!("{effects:?}") };
     assert_eq!((to.as_slice(), notification.state), ([2].as_slice(), PeerState::Following));
@@ -261,8 +244,7 @@ fn a_replica_with_a_leader_answers_notifications() {
 
 #[test]
 fn observer_follows_and_never_votes() {
-    let mut replica = Replica::with_history(4, 3, 1);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(4, 3, 1);
     replica.hear(1, looking(1, vote(1, zxid(1, 3), 3)));
     replica.hear(2, looking(1, vote(1, zxid(1, 3), 3)));
     replica.pass(20);
@@ -274,8 +256,7 @@ fn observer_follows_and_never_votes() {
 
 #[test]
 fn an_unanswered_vote_is_sent_again_at_increasing_intervals() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 3, 0);
     let mut intervals = Vec::new();
     for _ in 0..8 {
         let deadline = replica.zab.deadline().unwrap();
@@ -332,8 +313,7 @@ fn a_blank_vote_is_ignored_and_ends_if_no_other_replica_is_elected() {
 
 /// Returns replica 5 of five after it has withdrawn, because only replica 4 has voted for it.
 fn without_quorum() -> Replica {
-    let mut replica = Replica::with_history(5, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(5, 5, 0);
     replica.hear(4, looking(1, vote(1, zxid(1, 3), 5)));
     assert!(notified(&replica.pass(499)).iter().all(|(_, sent)| sent.round == 1));
     assert_eq!(notified(&replica.pass(1))[0].1, looking(2, Vote::BLANK));
@@ -351,15 +331,13 @@ fn a_candidate_with_too_few_votes_withdraws_until_another_voter_appears() {
 
 #[test]
 fn a_candidate_without_any_other_vote_does_not_withdraw() {
-    let mut replica = Replica::with_history(5, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(5, 5, 0);
     assert_eq!(notified(&replica.pass(60_000))[0].1, looking(1, vote(1, zxid(1, 3), 5)));
 }
 
 #[test]
 fn a_replica_stops_connecting_to_a_candidate_that_has_withdrawn_through_others() {
-    let mut replica = Replica::with_history(1, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 5, 0);
     for id in [2, 4] {
         replica.hear(id, looking(1, vote(1, zxid(1, 3), 5)));
     }
@@ -378,8 +356,7 @@ fn a_long_search_asks_the_observers_too() {
 
 #[test]
 fn replicas_that_join_a_leader_do_not_restart_each_other() {
-    let mut replica = Replica::with_history(1, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 5, 0);
     let settled = |state| Notification { state, ..looking(7, vote(2, zxid(1, 3), 5)) };
     replica.hear(5, settled(PeerState::Leading));
     for id in [3, 4] {
@@ -393,8 +370,7 @@ fn replicas_that_join_a_leader_do_not_restart_each_other() {
 
 #[test]
 fn a_voter_that_reaches_only_its_candidate_follows_it_once_that_leads() {
-    let mut replica = Replica::with_history(1, 5, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 5, 0);
     replica.hear(5, looking(1, vote(1, zxid(1, 3), 5)));
     assert_eq!(replica.zab.role(), RoleKind::Looking);
     replica.hear(5, settled(PeerState::Leading, 1, 5));

@@ -13,8 +13,7 @@ fn pings(effects: &[Effect], connection: u64) -> usize {
 
 #[test]
 fn a_leader_pings_twice_per_tick() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let mut count = 0;
     for _ in 0..4 {
         let deadline = leader.zab.deadline().unwrap();
@@ -28,8 +27,7 @@ fn a_leader_pings_twice_per_tick() {
 
 #[test]
 fn a_silent_follower_is_disconnected_after_sync_limit() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.pass(5 * TICK_MS - 1_000);
     assert!(leader.zab.is_serving());
     let effects = leader.pass(TICK_MS);
@@ -39,8 +37,7 @@ fn a_silent_follower_is_disconnected_after_sync_limit() {
 
 /// Returns a leader that has committed a proposal with follower 1, and without follower 2.
 fn leader_with_a_lagging_follower() -> Replica {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.join(2);
     leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
@@ -79,8 +76,7 @@ fn a_lagging_follower_stays_while_the_quorum_needs_it() {
 
 #[test]
 fn follower_leaves_a_silent_leader_after_sync_limit() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     assert_eq!(replica.zab.deadline(), Some(replica.now + 5 * TICK_MS + 1));
     let effects = replica.pass(5 * TICK_MS);
     assert!(effects.is_empty());
@@ -91,8 +87,7 @@ fn follower_leaves_a_silent_leader_after_sync_limit() {
 
 #[test]
 fn a_follower_starts_an_election_when_it_loses_its_leader() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let effects = replica.step(Event::Disconnected(PeerConnectionId(9)));
     assert_eq!(looked(&effects), Some("lost connection to the leader"));
     assert_eq!(notified(&effects).len(), 1);
@@ -100,8 +95,7 @@ fn a_follower_starts_an_election_when_it_loses_its_leader() {
 
 #[test]
 fn a_learner_retries_the_connection_to_its_leader() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 3, 0);
     let vote = Vote { epoch: Epoch(9), zxid: zxid(9, 9), leader: server(3) };
     replica.hear(3, looking(1, vote));
     replica.pass(20);
@@ -150,8 +144,7 @@ fn failed_elections_increase_the_wait_for_followers() {
 
 #[test]
 fn a_leader_that_shuts_down_appoints_the_follower_with_the_longest_history() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.join(2);
     leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
@@ -167,8 +160,7 @@ fn a_leader_that_shuts_down_appoints_the_follower_with_the_longest_history() {
 
 /// Returns a leader with two followers that has begun a transfer to 1 while 2.1 is uncommitted.
 fn transferring_leader() -> Replica {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.join(2);
     leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
@@ -202,14 +194,9 @@ fn a_shutdown_during_a_transfer_retires_the_leader() {
     assert!(matches!(leader.pass(20).last(), Some(Effect::Retired)));
 }
 
-fn commit(epoch: u32, counter: u32) -> Packet {
-    Packet::Commit { zxid: zxid(epoch, counter) }
-}
-
 #[test]
 fn the_wait_for_commits_during_a_shutdown_is_limited() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
     leader.step(Event::Shutdown);
     assert_eq!(leader.zab.deadline(), Some(leader.now + 20));
@@ -219,14 +206,12 @@ fn the_wait_for_commits_during_a_shutdown_is_limited() {
 
 #[test]
 fn an_appointed_successor_leads_without_an_election() {
-    let mut successor = Replica::with_history(1, 3, 0);
-    successor.follow_to_broadcast();
+    let mut successor = Replica::serving_follower(1);
     let effects = successor.packet(9, Packet::Handover { successor: server(1) });
     assert_eq!(successor.zab.role(), RoleKind::Leading);
     assert!(matches!(effects[0], Effect::StopServing));
 
-    let mut other = Replica::with_history(2, 3, 0);
-    other.follow_to_broadcast();
+    let mut other = Replica::serving_follower(2);
     let effects = other.packet(9, Packet::Handover { successor: server(1) });
     assert_eq!(other.zab.role(), RoleKind::Following(server(1)));
     assert!(effects.iter().any(|e| matches!(e, Effect::Connect { peer: ServerId(1) })));
@@ -235,8 +220,7 @@ fn an_appointed_successor_leads_without_an_election() {
 /// ZOOKEEPER-1366: time is what the driver's monotonic clock says, and it never goes back.
 #[test]
 fn zookeeper_1366_item_33_a_clock_that_goes_back_has_no_effect() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let deadline = replica.zab.deadline();
     replica.now = 0;
     replica.packet(9, Packet::Ping { sequence: 1, touched: Vec::new() });
@@ -302,8 +286,7 @@ fn a_follower_that_still_applies_its_history_has_sync_limit() {
 
 #[test]
 fn a_follower_that_is_as_slow_as_the_quorum_stays() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
     for sequence in 1..=30 {
         leader.pass(TICK_MS / 2);

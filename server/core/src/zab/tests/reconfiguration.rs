@@ -120,8 +120,7 @@ fn an_observer_acknowledges_proposals_once_it_becomes_a_voter() {
         let vote = Vote { epoch: Epoch(2), zxid: zxid(1, 3), leader: server(3) };
         replica.hear(id, Notification { state, ..looking(5, vote) });
     }
-    let (connection, peer) = (PeerConnectionId(9), server(3));
-    let effects = replica.step(Event::Connected { connection, peer, outgoing: true });
+    let effects = replica.connect_to(3, 9);
     assert!(matches!(sent(&effects, 9)[..], [Packet::ObserverInfo(_)]), "{effects:?}");
     replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: false });
     replica.packet(9, Packet::Diff { zxid: zxid(1, 3) });
@@ -170,8 +169,7 @@ fn truncation_restores_the_old_configuration() {
     assert_eq!(replica.zab.role(), RoleKind::Looking, "no quorum of either");
     replica.hear(2, Notification { state: PeerState::Following, ..looking(7, vote) });
     assert_eq!(replica.zab.role(), RoleKind::Following(server(3)));
-    let (connection, peer) = (PeerConnectionId(9), server(3));
-    replica.step(Event::Connected { connection, peer, outgoing: true });
+    replica.connect_to(3, 9);
     replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(4), counts: true });
     let effects = replica.packet_and_sync(9, Packet::Trunc { zxid: zxid(2, 1) });
     let configured = effects.iter().find_map(|effect| match effect {
@@ -221,8 +219,7 @@ fn an_election_during_a_reconfiguration_requires_both_quorums() {
 
 #[test]
 fn a_replica_without_a_vote_repeats_the_best_vote() {
-    let mut replica = Replica::with_history(4, 3, 1);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(4, 3, 1);
     let round = replica.zab.election.round();
     let vote =
         |epoch, leader| Vote { epoch: Epoch(epoch), zxid: zxid(1, 3), leader: server(leader) };
@@ -236,8 +233,7 @@ fn a_replica_without_a_vote_repeats_the_best_vote() {
 
 #[test]
 fn a_replica_learns_the_committed_configuration_from_notifications() {
-    let mut replica = Replica::with_history(4, 1, 0);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(4, 1, 0);
     let newer = made(7, &[1, 2, 3], &[]).described("server.1=…");
     let vote = Vote { epoch: Epoch(2), zxid: zxid(2, 9), leader: server(3) };
     let peer_in = |state, data_state| Notification {
@@ -268,8 +264,7 @@ fn a_snapshot_contains_its_configuration() {
     let vote = Vote { epoch: Epoch(3), zxid: zxid(3, 9), leader: server(3) };
     replica.hear(3, Notification { state: PeerState::Leading, ..looking(7, vote) });
     replica.hear(2, Notification { state: PeerState::Following, ..looking(7, vote) });
-    let (connection, peer) = (PeerConnectionId(9), server(3));
-    replica.step(Event::Connected { connection, peer, outgoing: true });
+    replica.connect_to(3, 9);
     replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(4), counts: true });
     let configuration = Ensemble::new(zxid(3, 1), [3, 6, 7].map(ServerId), []);
     let snap = Packet::Snap { zxid: zxid(3, 9), configuration: configuration.clone() };
@@ -290,8 +285,7 @@ fn a_former_leader_discards_its_uncommitted_reconfiguration() {
     leader.hear(2, Notification { state: PeerState::Leading, ..looking(7, vote) });
     leader.hear(1, Notification { state: PeerState::Following, ..looking(7, vote) });
     assert_eq!(leader.zab.role(), RoleKind::Following(server(2)));
-    let (connection, peer) = (PeerConnectionId(9), server(2));
-    leader.step(Event::Connected { connection, peer, outgoing: true });
+    leader.connect_to(2, 9);
     leader.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(3), counts: true });
     leader.packet_and_sync(9, Packet::Trunc { zxid: zxid(1, 3) });
     assert_eq!(leader.zab.quorum().last_seen().version, Zxid::ZERO);
@@ -363,8 +357,7 @@ fn a_replica_keeps_a_promise_that_counts_even_if_it_does_not_know_its_vote() {
             let vote = Vote { epoch: Epoch(6), zxid: zxid(6, 1), leader: server(3) };
             replica.hear(id, Notification { state, ..looking(5, vote) });
         }
-        let (connection, peer) = (PeerConnectionId(9), server(3));
-        replica.step(Event::Connected { connection, peer, outgoing: true });
+        replica.connect_to(3, 9);
         replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(6), counts })
     };
     assert_eq!(looked(&follow(true)), Some("leader's epoch is below the promised one"));

@@ -20,8 +20,7 @@ fn ping(effects: &[Effect]) -> Option<u64> {
 /// ZOOKEEPER-1675: a former leader must not answer.
 #[test]
 fn zookeeper_1675_item_36_sync_is_answered_once_a_quorum_confirms_the_leader() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let effects = leader.packet(1, Packet::Sync { token: 5 });
     let sequence = ping(&effects).unwrap();
     assert!(!sent(&effects, 1).contains(&Packet::Sync { token: 5 }));
@@ -33,8 +32,7 @@ fn zookeeper_1675_item_36_sync_is_answered_once_a_quorum_confirms_the_leader() {
 
 #[test]
 fn syncs_during_a_pending_ping_share_the_next_one() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let first = ping(&leader.step(Event::Sync { token: 1 })).unwrap();
     assert_eq!(ping(&leader.step(Event::Sync { token: 2 })), None);
     assert_eq!(ping(&leader.packet(1, Packet::Sync { token: 3 })), None);
@@ -49,8 +47,7 @@ fn syncs_during_a_pending_ping_share_the_next_one() {
 /// The reply follows their commits on the same connection, so the learner applies them first.
 #[test]
 fn a_sync_waits_for_earlier_proposals() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.step_and_sync(Event::Propose(vec![entry(2, 1)]));
     let sequence = ping(&leader.packet(1, Packet::Sync { token: 5 })).unwrap();
     assert!(leader.packet(1, pong(sequence)).is_empty());
@@ -61,8 +58,7 @@ fn a_sync_waits_for_earlier_proposals() {
 
 #[test]
 fn a_follower_completes_a_sync_after_applying_earlier_commits() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let effects = replica.step(Event::Sync { token: 8 });
     assert_eq!(sent(&effects, 9), [Packet::Sync { token: 8 }]);
     let append = replica.packet(9, proposal(&[entry(2, 1)]));
@@ -75,8 +71,7 @@ fn a_follower_completes_a_sync_after_applying_earlier_commits() {
 
 #[test]
 fn pending_syncs_are_discarded_when_serving_stops() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     leader.step(Event::Sync { token: 1 });
     let effects = leader.step(Event::Disconnected(PeerConnectionId(1)));
     assert!(effects.iter().any(|e| matches!(e, Effect::StopServing)));
@@ -93,8 +88,7 @@ fn a_single_voter_answers_a_sync_immediately() {
 
 #[test]
 fn the_answer_to_a_ping_contains_active_sessions() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     for session in [7, 8, 7] {
         let session_id = SessionId(session);
         replica.step(Event::SessionTouched { session_id, timeout_ms: 4_000 });
@@ -105,8 +99,7 @@ fn the_answer_to_a_ping_contains_active_sessions() {
     let effects = replica.packet(9, pong(32));
     assert_eq!(sent(&effects, 9), [pong(32)], "reported only once");
 
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let effects = leader.packet(1, Packet::Ping { sequence: 1, touched: touched.clone() });
     assert!(
         matches!(&effects[..], [Effect::SessionsTouched { from: ServerId(1), touched: t }] if *t == touched)
@@ -120,15 +113,13 @@ fn revalidation_goes_to_the_leader_and_comes_back() {
     let asked = Packet::Revalidate { session_id, timeout_ms, valid: None };
     let answered = Packet::Revalidate { session_id, timeout_ms, valid: Some(true) };
 
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let effects = replica.step(Event::Revalidate { session_id, timeout_ms });
     assert_eq!(sent(&effects, 9), std::slice::from_ref(&asked));
     let effects = replica.packet(9, answered.clone());
     assert!(matches!(effects[..], [Effect::SessionRevalidated { valid: true, .. }]));
 
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let effects = leader.packet(1, asked);
     let [Effect::RevalidateSession { connection, from: ServerId(1), .. }] = effects[..] else {
         panic!("{effects:?}")
@@ -141,15 +132,13 @@ fn revalidation_goes_to_the_leader_and_comes_back() {
 
 #[test]
 fn forwarded_requests_reach_the_request_processor_in_order() {
-    let mut replica = Replica::with_history(1, 3, 0);
-    replica.follow_to_broadcast();
+    let mut replica = Replica::serving_follower(1);
     let payload = Bytes::from_static(b"create /a");
     let effects = replica.step(Event::Forward(payload.clone()));
     let request = Packet::Request { payload };
     assert_eq!(sent(&effects, 9), std::slice::from_ref(&request));
 
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let mut leader = Replica::serving_leader();
     let effects = leader.packet(1, request.clone());
     assert!(matches!(effects[..], [Effect::Request { from: ServerId(1), .. }]));
     leader.step(Event::Shutdown);

@@ -76,9 +76,7 @@ fn zookeeper_1154_and_1156_item_13_unknown_entries_are_truncated_to_the_last_com
 /// ZOOKEEPER-4352
 #[test]
 fn entries_before_the_window_are_read_from_the_log() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.elect();
-    leader.learner_connects(1);
+    let mut leader = Replica::elected_leader();
     leader.packet_and_sync(1, Packet::FollowerInfo(learner_info(1)));
     let ack = AckEpoch::forged(Epoch(1), zxid(1, 1));
     let effects = leader.packet_and_sync(1, Packet::AckEpoch(ack));
@@ -101,9 +99,7 @@ fn entries_before_the_window_are_read_from_the_log() {
 
 #[test]
 fn a_snapshot_is_sent_if_the_log_is_too_short() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.elect();
-    leader.learner_connects(1);
+    let mut leader = Replica::elected_leader();
     leader.packet_and_sync(1, Packet::FollowerInfo(learner_info(1)));
     let ack = AckEpoch::forged(Epoch(1), zxid(1, 1));
     leader.packet_and_sync(1, Packet::AckEpoch(ack));
@@ -149,9 +145,7 @@ fn proposals_made_during_a_synchronization_are_sent_after_it() {
 /// The quorum includes the leader itself.
 #[test]
 fn leader_serves_once_a_quorum_has_adopted_the_epoch() {
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.elect();
-    leader.learner_connects(1);
+    let mut leader = Replica::elected_leader();
     leader.packet_and_sync(1, Packet::FollowerInfo(learner_info(1)));
     let ack = AckEpoch::forged(Epoch(1), zxid(1, 3));
     let adopting = leader.packet(1, Packet::AckEpoch(ack));
@@ -180,7 +174,7 @@ fn observer_is_synchronized_by_an_established_leader_only() {
 
 /// A follower that has answered LEADERINFO of epoch 2, with 1.1 to 1.3 in its log and 1.1
 /// delivered.
-fn follower() -> Replica {
+pub(super) fn follower() -> Replica {
     let mut replica = Replica::new(1, 3, 0, &recovered(1, 1, zxid(1, 3), zxid(1, 1)));
     replica.follow(3);
     replica.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });

@@ -44,8 +44,7 @@ fn an_empty_replica_waits_for_a_quorum_if_another_replica_has_data() {
 
 #[test]
 fn a_replica_with_data_waits_for_the_missing_voters_of_a_quorum() {
-    let mut replica = Replica::with_history(1, 5, 1);
-    replica.step(Event::Start);
+    let mut replica = Replica::started(1, 5, 1);
     let quorum = |missing, needed, without_vote| {
         let (missing, without_vote) = (voters(missing), voters(without_vote));
         Some(WaitingReason::Quorum { missing, needed, without_vote })
@@ -69,14 +68,12 @@ fn a_learner_waits_for_its_leader_and_a_leader_for_its_followers() {
     assert_eq!(follower.zab.waiting(), of_leader(false));
     follower.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });
     assert_eq!(follower.zab.waiting(), of_leader(true));
-    let mut follower = Replica::with_history(1, 3, 0);
-    follower.follow_to_broadcast();
+    let follower = Replica::serving_follower(1);
     assert_eq!(follower.zab.waiting(), None);
 
     let mut leader = Replica::with_history(3, 3, 0);
     leader.elect();
     assert_eq!(leader.zab.waiting(), Some(WaitingReason::Followers { missing: voters(&[1, 2]) }));
-    let mut leader = Replica::with_history(3, 3, 0);
-    leader.establish();
+    let leader = Replica::serving_leader();
     assert_eq!(leader.zab.waiting(), None);
 }
