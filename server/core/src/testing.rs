@@ -97,9 +97,7 @@ impl TestReplica {
 
     /// Prepares a request without applying it.
     pub(crate) fn prepare_as(&mut self, session_id: SessionId, request: &Request<'_>) -> Txn {
-        let mut body = BytesMut::new();
-        request.encode(&mut body);
-        self.prepare_raw(session_id, request.op_code(), body.freeze(), OWNER)
+        self.prepare_raw(session_id, request.op_code(), body_of(request), OWNER)
     }
 
     pub(crate) fn prepare_raw(
@@ -202,6 +200,12 @@ impl TestReplica {
     pub(crate) fn make(&mut self, path: &str) {
         self.write(&create(path)).unwrap();
     }
+}
+
+pub(crate) fn body_of(request: &Request<'_>) -> Bytes {
+    let mut body = BytesMut::new();
+    request.encode(&mut body);
+    body.freeze()
 }
 
 pub(crate) fn reply(op_code: OpCode, txn: &Txn, applied: &Applied) -> Result<Response, ErrorCode> {

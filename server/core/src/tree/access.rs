@@ -210,14 +210,7 @@ pub fn user_name(identity: &Identity) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn identity(scheme: &str, id: &str) -> Identity {
-        Identity { scheme: scheme.into(), id: id.into() }
-    }
-
-    fn acl(text: &str) -> Vec<Acl> {
-        Acl::parse_list(text).unwrap()
-    }
+    use crate::testing::{acl, identity};
 
     #[test]
     fn events_search_a_long_list_once_for_each_reader() {

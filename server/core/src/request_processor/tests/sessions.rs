@@ -1,20 +1,14 @@
 //! Requests of closed, closing and moved sessions, and the deletion of ephemeral znodes.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use znodefs_wire::CreateMode::*;
-use znodefs_wire::{Encode, EventType, Request};
+use znodefs_wire::EventType;
 use znodefs_wire::{ErrorCode, OpCode, SessionId};
 
 use crate::request_processor::SessionOwner;
 use crate::testing::*;
 use crate::tree::Applied;
 use crate::txn::TxnBody;
-
-fn body_of(request: &Request<'_>) -> Bytes {
-    let mut body = BytesMut::new();
-    request.encode(&mut body);
-    body.freeze()
-}
 
 #[test]
 fn a_session_can_send_requests_as_soon_as_its_creation_is_prepared() {

@@ -5,23 +5,9 @@ use proptest::prelude::*;
 use znodefs_wire::Zxid;
 
 use super::consistency;
+use super::snapshots::{blocks_of, replay, restore};
 use crate::testing::steps::{History, Step, steps};
-use crate::tree::{DataTree, SnapshotCursor, TreeRestorer};
-use crate::txn::Txn;
-
-fn replay(tree: &mut DataTree, log: &[Txn], after: Zxid) {
-    for txn in log.iter().filter(|txn| txn.zxid > after) {
-        tree.apply(txn, &mut |_| {});
-    }
-}
-
-fn restore(blocks: &[Vec<u8>]) -> DataTree {
-    let mut restorer = TreeRestorer::new(77);
-    for block in blocks {
-        restorer.block(block).unwrap();
-    }
-    restorer.finish().unwrap()
-}
+use crate::tree::{DataTree, SnapshotCursor};
 
 /// Reads the next block of a snapshot and returns whether there are more.
 fn advance(
@@ -67,7 +53,7 @@ proptest! {
         }
         history.replica.apply_all();
 
-        let mut restored = restore(&blocks);
+        let mut restored = restore(blocks).unwrap();
         consistency::check(&restored);
         prop_assert_eq!(restored.last_applied(), cursor.zxid());
         replay(&mut restored, &history.replica.log, cursor.zxid());
@@ -82,10 +68,7 @@ proptest! {
             history.step(step);
         }
         let tree = &history.replica.tree;
-        let mut cursor = SnapshotCursor::new(tree);
-        let mut blocks = Vec::new();
-        while advance(tree, &mut cursor, 100, &mut blocks) {}
-        prop_assert_eq!(restore(&blocks).digest(), tree.digest());
+        prop_assert_eq!(restore(blocks_of(tree, 100)).unwrap().digest(), tree.digest());
     }
 
     #[test]

@@ -4,13 +4,14 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use znodefs_wire::Acl;
 use znodefs_wire::CreateMode::*;
-use znodefs_wire::Request;
 use znodefs_wire::request::CreateRequest;
+use znodefs_wire::{Request, Zxid};
 
 use crate::testing::*;
 use crate::tree::{DataTree, RestoreError, SnapshotCursor, TreeRestorer};
+use crate::txn::Txn;
 
-fn blocks_of(tree: &DataTree, max_bytes: usize) -> Vec<Vec<u8>> {
+pub(super) fn blocks_of(tree: &DataTree, max_bytes: usize) -> Vec<Vec<u8>> {
     let mut cursor = SnapshotCursor::new(tree);
     let mut blocks = Vec::new();
     loop {
@@ -23,7 +24,13 @@ fn blocks_of(tree: &DataTree, max_bytes: usize) -> Vec<Vec<u8>> {
     }
 }
 
-fn restore(blocks: Vec<Vec<u8>>) -> Result<DataTree, RestoreError> {
+pub(super) fn replay(tree: &mut DataTree, log: &[Txn], after: Zxid) {
+    for txn in log.iter().filter(|txn| txn.zxid > after) {
+        tree.apply(txn, &mut |_| {});
+    }
+}
+
+pub(super) fn restore(blocks: Vec<Vec<u8>>) -> Result<DataTree, RestoreError> {
     let mut restorer = TreeRestorer::new(5);
     for block in blocks {
         restorer.block(&block)?;
@@ -95,9 +102,7 @@ fn zookeeper_3145_item_22_closing_a_session_updates_pzxid_even_if_its_znodes_are
     while replica.tree.snapshot_block(&mut cursor, 1, &mut block) {}
     let mut restored = restore(vec![block]).unwrap();
     assert!(restored.node("/p/e").is_none());
-    for txn in replica.log.iter().filter(|txn| txn.zxid > from) {
-        restored.apply(txn, &mut |_| {});
-    }
+    replay(&mut restored, &replica.log, from);
     assert_eq!(restored.node("/p").unwrap().stat().pzxid, replica.last_zxid());
     assert_eq!(restored.digest(), replica.tree.digest());
 }
@@ -124,9 +129,7 @@ fn a_znode_whose_parent_was_replaced_is_dropped() {
     let mut restored = restore(vec![block]).unwrap();
     assert!(restored.node("/b").is_some());
     assert!(restored.node("/b/c").is_none());
-    for txn in replica.log.iter().filter(|txn| txn.zxid > from) {
-        restored.apply(txn, &mut |_| {});
-    }
+    replay(&mut restored, &replica.log, from);
     assert_eq!(restored.digest(), replica.tree.digest());
 }
 
@@ -149,9 +152,7 @@ fn zookeeper_3144_item_21_replay_restores_sessions_changed_during_a_snapshot() {
         number += 1;
     }
     let mut restored = restore(vec![block]).unwrap();
-    for txn in replica.log.iter().filter(|txn| txn.zxid > from) {
-        restored.apply(txn, &mut |_| {});
-    }
+    replay(&mut restored, &replica.log, from);
     assert_eq!(restored.digest(), replica.tree.digest());
 }
 
@@ -173,9 +174,7 @@ fn snapshot_among(
         }
     }
     let mut restored = restore(vec![block]).unwrap();
-    for txn in replica.log.iter().filter(|txn| txn.zxid > from) {
-        restored.apply(txn, &mut |_| {});
-    }
+    replay(&mut restored, &replica.log, from);
     restored
 }
 
