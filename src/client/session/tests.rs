@@ -8,10 +8,9 @@ use super::*;
 use crate::acl::Acl;
 use crate::stat::Stat;
 use crate::wire::request::{CreateRequest, put_request_below};
-use crate::wire::watch::put_watcher_event;
+use crate::wire::watch::put_notification;
 use crate::wire::{
-    AddWatchMode, CreateMode, EventType, KeeperState, MultiResult, RequestHeader, WatchSets,
-    WatcherType,
+    AddWatchMode, CreateMode, EventType, MultiResult, RequestHeader, WatchSets, WatcherType,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -177,10 +176,7 @@ impl Harness {
 
     fn event(&mut self, event: EventType, path: &str) {
         let mut input = BytesMut::new();
-        put_frame(&mut input, |out| {
-            ReplyHeader { xid: xid::NOTIFICATION, zxid: Zxid(-1), error: 0 }.encode(out);
-            put_watcher_event(out, event, KeeperState::SYNC_CONNECTED, path);
-        });
+        put_notification(&mut input, Zxid(-1), event, path);
         self.receive(input).unwrap();
     }
 
@@ -259,10 +255,7 @@ fn servers_behind_the_last_event_are_rejected() {
     client.submit(&watch("/a"));
     client.reply(1, 77, 0, value()).unwrap();
     let mut input = BytesMut::new();
-    put_frame(&mut input, |out| {
-        ReplyHeader { xid: xid::NOTIFICATION, zxid: Zxid(80), error: 0 }.encode(out);
-        put_watcher_event(out, EventType::NodeDataChanged, KeeperState::SYNC_CONNECTED, "/a");
-    });
+    put_notification(&mut input, Zxid(80), EventType::NodeDataChanged, "/a");
     client.receive(input).unwrap();
     client.submit(&watch("/b"));
     client.reply(2, 79, 0, value()).unwrap();

@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::ConnectString;
-use crate::wire::watch::put_watcher_event;
+use crate::wire::watch::put_notification;
 use crate::wire::{
-    ConnectRequest, ConnectResponse, Decoder, Encode, EventType, KeeperState, OpCode, ReplyHeader,
-    Request, RequestHeader, Response, put_frame, take_frame, xid,
+    ConnectRequest, ConnectResponse, Decoder, Encode, EventType, OpCode, ReplyHeader, Request,
+    RequestHeader, Response, put_frame, take_frame,
 };
 use crate::zxid::{SessionId, Zxid};
 
@@ -149,11 +149,9 @@ impl FakeConnection {
     }
 
     pub(crate) async fn event(&mut self, zxid: i64, event: EventType, path: &str) {
-        self.send_frame(|out| {
-            ReplyHeader { xid: xid::NOTIFICATION, zxid: Zxid(zxid), error: 0 }.encode(out);
-            put_watcher_event(out, event, KeeperState::SYNC_CONNECTED, path);
-        })
-        .await;
+        let mut out = BytesMut::new();
+        put_notification(&mut out, Zxid(zxid), event, path);
+        self.send(&out).await;
     }
 
     /// Waits until the client closes the connection.
