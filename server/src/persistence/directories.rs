@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::disk::file::{DIRECTORY_NAME, FileDisk, FileDiskError};
-use super::disk::{Disk, DiskError, DiskOperation, Disks};
+use super::disk::{Disk, DiskError, DiskOperation, Disks, if_found};
 use super::log::index::parse_segment_name;
 use super::log::location;
 use super::snapshot::parse_snapshot_name;
@@ -76,11 +76,6 @@ pub(crate) fn apache_data(directory: &Path) -> Result<Option<PathBuf>, DiskError
 }
 
 fn holds_data(disk: &dyn Disk) -> Result<bool, DiskError> {
-    match disk.list() {
-        Ok(names) => Ok(names
-            .iter()
-            .any(|name| parse_segment_name(name).or(parse_snapshot_name(name)).is_some())),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(error),
-    }
+    let names = if_found(disk.list())?.unwrap_or_default();
+    Ok(names.iter().any(|name| parse_segment_name(name).or(parse_snapshot_name(name)).is_some()))
 }

@@ -168,13 +168,7 @@ pub trait Disk: Send + Sync + 'static {
             ));
         }
         let mut bytes = vec![0; length as usize];
-        let mut filled = 0;
-        while filled < bytes.len() {
-            match file.read_at(filled as u64, &mut bytes[filled..])? {
-                0 => break,
-                count => filled += count,
-            }
-        }
+        let filled = read_full(&*file, 0, &mut bytes)?;
         bytes.truncate(filled);
         Ok(bytes)
     }
@@ -211,9 +205,14 @@ pub trait DiskFile: Send {
 
 /// Removes a file if it exists.
 pub(crate) fn remove_if_exists(disk: &dyn Disk, name: &str) -> Result<(), DiskError> {
-    match disk.remove(name) {
-        Err(error) if error.is_not_found() => Ok(()),
-        other => other,
+    if_found(disk.remove(name)).map(drop)
+}
+
+/// Returns the result of an operation; `None` if its file or directory does not exist.
+pub(crate) fn if_found<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
     }
 }
 

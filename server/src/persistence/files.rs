@@ -9,7 +9,7 @@ pub(crate) mod write_times;
 
 use std::path::PathBuf;
 
-use super::disk::{Disk, DiskError, remove_if_exists};
+use super::disk::{Disk, DiskError, if_found, remove_if_exists};
 use super::file_header::{
     BLOCK_HEADER_LENGTH, EnsembleId, FileHeader, FileKind, HEADER_LENGTH, WrongFile, u32_at,
 };
@@ -87,10 +87,8 @@ pub(crate) fn read(
     kind: FileKind,
     ensemble_id: Option<EnsembleId>,
 ) -> Result<Option<(FileHeader, Vec<u8>)>, SmallFileError> {
-    let mut bytes = match disk.read_whole(name, FILE_LENGTH_MAX) {
-        Ok(bytes) => bytes,
-        Err(error) if error.is_not_found() => return Ok(None),
-        Err(error) => return Err(error.into()),
+    let Some(mut bytes) = if_found(disk.read_whole(name, FILE_LENGTH_MAX))? else {
+        return Ok(None);
     };
     let file = disk.path_of(name);
     let header = match FileHeader::decode(kind, ensemble_id, &bytes) {

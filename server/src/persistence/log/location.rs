@@ -12,7 +12,7 @@ use znodefs_core::codec;
 
 use super::index::parse_segment_name;
 use crate::persistence::StorageError;
-use crate::persistence::disk::{Disk, DiskError};
+use crate::persistence::disk::{Disk, DiskError, if_found};
 use crate::persistence::file_header::{EnsembleId, FileHeader, FileKind};
 use crate::persistence::files;
 use crate::persistence::files::epoch::{EpochError, IDENTITY_NAME};
@@ -63,11 +63,8 @@ fn read_moves(log: &dyn Disk) -> Result<Option<u64>, StorageError> {
 
 /// Returns the first transaction of the newest log segment in a directory, which may not exist.
 fn newest_segment(disk: &dyn Disk) -> Result<Option<Zxid>, DiskError> {
-    match disk.list() {
-        Ok(names) => Ok(names.iter().filter_map(|name| parse_segment_name(name)).max()),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
+    let names = if_found(disk.list())?.unwrap_or_default();
+    Ok(names.iter().filter_map(|name| parse_segment_name(name)).max())
 }
 
 /// Checks that `log` contains the log of the dataDir `data`, or that no log exists yet. Read-only;

@@ -6,6 +6,7 @@
 
 use znodefs::Zxid;
 
+use crate::persistence::disk::read_full;
 use crate::persistence::file_header::{
     EnsembleId, FileHeader, FileKind, HEADER_LENGTH, HeaderError,
 };
@@ -142,13 +143,7 @@ pub(crate) fn scan(
     let file = disk.open_read(name)?;
     let length = file.length()?;
     let mut head = [0; HEADER_LENGTH];
-    let mut filled = 0;
-    while filled < HEADER_LENGTH {
-        match file.read_at(filled as u64, &mut head[filled..])? {
-            0 => break,
-            count => filled += count,
-        }
-    }
+    let filled = read_full(&*file, 0, &mut head)?;
     let header = match FileHeader::decode(FileKind::Log, None, &head[..filled]) {
         Ok(header) => SegmentHeader::Whole(header),
         Err(HeaderError::Version(version)) => SegmentHeader::Version(version),

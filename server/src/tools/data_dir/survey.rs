@@ -7,6 +7,7 @@ use znodefs::{Epoch, Zxid};
 use znodefs_core::tree::{DataTree, TreeRestorer};
 
 use super::log_scan::{self, ScannedSegment};
+use crate::persistence::disk::if_found;
 use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::files::CONFIGURATION_NAME;
 use crate::persistence::files::committed::COMMITTED_NAME;
@@ -158,14 +159,15 @@ impl Survey {
         snapshot_names.sort_unstable_by(|one, other| other.cmp(one));
         others.sort_unstable();
         let progress = Progress::new("reading", log_names.len() + snapshot_names.len());
+        // A file may have been purged since it was listed.
         let mut snapshots = Vec::new();
         for (_, name) in snapshot_names {
-            snapshots.extend(present(read_snapshot(&disks.data, &name, ensemble_id))?);
+            snapshots.extend(if_found(read_snapshot(&disks.data, &name, ensemble_id))?);
             progress.step();
         }
         let mut segments = Vec::new();
         for (_, name) in log_names {
-            segments.extend(present(log_scan::scan(&*disks.log, &name, ensemble_id, |_| {}))?);
+            segments.extend(if_found(log_scan::scan(&*disks.log, &name, ensemble_id, |_| {}))?);
             progress.step();
         }
         Ok(Survey { identity, epochs, committed, snapshots, segments, others })
@@ -174,15 +176,6 @@ impl Survey {
     /// Returns the ensemble ID if the identity is readable.
     pub(crate) fn ensemble_id(&self) -> Option<EnsembleId> {
         self.identity.as_ref().ok().copied().flatten().map(|identity| identity.ensemble_id)
-    }
-}
-
-/// Ignores a file that was purged since it was listed.
-fn present<T>(read: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
-    match read {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
     }
 }
 
