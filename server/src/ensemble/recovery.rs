@@ -1,17 +1,13 @@
-//! Reads the newest usable snapshot, and reads and writes the key of session passwords.
+//! Chooses the options of the storage, and reads and writes the key of session passwords.
 
 use std::io;
 
-use znodefs::Zxid;
 use znodefs_core::session_id::PasswordKey;
-use znodefs_core::tree::{DataTree, TreeRestorer};
 
 use crate::config::ServerConfig;
 use crate::error::StartError;
 use crate::persistence::file_header::{FileHeader, FileKind};
-use crate::persistence::{
-    Disks, EnsembleId, EpochError, Storage, StorageError, StorageOptions, files,
-};
+use crate::persistence::{Disks, EnsembleId, EpochError, StorageError, StorageOptions, files};
 
 /// The file with the key of session passwords.
 const PASSWORD_KEY_NAME: &str = "sessionKey";
@@ -24,21 +20,6 @@ pub(crate) fn storage_options(config: &ServerConfig) -> StorageOptions {
         is_member: config.is_member(),
         ..StorageOptions::new(u64::from(config.server_id.0), None)
     }
-}
-
-/// Restores the newest valid snapshot; returns the last transaction that it completely contains,
-/// and the tree.
-pub(crate) fn restore_tree(
-    storage: &Storage,
-    hash_seed: u64,
-) -> Result<Option<(Zxid, DataTree)>, StorageError> {
-    storage.restore(|reader| {
-        let mut restorer = TreeRestorer::new(hash_seed);
-        while let Some(block) = reader.next_block()? {
-            restorer.block(block)?;
-        }
-        Ok(restorer.finish()?)
-    })
 }
 
 /// Reads the key of session passwords; `None` if the file does not exist.

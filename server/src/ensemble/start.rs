@@ -49,7 +49,7 @@ use crate::replica::{Now, Replica, ReplicaParts};
 use crate::security::tls::QuorumTls;
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
-use crate::shared::database::Database;
+use crate::shared::database::{Database, restore_tree};
 
 /// Maximum unsent bytes for another member; a slower one is disconnected.
 const UNSENT_BYTES_MAX: usize = 128 << 20;
@@ -123,10 +123,7 @@ pub fn recover(
         );
     }
     let hash_seed = environment.random_number()?;
-    let (delivered, mut tree) = match recovery::restore_tree(&storage, hash_seed)? {
-        Some(restored) => restored,
-        None => (Zxid::ZERO, DataTree::new(hash_seed)),
-    };
+    let (delivered, mut tree) = restore_tree(&storage, hash_seed)?;
     // Reads without a quorum and the list of revoked keys need the tree before an election.
     let needs_tree = config.read_only_mode || config.authentication.has_roles();
     let (delivered, tree_is_consistent) = match needs_tree {

@@ -8,9 +8,10 @@ use znodefs::Zxid;
 use znodefs::wire::membership::{Member, parse_members};
 use znodefs::wire::role::REVOKED_PATH;
 use znodefs_core::WatchManager;
-use znodefs_core::tree::{CONFIG_PATH, DataTree};
+use znodefs_core::tree::{CONFIG_PATH, DataTree, TreeRestorer};
 
 use super::fan_out::FanOut;
+use crate::persistence::{Storage, StorageError};
 use crate::security::revoked::RevokedKeys;
 
 /// The replicated tree and its watches. Lock order: tree, watches, then one outbox.
@@ -63,4 +64,20 @@ impl Database {
         revoked.replace(keys.map(String::from).collect());
         Some(version)
     }
+}
+
+/// Restores the newest valid snapshot; returns the last transaction that it completely contains,
+/// and the tree, which is empty if the log needs no snapshot.
+pub(crate) fn restore_tree(
+    storage: &Storage,
+    hash_seed: u64,
+) -> Result<(Zxid, DataTree), StorageError> {
+    let restored = storage.restore(|reader| {
+        let mut restorer = TreeRestorer::new(hash_seed);
+        while let Some(block) = reader.next_block()? {
+            restorer.block(block)?;
+        }
+        Ok(restorer.finish()?)
+    })?;
+    Ok(restored.unwrap_or_else(|| (Zxid::ZERO, DataTree::new(hash_seed))))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use znodefs_core::codec;
-use znodefs_core::tree::{DataTree, TreeRestorer};
+use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 
 use super::data_dir::location::Location;
@@ -21,6 +21,7 @@ use crate::persistence::disk::{Disk, DiskError};
 use crate::persistence::file_header::HEADER_LENGTH;
 use crate::persistence::files::committed::COMMITTED_NAME;
 use crate::persistence::{Disks, EpochFiles, SnapshotFiles, Storage, StorageOptions};
+use crate::shared::database::restore_tree;
 
 /// Bytes copied at once.
 const CHUNK_LENGTH: usize = 1 << 20;
@@ -324,14 +325,7 @@ pub(super) fn try_start(survey: &Survey, disks: &Disks) -> Result<TreeSize, Tool
         survey.identity.as_ref().ok().copied().flatten().map_or(0, |one| one.replica_id);
     let options = StorageOptions::new(replica_id, None);
     let storage = Storage::open(Arc::clone(&disks.data), Arc::clone(&disks.log), options)?;
-    let restored = storage.restore(|reader| {
-        let mut restorer = TreeRestorer::new(0);
-        while let Some(block) = reader.next_block()? {
-            restorer.block(block)?;
-        }
-        Ok(restorer.finish()?)
-    })?;
-    let (from, mut tree) = restored.unwrap_or_else(|| (Default::default(), DataTree::new(0)));
+    let (from, mut tree) = restore_tree(&storage, 0)?;
     storage.replay_after(from, |_, payload| {
         tree.apply(&codec::decode::<Txn>(payload)?, &mut |_| {});
         Ok(())
