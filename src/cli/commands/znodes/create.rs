@@ -15,6 +15,7 @@ use crate::cli::arguments::{
 };
 use crate::cli::failure::Failure;
 use crate::cli::output::{print_line, shell_word};
+use crate::cli::tree::ancestry;
 
 /// Create a znode and print its path
 ///
@@ -129,12 +130,8 @@ impl CreateCommand {
 
     /// Creates the missing ancestors with pipelined requests.
     async fn create_parents(&self, client: &Client) -> Result<(), Failure> {
-        let mut ancestors = Vec::new();
-        let mut ancestor = path::parent(&self.path);
-        while let Some(path) = ancestor.filter(|path| *path != "/") {
-            ancestors.push(path);
-            ancestor = path::parent(path);
-        }
+        let ancestors: Vec<_> =
+            ancestry(&self.path).skip(1).take_while(|path| *path != "/").collect();
         let creations: Vec<_> = ancestors
             .iter()
             .rev()

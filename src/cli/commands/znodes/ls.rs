@@ -1,6 +1,5 @@
 //! `znode ls`: lists a znode's children.
 
-use std::collections::VecDeque;
 use std::io::{BufWriter, Write};
 
 use znodefs::client::{Client, Operations};
@@ -9,11 +8,8 @@ use znodefs::path;
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::{Failure, no_node_hint};
 use crate::cli::output::{format_columns, print_line};
-use crate::cli::tree::next_readable;
 use crate::cli::tree::walk::{TreeWalk, Visit};
-
-/// The greatest number of requests in flight.
-const WINDOW: usize = 500;
+use crate::cli::tree::{next_readable, pipeline};
 
 /// List a znode's children, sorted by name
 #[derive(Debug, clap::Args)]
@@ -69,24 +65,18 @@ impl LsCommand {
 
     async fn print_with_stats(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {
         let names = self.children(client).await?;
-        let mut in_flight = VecDeque::new();
-        let mut remaining = names.iter();
-        for name in &names {
-            while in_flight.len() < WINDOW
-                && let Some(name) = remaining.next()
-            {
-                in_flight.push_back(client.exists(&path::join(&self.path, name), false));
-            }
-            let Some(stat) = in_flight.pop_front() else { break };
-            let stat = stat.await.map_err(|error| {
-                Failure::operation(&path::join(&self.path, name), error, |_| None)
+        let ask = |name: &String| client.exists(&path::join(&self.path, name), false);
+        pipeline(names, ask, |name, stat| {
+            let stat = stat.map_err(|error| {
+                Failure::operation(&path::join(&self.path, &name), error, |_| None)
             })?;
             // Skip children deleted since the listing.
             if let Some(stat) = stat {
                 print_line(out, format_args!("{} {name}", format_columns(&stat)))?;
             }
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 
     async fn print_subtree(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {

@@ -6,15 +6,13 @@ use std::io::{BufWriter, Write};
 use bytes::Bytes;
 use znodefs::Stat;
 use znodefs::client::{Client, Error, Operations};
+use znodefs::subtree::WINDOW;
 
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::Failure;
 use crate::cli::output::print_line;
 use crate::cli::tree::next_readable;
 use crate::cli::tree::walk::{TreeWalk, Visit};
-
-/// The greatest number of requests for data in flight.
-const WINDOW: usize = 500;
 
 /// Longer data is cut.
 const DATA_LENGTH_MAX: usize = 60;
