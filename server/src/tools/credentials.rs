@@ -26,19 +26,14 @@ pub(crate) struct CredentialArguments {
 }
 
 impl CredentialArguments {
-    /// Returns all credentials, those of the file last.
-    fn all(&self) -> Result<Vec<(String, Bytes)>, ToolError> {
+    /// Returns the first `user:password` of the scheme `digest`. Those of the file come last.
+    pub(crate) fn digest(&self) -> Result<Bytes, ToolError> {
         let mut all = self.auth.clone();
         if let Some(path) = &self.credentials {
             let read = Credential::read_file(path);
             all.extend(read.map_err(|error| ToolError::Usage(error.to_string()))?);
         }
-        Ok(all.iter().map(Credential::to_auth).collect())
-    }
-
-    /// Returns the first `user:password` of the scheme `digest`.
-    pub(crate) fn digest(&self) -> Result<Bytes, ToolError> {
-        let digest = self.all()?.into_iter().find(|(scheme, _)| scheme == "digest");
+        let digest = all.iter().map(Credential::to_auth).find(|(scheme, _)| scheme == "digest");
         digest.map(|(_, credential)| credential).ok_or_else(|| {
             let reason = "the admin server requires authentication: add --credentials FILE with a line digest:USER:PASSWORD";
             ToolError::Usage(format!("{reason}; {LOCAL_BACKUP}"))

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Map, Value, json};
 use znodefs::client::format_address;
-use znodefs::wire::membership::{Member, member_lines, parse_members};
+use znodefs::wire::membership::{Member, member_lines};
 use znodefs::{SessionId, Zxid};
 use znodefs_core::zab::ServerId;
 
@@ -127,7 +127,7 @@ pub(super) async fn answer(name: &str, shared: &SharedState) -> Option<Result<Va
             Err(error) => return Some(Err(error)),
         },
         "zabstate" => {
-            let members = parse_members(&words::ensemble_text(shared)).unwrap_or_default();
+            let members = shared.database.members();
             let own = members.iter().find(|member| member.server_id == shared.config.server_id);
             let last_applied = shared.database.tree.read().last_applied();
             zab_state(&status, shared.config.server_id, own, last_applied)
@@ -208,7 +208,7 @@ async fn last_snapshot(shared: &SharedState) -> Map<String, Value> {
 
 fn leader(shared: &SharedState, status: &ReplicaStatus) -> Map<String, Value> {
     let leader = status.leader;
-    let members = parse_members(&words::ensemble_text(shared)).unwrap_or_default();
+    let members = shared.database.members();
     let member = members.iter().find(|member| Some(member.server_id) == leader);
     let host = member.and_then(|member| member.addresses.first()).map(|address| &address.0);
     Map::from_iter([
@@ -255,7 +255,7 @@ fn zab_state(
 
 /// Returns the voters by server id.
 fn voting_view(shared: &SharedState) -> Value {
-    let members = parse_members(&words::ensemble_text(shared)).unwrap_or_default();
+    let members = shared.database.members();
     let voters = members.into_iter().filter(Member::votes);
     let view = voters.map(|member| {
         let of = |port: fn(&(String, u16, u16)) -> u16| -> Vec<String> {
