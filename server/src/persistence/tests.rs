@@ -52,9 +52,20 @@ pub(crate) fn payload(counter: u32) -> Vec<u8> {
 /// Appends transactions of epoch 1, one batch each.
 pub(crate) fn append_each(log: &mut TxnLog, counters: impl IntoIterator<Item = u32>) {
     for counter in counters {
-        log.append(zxid(counter), &payload(counter)).unwrap();
-        log.write_and_sync().unwrap();
+        append_synced(log, zxid(counter), &payload(counter));
     }
+}
+
+fn append_synced(log: &mut TxnLog, zxid: Zxid, payload: &[u8]) {
+    log.append(zxid, payload).unwrap();
+    log.write_and_sync().unwrap();
+}
+
+/// Opens a log and appends transactions of epoch 1, one batch each.
+fn log_with(disk: &MemoryDisk, counters: impl IntoIterator<Item = u32>) -> TxnLog {
+    let mut log = open_log(disk).unwrap();
+    append_each(&mut log, counters);
+    log
 }
 
 /// Returns the counters of all transactions in the log after checking their payloads.

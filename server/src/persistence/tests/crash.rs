@@ -60,8 +60,7 @@ fn clickhouse_112101_item_41_a_crash_during_truncation_leaves_a_log_that_starts(
 fn clickhouse_102629_item_41_the_durable_zxid_goes_back_with_a_truncation() {
     use super::*;
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=50);
+    let mut log = log_with(&disk, 1..=50);
     let reader = log.reader();
     log.truncate_to(zxid(20)).unwrap();
     assert_eq!((log.durable_zxid(), reader.last_zxid()), (zxid(20), zxid(20)));

@@ -63,8 +63,7 @@ fn a_full_disk_of_any_size_recovers_with_more_space() {
 #[test]
 fn zookeeper_4882_item_16_a_failed_sync_is_not_retried() {
     let disk = MemoryDisk::new(3);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=3);
+    let mut log = log_with(&disk, 1..=3);
     disk.inject(Fault::new(DiskOperation::Sync, libc::EIO));
     log.append(zxid(4), &payload(4)).unwrap();
     let error = log.write_and_sync().unwrap_err().to_string();
@@ -81,8 +80,7 @@ fn zookeeper_4882_item_16_a_failed_sync_is_not_retried() {
 fn recovery_makes_unsynced_transactions_of_a_killed_process_durable() {
     for seed in 0..50 {
         let disk = MemoryDisk::new(seed);
-        let mut log = open_log(&disk).unwrap();
-        append_each(&mut log, 1..=3);
+        let mut log = log_with(&disk, 1..=3);
         disk.inject(Fault::new(DiskOperation::Sync, libc::EIO));
         log.append(zxid(4), &payload(4)).unwrap();
         log.write_and_sync().unwrap_err();

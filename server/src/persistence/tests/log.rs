@@ -27,8 +27,7 @@ fn synced_transactions_survive_a_crash() {
 #[test]
 fn a_reader_sees_only_durable_transactions() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=2);
+    let mut log = log_with(&disk, 1..=2);
     let reader = log.reader();
     log.append(zxid(3), &payload(3)).unwrap();
     assert_eq!(reader.last_zxid(), zxid(2));
@@ -41,8 +40,7 @@ fn a_reader_sees_only_durable_transactions() {
 #[test]
 fn gaps_and_old_zxids_are_rejected_without_side_effects() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=2);
+    let mut log = log_with(&disk, 1..=2);
     for wrong in [zxid(2), zxid(1), zxid(4), Zxid::new(Epoch(0), 9)] {
         let error = log.append(wrong, b"").unwrap_err();
         assert!(matches!(error, LogError::OutOfOrder { .. }), "{error}");
@@ -50,16 +48,14 @@ fn gaps_and_old_zxids_are_rejected_without_side_effects() {
     let long = vec![0; PAYLOAD_LENGTH_MAX + 1];
     assert!(matches!(log.append(zxid(3), &long), Err(LogError::TooLong { .. })));
     append_each(&mut log, [3]);
-    log.append(Zxid::new(Epoch(7), 1), &payload(1)).unwrap();
-    log.write_and_sync().unwrap();
+    append_synced(&mut log, Zxid::new(Epoch(7), 1), &payload(1));
     assert_eq!(counters(&open_log(&disk).unwrap()).unwrap(), [1, 2, 3, 1]);
 }
 
 #[test]
 fn size_and_roll_start_new_segments() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=200);
+    let mut log = log_with(&disk, 1..=200);
     log.roll().unwrap();
     log.roll().unwrap();
     append_each(&mut log, 201..=202);
@@ -81,12 +77,9 @@ fn a_transaction_longer_than_a_segment_gets_its_own() {
     let disk = MemoryDisk::new(1);
     let mut log = open_log(&disk).unwrap();
     let large = vec![7; 300_000];
-    log.append(zxid(1), b"small").unwrap();
-    log.write_and_sync().unwrap();
-    log.append(zxid(2), &large).unwrap();
-    log.write_and_sync().unwrap();
-    log.append(zxid(3), b"small").unwrap();
-    log.write_and_sync().unwrap();
+    append_synced(&mut log, zxid(1), b"small");
+    append_synced(&mut log, zxid(2), &large);
+    append_synced(&mut log, zxid(3), b"small");
     let log = open_log(&disk).unwrap();
     let found: Vec<_> = log.reader().read_after(zxid(1)).unwrap().map(Result::unwrap).collect();
     assert_eq!(found, [(zxid(2), large), (zxid(3), b"small".to_vec())]);
@@ -96,21 +89,18 @@ fn a_transaction_longer_than_a_segment_gets_its_own() {
 fn zookeeper_1489_item_14_appends_after_a_truncation_survive_a_restart() {
     for to in 0..=60 {
         let disk = MemoryDisk::new(u64::from(to));
-        let mut log = open_log(&disk).unwrap();
-        append_each(&mut log, 1..=60);
+        let mut log = log_with(&disk, 1..=60);
         let target = if to == 0 { Zxid::ZERO } else { zxid(to) };
         assert_eq!(log.truncate_to(target).unwrap(), target);
         assert_eq!(log.last_zxid(), target);
         assert_eq!(counters(&log).unwrap(), (1..=to).collect::<Vec<_>>());
         let next = Zxid::new(Epoch(2), 1);
-        log.append(next, &payload(1)).unwrap();
-        log.write_and_sync().unwrap();
+        append_synced(&mut log, next, &payload(1));
         disk.crash();
         let mut log = open_log(&disk).unwrap();
         let expected: Vec<u32> = (1..=to).chain([1]).collect();
         assert_eq!(counters(&log).unwrap(), expected);
-        log.append(next.next().unwrap(), &payload(2)).unwrap();
-        log.write_and_sync().unwrap();
+        append_synced(&mut log, next.next().unwrap(), &payload(2));
         let expected: Vec<u32> = expected.into_iter().chain([2]).collect();
         assert_eq!(counters(&open_log(&disk).unwrap()).unwrap(), expected);
     }
@@ -134,8 +124,7 @@ fn a_truncation_outside_the_log_changes_nothing() {
 #[test]
 fn a_full_disk_rejects_writes_until_there_is_space() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=10);
+    let mut log = log_with(&disk, 1..=10);
     disk.set_capacity(Some(disk.used()));
     let mut last = 10;
     let error = loop {
@@ -162,8 +151,7 @@ fn a_full_disk_rejects_writes_until_there_is_space() {
 fn a_temporary_lack_of_file_descriptors_is_retried() {
     for errno in [libc::EMFILE, libc::ENFILE, libc::EROFS] {
         let disk = MemoryDisk::new(1);
-        let mut log = open_log(&disk).unwrap();
-        append_each(&mut log, 1..=10);
+        let mut log = log_with(&disk, 1..=10);
         log.roll().unwrap();
         disk.inject(Fault::new(DiskOperation::Create, errno).times(2));
         log.append(zxid(11), &payload(11)).unwrap();
@@ -207,8 +195,7 @@ fn a_log_continues_after_a_clean_shutdown() {
 #[test]
 fn a_reset_clears_the_log_for_an_installed_snapshot() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=100);
+    let mut log = log_with(&disk, 1..=100);
     log.reset(1, zxid(500)).unwrap();
     assert!(segment_names(&disk).is_empty());
     append_each(&mut log, 501..=502);
@@ -221,14 +208,12 @@ fn a_reset_clears_the_log_for_an_installed_snapshot() {
 #[test]
 fn zookeeper_2846_item_10_readers_of_a_truncated_log_see_one_history() {
     let disk = MemoryDisk::new(7);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=60);
+    let mut log = log_with(&disk, 1..=60);
     for (epoch, cut) in [(2, 30), (3, 30), (4, 25)] {
         let before = log.reader();
         log.truncate_to(zxid(cut)).unwrap();
         for counter in 1..=20 {
-            log.append(Zxid::new(Epoch(epoch), counter), &payload(counter)).unwrap();
-            log.write_and_sync().unwrap();
+            append_synced(&mut log, Zxid::new(Epoch(epoch), counter), &payload(counter));
         }
         let expected: Vec<Zxid> = (11..=cut)
             .map(zxid)
@@ -248,8 +233,7 @@ fn zookeeper_2846_item_10_readers_of_a_truncated_log_see_one_history() {
 #[test]
 fn nuraft_668_item_45_a_cleared_log_starts_at_its_snapshot() {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=100);
+    let mut log = log_with(&disk, 1..=100);
     log.reset(1, Zxid::new(Epoch(3), 7)).unwrap();
     assert_eq!(log.last_zxid(), Zxid::new(Epoch(3), 7));
     // The next transaction must follow the snapshot.

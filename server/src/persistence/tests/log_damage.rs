@@ -15,8 +15,7 @@ const NAME: &str = "log.100000001";
 /// the disk and the end of each record.
 fn sample() -> (MemoryDisk, Vec<usize>) {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, 1..=2);
+    let mut log = log_with(&disk, 1..=2);
     log.append(zxid(3), &payload(3)).unwrap();
     append_each(&mut log, 4..=6);
     let mut ends = vec![HEADER_LENGTH];
@@ -165,8 +164,7 @@ fn a_segment_without_a_durable_header_is_removed() {
 /// Creates a segment with valid records for `zxids`, one batch each.
 fn segment_of(zxids: &[Zxid]) -> MemoryDisk {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, [1]);
+    let mut log = log_with(&disk, [1]);
     log.truncate_to(Zxid::ZERO).unwrap();
     let mut bytes = disk.contents(NAME).unwrap();
     for zxid in zxids {
@@ -197,8 +195,7 @@ fn a_record_inside_the_payload_of_a_torn_one_is_ignored() {
     // A client stores a copy of the log, and the machine crashes during that write.
     let mut stored = vec![0; 16];
     stored.extend_from_slice(&whole[HEADER_LENGTH..ends[6]]);
-    log.append(zxid(7), &stored).unwrap();
-    log.write_and_sync().unwrap();
+    append_synced(&mut log, zxid(7), &stored);
     let mut torn = disk.contents(NAME).unwrap();
     torn[ends[6]..ends[6] + 24].fill(0);
     disk.put(NAME, &torn);
@@ -230,10 +227,8 @@ fn another_version_or_ensemble_has_its_own_error() {
 /// the place of that record without its padding.
 fn ending_with(payload: &[u8]) -> (MemoryDisk, Vec<u8>, Range<usize>) {
     let disk = MemoryDisk::new(1);
-    let mut log = open_log(&disk).unwrap();
-    append_each(&mut log, [1]);
-    log.append(zxid(2), payload).unwrap();
-    log.write_and_sync().unwrap();
+    let mut log = log_with(&disk, [1]);
+    append_synced(&mut log, zxid(2), payload);
     let start = HEADER_LENGTH + (24 + super::payload(1).len()).next_multiple_of(8);
     let bytes = disk.contents(NAME).unwrap();
     (disk, bytes, start..start + 24 + payload.len())

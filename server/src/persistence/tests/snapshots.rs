@@ -10,11 +10,11 @@ use crate::persistence::purge::Purged;
 use crate::persistence::storage::Storage;
 use crate::persistence::{SnapshotError, SnapshotInfo, StorageError, StorageParts, purge};
 
-fn open(disk: &MemoryDisk) -> Result<Storage, StorageError> {
+pub(super) fn open(disk: &MemoryDisk) -> Result<Storage, StorageError> {
     Storage::open(shared(disk), shared(disk), storage_options())
 }
 
-fn open_parts(disk: &MemoryDisk) -> StorageParts {
+pub(super) fn open_parts(disk: &MemoryDisk) -> StorageParts {
     open(disk).unwrap().into_parts().unwrap()
 }
 

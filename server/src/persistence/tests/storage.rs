@@ -3,14 +3,11 @@
 
 use znodefs::Epoch;
 
+use super::snapshots::{open, open_parts};
 use super::*;
 use crate::persistence::file_header::{FileHeader, FileKind};
 use crate::persistence::storage::Storage;
 use crate::persistence::{CommittedFile, CommittedPosition, ReplicaIdentity, StorageError, files};
-
-fn open(disk: &MemoryDisk) -> Result<Storage, StorageError> {
-    Storage::open(shared(disk), shared(disk), storage_options())
-}
 
 #[test]
 fn an_empty_directory_gets_a_permanent_identity() {
@@ -67,7 +64,7 @@ fn a_log_of_another_ensemble_is_rejected() {
 #[test]
 fn data_without_an_identity_is_rejected() {
     let disk = MemoryDisk::new(1);
-    append_each(&mut open(&disk).unwrap().into_parts().unwrap().log, [1]);
+    append_each(&mut open_parts(&disk).log, [1]);
     disk.remove("identity").unwrap();
     let error = open(&disk).err().unwrap();
     assert!(matches!(error, StorageError::IdentityMissing { .. }), "{error}");
@@ -78,7 +75,7 @@ fn data_without_an_identity_is_rejected() {
 fn errors_name_a_damaged_identity_or_epoch() {
     for name in ["identity", "acceptedEpoch", "currentEpoch"] {
         let disk = MemoryDisk::new(1);
-        let mut parts = open(&disk).unwrap().into_parts().unwrap();
+        let mut parts = open_parts(&disk);
         parts.epochs.set_accepted(Epoch(3)).unwrap();
         parts.epochs.set_current(Epoch(3)).unwrap();
         drop(parts);
@@ -95,7 +92,7 @@ fn errors_name_a_damaged_identity_or_epoch() {
 #[test]
 fn epochs_never_decrease_and_must_match_the_log() {
     let disk = MemoryDisk::new(1);
-    let mut epochs = open(&disk).unwrap().into_parts().unwrap().epochs;
+    let mut epochs = open_parts(&disk).epochs;
     epochs.set_accepted(Epoch(5)).unwrap();
     epochs.set_current(Epoch(4)).unwrap();
     assert!(epochs.set_accepted(Epoch(4)).is_err());
@@ -110,7 +107,7 @@ fn epochs_never_decrease_and_must_match_the_log() {
 #[test]
 fn snapshots_without_their_log_are_rejected() {
     let disk = MemoryDisk::new(1);
-    let mut parts = open(&disk).unwrap().into_parts().unwrap();
+    let mut parts = open_parts(&disk);
     append_each(&mut parts.log, 1..=5);
     parts.snapshots.create(zxid(5)).unwrap().finish(zxid(5)).unwrap();
     append_each(&mut parts.log, 6..=9);
@@ -215,7 +212,7 @@ fn an_empty_member_changes_ensembles_atomically() {
 /// lost the last one.
 fn member_without_last_txn(committed: CommittedPosition) -> MemoryDisk {
     let disk = MemoryDisk::new(1);
-    let mut parts = open(&disk).unwrap().into_parts().unwrap();
+    let mut parts = open_parts(&disk);
     append_each(&mut parts.log, 1..=4);
     let before = disk.contents("log.100000001").unwrap();
     append_each(&mut parts.log, [5]);
