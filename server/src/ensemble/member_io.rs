@@ -15,7 +15,7 @@ use super::log_read::LogReading;
 use super::snapshot_transfer::SnapshotTransfer;
 use crate::base::address;
 use crate::base::runtime::OwnRuntime;
-use crate::ensemble::storage_backend::{Threads, Workers};
+use crate::ensemble::storage_backend::Workers;
 use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkSet, Listening, Plane};
 use crate::net;
@@ -109,13 +109,15 @@ impl ReplicaPorts {
     }
 }
 
+/// Runs each worker on its own thread.
 impl Workers for SystemIo {
     fn start_log(&self, worker: LogWorker) -> io::Result<Option<LogThread>> {
-        Threads.start_log(worker)
+        LogThread::run(worker).map(Some)
     }
 
     fn start_snapshot(&self, task: SnapshotTask) -> io::Result<Option<JoinHandle<()>>> {
-        Threads.start_snapshot(task)
+        let name = "znoded-snapshot".into();
+        std::thread::Builder::new().name(name).spawn(move || task.run()).map(Some)
     }
 }
 

@@ -43,7 +43,7 @@ use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
 use crate::monitoring::reachability;
 use crate::persistence::files::{imported_sessions, write_times};
-use crate::persistence::{Disks, EnsembleId, Storage, StorageError};
+use crate::persistence::{Disks, EnsembleId, Storage};
 use crate::replica::snapshot_task::trim_history;
 use crate::replica::{Now, Replica, ReplicaParts};
 use crate::security::tls::QuorumTls;
@@ -86,7 +86,10 @@ impl RecoveredMember {
 
     /// Passes every transaction after the snapshot to `each`.
     #[cfg(feature = "harness")]
-    pub fn replay(&self, mut each: impl FnMut(Zxid, &[u8])) -> Result<Zxid, StorageError> {
+    pub fn replay(
+        &self,
+        mut each: impl FnMut(Zxid, &[u8]),
+    ) -> Result<Zxid, crate::persistence::StorageError> {
         self.storage.replay_after(self.zab.delivered, |zxid, payload| {
             each(zxid, payload);
             Ok(())
@@ -134,15 +137,13 @@ pub fn recover(
     // again.
     let membership = membership::recover(config, &disks, &storage, &tree, delivered)?;
     set_config_znode(&membership.committed, &mut tree);
-    let (mut key, mut epochs) = (None, (Epoch(0), Epoch(0)));
+    let mut key = None;
     if let Some(identity) = storage.identity() {
         key = recovery::read_password_key(&disks, identity.ensemble_id)?;
     }
-    if let Some((accepted, current)) = storage.epochs() {
-        epochs = (accepted, current);
-        if current > Epoch(0) {
-            config.remove_initialize_file();
-        }
+    let (accepted_epoch, current_epoch) = storage.epochs().unwrap_or_default();
+    if current_epoch > Epoch(0) {
+        config.remove_initialize_file();
     }
     storage.check_epochs()?;
     let last_logged = storage.last_zxid();
@@ -154,8 +155,8 @@ pub fn recover(
         "recovered"
     );
     let zab = Recovered {
-        accepted_epoch: epochs.0,
-        current_epoch: epochs.1,
+        accepted_epoch,
+        current_epoch,
         last_logged,
         delivered,
         incomplete,
@@ -177,23 +178,12 @@ fn apply_committed(
         // The tree of a new replica is empty.
         return Ok((restored, true));
     }
-    let delivered = apply_between(storage, restored, committed, tree)?;
+    let delivered = storage.replay_between(restored, committed, |_, payload| {
+        tree.apply(&codec::decode::<Txn>(payload)?, &mut |_| {});
+        Ok(())
+    })?;
     let shown = storage.newest_contained(restored)?;
     Ok((delivered, committed > Zxid::ZERO && committed >= shown))
-}
-
-/// Applies the transactions after `after` up to `through`; returns the last one applied.
-fn apply_between(
-    storage: &Storage,
-    after: Zxid,
-    through: Zxid,
-    tree: &mut DataTree,
-) -> Result<Zxid, StorageError> {
-    storage.replay_between(after, through, |_, payload| {
-        let txn: Txn = codec::decode(payload)?;
-        tree.apply(&txn, &mut |_| {});
-        Ok(())
-    })
 }
 
 /// Sets `/zookeeper/config` in a new tree from the server lines, as every member does.

@@ -78,23 +78,6 @@ pub trait Workers: Send + Sync {
     -> io::Result<Option<std::thread::JoinHandle<()>>>;
 }
 
-/// Runs each worker on its own thread.
-pub(crate) struct Threads;
-
-impl Workers for Threads {
-    fn start_log(&self, worker: LogWorker) -> io::Result<Option<LogThread>> {
-        LogThread::run(worker).map(Some)
-    }
-
-    fn start_snapshot(
-        &self,
-        task: SnapshotTask,
-    ) -> io::Result<Option<std::thread::JoinHandle<()>>> {
-        let name = "znoded-snapshot".into();
-        std::thread::Builder::new().name(name).spawn(move || task.run()).map(Some)
-    }
-}
-
 /// Starts a task that trims the history, records a member's contact with its quorum, and purges old
 /// files if that is periodic (`autopurge.purgeInterval`).
 pub(crate) fn purge_periodically(
