@@ -5,10 +5,10 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use znodefs::client::{Client, Error, Operations};
+use znodefs::path;
 use znodefs::recipe::contender;
 use znodefs::recipe::lock::{identifier, watch_if_exists};
 use znodefs::recipe::{EventHub, LockMode};
-use znodefs::{ErrorCode, path};
 
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::connector::{Connector, close};
@@ -16,6 +16,7 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::print_line;
 use crate::cli::supervise::held_lock::{Acquisition, LockAttempt, default_identifier};
 use crate::cli::supervise::signals::{self, Signals};
+use crate::cli::tree::if_exists;
 
 /// Run a command while leading, or print the current leader
 ///
@@ -132,11 +133,8 @@ impl ElectCommand {
     async fn leader(&self, client: &Client) -> Result<Option<String>, Error> {
         client.sync(&self.path).await?;
         loop {
-            let children = match client.get_children(&self.path, false).await {
-                Ok((children, _)) => children,
-                Err(error) if error.code() == Some(ErrorCode::NoNode) => return Ok(None),
-                Err(error) => return Err(error),
-            };
+            let listed = if_exists(client.get_children(&self.path, false).await)?;
+            let Some((children, _)) = listed else { return Ok(None) };
             let queue = contender::queue(children.iter().map(String::as_str));
             let Some(leader) = queue.first() else { return Ok(None) };
             // If the leader has left since, read the queue again.
@@ -154,21 +152,17 @@ impl ElectCommand {
         printed: &mut Option<String>,
     ) -> Result<(), ObserveError> {
         let queue_changed = hub.next_event(&self.path);
-        let (children, queue_exists) = match client.get_children(&self.path, false).await {
-            Ok((children, _)) => (children, true),
-            Err(error) if error.code() == Some(ErrorCode::NoNode) => (Vec::new(), false),
-            Err(error) => return Err(error.into()),
-        };
+        let listed = if_exists(client.get_children(&self.path, false).await)?;
+        let queue_exists = listed.is_some();
+        let (children, _) = listed.unwrap_or_default();
         let queue = contender::queue(children.iter().map(String::as_str));
         let Some(leader) = queue.first() else {
             self.print(String::new(), printed)?;
             // The first candidate to join leads, so watch the whole queue.
             let unchanged = match queue_exists {
-                true => match client.get_children(&self.path, true).await {
-                    Ok((now, _)) => contender::queue(now.iter().map(String::as_str)).is_empty(),
-                    Err(error) if error.code() == Some(ErrorCode::NoNode) => false,
-                    Err(error) => return Err(error.into()),
-                },
+                true => if_exists(client.get_children(&self.path, true).await)?.is_some_and(
+                    |(now, _)| contender::queue(now.iter().map(String::as_str)).is_empty(),
+                ),
                 false => client.exists(&self.path, true).await?.is_none(),
             };
             if unchanged {

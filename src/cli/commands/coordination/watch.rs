@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fmt::Write as _;
 use std::io::{BufWriter, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -302,13 +301,8 @@ fn type_name(kind: ChangeKind) -> &'static str {
 
 /// Formats tab-separated columns. Paths contain no control characters, so no tabs.
 fn format_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
-    let mut line = format!("{change_type}\t{path}\t");
-    match zxid {
-        // Writing to a string cannot fail.
-        Some(zxid) => _ = write!(line, "0x{:x}", zxid.0),
-        None => line.push('-'),
-    }
-    line
+    let zxid = zxid.map_or_else(|| "-".into(), |zxid| zxid.to_string());
+    format!("{change_type}\t{path}\t{zxid}")
 }
 
 fn format_json_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String {
@@ -318,11 +312,7 @@ fn format_json_line(change_type: &str, path: &str, zxid: Option<Zxid>) -> String
         path: &'a str,
         zxid: Option<String>,
     }
-    format_json(&Line {
-        r#type: change_type,
-        path,
-        zxid: zxid.map(|zxid| format!("0x{:x}", zxid.0)),
-    })
+    format_json(&Line { r#type: change_type, path, zxid: zxid.map(|zxid| zxid.to_string()) })
 }
 
 #[cfg(test)]
