@@ -165,6 +165,14 @@ async fn replay(filesystem: &Filesystem, batch: &ReplayBatch) -> Vec<(String, Re
     kernel.replayed.into_inner().into_iter().map(|it| (it.name, it.action)).collect()
 }
 
+async fn replay_all(filesystem: &Filesystem) -> Vec<(String, ReplayAction)> {
+    let mut reported = Vec::new();
+    while let Some(batch) = next_batch(filesystem) {
+        reported.extend(replay(filesystem, &batch).await);
+    }
+    reported
+}
+
 #[tokio::test]
 async fn a_missed_creation_is_reported_with_a_later_change() {
     for compares_first in [false, true] {
@@ -191,9 +199,7 @@ async fn a_missed_creation_is_reported_with_a_later_change() {
         if !compares_first {
             assert_eq!(filesystem.replayer.compare().await, Ok(true));
         }
-        while let Some(batch) = next_batch(&filesystem) {
-            assert_eq!(replay(&filesystem, &batch).await, [], "everything is already reported");
-        }
+        assert_eq!(replay_all(&filesystem).await, [], "everything is already reported");
     }
 }
 
@@ -276,9 +282,7 @@ async fn a_file_that_came_and_went_is_announced_if_it_is_recreated_during_an_out
     mount.tree.create("/d/new", Some("new"));
     let mut reported = replay(&filesystem, &merged).await;
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
-    while let Some(found) = next_batch(&filesystem) {
-        reported.extend(replay(&filesystem, &found).await);
-    }
+    reported.extend(replay_all(&filesystem).await);
     // The type of the first one is a guess.
     let expected = [
         ReplayAction::CreateDirectory,
@@ -459,10 +463,7 @@ async fn a_file_that_was_listed_between_two_outages_is_reported_as_deleted() {
         miss(&mount, &filesystem);
         mount.tree.delete("/d/new");
         assert_eq!(filesystem.replayer.compare().await, Ok(true));
-        let mut reported = Vec::new();
-        while let Some(batch) = next_batch(&filesystem) {
-            reported.extend(replay(&filesystem, &batch).await);
-        }
+        let reported = replay_all(&filesystem).await;
         let deletion = is_listed.then(|| ("new".to_string(), ReplayAction::Unlink));
         assert_eq!(reported, Vec::from_iter(deletion));
         miss(&mount, &filesystem);
@@ -485,10 +486,7 @@ async fn the_release_of_a_log_reports_a_close_that_an_outage_has_hidden() {
         }
         mount.call(0, Call::Release(handle)).await.unwrap();
         filesystem.barriers.settle(None).await;
-        let mut reported = Vec::new();
-        while let Some(batch) = next_batch(&filesystem) {
-            reported.extend(replay(&filesystem, &batch).await);
-        }
+        let reported = replay_all(&filesystem).await;
         let closed = is_shared.then(|| ("file".to_string(), ReplayAction::Modify));
         assert_eq!(reported, Vec::from_iter(closed));
     }
