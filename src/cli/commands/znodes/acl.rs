@@ -109,9 +109,8 @@ impl AclCommand {
         let Some(action) = action else { return Err(Failure::usage("acl: no path")) };
         match action {
             AclAction::Get { path } => {
-                let (acl, _) = client.get_acl(&path).await.map_err(|error| {
-                    Failure::operation(&path, error, |code| no_node_hint(&path, code))
-                })?;
+                let (acl, _) =
+                    client.get_acl(&path).await.map_err(|error| failure((path.clone(), error)))?;
                 let mut out = std::io::stdout().lock();
                 for entry in acl {
                     print_line(&mut out, entry)?;
