@@ -15,16 +15,20 @@ use crate::config::sasl::{PrincipalForm, SaslConfig};
 const USERS: &str = "Server { org.apache.zookeeper.server.auth.DigestLoginModule required \
                      user_bob=\"secret\" user_admin=\"root\"; };";
 
+fn config_with_users(directory: &std::path::Path, mode: u32, named_by: &str) -> ServerConfig {
+    let file = directory.join("jaas.conf");
+    std::fs::write(&file, USERS).unwrap();
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
+    let (named_by, section) = (named_by.into(), "Server".into());
+    let (super_password, principal) = (None, PrincipalForm::default());
+    let sasl = Some(SaslConfig { file, named_by, section, super_password, principal });
+    ServerConfig { sasl, ..config() }
+}
+
 /// Starts a replica with the users of [`USERS`].
 async fn start(change: impl FnOnce(&mut ServerConfig)) -> TestServer {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("jaas.conf");
-    std::fs::write(&file, USERS).unwrap();
-    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).unwrap();
-    let mut config = config();
-    let (named_by, section) = ("a test".into(), "Server".into());
-    let (super_password, principal) = (None, PrincipalForm::default());
-    config.sasl = Some(SaslConfig { file, named_by, section, super_password, principal });
+    let mut config = config_with_users(directory.path(), 0o600, "a test");
     config.authentication.schemes = SchemeSet::default().with("sasl");
     config.authentication.sasl_superusers = vec!["admin".into()];
     change(&mut config);
@@ -159,14 +163,8 @@ async fn clients_whose_login_failed_may_be_allowed_to_stay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jaas_file_that_others_can_read_stops_the_start() {
     let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("jaas.conf");
-    std::fs::write(&file, USERS).unwrap();
-    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).unwrap();
-    let mut config = config();
-    let (named_by, section) =
-        ("zoo.cfg:3: java.security.auth.login.config".into(), "Server".into());
-    let (super_password, principal) = (None, PrincipalForm::default());
-    config.sasl = Some(SaslConfig { file, named_by, section, super_password, principal });
+    let named_by = "zoo.cfg:3: java.security.auth.login.config";
+    let config = config_with_users(directory.path(), 0o644, named_by);
     let clock = Arc::new(ManualClock::at(START_MS));
     let failed = TestServer::start_on(config, MemoryDisk::new(1), clock).await;
     let message = failed.err().expect("an error").to_string();
