@@ -3,7 +3,7 @@
 use serde_json::json;
 use znodefs::calendar::format_time;
 use znodefs::escape;
-use znodefs_core::tree::{DataTree, NodeRef, OwnerKind};
+use znodefs_core::tree::{DataTree, NodeRef};
 
 use super::InspectArguments;
 use super::output::Output;
@@ -117,12 +117,7 @@ fn print_znode(
             value
         },
         || {
-            let kind = match node.kind() {
-                OwnerKind::Persistent => String::new(),
-                OwnerKind::Ephemeral(session) => format!(" ephemeral of {session}"),
-                OwnerKind::Container => " container".to_owned(),
-                OwnerKind::Ttl { ttl_ms } => format!(" ttl {ttl_ms} ms"),
-            };
+            let kind = describe::kind_text(node.kind());
             let data = describe::data_text(node.data(), with_data);
             let subtree = match subtree.znodes {
                 1 => String::new(),

@@ -83,12 +83,7 @@ fn body_text(body: &TxnBody, with_data: bool) -> String {
 fn change_text(change: &TxnChange, with_data: bool) -> String {
     match change {
         TxnChange::Create { path, data, acl, ephemeral_owner, .. } => {
-            let kind = match OwnerKind::from_stored(*ephemeral_owner) {
-                OwnerKind::Persistent => String::new(),
-                OwnerKind::Ephemeral(session) => format!(" ephemeral of {session}"),
-                OwnerKind::Container => " container".to_owned(),
-                OwnerKind::Ttl { ttl_ms } => format!(" ttl {ttl_ms} ms"),
-            };
+            let kind = kind_text(OwnerKind::from_stored(*ephemeral_owner));
             let data = data_text(data.as_deref(), with_data);
             let acl = acl_text(acl, with_data);
             format!("create {path}{kind} {data} acl {acl}")
@@ -190,6 +185,15 @@ fn change_json(change: &TxnChange, with_data: bool) -> Value {
             "op": "setAcl", "path": path, "acl": acl_text(acl, with_data), "aversion": aversion,
         }),
         TxnChange::Check => json!({"op": "check"}),
+    }
+}
+
+pub(crate) fn kind_text(kind: OwnerKind) -> String {
+    match kind {
+        OwnerKind::Persistent => String::new(),
+        OwnerKind::Ephemeral(session) => format!(" ephemeral of {session}"),
+        OwnerKind::Container => " container".to_owned(),
+        OwnerKind::Ttl { ttl_ms } => format!(" ttl {ttl_ms} ms"),
     }
 }
 
