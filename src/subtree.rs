@@ -25,6 +25,7 @@ pub use author::is_masked;
 pub use plan::{Change, Existing, Plan};
 pub use writer::{Checked, Writer};
 
+pub use crate::client::if_exists;
 use crate::client::{Client, Error};
 use crate::{ErrorCode, path};
 
@@ -85,14 +86,6 @@ pub fn absolute(chroot: Option<&str>, path: &str) -> String {
 /// Returns a path and its ancestors.
 pub fn ancestry(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), |path| path::parent(path))
-}
-
-/// Returns the result of a read; `None` if the znode does not exist.
-pub fn if_exists<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// Sends a request for each item, [`WINDOW`] at a time, and passes the results on in order until

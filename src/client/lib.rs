@@ -70,7 +70,7 @@ pub use error::Error;
 pub use four_letter_word::four_letter_word;
 #[doc(hidden)]
 pub use offline::OfflineConnection;
-pub use operations::{Operations, ReplyFuture, multi_records};
+pub use operations::{Operations, ReplyFuture, if_exists, multi_records};
 pub use options::{ClientOptions, JUTE_MAXBUFFER};
 pub use request_queue::{PendingResponse, Reply};
 #[doc(hidden)]

@@ -20,6 +20,15 @@ use crate::wire::{
 };
 use crate::zxid::{SessionId, Zxid};
 
+/// Returns the result of a read; `None` if the znode does not exist.
+#[doc(hidden)]
+pub fn if_exists<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// A future for the result of a typed operation. The request is sent even if this is not awaited.
 #[must_use = "the request is sent, but only this reports whether it succeeds"]
 pub struct ReplyFuture<P, T> {
@@ -161,12 +170,7 @@ pub trait Operations {
         watch: bool,
     ) -> impl Future<Output = Result<Option<Stat>, Error>> + Send + 'static + use<Self> {
         let stat = self.stat(path, watch);
-        async move {
-            match stat.await {
-                Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(None),
-                result => result.map(Some),
-            }
-        }
+        async move { if_exists(stat.await) }
     }
 
     /// Returns a znode's data and stat. The data shares the memory of the receive buffer, so copy

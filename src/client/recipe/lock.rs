@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 use super::contender::{self, Contender, LockMode};
 use super::event_hub::EventHub;
+use crate::operations::if_exists;
 use crate::stat::Stat;
 use crate::wire::{CreateMode, ErrorCode};
 use crate::zxid::SessionId;
@@ -282,13 +283,7 @@ impl<S: Operations + Clone + Send + Sync + 'static> LockQueue<S> {
     /// Returns the names in the queue; none if the queue does not exist.
     fn names(&self) -> impl Future<Output = Result<Vec<String>, Error>> + Send + use<S> {
         let children = self.service.get_children(&self.path, false);
-        async move {
-            match children.await {
-                Ok((names, _)) => Ok(names),
-                Err(error) if error.code() == Some(ErrorCode::NoNode) => Ok(Vec::new()),
-                Err(error) => Err(error),
-            }
-        }
+        async move { Ok(if_exists(children.await)?.map(|(names, _)| names).unwrap_or_default()) }
     }
 
     /// Creates the queue and its missing ancestors with the ACL that the nearest existing one hands
