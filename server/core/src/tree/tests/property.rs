@@ -5,22 +5,9 @@ use proptest::prelude::*;
 use znodefs_wire::Zxid;
 
 use super::consistency;
-use super::snapshots::{blocks_of, replay, restore};
+use super::snapshots::{advance, blocks_of, replay, restore};
 use crate::testing::steps::{History, Step, steps};
 use crate::tree::{DataTree, SnapshotCursor};
-
-/// Reads the next block of a snapshot and returns whether there are more.
-fn advance(
-    tree: &DataTree,
-    cursor: &mut SnapshotCursor,
-    max_bytes: usize,
-    blocks: &mut Vec<Vec<u8>>,
-) -> bool {
-    let mut block = Vec::new();
-    let more = tree.snapshot_block(cursor, max_bytes, &mut block);
-    blocks.push(block);
-    more
-}
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]

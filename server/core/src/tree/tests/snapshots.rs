@@ -14,14 +14,21 @@ use crate::txn::Txn;
 pub(super) fn blocks_of(tree: &DataTree, max_bytes: usize) -> Vec<Vec<u8>> {
     let mut cursor = SnapshotCursor::new(tree);
     let mut blocks = Vec::new();
-    loop {
-        let mut block = Vec::new();
-        let more = tree.snapshot_block(&mut cursor, max_bytes, &mut block);
-        blocks.push(block);
-        if !more {
-            return blocks;
-        }
-    }
+    while advance(tree, &mut cursor, max_bytes, &mut blocks) {}
+    blocks
+}
+
+/// Reads the next block of a snapshot and returns whether there are more.
+pub(super) fn advance(
+    tree: &DataTree,
+    cursor: &mut SnapshotCursor,
+    max_bytes: usize,
+    blocks: &mut Vec<Vec<u8>>,
+) -> bool {
+    let mut block = Vec::new();
+    let more = tree.snapshot_block(cursor, max_bytes, &mut block);
+    blocks.push(block);
+    more
 }
 
 pub(super) fn replay(tree: &mut DataTree, log: &[Txn], after: Zxid) {
