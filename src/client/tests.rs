@@ -1,6 +1,6 @@
 //! Tests of the whole client against a scripted server.
 
-mod fake_server;
+pub(crate) mod fake_server;
 
 use std::sync::mpsc;
 use std::time::Duration;

@@ -7,6 +7,7 @@ mod login;
 use super::*;
 use crate::acl::Acl;
 use crate::stat::Stat;
+use crate::tests::fake_server::packet;
 use crate::wire::request::{CreateRequest, put_request_below};
 use crate::wire::watch::put_notification;
 use crate::wire::{
@@ -134,11 +135,7 @@ impl Harness {
     }
 
     fn sent_bytes(&mut self) -> BytesMut {
-        let mut sent = BytesMut::new();
-        for chunk in self.session.outgoing.drain(..) {
-            sent.extend_from_slice(&chunk);
-        }
-        sent
+        self.session.outgoing.drain(..).flatten().collect()
     }
 
     /// Returns the requests sent since the last call as `XID OPERATION DETAILS`.
@@ -196,17 +193,6 @@ impl Harness {
     fn is_open(&self, number: u32) -> bool {
         !self.recorder.results.contains_key(&number)
     }
-}
-
-fn packet(xid: i32, zxid: i64, error: i32, record: &Response) -> BytesMut {
-    let mut out = BytesMut::new();
-    put_frame(&mut out, |out| {
-        ReplyHeader { xid, zxid: Zxid(zxid), error }.encode(out);
-        if error == 0 {
-            record.encode(out);
-        }
-    });
-    out
 }
 
 fn get(path: &str) -> Request<'_> {

@@ -162,10 +162,16 @@ impl FakeConnection {
 
 /// Encodes a reply.
 pub(crate) fn reply(xid: i32, zxid: i64, record: &Response) -> Bytes {
+    packet(xid, zxid, 0, record).freeze()
+}
+
+pub(crate) fn packet(xid: i32, zxid: i64, error: i32, record: &Response) -> BytesMut {
     let mut out = BytesMut::new();
     put_frame(&mut out, |out| {
-        ReplyHeader { xid, zxid: Zxid(zxid), error: 0 }.encode(out);
-        record.encode(out);
+        ReplyHeader { xid, zxid: Zxid(zxid), error }.encode(out);
+        if error == 0 {
+            record.encode(out);
+        }
     });
-    out.freeze()
+    out
 }
