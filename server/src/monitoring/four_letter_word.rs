@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use znodefs::OpCode;
 use znodefs::wire::membership::parse_members;
-use znodefs_core::tree::CONFIG_PATH;
 
 use crate::config::FourLetterWords;
 use crate::shared::SharedState;
@@ -274,7 +273,7 @@ pub(crate) fn configuration(shared: &SharedState) -> String {
             line!(out, "electionPort={election}");
             line!(out, "quorumPort={quorum}");
         }
-        let text = ensemble_text(shared);
+        let text = shared.database.ensemble_text();
         let members = parse_members(&text).unwrap_or_default();
         let own = members.iter().find(|member| member.server_id == config.server_id);
         let observes = own.is_none_or(|own| !own.votes());
@@ -283,13 +282,6 @@ pub(crate) fn configuration(shared: &SharedState) -> String {
         out.push_str(&text);
     }
     out
-}
-
-/// Returns the text of `/zookeeper/config`: the members and the version.
-pub(crate) fn ensemble_text(shared: &SharedState) -> String {
-    let tree = shared.database.tree.read();
-    let data = tree.node(CONFIG_PATH).and_then(|node| node.data()).unwrap_or_default();
-    String::from_utf8_lossy(data).into_owned()
 }
 
 pub(crate) fn environment() -> String {

@@ -45,9 +45,14 @@ impl Database {
 
     /// Returns the members that `/zookeeper/config` lists.
     pub(crate) fn members(&self) -> Vec<Member> {
+        parse_members(&self.ensemble_text()).unwrap_or_default()
+    }
+
+    /// Returns the text of `/zookeeper/config`: the members and the version.
+    pub(crate) fn ensemble_text(&self) -> String {
         let tree = self.tree.read();
         let text = tree.node(CONFIG_PATH).and_then(|node| node.data()).unwrap_or_default();
-        parse_members(&String::from_utf8_lossy(text)).unwrap_or_default()
+        String::from_utf8_lossy(text).into_owned()
     }
 
     /// Copies the list of revoked keys from the tree, unless it still has the version `copied`.
