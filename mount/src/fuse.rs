@@ -92,7 +92,7 @@ impl Served {
         let device = Arc::new(device);
         let helper = helper.map(Arc::new);
         if let Some(helper) = helper.clone() {
-            filesystem.attach(Arc::new(notify::MountedKernel { device: device.clone(), helper }));
+            filesystem.attach(Arc::new(notify::MountedKernel::new(device.clone(), helper)));
         }
         Served {
             router: Arc::new(Router::new(filesystem.clone(), helper.clone())),

@@ -4,6 +4,8 @@
 //! `FUSE_NOTIFY_INC_EPOCH` is of no use: it drops names rather than expiring them, which makes
 //! getcwd(3) fail and detaches the mounts below them.
 
+mod calls;
+
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -23,11 +25,16 @@ const EXPIRE_ONLY: u32 = 1;
 #[derive(Clone)]
 pub(super) struct MountedKernel {
     /// A duplicate of the mount's open device.
-    pub device: Arc<File>,
-    pub helper: Arc<ReplayHelper>,
+    device: Arc<File>,
+    helper: Arc<ReplayHelper>,
+    calls: calls::Calls,
 }
 
 impl MountedKernel {
+    pub(super) fn new(device: Arc<File>, helper: Arc<ReplayHelper>) -> MountedKernel {
+        MountedKernel { device, helper, calls: calls::Calls::default() }
+    }
+
     fn send(&self, code: i32, parts: &[&[u8]]) -> io::Result<()> {
         const HEADER_LENGTH: usize = 16;
         let payload = parts.concat();
@@ -49,8 +56,7 @@ impl MountedKernel {
     /// Calls the kernel on a thread that may wait for the lock of a directory.
     fn wait(&self, call: impl FnOnce(MountedKernel) + Send + 'static) -> Waiting<()> {
         let kernel = self.clone();
-        // It fails only when the runtime ends.
-        Box::pin(async move { drop(tokio::task::spawn_blocking(move || call(kernel)).await) })
+        Box::pin(self.calls.clone().run(move || call(kernel)))
     }
 }
 
