@@ -28,11 +28,11 @@ impl Committer {
         stage: Stage,
     ) -> Result<Content> {
         let send = self.send_as_creator(file, path, commit, stage);
+        if self.identities.is_empty() {
+            return send.await;
+        }
         let znode = self.cache.inode(file.inode)?.znode;
-        if self.identities.is_empty()
-            || !znode.is_unfinished()
-            || !self.leaves_acl_alone(&znode, stage)
-        {
+        if !znode.is_unfinished() || !self.leaves_acl_alone(&znode, stage) {
             return send.await;
         }
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
