@@ -131,7 +131,7 @@ const MOUNT_SEEDS: u64 = 100;
 /// The first of them, which include each kind of servers and options.
 const FEW_MOUNT_SEEDS: u64 = 12;
 
-fn total_of_mounts(seeds: std::ops::Range<u64>) -> mount::Counts {
+fn total_of_mounts(seeds: impl IntoIterator<Item = u64>) -> mount::Counts {
     let mut total = mount::Counts::default();
     for seed in seeds {
         let outcome = mount::run(seed, None, Detail::Nothing);
@@ -153,6 +153,13 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
     let mount::Counts { stale_looks, fences, .. } = total;
     let tried = [looks, changes, events, outages, expiries, renames, locks, stale_looks, fences];
     assert!(!tried.contains(&0) && total.take_overs > 0, "{total:?}");
+}
+
+/// A rename of a name that another mount has renamed away, and the first child of a file during an
+/// outage.
+#[test]
+fn mounts_hold_their_invariants_in_rare_races() {
+    assert!(total_of_mounts([13597, 17657, 16403]).renames > 0);
 }
 
 #[test]

@@ -338,10 +338,11 @@ impl Announced {
         self.release(znode);
     }
 
-    /// Records that a znode has a child.
+    /// Records that a znode has a child. One that was reported as a file needs an event first.
     pub(super) fn note_parent(&mut self, znode: &str) {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
+            && child.kind == AnnouncedKind::Unknown
         {
             child.kind = AnnouncedKind::Directory;
         }
@@ -579,12 +580,14 @@ mod tests {
     }
 
     #[test]
-    fn a_known_file_type_is_kept_until_a_child_appears() {
+    fn a_known_file_type_is_kept_until_its_change_is_reported() {
         let mut announced = holding("/d");
         announced.note("/d/a", child(5, AnnouncedKind::File));
         announced.note("/d/a", child(6, AnnouncedKind::Unknown));
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File);
         announced.note_parent("/d/a");
+        assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File, "an event is due");
+        announced.note("/d/a", child(6, AnnouncedKind::Directory));
         announced.note_set("/d/a", Zxid(8));
         let expected = Child { mzxid: Zxid(8), ..child(6, AnnouncedKind::Directory) };
         assert_eq!(announced.child("/d/a"), Some(expected));

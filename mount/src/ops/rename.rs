@@ -390,6 +390,8 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
         }
     }
     let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
+    drop_outdated_source(fs, one, other, first);
+    drop_outdated_source(fs, other, one, second);
     fs.cache.lock().note(Outcome::Exchanged(one.dentry(), other.dentry()));
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
         fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));

@@ -117,6 +117,10 @@ impl KernelView {
             self.inodes.vanish(source.number, lives_on);
         }
         self.expire(vec![(to.parent, to.name.into())]);
+        // It may be one that has followed a remote rename, and would show another file.
+        let left = self.moves.unexpired.iter().filter(|(_, parent)| *parent == from.parent);
+        let carried: Vec<_> = left.map(|(inode, _)| (*inode, to.parent)).collect();
+        self.moves.unexpired.extend(carried);
     }
 
     /// Returns the content of a removed file, which is kept until the kernel forgets the inode.

@@ -3,7 +3,7 @@
 
 mod transit;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use znodefs::{Stat, Zxid, path};
 
@@ -25,7 +25,7 @@ pub(super) struct Moves {
     /// Those of these renames that have moved directories.
     of_directories: BTreeMap<Zxid, Rename>,
     /// The inodes whose old names the kernel has not expired yet, with the directories of these.
-    pub unexpired: HashMap<u64, u64>,
+    pub unexpired: HashSet<(u64, u64)>,
     /// Files that have moved into directories which a filtered watch may not follow.
     pub unfollowed: Vec<(String, Zxid)>,
     /// By inode, the transaction that has deleted a file's znode, and its last stat if known.
@@ -125,7 +125,7 @@ pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
 fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     view.moves.sources.entry(rename.zxid).or_insert(inode.number);
     if view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
-        view.moves.unexpired.insert(inode.number, inode.parent);
+        view.moves.unexpired.insert((inode.number, inode.parent));
     }
     view.inodes.depart(inode.number);
 }

@@ -73,7 +73,7 @@ impl KernelView {
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.expiring.take(directory);
         if names.is_none() {
-            self.moves.unexpired.retain(|_, left| *left != directory);
+            self.moves.unexpired.retain(|(_, left)| *left != directory);
         }
         names
     }

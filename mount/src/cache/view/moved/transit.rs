@@ -25,7 +25,7 @@ impl<'a> Transit<'a> {
     /// Returns whether the kernel may reach an inode through a name that a rename has removed.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
         let unexpired = &self.moves.unexpired;
-        let mut moved = unexpired.keys().filter_map(|number| self.inodes.get(*number));
+        let mut moved = unexpired.iter().filter_map(|(number, _)| self.inodes.get(*number));
         moved.any(|moved| {
             self.inodes.get(number).is_some_and(|it| path::is_within(&it.path, &moved.path))
         })
