@@ -42,7 +42,7 @@ use crate::error::StartError;
 use crate::link::quorum_port::QuorumPort;
 use crate::link::{LinkOptions, LinkSet, Plane, Resolver};
 use crate::monitoring::reachability;
-use crate::persistence::files::{imported_sessions, write_times};
+use crate::persistence::files::optional::{IMPORTED_SESSIONS, WRITE_TIMES};
 use crate::persistence::{Disks, EnsembleId, Storage};
 use crate::replica::snapshot_task::trim_history;
 use crate::replica::{Now, Replica, ReplicaParts};
@@ -285,6 +285,7 @@ pub fn assemble(
         monotonic_us: clock.monotonic_us(),
         wall_ms: clock.wall_ms(),
     };
+    let ensemble_id = storage.identity().map(|identity| identity.ensemble_id);
     let parts = ReplicaParts {
         database,
         metrics: Arc::clone(&shared.metrics),
@@ -296,12 +297,8 @@ pub fn assemble(
             None => PasswordKey(environment.random_bytes()?),
         },
         seed: environment.random_number()?,
-        write_times: storage
-            .identity()
-            .and_then(|identity| write_times::read(&*disks.data, identity.ensemble_id)),
-        imported_sessions: storage
-            .identity()
-            .and_then(|identity| imported_sessions::read(&*disks.data, identity.ensemble_id)),
+        write_times: ensemble_id.and_then(|id| WRITE_TIMES.read(&*disks.data, id)),
+        imported_sessions: ensemble_id.and_then(|id| IMPORTED_SESSIONS.read(&*disks.data, id)),
         audit: shared.audit.clone(),
     };
     let workers: Arc<dyn Workers> = io.clone();

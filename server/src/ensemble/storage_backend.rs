@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 use znodefs_core::request_processor::SavedWriteTimes;
 
 use crate::persistence::files::contact::Contact;
-use crate::persistence::files::write_times;
+use crate::persistence::files::optional::WRITE_TIMES;
 use crate::persistence::history;
 use crate::persistence::{
     EnsembleId, EpochFiles, LogEvent, LogHandle, LogReader, LogThread, LogWorker, SnapshotFiles,
@@ -203,7 +203,7 @@ impl StorageBackend {
         let (snapshots, ensemble_id) = (self.snapshots.clone(), self.ensemble_id());
         // On the log thread, since the disk may block.
         self.handle.barrier(Box::new(move || {
-            if let Err(error) = write_times::write(snapshots.disk(), ensemble_id, &times) {
+            if let Err(error) = WRITE_TIMES.write(snapshots.disk(), ensemble_id, &times) {
                 debug!(%error, "cannot save the ages of TTL znodes");
             }
             Ok(())

@@ -4,8 +4,7 @@
 pub(crate) mod committed;
 pub(crate) mod contact;
 pub(crate) mod epoch;
-pub(crate) mod imported_sessions;
-pub(crate) mod write_times;
+pub(crate) mod optional;
 
 use std::path::PathBuf;
 

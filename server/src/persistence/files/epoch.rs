@@ -255,7 +255,7 @@ pub(crate) fn encode<T: Serialize>(
     Ok(payload)
 }
 
-fn decode<T: serde::de::DeserializeOwned>(
+pub(super) fn decode<T: serde::de::DeserializeOwned>(
     disk: &dyn Disk,
     name: &str,
     payload: &[u8],

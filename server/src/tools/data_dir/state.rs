@@ -18,7 +18,7 @@ use super::origin::Nonce;
 use super::plan::RepairPlan;
 use super::survey::{Survey, load_snapshot};
 use crate::persistence::disk::file::DIRECTORY_NAME;
-use crate::persistence::files::imported_sessions;
+use crate::persistence::files::optional::IMPORTED_SESSIONS;
 use crate::persistence::{
     Disk, Disks, EpochFiles, FileDisk, ReplicaIdentity, SnapshotFiles, SnapshotWriter,
 };
@@ -182,7 +182,7 @@ pub(crate) fn write_files(new: &NewDirectory<'_>, disk: &Arc<dyn Disk>) -> Resul
     epochs.set_accepted(new.epoch)?;
     epochs.set_current(new.epoch)?;
     if let Some(sessions) = &new.imported_sessions {
-        imported_sessions::write(&**disk, ensemble_id, sessions)?;
+        IMPORTED_SESSIONS.write(&**disk, ensemble_id, sessions)?;
     }
     // Last: no replica starts without it.
     Ok(new.identity.write(&**disk)?)

@@ -12,8 +12,7 @@ use crate::persistence::file_header::{FileHeader, FileKind, HEADER_LENGTH};
 use crate::persistence::files::CONFIGURATION_NAME;
 use crate::persistence::files::committed::COMMITTED_NAME;
 use crate::persistence::files::contact::{CUT_OFF_NAME, SERVING_NAME};
-use crate::persistence::files::imported_sessions::IMPORTED_SESSIONS_NAME;
-use crate::persistence::files::write_times::WRITE_TIMES_NAME;
+use crate::persistence::files::optional::{IMPORTED_SESSIONS, WRITE_TIMES};
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location::{LOG_DIRECTORY_NAME, LOG_IDENTITY_NAME};
@@ -38,8 +37,8 @@ const SMALL_FILES: [&str; 12] = [
     COMMITTED_NAME,
     LOG_IDENTITY_NAME,
     LOG_DIRECTORY_NAME,
-    WRITE_TIMES_NAME,
-    IMPORTED_SESSIONS_NAME,
+    WRITE_TIMES.name,
+    IMPORTED_SESSIONS.name,
 ];
 
 fn is_known(name: &str) -> bool {
