@@ -36,6 +36,11 @@ fn total_of(seeds: u64, limits: Limits) -> Counts {
 }
 
 #[test]
+fn invariants_hold_for_a_few_seeds() {
+    assert!(total_of(4, SHORT).writes > 0);
+}
+
+#[test]
 fn invariants_hold_for_a_fixed_set_of_seeds() {
     let total = total_of(20, SHORT);
     // Check that all kinds of faults occurred.
