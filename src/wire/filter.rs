@@ -10,6 +10,8 @@
 //! - Each of its events ends with an [`EventDetail`].
 //! - In a `multiRead`, `getData` of [`request_path`]`(PATH)` returns a [`Description`] of `PATH` as
 //!   its data, with an empty stat. With [`FOLLOW`], `PATH` is followed even if it does not exist.
+//! - `getChildren2` of [`changes_path`] returns an empty stat, and leaves out the readable children
+//!   whose data and children have not changed since a transaction. Other servers answer `NoNode`.
 //! - `checkWatches` of [`ATTRIBUTES_PATH`] makes a filtered watch report [`ACL_CHANGED`] and
 //!   [`HIDDEN_CHILD`] too, so that no stat or ACL in a followed directory changes without an event.
 //!   Other servers answer `NoWatcher`.
@@ -18,6 +20,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::Zxid;
 use crate::acl::{Acl, put_acl_list};
 use crate::jute::{Decoder, Encode, WireError, put_boolean};
 use crate::stat::Stat;
@@ -57,6 +60,18 @@ pub fn znode_of(request_path: &str) -> Option<&str> {
         "" => Some("/"),
         znode => znode.starts_with('/').then_some(znode),
     }
+}
+
+/// Returns the path that stands for the children of a directory that have changed after `since`.
+pub fn changes_path(directory: &str, since: Zxid) -> String {
+    format!("{PATH}-since-{}{}", since.0, directory.trim_end_matches('/'))
+}
+
+/// Returns the arguments of a [`changes_path`].
+pub fn changes_of(changes_path: &str) -> Option<(&str, Zxid)> {
+    let rest = changes_path.strip_prefix(PATH)?.strip_prefix("-since-")?;
+    let (since, directory) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
+    Some((directory, Zxid(since.parse().ok()?)))
 }
 
 /// A znode without its data.
@@ -150,6 +165,7 @@ mod tests {
     fn request_paths_name_their_znodes() {
         for znode in ["/", "/a", "/a/b"] {
             assert_eq!(znode_of(&request_path(znode)), Some(znode));
+            assert_eq!(changes_of(&changes_path(znode, Zxid(7))), Some((znode, Zxid(7))));
         }
         for other in ["/a", "/zookeeper/znodefs-filtered", "/zookeeper/znodefs-1-1"] {
             assert_eq!(znode_of(other), None);

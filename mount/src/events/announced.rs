@@ -471,9 +471,11 @@ impl Announced {
         self.names
     }
 
-    /// Schedules the listing of every directory whose children are not all known.
+    /// Schedules the listing of every directory whose children are not all known. One that keeps
+    /// changing would be listed by a whole fleet at once.
     pub(super) fn survey_again(&mut self) {
-        let incomplete = self.directories.iter().filter(|(_, known)| !known.is_complete);
+        let is_due = |it: &AnnouncedDirectory| !it.is_complete && it.attempts < ATTEMPTS_MAX;
+        let incomplete = self.directories.iter().filter(|(_, known)| is_due(known));
         self.unsurveyed.extend(incomplete.map(|(directory, _)| directory.clone()));
     }
 }

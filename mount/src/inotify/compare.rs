@@ -25,6 +25,9 @@ const DIRECTORIES_AT_ONCE: usize = 8;
 /// The number of znodes to compare at once.
 const COMPARED_AT_ONCE: usize = 1024;
 
+/// The number of children from which a request for the changed ones is worth its round trip.
+const LARGE: i32 = 64;
+
 /// How long a comparison leaves the servers to programs: a multiple of the time that its first
 /// request has taken, up to a maximum. After an election all mounts of a fleet return at once.
 const DELAY_FACTOR: u32 = 4;
@@ -91,8 +94,8 @@ impl Replayer {
         self.compare_children(due, reported_up_to).await
     }
 
-    /// Finds the deleted children of a directory. Returns the others, each with whether all names
-    /// of the directory were reported. The request is sent at once.
+    /// Finds the deleted children of a directory. Returns the others that may differ, each with
+    /// whether all names of the directory were reported. The requests are sent at once.
     fn compare_names(
         &self,
         directory: &str,
@@ -100,9 +103,11 @@ impl Replayer {
         reported_up_to: Zxid,
     ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
         let reported = self.cache.lock().announced().names(directory);
-        let may_differ =
-            stat.pzxid > reported_up_to || self.cache.lock().announced().may_be_restored();
+        let may_be_restored = self.cache.lock().announced().may_be_restored();
+        let may_differ = stat.pzxid > reported_up_to || may_be_restored;
         let listed = may_differ.then(|| self.tree.get_children(directory, false));
+        let changed = (stat.num_children >= LARGE && !may_be_restored)
+            .then(|| self.tree.changed_children(directory, reported_up_to));
         async move {
             let Some((mut names, is_complete)) = reported else { return Ok(Vec::new()) };
             if let Some(listed) = listed {
@@ -116,6 +121,14 @@ impl Replayer {
                     self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
                 }
                 names = listed.into_iter().collect();
+            }
+            if let Some(changed) = changed
+                && let Some(changed) = changed.await
+            {
+                let view = self.cache.lock();
+                let is_pending =
+                    |name: &str| view.changes().is_pending(&path::join(directory, name));
+                names.retain(|name| changed.contains(&**name) || is_pending(name));
             }
             Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
         }

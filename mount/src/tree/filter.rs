@@ -4,8 +4,10 @@
 //!
 //! Nothing here has an effect on other servers, which report every change.
 
+use std::collections::HashSet;
+
 use znodefs::client::{Operations, Reply};
-use znodefs::wire::filter::{ATTRIBUTES_PATH, Description, request_path};
+use znodefs::wire::filter::{ATTRIBUTES_PATH, Description, changes_path, request_path};
 use znodefs::wire::{MultiResult, Request, Response, WatcherType};
 use znodefs::{Stat, Zxid, path};
 
@@ -46,6 +48,22 @@ impl Tree {
         let is_possible =
             self.service.is_filtered() && !path::is_within(&self.absolute("/"), "/zookeeper");
         is_possible.then(|| self.at_real_root().submit(&request))
+    }
+
+    /// Returns the children that may have changed after a transaction, if the server tells. The
+    /// request is sent at once.
+    pub(crate) fn changed_children(
+        &self,
+        directory: &str,
+        since: Zxid,
+    ) -> impl Future<Output = Option<HashSet<String>>> + use<> {
+        let path = changes_path(&self.absolute(directory), since);
+        let is_possible = self.service.is_filtered() && !is_remembered(self);
+        let reply = is_possible.then(|| self.at_real_root().get_children(&path, false));
+        async {
+            let (names, stat) = reply?.await.ok()?;
+            (stat.czxid == Zxid::ZERO).then(|| names.into_iter().collect())
+        }
     }
 
     /// Converts a description like [`Tree::fetch`] would return it; `None` if it was withheld.

@@ -8,7 +8,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions};
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{
-    LastRelease, Mount, Production, Proxy, Server, WireClient, Znoded, wait_until,
+    Ensemble, LastRelease, Mount, Production, Proxy, Server, WireClient, Znoded, wait_until,
 };
 
 use crate::{LIMIT, sent_when_quiet};
@@ -93,6 +93,31 @@ fn the_comparison_after_an_outage_needs_no_request_for_each_directory() {
     mend_and_await_comparison(&proxy, &mut mount);
     let sent = sent_when_quiet(&mount) - before;
     assert!(sent < 30, "{sent}");
+}
+
+#[test]
+fn a_replica_of_the_last_release_costs_a_round_trip_a_second_and_hides_no_change() {
+    let Some(release) = LastRelease::find() else { return };
+    let mut ensemble = Ensemble::configure(3, 0, "");
+    ensemble.set_program(release.binary("znoded"), Vec::new());
+    ensemble.ids().into_iter().for_each(|id| ensemble.start_member(id));
+    let address = ensemble.address(ensemble.leader());
+    let there = Mount::of(&address, &[]);
+    there.sh(&format!("{TREE}; mkdir t/{{1..100}}")).ok();
+    let proxy = Proxy::of(&address);
+    let mut mount = Mount::of(proxy.address(), &["-o", "allow_other,timeout=40"]);
+    requests_of(&mount, "cat t/a/b/c/d/e/f/status; ls t/1");
+    proxy.delay(Duration::from_millis(200));
+    pause(EXPIRY);
+    let before = proxy.round_trips();
+    assert_eq!(std::fs::read(mount.join("t/a/b/c/d/e/f/status")).unwrap(), b"up\n");
+    assert_eq!(proxy.round_trips() - before, 1);
+    proxy.delay(Duration::ZERO);
+    proxy.cut();
+    wait_for_output(&mount, "grep -cx connected @status/state", "0");
+    there.sh("rmdir t/1; echo file > t/1; chmod 600 t/status").ok();
+    mend_and_await_comparison(&proxy, &mut mount);
+    wait_for_output(&mount, "cat t/1; stat -c %a t/status", "file\n600");
 }
 
 /// A comparison pauses after its first request, so a quiet mount may not have finished it.

@@ -106,6 +106,14 @@ fn changes_during_a_short_outage_are_reported() {
     changes_during_an_outage_are_reported_afterwards(&mounts, || {});
 }
 
+/// The server names the changed entries of such a directory.
+#[test]
+fn changes_in_a_large_directory_are_reported() {
+    let mounts = CutOff::new(Znoded::start(), "20s");
+    mounts.there.sh("mkdir -p d/same{1..100}").ok();
+    changes_during_an_outage_are_reported_afterwards(&mounts, || {});
+}
+
 #[test]
 fn changes_during_a_short_outage_are_reported_zookeeper() {
     let mounts = CutOff::new(DebianZooKeeper::start(), "20s");

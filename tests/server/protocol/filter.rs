@@ -6,7 +6,7 @@ use znodefs::client::{Client, ClientOptions, Delivery, FilterNews, Operations, S
 use znodefs::wire::filter::{self, Description};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{AddWatchMode, EventType, Request, WatcherType};
-use znodefs::{Acl, CreateMode, Permissions};
+use znodefs::{Acl, CreateMode, ErrorCode, Permissions, Stat};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{Server, WireClient, Znoded};
 
@@ -132,6 +132,25 @@ async fn events_show_no_more_than_requests_would() {
         assert_eq!(described, Some(Description::Present { stat, acl, is_null: true }));
         writer.delete("/shown").unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_listing_of_changes_leaves_out_unchanged_readable_children() {
+    let server = Znoded::configured("", "");
+    let mut writer = WireClient::connect(&server.address());
+    let client = Watcher::start(&server.address()).await.client;
+    ["/d", "/d/same", "/d/set", "/d/parent"].iter().for_each(|path| writer.create(path, None));
+    writer.call(&create("/d/hidden", vec![Acl::world(Permissions::ADMIN)])).unwrap();
+    let since = client.get_children("/d", false).await.unwrap().1.pzxid;
+    writer.set("/d/set", Some(b"1"));
+    ["/d/new", "/d/parent/child"].iter().for_each(|path| writer.create(path, None));
+    let changes = |directory| client.get_children(&filter::changes_path(directory, since), false);
+    let (mut names, stat) = changes("/d").await.unwrap();
+    names.sort();
+    assert_eq!(names, ["hidden", "new", "parent", "set"]);
+    assert_eq!(stat, Stat::default());
+    assert_eq!(changes("/d/hidden").await.unwrap_err().code(), Some(ErrorCode::NoAuth));
+    assert_eq!(changes("/absent").await.unwrap_err().code(), Some(ErrorCode::NoNode));
 }
 
 #[tokio::test]

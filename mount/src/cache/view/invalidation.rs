@@ -134,14 +134,17 @@ impl KernelView {
         self.answers.restart_mirror();
         self.described.interrupt();
         self.answers.values.outdate_all();
+        // The kernel caches no answer to the replay helper.
         if self.answers.is_caching {
-            let expiring = self.inodes.iter().filter(|inode| !keeps_name_in_outage(inode));
+            let expiring =
+                self.inodes.iter().filter(|it| it.is_accessed && !keeps_name_in_outage(it));
             let mut names: Vec<_> = expiring.map(|it| (it.parent, it.name.to_string())).collect();
             // The order of the table differs between runs.
             names.sort_unstable();
             self.expire(names);
         }
-        self.effects.extend(self.inodes.iter().map(|inode| match inode.shape.is_directory() {
+        let accessed = self.inodes.iter().filter(|inode| inode.is_accessed);
+        self.effects.extend(accessed.map(|inode| match inode.shape.is_directory() {
             true => ViewEffect::Forget(Forget::Listing(inode.number)),
             false => ViewEffect::Forget(Forget::Attributes(inode.number)),
         }));

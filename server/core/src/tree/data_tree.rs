@@ -417,14 +417,17 @@ impl<'a> NodeRef<'a> {
 
     /// Returns the names of the children, in no particular order.
     pub fn children(self) -> impl Iterator<Item = &'a str> + 'a {
-        let tree = self.tree;
-        tree.store.children(self.number).map(|child| tree.store.view(child).name())
+        self.child_nodes().map(|child| child.node.name())
     }
 
-    /// Returns the names of the children as bytes.
-    pub(super) fn children_bytes(self) -> impl Iterator<Item = &'a [u8]> + 'a {
+    pub(super) fn child_nodes(self) -> impl Iterator<Item = NodeRef<'a>> + 'a {
         let tree = self.tree;
-        tree.store.children(self.number).map(|child| tree.store.view(child).name_bytes())
+        let children = tree.store.children(self.number);
+        children.map(move |number| NodeRef { tree, number, node: tree.store.view(number) })
+    }
+
+    pub(super) fn name_bytes(self) -> &'a [u8] {
+        self.node.name_bytes()
     }
 
     /// Returns the length of the encoded list of children.

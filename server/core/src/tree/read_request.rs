@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use znodefs_wire::acl::put_acl_list;
 use znodefs_wire::jute::{put_boolean, put_buffer, put_ustring};
-use znodefs_wire::{Acl, ErrorCode, Permissions, SessionId};
+use znodefs_wire::{Acl, ErrorCode, Permissions, SessionId, Zxid};
 use znodefs_wire::{Encode, OpCode, Request, Stat, filter};
 
 use super::access;
@@ -95,6 +95,9 @@ pub fn answer<'r>(
             let sets = watch && result.is_ok();
             (result, sets.then_some((path, WatchKind::Children)))
         }
+        Request::GetChildren2 { path, .. } if let Some(asked) = filter::changes_of(path) => {
+            (get_changed_children(tree, reader, asked, out), None)
+        }
         Request::GetChildren2 { path, watch } => {
             let result = readable(tree, reader, path)
                 .and_then(|node| get_children(node, reader, out))
@@ -122,7 +125,7 @@ pub fn length_max(tree: &DataTree, reader: Reader<'_>, request: &Request<'_>) ->
         + match request {
             Request::GetData { path, .. } => of(path, |node| node.data().map_or(0, <[u8]>::len)),
             Request::GetChildren { path, .. } | Request::GetChildren2 { path, .. } => {
-                of(path, |node| node.listing_length())
+                of(filter::changes_of(path).map_or(path, |it| it.0), |node| node.listing_length())
             }
             Request::GetAcl { path } => of(path, |node| access::encoded_length(node.acl())),
             Request::GetEphemerals { .. } => tree.ephemerals_length(reader.session_id),
@@ -239,10 +242,35 @@ fn get_children<'t>(
     reader.check_reply_length(node.listing_length())?;
     out.reserve(node.listing_length());
     out.put_i32(node.num_children());
-    for name in node.children_bytes() {
-        put_buffer(out, Some(name));
+    for child in node.child_nodes() {
+        put_buffer(out, Some(child.name_bytes()));
     }
     Ok(node)
+}
+
+/// Answers the request for [`filter::changes_path`], with no more work than a listing at once.
+fn get_changed_children(
+    tree: &DataTree,
+    reader: Reader<'_>,
+    (directory, since): (&str, Zxid),
+    out: &mut BytesMut,
+) -> Result<(), ReadError> {
+    let node = readable(tree, reader, directory)?;
+    if SMALL_LENGTH + node.listing_length() > LISTED_AT_ONCE_MAX {
+        return Err(ErrorCode::ThrottledOp.into());
+    }
+    reader.check_reply_length(node.listing_length())?;
+    let mut checked = access::CheckedLists::default();
+    let changed = node.child_nodes().filter(|child| {
+        let Stat { mzxid, pzxid, .. } = child.stat();
+        mzxid.max(pzxid) > since
+            || checked.check(child.acl(), Permissions::READ, reader.identities).is_err()
+    });
+    let changed: Vec<_> = changed.collect();
+    out.put_i32(changed.len() as i32);
+    changed.iter().for_each(|child| put_buffer(out, Some(child.name_bytes())));
+    Stat::default().encode(out);
+    Ok(())
 }
 
 fn get_acl(
