@@ -220,7 +220,7 @@ pub(crate) fn exists(thread: u32) -> bool {
     thread != 0 && nix::sys::signal::kill(Pid::from_raw(thread as i32), None) != Err(Errno::ESRCH)
 }
 
-/// Returns a field of proc_pid_fdinfo(5), which `procfs_core` does not parse.
+/// Returns one field of a file like proc_pid_fdinfo(5), which `procfs_core` does not parse.
 fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
     u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }

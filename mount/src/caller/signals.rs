@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use procfs_core::process::{Stat, StatFlags, Status};
 
-use super::{Caller, exists, stat_of, status_of, threads_of};
+use super::{Caller, exists, number_of, read_proc, stat_of, status_of, threads_of};
 
 /// The interval between checks of a waiting thread.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -90,15 +90,26 @@ async fn wait_for(thread: u32, mut next_pause: impl FnMut(&Signals) -> Option<Du
     }
 }
 
-/// Checks a thread, which keeps its ID until its request is answered.
+/// Checks a thread, which keeps its ID until its request is answered. Hundreds of waiters are
+/// checked several times a second, for which parsing a whole [`Status`] is too slow.
 fn read_state(Caller { thread, .. }: Caller) -> Option<Signals> {
-    let status = status_of(thread)?;
+    let status = read_proc(thread, "status")?;
     // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
     // this mount to close a file.
-    let stat = if status.vmsize.is_some() { None } else { Some(stat_of(thread)?) };
-    let mut signals = Signals { status, stat, is_receiver: false };
+    let stat = if status.contains("\nVmSize:") { None } else { Some(stat_of(thread)?) };
+    let (_, status) = status.split_at(status.find("\nThreads:")?);
+    let mut signals = Signals {
+        threads: number_of(status, "Threads:", 10)?,
+        for_thread: number_of(status, "SigPnd:", 16)?,
+        for_process: number_of(status, "ShdPnd:", 16)?,
+        blocked: number_of(status, "SigBlk:", 16)?,
+        ignored: number_of(status, "SigIgn:", 16)?,
+        caught: number_of(status, "SigCgt:", 16)?,
+        stat,
+        is_receiver: false,
+    };
     if signals.pending() == PendingSignal::ForAll {
-        signals.is_receiver = receiver(thread, signals.status.shdpnd) == Some(thread);
+        signals.is_receiver = receiver(thread, signals.for_process) == Some(thread);
     }
     Some(signals)
 }
@@ -131,8 +142,14 @@ fn bit(signal: i32) -> u64 {
 }
 
 /// What one check has read about a thread.
+#[derive(Default)]
 struct Signals {
-    status: Status,
+    threads: u64,
+    for_thread: u64,
+    for_process: u64,
+    blocked: u64,
+    ignored: u64,
+    caught: u64,
     /// `None` while the thread still has its memory, which it releases before its files.
     stat: Option<Stat>,
     /// Whether the signals that are pending for the process are meant for this thread.
@@ -152,17 +169,17 @@ impl Signals {
     /// SIGKILL pending for all threads; signals with a core dump remain as they are.
     fn is_fatal(&self) -> bool {
         let dumping = CORE_SIGNALS.iter().fold(0, |set, signal| set | bit(*signal));
-        let dumping = dumping & !self.status.sigblk & !self.status.sigign & !self.status.sigcgt;
-        (self.status.sigpnd | self.status.shdpnd) & (bit(libc::SIGKILL) | dumping) != 0
+        let dumping = dumping & !self.blocked & !self.ignored & !self.caught;
+        (self.for_thread | self.for_process) & (bit(libc::SIGKILL) | dumping) != 0
     }
 
     fn pending(&self) -> PendingSignal {
-        let wanted = !self.status.sigblk & !self.status.sigign;
-        if self.status.sigpnd & wanted != 0 {
+        let wanted = !self.blocked & !self.ignored;
+        if self.for_thread & wanted != 0 {
             PendingSignal::ForThread
-        } else if self.status.shdpnd & wanted == 0 {
+        } else if self.for_process & wanted == 0 {
             PendingSignal::No
-        } else if self.status.threads == 1 {
+        } else if self.threads == 1 {
             PendingSignal::ForThread
         } else {
             PendingSignal::ForAll
@@ -174,14 +191,14 @@ impl Signals {
 mod tests {
     use super::*;
 
-    fn signals(thread: u64, process: u64, blocked: u64, ignored: u64, threads: u64) -> Signals {
-        let mut status = status_of(std::process::id()).unwrap();
-        status.sigpnd = thread;
-        status.shdpnd = process;
-        status.sigblk = blocked;
-        status.sigign = ignored;
-        status.threads = threads;
-        Signals { status, stat: None, is_receiver: false }
+    fn signals(
+        for_thread: u64,
+        for_process: u64,
+        blocked: u64,
+        ignored: u64,
+        threads: u64,
+    ) -> Signals {
+        Signals { for_thread, for_process, blocked, ignored, threads, ..Signals::default() }
     }
 
     #[test]
@@ -215,7 +232,7 @@ mod tests {
     fn only_signals_that_end_the_process_are_fatal() {
         let is_fatal = |thread, process, caught| {
             let mut signals = signals(thread, process, 0, 0, 2);
-            signals.status.sigcgt = caught;
+            signals.caught = caught;
             signals.is_fatal()
         };
         assert!(is_fatal(0x100, 0, 0), "SIGKILL, or what the kernel makes of SIGTERM");
