@@ -16,7 +16,7 @@ use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
 use super::privacy::{AclChange, follow_rename};
 use super::remove::{Removal, save_content};
-use crate::cache::{Dentry, Inode, Moment, Outcome};
+use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::barriers::Barrier;
@@ -392,11 +392,26 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
-    fs.cache.lock().note(Outcome::Exchanged(one.dentry(), other.dentry()));
+    note_exchanged(&mut fs.cache.lock(), one, other, &stats);
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
         fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, &stats);
         store_moved(fs, place, moved).await;
     }
     Ok(true)
+}
+
+/// If the inode of one file was outdated, that of the other one moves alone.
+fn note_exchanged(
+    view: &mut KernelView,
+    one: &Place,
+    other: &Place,
+    stats: &HashMap<String, Stat>,
+) {
+    let (from, to) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
+        [Some(_), Some(_)] => return view.note(Outcome::Exchanged(one.dentry(), other.dentry())),
+        [Some(_), None] => (one, other),
+        [None, _] => (other, one),
+    };
+    view.note_renamed((from.dentry(), to.dentry()), &to.path, stats, None);
 }

@@ -601,6 +601,25 @@ async fn two_files_exchange_their_data() {
 }
 
 #[tokio::test]
+async fn an_open_file_follows_its_exchange_with_one_that_was_just_replaced() {
+    for (one, other) in [("/open", "/replaced"), ("/replaced", "/open")] {
+        let mount = Mount::new();
+        mount.tree.create("/open", Some("ours"));
+        mount.tree.create("/replaced", Some("old"));
+        let handle = mount.open("/open", libc::O_RDWR).await.unwrap();
+        mount.inode("/replaced").await;
+        mount.tree.delete("/replaced");
+        mount.tree.create("/replaced", Some("theirs"));
+        let (one, other) = (mount.place(one).await, mount.place(other).await);
+        mount.filesystem.rename(ROOT_USER, one, other, RenameKind::Exchange).await.unwrap();
+        mount.write(handle, 0, "O").await.unwrap();
+        mount.close(handle).await.unwrap();
+        assert_eq!(mount.tree.data("/replaced").as_deref(), Some("Ours"));
+        assert_eq!(mount.tree.data("/open").as_deref(), Some("theirs"));
+    }
+}
+
+#[tokio::test]
 async fn chmod_with_credentials_restricts_the_acl() {
     let mode = |mode| AttributeChange { mode: Some(mode), ..AttributeChange::default() };
     let plain = Mount::new();
