@@ -421,9 +421,7 @@ impl<'a> NodeRef<'a> {
     }
 
     pub(super) fn child_nodes(self) -> impl Iterator<Item = NodeRef<'a>> + 'a {
-        let tree = self.tree;
-        let children = tree.store.children(self.number);
-        children.map(move |number| NodeRef { tree, number, node: tree.store.view(number) })
+        self.tree.store.children(self.number).map(|number| self.tree.node_ref(number))
     }
 
     pub(super) fn name_bytes(self) -> &'a [u8] {
