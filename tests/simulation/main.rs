@@ -25,9 +25,12 @@ use znodefs_core::mutation::Mutation as CoreMutation;
 /// A part of each run, in simulated seconds.
 const SHORT: Limits = Limits { duration_us: 20_000_000, ..Limits::NONE };
 
-fn total_of(seeds: u64, limits: Limits) -> Counts {
+/// The seeds of the short test.
+const FEW_SEEDS: u64 = 4;
+
+fn total_of(seeds: std::ops::Range<u64>, limits: Limits) -> Counts {
     let mut total = Counts::default();
-    for seed in 0..seeds {
+    for seed in seeds {
         let outcome = run(seed, None, limits, Detail::Nothing);
         assert!(outcome.violation.is_none(), "{}", describe(seed, None, limits));
         total.add(&outcome.counts);
@@ -37,12 +40,12 @@ fn total_of(seeds: u64, limits: Limits) -> Counts {
 
 #[test]
 fn invariants_hold_for_a_few_seeds() {
-    assert!(total_of(4, SHORT).writes > 0);
+    assert!(total_of(0..FEW_SEEDS, SHORT).writes > 0);
 }
 
 #[test]
 fn invariants_hold_for_a_fixed_set_of_seeds() {
-    let total = total_of(20, SHORT);
+    let total = total_of(FEW_SEEDS..24, SHORT);
     // Check that all kinds of faults occurred.
     let tried = [
         total.writes,
@@ -68,7 +71,7 @@ fn invariants_hold_for_a_fixed_set_of_seeds() {
 
 #[test]
 fn invariants_hold_while_members_fail_more_often_than_clients_write() {
-    let total = total_of(50, Limits::SMALL);
+    let total = total_of(0..50, Limits::SMALL);
     let tried = [
         total.truncations,
         total.log_reads,
