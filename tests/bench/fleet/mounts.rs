@@ -15,7 +15,7 @@ use znodefs_tests::{Spread, WireClient, wait_for};
 
 use crate::elections::Elections;
 use crate::fleet::hosts::{Host, Hosts};
-use crate::fleet::system::System;
+use crate::fleet::system::{System, cpu_of};
 use crate::fleet::{Column, add, milliseconds};
 
 /// How long a repeated operation is measured.
@@ -278,7 +278,11 @@ impl Fleet {
         let before = sessions().collect::<Result<Vec<_>>>()?;
         let requests_before: f64 = requests.iter().sum();
         let leader = self.system.servers.leader();
-        let survivor = &self.system.addresses[usize::from(leader) % 3];
+        let survivor = &self.system.addresses[usize::from(leader) % 3].clone();
+        let survivors: Vec<_> = SERVERS.into_iter().filter(|id| *id != leader).collect();
+        let mounts_cpu =
+            || self.mounts.iter().map(|it| cpu_of(it.process.pid())).sum::<Result<Duration>>();
+        let cpu_before = (self.system.cpu(&survivors)?, mounts_cpu()?);
         let write = |value: &str| {
             let mut client = WireClient::try_connect(survivor).ok()?;
             let data = Some(value.to_owned().into());
@@ -296,10 +300,14 @@ impl Fleet {
             wait_for(LIMIT, read).map(drop).context("a mount does not show the new value")
         })?;
         let seconds = start.elapsed().as_secs_f64();
+        let servers_ms = milliseconds(self.system.cpu(&survivors)? - cpu_before.0);
+        let mounts_ms = milliseconds(mounts_cpu()? - cpu_before.1);
         let requests = self.requests()?.iter().sum::<f64>() - requests_before;
         let lost = sessions().zip(before).filter(|(now, before)| now.as_ref().ok() != Some(before));
         let mut row = |name, value| add(column, &format!("{label}: {name}"), value);
         row("until all have read a new value, s", seconds);
+        row("servers' CPU, ms", servers_ms);
+        row("CPU of each mount, ms", mounts_ms / self.mounts.len() as f64);
         row("requests of each mount", requests / self.mounts.len() as f64);
         row("sessions lost", lost.count() as f64);
         set("last\n")?;

@@ -89,10 +89,10 @@ impl System {
 
     /// Returns the processor time of these servers.
     pub fn cpu(&mut self, ids: &[u8]) -> Result<Duration> {
-        let of = |id: &u8| {
-            let pid = Pid::from_raw(self.servers.process(*id).pid() as i32);
-            Ok(Duration::from(nix::time::clock_getcpuclockid(pid)?.now()?))
-        };
-        ids.iter().map(of).sum()
+        ids.iter().map(|id| cpu_of(self.servers.process(*id).pid())).sum()
     }
+}
+
+pub fn cpu_of(pid: u32) -> Result<Duration> {
+    Ok(nix::time::clock_getcpuclockid(Pid::from_raw(pid as i32))?.now()?.into())
 }

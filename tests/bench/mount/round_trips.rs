@@ -1,6 +1,7 @@
 //! How often commands wait for the servers, and how long they take when those are far away. Several
 //! programs are measured in alternating rounds, behind a [`Proxy`].
 
+mod remote;
 mod rows;
 
 use std::fs;
@@ -8,15 +9,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use znodefs::wire::Request;
-use znodefs::wire::request::CreateRequest;
-use znodefs::{Acl, CreateMode};
 use znodefs_tests::{
-    DebianZooKeeper, Directory, Mount, Production, Proxy, Server, Shell, Spread, WireClient, Znoded,
+    DebianZooKeeper, Directory, Mount, Production, Proxy, Server, Shell, Spread, WireClient,
+    Znoded, wait_for,
 };
 
 use crate::mount::requests_sent;
+use remote::Burst;
 use rows::{GROUPS, PRELUDE, Row};
+
+const LIMIT: Duration = Duration::from_secs(600);
 
 pub struct Options {
     servers: String,
@@ -157,20 +159,7 @@ fn cell(rounds: &[Vec<Sample>], row: usize) -> String {
 impl Bench {
     fn start(name: &str) -> Result<Bench> {
         let servers = Servers::start(name)?;
-        let mut client = WireClient::connect(&servers.address());
-        for batch in rows::znodes().chunks(500) {
-            let creations = batch.iter().map(|(path, is_file)| {
-                let data = is_file.then(|| "x\n".into());
-                Request::Create(CreateRequest::new(
-                    path,
-                    data,
-                    Acl::open(),
-                    CreateMode::Persistent,
-                    0,
-                ))
-            });
-            client.multi(creations.collect());
-        }
+        remote::create_all(&mut WireClient::connect(&servers.address()), &rows::znodes())?;
         let local = Directory::new();
         for (path, is_file) in rows::tree(&local.join("tree").to_string_lossy(), 5) {
             if is_file { fs::write(path, "x\n")? } else { fs::create_dir(path)? }
@@ -183,11 +172,20 @@ impl Bench {
     }
 
     fn run(&self, program: &Path, delay: Duration, group: &[Row]) -> Result<Vec<Sample>> {
+        let ready = self.local.join("ready");
+        let address = self.servers.address();
+        let send = |burst: Burst| burst.send(&mut WireClient::connect(&address));
+        let send_when_ready = |burst| {
+            wait_for(LIMIT, || fs::remove_file(&ready).ok()).context("the script is not ready")?;
+            send(burst)
+        };
+        send(Burst::Deletions)?;
         let shell = |mount: &Mount| {
             Shell::new(mount)
                 .variable("THERE", self.there.display())
                 .variable("SOURCE", self.local.join("tree").display())
-                .time_limit(Duration::from_secs(600))
+                .variable("READY", ready.display())
+                .time_limit(LIMIT)
         };
         shell(&self.there).sh("sync .; rm -rf out; mkdir out").ok();
         let mount = self.servers.mount(program, delay);
@@ -198,7 +196,11 @@ impl Bench {
             std::thread::sleep(row.pause);
             let before = round_trips();
             let timed = format!("{PRELUDE}\nTIMEFORMAT=%R; time {{ {}; }} >/dev/null", row.script);
-            let ran = shell(&mount).sh(&timed);
+            let ran = std::thread::scope(|scope| {
+                let sent = scope.spawn(|| row.burst.map_or(Ok(()), send_when_ready));
+                let ran = shell(&mount).sh(&timed);
+                sent.join().expect("no panic").map(|()| ran)
+            })?;
             let round_trips = (round_trips() - before) as f64;
             let seconds = ran.stderr.lines().last().and_then(|line| line.parse::<f64>().ok());
             ran.ok();

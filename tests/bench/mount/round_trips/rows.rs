@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use znodefs::path;
 
+use super::remote::Burst;
+
 /// A command, which runs after its preparation on the same mount. `$THERE` is another mount of the
 /// tree, and `$SOURCE` a local copy of `tree`.
 pub struct Row {
@@ -11,20 +13,22 @@ pub struct Row {
     pub prepare: &'static str,
     pub pause: Duration,
     pub script: &'static str,
+    /// Begins when the script has created `$READY`.
+    pub burst: Option<Burst>,
 }
 
 const fn row(name: &'static str, prepare: &'static str, script: &'static str) -> Row {
-    Row { name, prepare, pause: Duration::ZERO, script }
+    Row { name, prepare, pause: Duration::ZERO, script, burst: None }
 }
 
 /// Returns a row that begins when the kernel's attributes have expired.
 const fn later(name: &'static str, prepare: &'static str, script: &'static str) -> Row {
-    Row { name, prepare, pause: Duration::from_millis(1200), script }
+    Row { pause: Duration::from_millis(1200), ..row(name, prepare, script) }
 }
 
 const DEEP: &str = "cat deep/2/3/4/5/6/7/f";
 
-/// Each group gets a new mount. The directory `out` is empty at first.
+/// Each group gets a new mount. The directories `out` and `burst` are empty at first.
 pub const GROUPS: &[&[Row]] = &[
     &[row("cat, 8 names", "", DEEP), later("cat, 8 names, again", "", DEEP)],
     &[
@@ -65,22 +69,23 @@ pub const GROUPS: &[&[Row]] = &[
         ),
         row("flock, again", "", "flock $(< $SOURCE.name) true"),
     ],
-    &[row(
-        "1,000 remote renames",
-        "mkdir $THERE/out/{1..1000}; ls out",
-        "watch -e moved_to out; /usr/bin/python3 -I -c \"import os; os.chdir('$THERE/out')
-for n in range(1, 1001): os.rename(str(n), f'to{n}')\"; grep -qm1 to1000 <&3; kill $!",
-    )],
-    &[row(
-        "10,000 remote creations",
-        "ls out",
-        "watch -e create out; mkdir $THERE/out/{1..10000}; grep -qm1 10000 <&3; kill $!",
-    )],
+    &[
+        Row {
+            burst: Some(Burst::Creations),
+            ..row("10,000 remote creations", "ls burst", "burst create new9999")
+        },
+        Row {
+            burst: Some(Burst::Renames),
+            ..row("1,000 remote renames", "", "burst moved_to moved999")
+        },
+    ],
 ];
 
-/// Defines `watch`, which returns when `inotifywait` prints events to descriptor 3.
+/// Defines `watch`, which returns when `inotifywait` prints events to descriptor 3, and `burst`,
+/// which waits for an event with a name.
 pub const PRELUDE: &str = "set -e
-watch() { exec 3< <(exec inotifywait -m \"$@\" 2>&1); grep -qm1 established <&3; }";
+watch() { exec 3< <(exec inotifywait -m \"$@\" 2>&1); grep -qm1 established <&3; }
+burst() { watch -e $1 burst; : > $READY; grep -qm1 $2 <&3; kill $!; }";
 
 /// Returns a binary tree with 3 files in each directory, as paths with whether they are files.
 pub fn tree(top: &str, levels: u32) -> Vec<(String, bool)> {
@@ -94,7 +99,8 @@ pub fn tree(top: &str, levels: u32) -> Vec<(String, bool)> {
 pub fn znodes() -> Vec<(String, bool)> {
     let deep = "/deep/2/3/4/5/6/7/f";
     let above = deep.match_indices('/').skip(1).map(|(end, _)| &deep[..end]);
-    let directories = above.chain(["/hosts", "/large"]).map(|path| (path.to_string(), false));
+    let directories =
+        above.chain(["/burst", "/hosts", "/large"]).map(|path| (path.to_string(), false));
     let files = ["/f", deep].map(|path| (path.to_string(), true));
     let host = |host| [(format!("/hosts/{host}"), false), (format!("/hosts/{host}/status"), true)];
     let large = (0..10_000).map(|item| (format!("/large/item{item:05}"), true));
