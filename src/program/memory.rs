@@ -31,6 +31,10 @@ pub fn keep_returning() {
 /// Returns unused memory if it exceeds `UNUSED_MAX` and a quarter of the memory in use.
 #[cfg(target_env = "gnu")]
 fn return_unused() {
+    // `mallinfo2` visits every free block, and locks the heap meanwhile.
+    if resident() <= UNUSED_MAX {
+        return;
+    }
     // SAFETY: takes no arguments and returns a struct of numbers.
     let heap = unsafe { libc::mallinfo2() };
     let in_use = heap.uordblks + heap.hblkhd;

@@ -53,6 +53,9 @@ struct Directory {
 pub(crate) struct Mirror {
     directories: LruCache<Box<str>, Directory>,
     entries: usize,
+    /// What was known before a restart. New entries free it piece by piece, since freeing all at
+    /// once would delay the reconnection.
+    discarded: Vec<Directory>,
     replies: u64,
     /// Whether the server reports changes of ACLs and of hidden children.
     pub(super) has_all_events: bool,
@@ -70,10 +73,18 @@ impl Mirror {
         Mirror {
             directories: LruCache::unbounded(),
             entries: 0,
+            discarded: Vec::new(),
             replies: 0,
             has_all_events: false,
             last_acl: Arc::default(),
         }
+    }
+
+    /// Forgets everything.
+    pub(super) fn restart(&mut self) {
+        let old = std::mem::replace(self, Mirror::new());
+        self.discarded = old.discarded;
+        self.discarded.extend(old.directories.into_iter().map(|(_, directory)| directory));
     }
 
     /// Returns what is known of a znode, however old.
@@ -192,9 +203,9 @@ impl Mirror {
         let entry = |name: &String| (name.as_str().into(), old.remove(name.as_str()).flatten());
         let listed =
             Directory { entries: names.iter().map(entry).collect(), listed: Some(cversion) };
-        self.entries += listed.entries.len();
+        let added = listed.entries.len();
         self.directories.put(directory.into(), listed);
-        self.shrink();
+        self.make_room(added);
     }
 
     fn insert(&mut self, znode: &str, entry: Option<Box<Entry>>) {
@@ -205,8 +216,7 @@ impl Mirror {
         let (directory, name) = place(znode);
         let known = self.directories.get_or_insert_mut(directory.into(), Directory::default);
         known.entries.insert(name.into(), entry);
-        self.entries += 1;
-        self.shrink();
+        self.make_room(1);
     }
 
     fn remove_directory(&mut self, directory: &str) -> Directory {
@@ -215,7 +225,12 @@ impl Mirror {
         removed
     }
 
-    fn shrink(&mut self) {
+    /// Counts the names that were added to a directory, which may be new too.
+    fn make_room(&mut self, added: usize) {
+        self.entries += added;
+        for _ in 0..added + DIRECTORY_COST {
+            self.discarded.pop_if(|directory| directory.entries.pop_last().is_none());
+        }
         while self.entries + self.directories.len() * DIRECTORY_COST > ENTRIES_MAX
             && let Some((_, oldest)) = self.directories.pop_lru()
         {

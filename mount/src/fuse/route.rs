@@ -86,6 +86,9 @@ impl Router {
         let fs = self.filesystem();
         let is_replay = self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread));
         let is_status = status::concerns(inode, call);
+        if is_status && !is_replay {
+            fs.cache.lock().note_status_seen();
+        }
         match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
             Some(answer) => Ok(answer?),
             None if is_status => match self.status.answer(fs, inode, call)? {
@@ -128,6 +131,7 @@ async fn answer_unless_fenced(
     }
 }
 
+/// Every call copies this future, so its largest parts are boxed.
 #[allow(clippy::too_many_lines, reason = "one arm for each call")]
 async fn answer_from_tree(
     fs: &Filesystem,
@@ -139,7 +143,7 @@ async fn answer_from_tree(
     let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
     match call {
         Call::Lookup(name) => {
-            let found = lookup::lookup(fs, caller, inode, name);
+            let found = Box::pin(lookup::lookup(fs, caller, inode, name));
             cacheable::entry(fs, caller, (inode, name), found).await.map(Answer::Entry)
         }
         Call::GetAttributes(handle) => {
@@ -199,7 +203,7 @@ async fn answer_from_tree(
             Ok(Answer::Done)
         }
         Call::OpenDirectory => {
-            cacheable::opendir(fs, caller, inode).await.map(Answer::OpenedDirectory)
+            Box::pin(cacheable::opendir(fs, caller, inode)).await.map(Answer::OpenedDirectory)
         }
         Call::ReadDirectory { handle, offset, add } => {
             fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)

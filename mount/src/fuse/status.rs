@@ -62,7 +62,6 @@ impl Status {
         let files = || FILES.into_iter().zip(DIRECTORY + 1..).filter(exists);
         Ok(match call {
             Call::Lookup(name) => {
-                fs.cache.lock().note_status_seen();
                 let file = files().find(|(file, _)| name == file).map(|(_, number)| number);
                 let number = if inode == ROOT { DIRECTORY } else { file.ok_or(Errno::ENOENT)? };
                 let entry = LookupReply {

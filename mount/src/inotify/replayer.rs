@@ -109,6 +109,7 @@ impl Replayer {
         }
     }
 
+    /// An outage starts a task for each directory, so the large parts of this future are boxed.
     async fn perform(
         self: Arc<Self>,
         kernel: Arc<dyn Kernel>,
@@ -117,7 +118,7 @@ impl Replayer {
     ) {
         match task {
             Task::Replay(batch) => {
-                if !self.replay(&*kernel, &batch).await {
+                if !Box::pin(self.replay(&*kernel, &batch)).await {
                     self.tree.sleep(RETRY_PAUSE).await;
                 }
                 drop(slot);
@@ -136,7 +137,7 @@ impl Replayer {
             Task::RequestAttributeEvents => self.reader.request_attribute_events().await,
             Task::Compare => {
                 let _turn = self.comparing.lock().await;
-                let compared = self.compare().await;
+                let compared = Box::pin(self.compare()).await;
                 if let Err(error) = &compared {
                     tracing::debug!(%error, "cannot search for missed changes; retrying");
                     self.tree.sleep(RETRY_PAUSE).await;
@@ -150,9 +151,9 @@ impl Replayer {
                 let Some(names) = self.cache.lock().take_expiring(directory) else { return };
                 kernel.expire_names(directory, names).await;
             },
-            Task::Locate(file, moved) => self.locate(&file, moved).await,
+            Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
             Task::Survey(directory) => {
-                let is_done = self.survey(&directory).await;
+                let is_done = Box::pin(self.survey(&directory)).await;
                 drop(slot);
                 self.cache.wake_replayer();
                 if !is_done {

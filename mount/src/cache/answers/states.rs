@@ -4,13 +4,12 @@ use znodefs::{Permissions, path};
 
 use super::Answers;
 use crate::cache::Moment;
-use crate::cache::mirror::Mirror;
 use crate::tree::Znode;
 
 impl Answers {
     /// Records that the watch is another one, which may report other changes.
     pub(crate) fn restart_mirror(&mut self) {
-        self.mirror = Mirror::new();
+        self.mirror.restart();
         self.journal.interrupt();
         self.attributes_asked = None;
     }

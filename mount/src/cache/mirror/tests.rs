@@ -116,3 +116,15 @@ fn a_late_answer_from_before_a_directory_was_followed_is_not_used() {
     mirror.keep("/d", &mut directory(1), false, NOW);
     assert_eq!(mirror.state("/d", NOW), None);
 }
+
+#[test]
+fn a_restart_forgets_everything_and_new_entries_free_it() {
+    let mut mirror = mirror();
+    let names: Vec<_> = (0..100).map(|name| name.to_string()).collect();
+    for _ in 0..3 {
+        mirror.restart();
+        assert!(mirror.entry("/d").is_none() && mirror.listed("/d").is_none());
+        mirror.keep_names("/d", &names, 1);
+        assert!(mirror.discarded.is_empty());
+    }
+}
