@@ -182,7 +182,7 @@ impl KernelView {
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
                 moved::end_transaction(self, change.zxid);
-                self.described.reported(&change);
+                self.note_event(&change);
                 self.invalidate(&change);
                 // The kernel already knows local changes.
                 if !self.echoes.may_be_own(&change) {
@@ -196,13 +196,18 @@ impl KernelView {
         for decided in decided {
             self.change_decided(&decided);
         }
-        if let ViewInput::Reported { .. } = event {
-            self.described.trim(|znode| self.announcer.changes.is_pending(znode));
-        }
         // All events of a transaction precede the next reply.
         if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
             moved::end_transaction(self, None);
         }
+    }
+
+    /// Records how far the events have come, and what this one describes.
+    fn note_event(&mut self, change: &ZnodeChange) {
+        let KernelView { described, announcer, echoes, .. } = self;
+        described.trim(|znode| announcer.changes.is_pending(znode) || echoes.is_undecided(znode));
+        described.reported(change);
+        announcer.hear(change, described.is_whole());
     }
 
     /// Starts reporting remote changes to local programs.

@@ -415,10 +415,15 @@ impl Announced {
         self.directories.keys().cloned().collect()
     }
 
-    /// Returns the reported names in a directory, and whether they are complete.
-    pub(crate) fn names(&self, directory: &str) -> Option<(Vec<Box<str>>, bool)> {
-        let known = self.directories.get(directory)?;
-        Some((known.children.keys().cloned().collect(), known.is_complete))
+    /// Returns the reported names in a directory.
+    pub(crate) fn names(&self, directory: &str) -> Vec<String> {
+        let names = self.directories.get(directory).into_iter().flat_map(|it| it.children.keys());
+        names.map(|name| name.to_string()).collect()
+    }
+
+    /// Returns whether all names in a directory are known; `None` if the kernel does not hold it.
+    pub(crate) fn is_complete(&self, directory: &str) -> Option<bool> {
+        Some(self.directories.get(directory)?.is_complete)
     }
 
     /// Records that changes after this transaction are not reported.
@@ -517,8 +522,8 @@ mod tests {
         assert_eq!(announced.child("/d/b"), None);
         announced.note("/d/b", child(6, AnnouncedKind::File));
         announced.note_deleted("/d/a");
-        let (names, is_complete) = announced.names("/d").unwrap();
-        assert!(is_complete && names == [Box::from("b")]);
+        assert_eq!(announced.names("/d"), ["b"]);
+        assert_eq!(announced.is_complete("/d"), Some(true));
         announced.release("/d");
         assert_eq!(announced.len(), 0);
     }
@@ -531,8 +536,8 @@ mod tests {
         announced.observe("/d/old", child(9, AnnouncedKind::File));
         announced.observe("/d/new", child(11, AnnouncedKind::File));
         announced.surveyed("/d", vec![("other".into(), child(12, AnnouncedKind::File))]);
-        let names = announced.names("/d").unwrap();
-        assert_eq!(names, (vec!["old".into()], false));
+        assert_eq!(announced.names("/d"), ["old"]);
+        assert_eq!(announced.is_complete("/d"), Some(false));
         let missed = announced.missed().unwrap();
         assert_eq!(missed.reported_up_to, Zxid(10));
         announced.miss(Zxid(13));
@@ -554,8 +559,8 @@ mod tests {
         announced.observe("/d/a", child(11, AnnouncedKind::File));
         let listed = ["a", "b", "c"].map(|name| (name.into(), child(11, AnnouncedKind::File)));
         announced.surveyed("/d", listed.to_vec());
-        let (names, is_complete) = announced.names("/d").unwrap();
-        assert!(is_complete && names == [Box::from("c")], "{names:?}");
+        assert_eq!(announced.names("/d"), ["c"]);
+        assert_eq!(announced.is_complete("/d"), Some(true));
         assert_eq!(announced.missed_of("/d/a"), Some(Zxid(10)));
         announced.note("/d/a", child(11, AnnouncedKind::File));
         announced.note_deleted("/d/b");
@@ -563,7 +568,7 @@ mod tests {
         announced.settle("/d/a");
         announced.settle("/d/b");
         assert_eq!(announced.missed_of("/d/a"), None);
-        assert_eq!(announced.names("/d").unwrap().0.len(), 2);
+        assert_eq!(announced.names("/d").len(), 2);
         assert!(announced.due.is_empty() && announced.len() == 2);
     }
 
@@ -606,11 +611,11 @@ mod tests {
         announced.hold(&"/e".into());
         let many = |count: usize| (0..count).map(|n| (n.to_string(), Child::default())).collect();
         announced.surveyed("/d", many(4));
-        assert_eq!(announced.names("/d").unwrap(), (vec![], false));
+        assert_eq!((announced.names("/d"), announced.is_complete("/d")), (vec![], Some(false)));
         announced.surveyed("/d", many(3));
-        assert!(announced.names("/d").unwrap().1);
+        assert!(announced.is_complete("/d").unwrap());
         announced.note("/d/3", Child::default());
-        assert!(!announced.names("/d").unwrap().1, "one of them is not remembered");
+        assert!(!announced.is_complete("/d").unwrap(), "one of them is not remembered");
         announced.note("/e/1", Child::default());
         assert_eq!(announced.len(), 3);
         announced.release("/d");

@@ -15,6 +15,9 @@ pub(crate) struct Announcer {
     pub announced: Announced,
     pub changes: RemoteChanges,
     is_comparison_due: bool,
+    /// The last transaction of which all events have arrived. A mount that only listens gets no
+    /// replies, and would otherwise compare everything that it has heard since the last one.
+    heard: Zxid,
 }
 
 /// What the replay of a change has shown to programs.
@@ -32,13 +35,19 @@ impl Announcer {
     pub(crate) fn resume(mut announced: Announced, mut changes: RemoteChanges) -> Announcer {
         announced.survey_again();
         changes.take_back();
-        Announcer { is_comparison_due: announced.missed().is_some(), announced, changes }
+        let is_comparison_due = announced.missed().is_some();
+        Announcer { announced, changes, is_comparison_due, heard: Zxid::ZERO }
+    }
+
+    /// Records an event, and whether it is known to be the last of its transaction.
+    pub(crate) fn hear(&mut self, change: &ZnodeChange, is_last: bool) {
+        self.heard = change.zxid.filter(|_| is_last).unwrap_or(change.after);
     }
 
     pub(crate) fn session_changed(&mut self, state: SessionState, answered: Zxid) {
         match state {
             // Events precede any reply that shows their changes.
-            SessionState::Suspended => self.announced.miss(answered),
+            SessionState::Suspended => self.announced.miss(answered.max(self.heard)),
             SessionState::Expired => self.announced.expect_restore(),
             SessionState::Connected => self.is_comparison_due |= self.announced.missed().is_some(),
             _ => {}

@@ -12,7 +12,7 @@ use super::echo::ZnodeChange;
 use super::remote_changes;
 
 /// The number of znodes to remember, unless more wait for their replay.
-const ZNODES_MAX: usize = 1024;
+const ZNODES_MAX: usize = 64;
 
 pub(crate) struct Described {
     /// The rest of the next event.

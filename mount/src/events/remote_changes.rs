@@ -390,6 +390,12 @@ impl RemoteChanges {
         ends.any(|end| path::is_within(znode, end))
     }
 
+    /// Returns the name of each change to replay in a directory.
+    pub(crate) fn names_in(&self, directory: &str) -> impl Iterator<Item = &str> {
+        let numbers = self.directories.get(directory).into_iter().flat_map(|queue| &queue.numbers);
+        numbers.map(|number| path::name(&self.changes[number].0))
+    }
+
     /// Returns the znodes within a path that have changes to replay.
     pub(crate) fn within(&self, path: &str) -> Vec<Arc<str>> {
         let znodes = self.changes.values().map(|(znode, _)| znode);

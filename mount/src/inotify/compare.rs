@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
-use crate::cache::{Moment, Progress};
+use crate::cache::{KernelView, Moment, Progress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless};
 use crate::tree::filter::probe_all;
@@ -102,34 +103,28 @@ impl Replayer {
         stat: Stat,
         reported_up_to: Zxid,
     ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
-        let reported = self.cache.lock().announced().names(directory);
+        let reported = || self.cache.lock().announced().names(directory);
+        let is_complete = self.cache.lock().announced().is_complete(directory);
         let may_be_restored = self.cache.lock().announced().may_be_restored();
         let may_differ = stat.pzxid > reported_up_to || may_be_restored;
-        let listed = may_differ.then(|| self.tree.get_children(directory, false));
+        let listing = may_differ.then(|| (reported(), self.tree.get_children(directory, false)));
         let changed = (stat.num_children >= LARGE && !may_be_restored)
             .then(|| self.tree.changed_children(directory, reported_up_to));
         async move {
-            let Some((mut names, is_complete)) = reported else { return Ok(Vec::new()) };
-            if let Some(listed) = listed {
-                let Some(listed) = listed.await.unless(NoAuth).unless(NoNode)? else {
+            let Some(is_complete) = is_complete else { return Ok(Vec::new()) };
+            let mut listed = None;
+            if let Some((reported, listing)) = listing {
+                let Some(listing) = listing.await.unless(NoAuth).unless(NoNode)? else {
                     return Ok(Vec::new());
                 };
                 // An unreadable directory has no names that a local program has seen.
-                let listed: BTreeSet<_> =
-                    listed.unwrap_or_default().0.into_iter().map(Box::from).collect();
-                for name in names.iter().filter(|name| !listed.contains(*name)) {
+                let names = listed.insert(BTreeSet::from_iter(listing.unwrap_or_default().0));
+                for name in reported.iter().filter(|name| !names.contains(*name)) {
                     self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
                 }
-                names = listed.into_iter().collect();
             }
-            if let Some(changed) = changed
-                && let Some(changed) = changed.await
-            {
-                let view = self.cache.lock();
-                let is_pending =
-                    |name: &str| view.changes().is_pending(&path::join(directory, name));
-                names.retain(|name| changed.contains(&**name) || is_pending(name));
-            }
+            let changed = OptionFuture::from(changed).await.flatten();
+            let names = suspects(&self.cache.lock(), directory, listed, changed);
             Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
         }
     }
@@ -215,6 +210,25 @@ impl Replayer {
         }
         Ok(Some(children))
     }
+}
+
+/// Returns the children of a directory that may differ from their reported state. Without `listed`
+/// its names are the same, and without `changed` any child may have changed.
+fn suspects(
+    view: &KernelView,
+    directory: &str,
+    listed: Option<BTreeSet<String>>,
+    changed: Option<BTreeSet<String>>,
+) -> Vec<String> {
+    let Some(mut names) = changed.filter(|_| !view.changes().is_renamed(directory)) else {
+        return listed.map_or_else(|| view.announced().names(directory), Vec::from_iter);
+    };
+    names.extend(view.changes().names_in(directory).map(String::from));
+    names.retain(|name| match &listed {
+        Some(listed) => listed.contains(name),
+        None => view.announced().child(&path::join(directory, name)).is_some(),
+    });
+    names.into_iter().collect()
 }
 
 /// Returns whether a znode differs from its reported state.

@@ -4,7 +4,7 @@
 //!
 //! Nothing here has an effect on other servers, which report every change.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use znodefs::client::{Operations, Reply};
 use znodefs::wire::filter::{ATTRIBUTES_PATH, Description, changes_path, request_path};
@@ -56,7 +56,7 @@ impl Tree {
         &self,
         directory: &str,
         since: Zxid,
-    ) -> impl Future<Output = Option<HashSet<String>>> + use<> {
+    ) -> impl Future<Output = Option<BTreeSet<String>>> + use<> {
         let path = changes_path(&self.absolute(directory), since);
         let is_possible = self.service.is_filtered() && !is_remembered(self);
         let reply = is_possible.then(|| self.at_real_root().get_children(&path, false));

@@ -199,6 +199,31 @@ fn a_mount_moves_between_servers_with_and_without_filters() {
 }
 
 #[test]
+fn changes_that_a_mount_has_heard_cost_nothing_after_an_outage() {
+    const DIRECTORIES: i64 = 30;
+    let server = Znoded::configured("", "");
+    let proxy = Proxy::of(&server.address());
+    let mut client = znodefs_tests::WireClient::connect(&server.address());
+    (1..=DIRECTORIES).for_each(|number| client.create(&format!("/{number}"), None));
+    let fleet = Fleet { mounts: vec![Mount::of(proxy.address(), &[])], server };
+    let here = &fleet.mounts[0];
+    let watching = Inotifywait::of(here);
+    fleet.settled();
+    for number in 1..=DIRECTORIES {
+        client.create(&format!("/{number}/heard"), Some(b"x"));
+        watching.wait_for(&format!("CLOSE_WRITE {number}/heard"));
+    }
+    let cost = fleet.cost_of(|| {
+        proxy.cut();
+        wait_until("the connection is lost", LIMIT, || status(here, "watch") == "none\n");
+        client.create("/1/missed", Some(b"x"));
+        proxy.mend();
+        watching.wait_for("CLOSE_WRITE 1/missed");
+    });
+    assert!(cost[0].requests < DIRECTORIES / 2, "{cost:?}");
+}
+
+#[test]
 fn a_mount_that_follows_too_many_directories_gets_every_change() {
     let server = Znoded::configured("maxWatchesPerAddress=60", "");
     let here = Mount::of(&server.address(), &[]);

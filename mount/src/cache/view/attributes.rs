@@ -73,7 +73,7 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
         zxid: Some(zxid),
         after: Zxid(zxid.0.saturating_sub(1)),
     };
-    view.described.reported(&change);
+    view.note_event(&change);
     announce_acl(view, &change);
     if let Some(state) = &view.attributes.described {
         view.inodes.note_acl(znode, state);

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 
 use znodefs::Acl;
+use znodefs::wire::filter::EventDetail;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
@@ -71,6 +72,17 @@ fn a_lost_connection_makes_everything_invalid() {
     assert!(!view.may_keep_name(asked, directory, "f", file));
     assert_eq!(view.expiring.take(directory), Some(vec!["f".to_string()]));
     assert_eq!(view.expiring.take(ROOT), None, "a directory keeps its name");
+}
+
+#[test]
+fn a_comparison_starts_after_the_last_whole_transaction() {
+    for (is_last, answered, expected) in [(true, 2, 9), (false, 2, 8), (true, 11, 11)] {
+        let (mut view, ..) = view();
+        view.described.expect(&EventDetail::new(is_last, Description::Absent));
+        report(&mut view, EventType::NodeDeleted, "/d/f", 9);
+        view.step(ViewInput::Session { state: SessionState::Suspended, answered: Zxid(answered) });
+        assert_eq!(view.announced().missed().unwrap().reported_up_to, Zxid(expected));
+    }
 }
 
 #[test]
