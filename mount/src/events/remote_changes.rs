@@ -52,6 +52,12 @@ impl PendingChange {
         self.suffixed.is_some() || self.is_changed && self.last.is_none()
     }
 
+    /// Returns whether merging it into an older change could lose an event. A comparison finds no
+    /// difference if a survey has seen a znode before its creation was replayed.
+    fn would_hide(&self, older: &PendingChange) -> bool {
+        self.compared.is_some() && older.last == Some(ZnodeChangeKind::Created)
+    }
+
     /// Merges later changes.
     fn merge(&mut self, newer: PendingChange) {
         if let Some(last) = newer.last {
@@ -241,7 +247,9 @@ impl RemoteChanges {
         let fixed = taken.max(self.renames.keys().next_back().copied());
         let last = self.znodes.get(znode).and_then(|history| history.numbers.back().copied());
         let merges = last > fixed && (remote.last.is_none() || !self.is_exact());
-        if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it)) {
+        if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it))
+            && !remote.would_hide(known)
+        {
             known.merge(remote);
             return true;
         }

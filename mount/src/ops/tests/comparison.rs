@@ -344,6 +344,27 @@ async fn a_creation_that_waits_for_its_replay_when_an_outage_begins_is_reported(
 }
 
 #[tokio::test]
+async fn a_queued_creation_that_a_survey_or_a_program_has_seen_survives_a_comparison() {
+    for is_surveyed in [true, false] {
+        let mount = Mount::new();
+        let filesystem = &mount.filesystem;
+        mount.tree.create("/d", None);
+        filesystem.cache.lock().start_announcing();
+        mount.inode("/d").await;
+        mount.tree.create("/d/new", Some("1"));
+        change_elsewhere(&mount, filesystem, "/d/new", EventType::NodeCreated);
+        match is_surveyed {
+            true => assert!(filesystem.replayer.survey("/d").await),
+            false => assert!(mount.walk("/d/new").await.is_ok()),
+        }
+        miss(&mount, filesystem);
+        assert_eq!(filesystem.replayer.compare().await, Ok(true));
+        let creation = ("new".into(), ReplayAction::CreateFile { is_empty: false });
+        assert_eq!(replay_all(filesystem).await, [creation]);
+    }
+}
+
+#[tokio::test]
 async fn a_local_rename_overtakes_the_queued_changes_of_the_names_that_it_gives() {
     for kind in [RenameKind::Replace, RenameKind::Exchange] {
         let (mount, filesystem) = announcing().await;
