@@ -18,7 +18,7 @@ use super::replayer::Replayer;
 use crate::cache::{KernelView, Moment, Progress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless};
-use crate::tree::filter::probe_all;
+use crate::tree::filter::{follow_and_probe, probe_all};
 
 /// The number of directories to list concurrently.
 const DIRECTORIES_AT_ONCE: usize = 8;
@@ -31,8 +31,8 @@ const LARGE: i32 = 64;
 
 /// How long a comparison leaves the servers to programs: a multiple of the time that its first
 /// request has taken, up to a maximum. After an election all mounts of a fleet return at once.
-const DELAY_FACTOR: u32 = 4;
-const DELAY_MAX: Duration = Duration::from_secs(2);
+const DELAY_FACTOR: u32 = 8;
+const DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// The number of concurrent requests of a survey.
 const WINDOW: usize = 128;
@@ -77,8 +77,7 @@ impl Replayer {
         reported_up_to: Zxid,
     ) -> Result<()> {
         let paths: Vec<&str> = directories.iter().map(|directory| &**directory).collect();
-        drop(self.followed.follow(&paths));
-        let stats = probe_all(&self.tree, &paths).await?;
+        let stats = follow_and_probe(&self.followed, &paths).await?;
         // A deleted directory is reported by its parent.
         let existing: Vec<_> =
             paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();

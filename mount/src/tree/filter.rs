@@ -111,10 +111,15 @@ fn ask_about(
 
 /// Returns what the server tells about many znodes in few requests, without following them.
 pub(super) async fn describe(tree: &Tree, znodes: &[&str]) -> Result<Vec<Description>> {
-    let mut described = Vec::with_capacity(znodes.len());
     let root = tree.at_real_root();
     let asked = if is_remembered(tree) { &[] } else { znodes };
-    for (count, reply) in ask_about(tree, asked, |request| root.submit(request)) {
+    receive(ask_about(tree, asked, |request| root.submit(request)), znodes.len()).await
+}
+
+/// Returns `total` descriptions. Those that the replies lack count as withheld.
+async fn receive(sent: Vec<(usize, PendingReply)>, total: usize) -> Result<Vec<Description>> {
+    let mut described = Vec::with_capacity(total);
+    for (count, reply) in sent {
         let end = described.len() + count;
         match reply.await {
             Ok(Reply { response: Response::Multi(results), .. }) if results.len() == count => {
@@ -124,13 +129,27 @@ pub(super) async fn describe(tree: &Tree, znodes: &[&str]) -> Result<Vec<Descrip
             _ => described.resize(end, Description::Withheld),
         }
     }
-    described.resize(znodes.len(), Description::Withheld);
+    described.resize(total, Description::Withheld);
     Ok(described)
 }
 
 /// Like [`Tree::probe`] for many znodes.
 pub(crate) async fn probe_all(tree: &Tree, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
-    let described = describe(tree, znodes).await?;
+    stats_of(tree, znodes, describe(tree, znodes).await?).await
+}
+
+/// Like [`Tree::follow`] and [`probe_all`], with the same requests.
+pub(crate) async fn follow_and_probe(tree: &Tree, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
+    let sent = ask_about(tree, znodes, |request| tree.submit_for(request, &[]));
+    stats_of(tree, znodes, receive(sent, znodes.len()).await?).await
+}
+
+/// Probes the znodes whose descriptions were withheld.
+async fn stats_of(
+    tree: &Tree,
+    znodes: &[&str],
+    described: Vec<Description>,
+) -> Result<Vec<Option<Stat>>> {
     let ask = |(znode, description): (&&str, &Description)| {
         tree.described(description).ok_or_else(|| tree.probe(znode))
     };

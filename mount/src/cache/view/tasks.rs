@@ -86,7 +86,7 @@ impl KernelView {
     /// Returns the znodes that programs may have seen although they do not count as reported: their
     /// events are still to be replayed, or were lost with the connection.
     pub(crate) fn unreported(&self) -> BTreeSet<Arc<str>> {
-        let held = self.inodes.iter().filter(|inode| inode.is_live() && !inode.is_root());
+        let held = self.inodes.iter().filter(|it| it.is_accessed && it.is_live() && !it.is_root());
         let seen = held.map(|inode| inode.path.clone()).chain(self.changes().within("/"));
         let seen = seen.chain(self.announced().seen().iter().cloned());
         seen.filter(|znode| self.announced().child(znode).is_none()).collect()
