@@ -115,7 +115,7 @@ impl Filesystem {
     pub fn now(&self) -> Duration { self.tree.now() }
     pub fn asking(&self) -> Moment { self.cache.moment() }
     pub fn has_lost_its_name(&self, inode: u64) -> bool { cacheable::has_lost_its_name(self, inode) }
-    pub fn has_old_name(&self, inode: u64) -> bool { self.cache.lock().transit().has_old_name(inode) }
+    pub fn take_old_name(&self, caller: Caller, inode: u64) -> bool { crate::ops::moved::take_old_name(self, caller, inode) }
     pub fn is_caching(&self) -> bool { self.cache.lock().answers().is_caching() }
     pub fn is_current(&self, asked: Moment, inode: u64) -> bool
         { self.cache.lock().is_current(asked, inode) }

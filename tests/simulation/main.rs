@@ -163,11 +163,11 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
     assert!(!tried.contains(&0) && total.take_overs > 0, "{total:?}");
 }
 
-/// A rename of a name that another mount has renamed away, and the first child of a file during an
-/// outage.
+/// A rename of a name that another mount has renamed away, the first child of a file during an
+/// outage, and a lookup that outlasts the old name of its directory.
 #[test]
 fn mounts_hold_their_invariants_in_rare_races() {
-    assert!(total_of_mounts([13597, 17657, 16403]).renames > 0);
+    assert!(total_of_mounts([13597, 17657, 16403, 6087]).renames > 0);
 }
 
 #[test]

@@ -40,6 +40,10 @@ pub(crate) enum Act {
     CreatedIn,
     /// The same for a directory that it has created.
     CreatedDirectory,
+    /// Its lookup may have begun below the old name of a renamed directory, which can expire before
+    /// the request that completes the call. A wrong guess makes the kernel repeat a call.
+    #[serde(skip)]
+    FoundByOldName,
 }
 
 /// The last act of each kind by thread.
@@ -67,8 +71,13 @@ impl Recent {
     pub(crate) fn note(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
-            // Keep the three acts that affect correctness; the rest only save requests.
-            let matters = |act| matches!(act, Act::FoundBySuffix | Act::FoundStale | Act::Repeats);
+            // Keep the acts that affect correctness; the rest only save requests.
+            let matters = |act| {
+                matches!(
+                    act,
+                    Act::FoundBySuffix | Act::FoundStale | Act::Repeats | Act::FoundByOldName
+                )
+            };
             let mut kept: Vec<_> = entries.drain().filter(|((_, act), _)| matters(*act)).collect();
             kept.sort_by_key(|(_, Entry(_, time, _))| Reverse(*time));
             entries.extend(kept.into_iter().take(ENTRIES_MAX / 2));
@@ -105,7 +114,10 @@ impl Recent {
     }
 
     pub(crate) fn save(&self) -> SavedRecent {
-        SavedRecent(self.0.lock().clone())
+        let mut entries = self.0.lock().clone();
+        // The format has no such act.
+        entries.retain(|(_, act), _| *act != Act::FoundByOldName);
+        SavedRecent(entries)
     }
 
     pub(crate) fn load(&self, saved: SavedRecent) {

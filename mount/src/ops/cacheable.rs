@@ -9,7 +9,7 @@ use fuser::{Errno, FileAttr};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
-use super::moved::{Reach, check_path};
+use super::moved::{Reach, check_path, take_old_name};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
@@ -42,6 +42,7 @@ pub(crate) async fn entry(
     work: impl Future<Output = Result<LookupReply>>,
 ) -> Result<LookupOutcome> {
     let asked = fs.cache.moment();
+    let is_by_old_name = take_old_name(fs, caller, name.0);
     match work.await {
         Ok(mut entry) => {
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
@@ -54,10 +55,17 @@ pub(crate) async fn entry(
             } else {
                 fs.recent.end(caller.thread, Act::FoundBySuffix, number);
             }
+            if is_by_old_name {
+                note(fs, caller, Act::FoundByOldName, number);
+                return Ok(LookupOutcome::Found(entry, Validity::default()));
+            }
             Ok(LookupOutcome::Found(entry, entry_validity(fs, asked, name, number)))
         }
         Err(failure) if failure.errno() == Errno::ENOENT => {
             check_name(fs, caller, name.0)?;
+            if is_by_old_name {
+                note(fs, caller, Act::FoundByOldName, name.0);
+            }
             check_path(fs, caller, name.0, Reach::Path).await?;
             fs.cache.lock().keep_absence(asked, name.0, name.1);
             Ok(LookupOutcome::Absent)

@@ -53,16 +53,19 @@ pub(super) async fn check_path(
     inode: u64,
     reach: Reach,
 ) -> Result<()> {
-    if reach == Reach::Passing
-        || !fs.cache.lock().transit().has_old_name(inode)
-        || repeats(fs, caller)
-    {
+    if reach == Reach::Passing || !take_old_name(fs, caller, inode) || repeats(fs, caller) {
         return Ok(());
     }
     if reach == Reach::PathOrDescriptor && caller.inspect(move |it| it.has_open(inode)).await {
         return Ok(());
     }
     refuse(fs, caller, inode)
+}
+
+/// Returns whether the caller may have reached an inode through an old name, and forgets its lookup.
+pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
+    fs.recent.end(caller.thread, Act::FoundByOldName, inode)
+        || fs.cache.lock().transit().has_old_name(inode)
 }
 
 fn repeats(fs: &Filesystem, caller: Caller) -> bool {

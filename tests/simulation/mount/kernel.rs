@@ -321,17 +321,17 @@ impl Machine {
             inode = self.look_up(by, inode, name, false, false).await?.ok_or(Errno::ENOENT)?;
             held.add(inode);
         }
-        if by != Origin::Helper {
-            self.check_path(inode)?;
+        if let Origin::Program(caller) = by {
+            self.check_path(caller, inode)?;
         }
         Ok(inode)
     }
 
     /// The mount refuses a path that may contain the old name of a renamed inode. It relies on the
     /// kernel to repeat the call, so its answer is modeled here.
-    fn check_path(&self, inode: u64) -> Result<(), Errno> {
-        let is_refused =
-            self.mutation != Some(Mutation::UseLostNames) && self.filesystem().has_old_name(inode);
+    fn check_path(&self, caller: Caller, inode: u64) -> Result<(), Errno> {
+        let is_refused = self.mutation != Some(Mutation::UseLostNames)
+            && self.filesystem().take_old_name(caller, inode);
         if is_refused { Err(Errno::ESTALE) } else { Ok(()) }
     }
 

@@ -217,7 +217,7 @@ impl Machine {
                 return Err(Errno::EEXIST);
             }
             held.add(inode);
-            self.check_path(inode)?;
+            self.check_path(caller, inode)?;
             if self.kind(inode)? == FileType::Directory {
                 match self.filesystem().cacheable.opendir(caller, inode).await {
                     Ok((handle, _)) => self.filesystem().releasedir(handle),
