@@ -208,7 +208,8 @@ impl Intents {
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
             (Some(Intent::Ghost { .. }), _) => {}
-            (Some(Intent::Inode(_)), _) => {
+            // After a local change of the name, the kernel would move the entry that it has cached.
+            (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
                 moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
             }
             (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
