@@ -232,12 +232,8 @@ async fn try_rename(
         {
             replace_file(source, &to.path, &target.stat, renamer)
         }
-        target => move_subtree(
-            &sources,
-            &to.path,
-            target.as_ref().map(|(target, _)| &target.stat),
-            renamer,
-        ),
+        Some((target, _)) => move_subtree(&sources, &to.path, Some(&target.stat), renamer),
+        None => move_subtree(&sources, &to.path, None, renamer),
     };
     let operations = checked(operations, &sources)?;
     // If the target's data is set, its znode remains the same.
@@ -255,6 +251,10 @@ async fn try_rename(
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
     drop_outdated_source(fs, from, to, source);
+    // After a lost reply the inode would keep its stat, and pass for a successor of the target.
+    if kept.is_some() && !stats.contains_key(&to.path) {
+        fs.cache.lock().note_outdated_source(from.dentry(), to.dentry(), false);
+    }
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());

@@ -57,6 +57,17 @@ async fn removals_and_renames_report_who_made_them() {
     assert_eq!(mount.unlink("/b").await, Err(Errno::ENOENT));
 }
 
+#[tokio::test]
+async fn a_file_is_readable_after_its_replacement_has_lost_the_reply() {
+    let mount = Mount::new();
+    mount.tree.create("/config", Some("old"));
+    mount.tree.create("/new", Some("new"));
+    lose(&mount, OpCode::Multi, true, |_| {});
+    mount.rename("/new", "/config").await.unwrap();
+    let handle = mount.open("/config", libc::O_RDONLY).await.unwrap();
+    assert_eq!(mount.read(handle, 0).await, "new");
+}
+
 /// What another client can do to the markers of a mount without credentials.
 const INTERFERENCES: [fn(&TestTree, &str); 3] = [
     |tree, marker| tree.set(marker, ""),
