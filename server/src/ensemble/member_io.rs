@@ -88,8 +88,8 @@ pub trait MemberIo: Workers {
 pub(super) struct ReplicaPorts {
     pub links: LinkSet,
     pub port: Arc<QuorumPort>,
-    /// Runs the links. The tasks of clients may occupy all other threads while they wait for the
-    /// tree.
+    /// Runs the links and the port's handshakes. The tasks of clients may occupy all other threads
+    /// while they wait for the tree, or reconnect after an election.
     pub election: OwnRuntime,
 }
 

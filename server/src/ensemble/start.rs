@@ -449,6 +449,7 @@ async fn open_ports(
     let sink = Arc::new(move |event| {
         sink_shared.mailbox.push(CoreEvent::Member(MemberEvent::Port(event)));
     });
+    let _inside = election.enter();
     let port =
         QuorumPort::start(first, options(Plane::Quorum, UNSENT_BYTES_MAX), ensemble_id, core, sink)
             .map_err(|source| error((first, source)))?;

@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use znodefs::acl::digest_id;
 use znodefs::wire::membership::{Member, ServerId};
 use znodefs::{Epoch, Zxid};
+use znodefs_server::{Server, ServerConfig};
 use znodefs_tests::deadline::pause;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
 use znodefs_tests::{Ensemble, Feature, Network, SlowDisks, WireClient, wait_until};
@@ -67,6 +68,18 @@ fn a_pause_of_all_members_causes_no_election() {
     (1..=3).for_each(|id| ensemble.process(id).signal(Signal::SIGCONT));
     client.create("/on-the-same-connection", None);
     assert_eq!(client.last_zxid.epoch(), before);
+}
+
+/// An election makes all clients reconnect. Here their runtime stands still, as if they filled it.
+#[test]
+fn a_member_that_is_busy_with_clients_completes_a_quorum() {
+    let mut ensemble = Ensemble::start_with(2, 0, &settings());
+    ensemble.stop(1);
+    let config = ServerConfig::load(&ensemble.data_directory(1).with_extension("cfg")).unwrap();
+    let clients = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let member = clients.block_on(Server::start(config.config)).unwrap();
+    assert!(write(&ensemble, 2) > Epoch(0));
+    clients.block_on(member.stop());
 }
 
 /// The core thread itself saves a new configuration, with two syncs.
