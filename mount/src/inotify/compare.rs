@@ -52,12 +52,15 @@ impl Replayer {
     pub(crate) async fn compare(self: &Arc<Self>) -> Result<bool> {
         let Some(missed) = self.cache.lock().announced().missed() else { return Ok(true) };
         let reported_up_to = missed.reported_up_to;
-        let begun = self.tree.now();
+        let (begun, was_connected) = (self.tree.now(), self.tree.is_connected());
         // The root's data is not an entry of any other directory.
         if self.tree.probe("/").await?.is_some_and(|stat| stat.mzxid > reported_up_to) {
             self.hand_to_replay("/", reported_up_to).await;
         }
-        self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
+        // The length of another outage tells nothing about the load.
+        if was_connected && self.cache.lock().announced().missed() == Some(missed) {
+            self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
+        }
         // If these were deleted meanwhile, neither a listing nor the reported state names them.
         let unreported = self.cache.lock().unreported();
         for znode in unreported {

@@ -83,6 +83,44 @@ pub(super) fn miss(mount: &Mount, filesystem: &Filesystem) {
     filesystem.cache.announcer().announced.miss(mount.tree.last_zxid());
 }
 
+/// A clock that moves only by its sleeps, which end at once.
+#[derive(Default)]
+struct Sleeps(parking_lot::Mutex<Duration>);
+
+impl Timer for Sleeps {
+    fn now(&self) -> Duration {
+        *self.0.lock()
+    }
+
+    fn wall(&self) -> std::time::SystemTime {
+        std::time::UNIX_EPOCH + self.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> Waiting<()> {
+        *self.0.lock() += duration;
+        Box::pin(async {})
+    }
+}
+
+#[tokio::test]
+async fn a_comparison_yields_to_a_slow_server_but_not_to_another_outage() {
+    for (is_outage, total_ms) in [(false, 900), (true, 100)] {
+        let (tree, clock) = (TestTree::new(), Arc::new(Sleeps::default()));
+        let options = MountOptions::default();
+        let filesystem = Filesystem::with_clock(Arc::new(tree.clone()), &options, clock.clone());
+        let (cache, waiting) = (filesystem.cache.clone(), clock.clone());
+        cache.announcer().announced.miss(tree.last_zxid());
+        tree.before(OpCode::Exists, move |tree| {
+            *waiting.0.lock() += Duration::from_millis(100);
+            if is_outage {
+                cache.announcer().announced.miss(tree.last_zxid());
+            }
+        });
+        assert_eq!(filesystem.replayer.compare().await, Ok(!is_outage));
+        assert_eq!(clock.now().as_millis(), total_ms);
+    }
+}
+
 #[tokio::test]
 async fn every_difference_is_found_once() {
     let (mount, filesystem) = announcing().await;
