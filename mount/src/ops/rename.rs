@@ -251,10 +251,6 @@ async fn try_rename(
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
     drop_outdated_source(fs, from, to, source);
-    // After a lost reply the inode would keep its stat, and pass for a successor of the target.
-    if kept.is_some() && !stats.contains_key(&to.path) {
-        fs.cache.lock().note_outdated_source(from.dentry(), to.dentry(), false);
-    }
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
@@ -392,7 +388,7 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
-    note_exchanged(&mut fs.cache.lock(), one, other, &stats);
+    note_exchanged(&mut fs.cache.lock(), [one, other], &znodes, &stats);
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
         fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, &stats);
@@ -404,14 +400,14 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
 /// If the inode of one file was outdated, that of the other one moves alone.
 fn note_exchanged(
     view: &mut KernelView,
-    one: &Place,
-    other: &Place,
+    [one, other]: [&Place; 2],
+    znodes: &[Znode],
     stats: &HashMap<String, Stat>,
 ) {
-    let (from, to) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
+    let (from, to, kept) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
         [Some(_), Some(_)] => return view.note(Outcome::Exchanged(one.dentry(), other.dentry())),
-        [Some(_), None] => (one, other),
-        [None, _] => (other, one),
+        [Some(_), None] => (one, other, &znodes[1]),
+        [None, _] => (other, one, &znodes[0]),
     };
-    view.note_renamed((from.dentry(), to.dentry()), &to.path, stats, None);
+    view.note_renamed((from.dentry(), to.dentry()), &to.path, stats, Some(kept.acl.clone()));
 }

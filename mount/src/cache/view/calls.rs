@@ -105,6 +105,10 @@ impl KernelView {
         created: &HashMap<String, Stat>,
         kept: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
+        // After a lost reply the inode would keep its stat, and pass for a successor of the target.
+        if kept.is_some() && !created.contains_key(to_path) {
+            self.note_outdated_source(from, to, false);
+        }
         let replaced = self.inodes.rename(from, to, to_path, created, kept);
         self.note_moved(to_path);
         replaced

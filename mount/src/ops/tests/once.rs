@@ -68,6 +68,26 @@ async fn a_file_is_readable_after_its_replacement_has_lost_the_reply() {
     assert_eq!(mount.read(handle, 0).await, "new");
 }
 
+#[tokio::test]
+async fn files_are_readable_after_an_exchange_with_a_replaced_one_has_lost_the_reply() {
+    for (one, other) in [("/new", "/replaced"), ("/replaced", "/new")] {
+        let mount = Mount::new();
+        mount.tree.create("/replaced", Some("old"));
+        mount.inode("/replaced").await;
+        mount.tree.delete("/replaced");
+        mount.tree.create("/replaced", Some("theirs"));
+        mount.tree.create("/new", Some("ours"));
+        mount.inode("/new").await;
+        let (one, other) = (mount.place(one).await, mount.place(other).await);
+        lose(&mount, OpCode::Multi, true, |_| {});
+        mount.filesystem.rename(ROOT_USER, one, other, RenameKind::Exchange).await.unwrap();
+        for (path, content) in [("/replaced", "ours"), ("/new", "theirs")] {
+            let handle = mount.open(path, libc::O_RDONLY).await.unwrap();
+            assert_eq!(mount.read(handle, 0).await, content);
+        }
+    }
+}
+
 /// What another client can do to the markers of a mount without credentials.
 const INTERFERENCES: [fn(&TestTree, &str); 3] = [
     |tree, marker| tree.set(marker, ""),
