@@ -254,9 +254,9 @@ pub(crate) async fn opendir(
     let open = async {
         let inode = fs.cache.inode(number)?;
         // Between two outages, programs may have seen a state in which it no longer exists.
-        let missed = fs.cache.lock().announced().missed_of(&inode.path);
-        let is_overtaken = missed.is_some_and(|up_to| up_to < fs.tree.service().last_zxid());
-        if !fs.tree.is_connected() && !is_overtaken {
+        let missed = || fs.cache.lock().announced().missed_of(&inode.path);
+        let is_last_seen = |up_to| up_to >= fs.tree.service().last_zxid();
+        if !fs.tree.is_connected() && missed().is_none_or(is_last_seen) {
             // The known state must not answer a getattr after the reconnection.
             fs.cache.lock().note(Outcome::AnsweredFromMemory);
         } else if fs.cache.lock().announced().is_outdated(&inode.path) {
