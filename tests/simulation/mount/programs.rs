@@ -26,6 +26,9 @@ pub const PATHS: [&str; 8] = ["/d/a", "/d/b", "/d/c", "/d/s", "/d/s/x", "/e/a", 
 /// Simulated thread IDs are outside the range that Linux uses.
 const FIRST_THREAD: u32 = 1 << 30;
 
+/// How often a watcher repeats a call that fails on a connected mount.
+const FAILURES_MAX: usize = 1000;
+
 /// A mount and what its programs have seen.
 pub struct Mount {
     pub number: usize,
@@ -348,18 +351,10 @@ impl World {
     ) -> BTreeMap<String, Node> {
         let caller = caller(100 * (mount.number + 1) + usize::from(directory == "/e"));
         let mut known = BTreeMap::new();
-        let mut events = loop {
-            match mount.machine.watch(caller, directory).await {
-                Ok(events) => break events,
-                Err(_) => self.clock.sleep_us(1000).await,
-            }
-        };
-        let names = loop {
-            match mount.machine.list(caller, directory).await {
-                Ok(names) => break names,
-                Err(_) => self.clock.sleep_us(1000).await,
-            }
-        };
+        let watch = || mount.machine.watch(caller, directory);
+        let Some(mut events) = self.insist(&mount, directory, watch).await else { return known };
+        let list = || mount.machine.list(caller, directory);
+        let names = self.insist(&mount, directory, list).await.unwrap_or_default();
         for name in names {
             let node = self.look(&mount, caller, &format!("{directory}/{name}")).await;
             known.insert(name, node);
@@ -384,14 +379,33 @@ impl World {
 
     /// Returns the state of a path, without the entries of a directory.
     async fn look(&self, mount: &Mount, caller: Caller, path: &str) -> Node {
-        loop {
+        let read = || async {
             match mount.machine.read(caller, path).await {
-                Ok(found) => return Node::File(found.content),
-                Err(Errno::EISDIR) => return Node::Directory(Default::default()),
-                Err(Errno::ENOENT) => return Node::Absent,
-                Err(_) => self.clock.sleep_us(1000).await,
+                Err(Errno::EISDIR) => Ok(Node::Directory(Default::default())),
+                Err(Errno::ENOENT) => Ok(Node::Absent),
+                found => found.map(|found| Node::File(found.content)),
             }
+        };
+        self.insist(mount, path, read).await.unwrap_or(Node::Absent)
+    }
+
+    /// Repeats a call about a path until it succeeds, as it must once the mount is connected.
+    async fn insist<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        mount: &Mount,
+        path: &str,
+        call: impl Fn() -> F,
+    ) -> Option<T> {
+        let mut failures = 0;
+        while failures < FAILURES_MAX {
+            if let Ok(answer) = call().await {
+                return Some(answer);
+            }
+            failures += usize::from(mount.session.is_connected());
+            self.clock.sleep_us(1000).await;
         }
+        self.violate("no deadlock", format!("{path} stays unreadable on mount {}", mount.number));
+        None
     }
 
     /// Checks that the mount shows the final state once all changes have ended.
