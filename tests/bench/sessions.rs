@@ -105,14 +105,14 @@ async fn measure(count: usize, with_tls: bool) -> Result<Cost> {
     };
     let tls = with_tls.then(|| ClientTls::load(files)).transpose()?;
     let port = if with_tls { replica.secure } else { replica.plain };
-    let (memory, cpu) = (memory(&replica)?, cpu_time(&replica)?);
+    let (memory, cpu) = (memory(&replica)?, replica.process.cpu_time()?);
     let (_clients, duration) = open(&format!("localhost:{port}"), tls, count, AT_ONCE).await?;
-    let cpu = cpu_time(&replica)? - cpu;
+    let cpu = replica.process.cpu_time()? - cpu;
     let memory = self::memory(&replica)? - memory;
     Ok(Cost {
         memory_kib: memory as f64 / count as f64,
         seconds: duration.as_secs_f64() / count as f64,
-        processor_seconds: cpu / count as f64,
+        processor_seconds: cpu.as_secs_f64() / count as f64,
     })
 }
 
@@ -121,13 +121,4 @@ fn memory(replica: &SecureReplica) -> Result<i64> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", replica.process.pid()))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("VmRSS")?;
     Ok(line.trim().trim_end_matches(" kB").parse()?)
-}
-
-/// Processor time in seconds.
-fn cpu_time(replica: &SecureReplica) -> Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", replica.process.pid()))?;
-    let after_name = stat.rsplit(") ").next().context("a state")?;
-    let ticks = after_name.split(' ').skip(11).take(2).map(str::parse::<f64>);
-    // The unit has been 1/100 s on Linux since it was exposed.
-    Ok(ticks.sum::<Result<f64, _>>()? / 100.0)
 }

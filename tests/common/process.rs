@@ -59,6 +59,11 @@ impl Process {
         self.child.id()
     }
 
+    /// Returns the processor time that it has used.
+    pub fn cpu_time(&self) -> std::io::Result<Duration> {
+        Ok(nix::time::clock_getcpuclockid(Pid::from_raw(self.pid() as i32))?.now()?.into())
+    }
+
     /// Returns how often its threads have waited for something.
     pub fn context_switches(&self) -> u64 {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid()));

@@ -15,7 +15,7 @@ use znodefs_tests::{Spread, WireClient, wait_for};
 
 use crate::elections::Elections;
 use crate::fleet::hosts::{Host, Hosts};
-use crate::fleet::system::{System, cpu_of};
+use crate::fleet::system::System;
 use crate::fleet::{Column, add, milliseconds};
 
 /// How long a repeated operation is measured.
@@ -281,7 +281,7 @@ impl Fleet {
         let survivor = &self.system.addresses[usize::from(leader) % 3].clone();
         let survivors: Vec<_> = SERVERS.into_iter().filter(|id| *id != leader).collect();
         let mounts_cpu =
-            || self.mounts.iter().map(|it| cpu_of(it.process.pid())).sum::<Result<Duration>>();
+            || self.mounts.iter().map(|it| Ok(it.process.cpu_time()?)).sum::<Result<Duration>>();
         let cpu_before = (self.system.cpu(&survivors)?, mounts_cpu()?);
         let write = |value: &str| {
             let mut client = WireClient::try_connect(survivor).ok()?;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use nix::unistd::Pid;
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
@@ -89,10 +88,6 @@ impl System {
 
     /// Returns the processor time of these servers.
     pub fn cpu(&mut self, ids: &[u8]) -> Result<Duration> {
-        ids.iter().map(|id| cpu_of(self.servers.process(*id).pid())).sum()
+        ids.iter().map(|id| Ok(self.servers.process(*id).cpu_time()?)).sum()
     }
-}
-
-pub fn cpu_of(pid: u32) -> Result<Duration> {
-    Ok(nix::time::clock_getcpuclockid(Pid::from_raw(pid as i32))?.now()?.into())
 }

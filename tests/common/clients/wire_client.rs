@@ -138,6 +138,12 @@ impl WireClient {
         self.receive_here(request)
     }
 
+    /// Sends requests together, and waits for their replies.
+    pub fn try_call_all(&mut self, requests: &[Request<'_>]) -> std::io::Result<Vec<Answer>> {
+        self.send(&Vec::from_iter(requests))?;
+        requests.iter().map(|request| self.receive(request)).collect()
+    }
+
     /// Sends requests without waiting for replies.
     pub fn send(&mut self, requests: &[&Request<'_>]) -> std::io::Result<()> {
         let sent = self.send_here(requests);

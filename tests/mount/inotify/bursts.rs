@@ -45,9 +45,8 @@ fn send_window(
     window: &[Request<'_>],
     is_repeated: bool,
 ) -> std::io::Result<WireClient> {
-    client.send(&window.iter().collect::<Vec<_>>())?;
-    for request in window {
-        match client.receive(request)? {
+    for answer in client.try_call_all(window)? {
+        match answer {
             Err(ErrorCode::NodeExists | ErrorCode::NoNode) if is_repeated => {}
             answer => drop(answer.expect("a change")),
         }

@@ -302,8 +302,7 @@ fn bursts_of_renames_and_creations_cost_no_requests() {
         .map(|(path, to)| Request::Multi(vec![create(to), Request::Delete { path, version: -1 }]));
     let renames: Vec<_> = renames.collect();
     let mut client = WireClient::connect(&server.address());
-    client.send(&renames.iter().collect::<Vec<_>>()).unwrap();
-    renames.iter().for_each(|rename| drop(client.receive(rename).unwrap().unwrap()));
+    client.try_call_all(&renames).unwrap().into_iter().for_each(|answer| drop(answer.unwrap()));
     watching.wait_for("CLOSE_WRITE 999.done");
     assert_eq!(watching.names_of("MOVED_TO").len(), 1000);
     // A replay that begins between the events of one transaction asks about one batch.

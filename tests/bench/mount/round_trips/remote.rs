@@ -55,9 +55,7 @@ fn delete(path: &str) -> Request<'_> {
 
 fn send_all(client: &mut WireClient, requests: Vec<Request<'_>>) -> Result<()> {
     for window in requests.chunks(WINDOW) {
-        client.send(&Vec::from_iter(window))?;
-        for request in window {
-            let answer = client.receive(request)?;
+        for (request, answer) in window.iter().zip(client.try_call_all(window)?) {
             ensure!(answer.is_ok(), "{request:?}: {answer:?}");
         }
     }
