@@ -175,24 +175,12 @@ impl Announced {
     }
 
     /// Records that a program has accessed a directory for the first time. If it replaces another
-    /// one, a filtered watch has not reported its entries.
+    /// one, its entries were not reported so far.
     pub(crate) fn hold_anew(&mut self, directory: &Arc<str>) {
-        match self.directories.get_mut(directory) {
-            Some(known) if known.is_outdated => {
-                known.is_complete = false;
-                known.attempts = 0;
-                self.unsurveyed.push_back(directory.clone());
-            }
-            _ => drop(self.hold(directory)),
-        }
-    }
-
-    /// Records that the kernel is about to hold an empty directory.
-    pub(crate) fn hold_empty(&mut self, directory: &str) {
-        let is_complete = self.reported_up_to.is_none();
-        let known = self.directories.entry(directory.into());
-        known
-            .or_insert_with(|| AnnouncedDirectory { is_complete, ..AnnouncedDirectory::default() });
+        let known = self.directories.entry(directory.clone()).or_default();
+        known.is_complete = false;
+        known.attempts = 0;
+        self.unsurveyed.push_back(directory.clone());
     }
 
     /// Records that the kernel no longer holds a directory, or that it was deleted.

@@ -259,7 +259,7 @@ pub(crate) async fn opendir(
         if !fs.tree.is_connected() && missed().is_none_or(is_last_seen) {
             // The known state must not answer a getattr after the reconnection.
             fs.cache.lock().note(Outcome::AnsweredFromMemory);
-        } else if fs.cache.lock().announced().is_outdated(&inode.path) {
+        } else if fs.cache.lock().may_be_deleted(&inode.path) {
             lookup::getattr(fs, number).await?;
         }
         check_name(fs, caller, number)?;

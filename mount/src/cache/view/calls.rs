@@ -64,12 +64,11 @@ impl KernelView {
         let Some(as_of) = self.answers.after_own(asked, path) else {
             return (self.add_lookup(dentry, shape, path, znode), None);
         };
-        if shape.is_directory() && self.is_announcing {
-            self.announcer.announced.hold_empty(path);
-        }
         self.answers.keep_created(as_of, path, &znode);
         let inode = self.add_lookup(dentry, shape, path, znode);
-        if shape == Shape::File {
+        if shape.is_directory() {
+            self.announcer.announced.surveyed(path, Vec::new());
+        } else if shape == Shape::File {
             self.answers.keep_value(as_of, inode.path.clone(), value);
         }
         (inode, Some(as_of))

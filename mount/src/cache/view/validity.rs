@@ -49,6 +49,13 @@ impl KernelView {
             && self.changes().deletions(&inode.path).next().is_none()
     }
 
+    /// Returns whether a directory that a program has accessed may be gone. The echo of a local
+    /// removal releases it before its inode loses its name.
+    pub(crate) fn may_be_deleted(&self, directory: &str) -> bool {
+        let is_released = self.is_announcing && self.announced().is_complete(directory).is_none();
+        is_released || self.announced().is_outdated(directory)
+    }
+
     /// Records that a lookup requested at a moment has not found a name, unless that has changed.
     pub(crate) fn keep_absence(&mut self, asked: Moment, parent: u64, name: &OsStr) {
         let Some(directory) = self.inodes.get(parent).filter(|inode| inode.is_live()) else {

@@ -212,6 +212,37 @@ async fn replay_all(filesystem: &Filesystem) -> Vec<(String, ReplayAction)> {
 }
 
 #[tokio::test]
+async fn a_directory_that_was_replaced_during_an_outage_hides_no_later_entry() {
+    let (mount, filesystem) = announcing().await;
+    let old = mount.inode("/d/directory").await;
+    assert!(filesystem.replayer.survey("/d/directory").await);
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/directory");
+    mount.tree.create("/d/directory", None);
+    assert_eq!(filesystem.getattr(old).await.unwrap().nlink, 0);
+    assert_eq!(found(&filesystem).await, ["/d/directory"]);
+    mount.tree.create("/d/directory/theirs", None);
+    change_elsewhere(&mount, &filesystem, "/d/directory/theirs", EventType::NodeCreated);
+    filesystem.cache.attach(Arc::new(Recorder::default()));
+    filesystem.cache.start_caching();
+    mount.mkdir("/d/directory/ours").await.unwrap();
+    assert!(mount.walk("/d/directory/theirs").await.is_ok());
+}
+
+#[tokio::test]
+async fn a_directory_is_not_opened_between_its_removal_and_the_end_of_rmdir() {
+    let (mount, filesystem) = announcing().await;
+    let (path, request_id) = ("/d/directory", 1);
+    let inode = mount.inode(path).await;
+    let request = &znodefs::wire::Request::Delete { path, version: -1 };
+    filesystem.step(ViewInput::Submitted { request_id, request });
+    mount.tree.delete(path);
+    change_elsewhere(&mount, &filesystem, path, EventType::NodeDeleted);
+    filesystem.step(ViewInput::Answered { request_id, zxid: Some(mount.tree.last_zxid()) });
+    assert_eq!(filesystem.opendir(ROOT_USER, inode).await.map(drop), Err(Errno::ESTALE));
+}
+
+#[tokio::test]
 async fn a_missed_creation_is_reported_with_a_later_change() {
     for compares_first in [false, true] {
         let (mount, filesystem) = announcing().await;
