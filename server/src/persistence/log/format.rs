@@ -19,6 +19,7 @@
 
 use std::ops::Range;
 
+use bytes::BytesMut;
 use znodefs::Zxid;
 use znodefs_core::codec::RECORD_LENGTH_MAX;
 
@@ -159,8 +160,8 @@ pub(crate) struct RecordReader {
     limit: u64,
     /// Position of the next record.
     offset: u64,
-    /// Contents of the file from `buffer_offset`.
-    buffer: Vec<u8>,
+    /// Contents of the file from `buffer_offset`. Unoptimized builds resize a `Vec` byte by byte.
+    buffer: BytesMut,
     buffer_offset: u64,
     /// Position of the last record's payload in the buffer.
     payload: Range<usize>,
@@ -170,7 +171,7 @@ impl RecordReader {
     /// Creates a reader that starts after the header and ignores bytes from `limit` on.
     pub(crate) fn new(file: Box<dyn DiskFile>, salt: Salt, limit: u64) -> RecordReader {
         let offset = HEADER_LENGTH as u64;
-        let buffer = Vec::new();
+        let buffer = BytesMut::new();
         RecordReader { file, salt, limit, offset, buffer, buffer_offset: offset, payload: 0..0 }
     }
 
@@ -226,7 +227,8 @@ impl RecordReader {
             return Ok(true);
         }
         let used = (self.offset - self.buffer_offset) as usize;
-        self.buffer.drain(..used);
+        self.buffer.copy_within(used.., 0);
+        self.buffer.truncate(self.buffer.len() - used);
         self.payload = 0..0;
         self.buffer_offset = self.offset;
         let mut filled = self.buffer.len();
