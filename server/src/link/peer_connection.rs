@@ -23,6 +23,10 @@ const WRITE_LENGTH_MAX: usize = 256 << 10;
 /// The shortest time between two reports of [`Received::Part`].
 const PART_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How long reading may go on after a write has failed. A peer that has closed the connection may
+/// have sent something before, such as the name of its successor.
+const LAST_READ_LIMIT: Duration = Duration::from_millis(100);
+
 /// What has arrived on a connection.
 pub(super) enum Received {
     /// The payload of a frame.
@@ -259,6 +263,7 @@ async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) ->
             reason = queue.closed() => return reason,
         };
         if let Err(error) = written {
+            tokio::time::sleep(LAST_READ_LIMIT).await;
             return format!("cannot write: {error}");
         }
     }
@@ -333,5 +338,18 @@ mod tests {
         };
         read_frames(first.chain(second), 100, take).await;
         assert_eq!(*received.lock(), ["whole", "part", "in parts"]);
+    }
+
+    #[tokio::test]
+    async fn the_last_frame_of_a_peer_is_read_after_a_failed_write() {
+        let mut last = Vec::new();
+        frame::put_frame(&mut last, b"handover");
+        let (reader, mut peer) = tokio::io::duplex(100);
+        let (broken, _) = tokio::io::duplex(100);
+        let (queue, received) = (SendQueue::new(), Mutex::new(Vec::new()));
+        queue.push(b"ack", 100);
+        let running = run_halves(reader, broken, &queue, 100, |one| received.lock().push(one));
+        tokio::join!(biased; running, async move { peer.write_all(&last).await.unwrap() });
+        assert!(matches!(&received.lock()[..], [Received::Frame(one)] if one == b"handover"));
     }
 }
