@@ -330,11 +330,12 @@ impl Zab {
                 return Next::Appointed(leader);
             }
         }
-        let round = self.election.round();
         let decided = self.election.on_notification(&mut self.state, from, notification);
         match &mut self.role {
             Role::Looking => appointed(decided),
-            Role::Leading(leader) => leader.on_notification(&self.state, round, from, notification),
+            Role::Leading(leader) => {
+                leader.on_notification(&self.state, &self.election, from, notification)
+            }
             Role::Following(follower) => {
                 let is_reopened =
                     !follower.is_active() && self.election.reopen(&self.state, from, notification);

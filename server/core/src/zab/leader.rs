@@ -62,7 +62,7 @@ pub(super) struct Leader {
     pub(super) infos: BTreeMap<ServerId, LearnerInfo>,
     pub(super) promises: BTreeSet<ServerId>,
     pub(super) learners: BTreeMap<PeerConnectionId, LearnerHandler>,
-    /// Voters that look for another leader while this one waits for them.
+    /// Replicas whose last notification did not support this leader while it waited for them.
     pub(super) disloyal: BTreeSet<ServerId>,
     /// When the current phase times out.
     pub(super) deadline: u64,

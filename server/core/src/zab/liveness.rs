@@ -150,27 +150,30 @@ impl Leader {
         Next::Stay
     }
 
-    /// Handles an election notification while waiting for followers. Steps down if too many voters
-    /// have moved on to later rounds (ZOOKEEPER-3109).
+    /// Handles an election notification while waiting for followers, and steps down if no quorum can
+    /// come (ZOOKEEPER-3109). A voter that has moved on, has restarted or has missed the appointment
+    /// joins only a leader that a quorum follows already.
     pub(super) fn on_notification(
         &mut self,
         state: &ZabState,
-        round: u64,
+        election: &Election,
         from: ServerId,
         notification: &Notification,
     ) -> Next {
-        let waiting = !self.is_established();
-        let moved_on = notification.state == PeerState::Looking && notification.round > round
-            || notification.state == PeerState::Following
-                && notification.vote.leader != state.id
-                && notification.round >= round;
-        if waiting && moved_on && self.handler(from).is_none() {
-            self.disloyal.insert(from);
-            if !state.quorum.has_quorum(|id| !self.disloyal.contains(&id)) {
-                return Next::Look("too many voters are looking for another leader");
-            }
+        let is_connected = self.handler(from).is_some();
+        let supports = notification.vote.leader == state.id
+            && (notification.state != PeerState::Looking || notification.round == election.round());
+        if self.is_established() || is_connected || supports {
+            self.disloyal.remove(&from);
+            return Next::Stay;
         }
-        Next::Stay
+        self.disloyal.insert(from);
+        let is_here = |id| id == state.id || self.handler(id).is_some();
+        let may_come = |id| election.is_reachable(id) && !self.disloyal.contains(&id);
+        match state.quorum.has_quorum(|id| is_here(id) || may_come(id)) {
+            true => Next::Stay,
+            false => Next::Look("too many voters are looking for another leader"),
+        }
     }
 
     /// Begins a clean shutdown: stops proposing transactions and waits until all are committed.

@@ -114,6 +114,7 @@ fn a_learner_retries_the_connection_to_its_leader() {
 fn zookeeper_3109_item_31_a_leader_without_followers_steps_down_before_init_limit() {
     let mut leader = Replica::with_history(3, 3, 0);
     leader.elect();
+    leader.step(Event::LinkUp(server(2)));
     let elsewhere = Vote { epoch: Epoch(1), zxid: zxid(1, 3), leader: server(2) };
     leader.hear(1, looking(50, elsewhere));
     assert_eq!(leader.zab.role(), RoleKind::Leading);
@@ -215,6 +216,49 @@ fn an_appointed_successor_leads_without_an_election() {
     let effects = other.packet(9, Packet::Handover { successor: server(1) });
     assert_eq!(other.zab.role(), RoleKind::Following(server(1)));
     assert!(effects.iter().any(|e| matches!(e, Effect::Connect { peer: ServerId(1) })));
+}
+
+/// Returns replica 1 of three, which replica 3 has appointed in round 2.
+fn successor() -> Replica {
+    let mut successor = Replica::serving_follower(1);
+    successor.step(Event::LinkUp(server(2)));
+    successor.packet(9, Packet::Handover { successor: server(1) });
+    successor
+}
+
+fn names(leader: u32, state: PeerState, round: u64) -> Notification {
+    let vote = Vote { epoch: Epoch(2), zxid: zxid(1, 3), leader: server(leader) };
+    Notification { state, ..looking(round, vote) }
+}
+
+#[test]
+fn a_successor_holds_an_election_if_the_only_other_voter_has_missed_the_appointment() {
+    // After a restart, and after a lost connection.
+    for round in [1, 2] {
+        let mut successor = successor();
+        let missed = names(2, PeerState::Looking, round);
+        assert_eq!(looked(&successor.hear(2, missed.clone())), None, "replica 3 may follow");
+        successor.step(Event::LinkDown(server(3)));
+        successor.hear(2, missed);
+        assert_eq!(successor.zab.role(), RoleKind::Looking);
+    }
+}
+
+#[test]
+fn a_successor_steps_down_if_the_others_have_elected_one_of_themselves() {
+    let mut successor = successor();
+    successor.hear(3, names(2, PeerState::Following, 2));
+    successor.hear(2, names(2, PeerState::Leading, 2));
+    assert_eq!(successor.zab.role(), RoleKind::Looking);
+}
+
+#[test]
+fn a_successor_waits_for_a_voter_that_has_come_round() {
+    let mut successor = successor();
+    successor.hear(2, names(3, PeerState::Following, 1));
+    successor.hear(2, names(1, PeerState::Following, 2));
+    successor.hear(3, names(3, PeerState::Looking, 1));
+    assert_eq!(successor.zab.role(), RoleKind::Leading);
 }
 
 /// ZOOKEEPER-1366: time is what the driver's monotonic clock says, and it never goes back.
