@@ -56,9 +56,10 @@ impl Leader {
         }
     }
 
-    /// Schedules the handover if this leader lost its vote.
+    /// Schedules the handover if this leader lost its vote, and has delivered the reconfiguration:
+    /// one of its clients may wait for the reply.
     pub(super) fn plan_handover(&mut self, state: &ZabState) {
-        if !state.is_voter() {
+        if !state.is_voter() && state.delivered >= state.quorum.committed().version {
             self.hand_over_at.get_or_insert(state.now + state.settings.handover_wait_ms);
         }
     }

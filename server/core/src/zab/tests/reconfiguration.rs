@@ -309,6 +309,20 @@ fn a_leader_that_loses_its_vote_appoints_a_successor_after_replicating_the_recon
 }
 
 #[test]
+fn a_removed_leader_with_a_slow_disk_replies_before_it_hands_over() {
+    let mut leader = leader();
+    synchronize(&mut leader, 2);
+    let proposed = leader.step(Event::Propose(vec![reconfiguration(2, 1, &[1, 2], &[])]));
+    acknowledge(&mut leader, 1, 1);
+    acknowledge(&mut leader, 2, 1);
+    leader.pass(500);
+    assert!(leader.zab.is_serving() && leader.zab.deadline() > Some(leader.now));
+    let effects = leader.step(Event::Durable(last_ticket(&proposed).unwrap()));
+    assert_eq!(delivered(&effects), [zxid(2, 1)]);
+    assert_eq!(leader.zab.role(), RoleKind::Observing(server(2)));
+}
+
+#[test]
 fn a_leader_that_loses_its_vote_waits_only_briefly() {
     let mut leader = leader();
     synchronize(&mut leader, 2);
