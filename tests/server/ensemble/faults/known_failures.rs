@@ -80,10 +80,8 @@ fn etcd_17529_and_18089_item_40_a_slow_reader_with_many_watches_misses_no_event(
         let set = |path| Request::SetData { path, data: Some(data.clone()), version: -1 };
         let writes: Vec<Request<'_>> = paths.iter().map(|path| set(path)).collect();
         for part in writes.chunks(200) {
-            writer.send(&part.iter().collect::<Vec<_>>()).expect("a connection");
-            for write in part {
-                assert!(writer.receive(write).expect("an answer").is_ok(), "{write:?}");
-            }
+            let answers = writer.try_call_all(part).expect("a connection");
+            assert!(answers.iter().all(Result::is_ok), "{answers:?}");
         }
     };
     paths.iter().for_each(|path| writer.create(path, Some(b"0")));
