@@ -43,9 +43,11 @@ pub(super) struct Entry {
     is_outdated: bool,
 }
 
+type Entries = BTreeMap<Box<str>, Option<Box<Entry>>>;
+
 #[derive(Default)]
 struct Directory {
-    entries: BTreeMap<Box<str>, Option<Box<Entry>>>,
+    entries: Entries,
     /// The cversion at which these are all names. A missed change leaves it too low for good.
     listed: Option<i32>,
 }
@@ -129,14 +131,25 @@ impl Mirror {
 
     /// Returns the present children of a directory in the order of their names, and its stat.
     pub(super) fn names(&mut self, directory: &str, now: Duration) -> Option<(Vec<String>, Stat)> {
+        let (entries, stat) = self.all_entries(directory, now)?;
+        Some((entries.keys().map(|name| name.to_string()).collect(), stat))
+    }
+
+    /// Returns whether a znode is not among the present children of its directory.
+    pub(super) fn lacks(&mut self, znode: &str, now: Duration) -> bool {
+        let (directory, name) = place(znode);
+        self.all_entries(directory, now).is_some_and(|(entries, _)| !entries.contains_key(name))
+    }
+
+    fn all_entries(&mut self, directory: &str, now: Duration) -> Option<(&Entries, Stat)> {
         let stat = self.state(directory, now)?.stat;
         if stat.num_children == 0 && self.entry(directory)?.is_followed {
-            return Some((Vec::new(), stat));
+            return Some((const { &Entries::new() }, stat));
         }
         let known = self.directories.get(directory)?;
         let is_complete = known.listed == Some(stat.cversion)
             && known.entries.len() == stat.num_children as usize;
-        is_complete.then(|| (known.entries.keys().map(|name| name.to_string()).collect(), stat))
+        is_complete.then_some((&known.entries, stat))
     }
 
     /// Returns the number of names in a directory if it was listed.

@@ -17,10 +17,11 @@ use parking_lot::Mutex;
 use znodefs::client::Operations;
 use znodefs::path;
 
+use super::Inode;
 use super::reader::Reader;
 use crate::failure::Result;
 use crate::kernel::Waiting;
-use crate::tree::Znode;
+use crate::tree::{Shape, Znode};
 use plan::{Need, is_missing, is_worth_listing};
 use trails::Trails;
 use walk::Walks;
@@ -74,25 +75,42 @@ impl Prefetcher {
         self.note(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
     }
 
-    /// Records that a thread opens a file for reading. Returns a task to spawn.
+    /// Records that a program reads a file or a link. Returns a task to spawn.
     #[must_use]
-    pub(crate) fn note_read(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
-        self.note(thread, Need::Value, znode)
+    pub(crate) fn note_read(self: &Arc<Self>, inode: &Inode) -> Option<Waiting<()>> {
+        let need = if inode.shape == Shape::Link { Need::Target } else { Need::Value };
+        self.note(0, need, &inode.path)
+    }
+
+    /// Returns whether a thread's walk has listed the directory of a znode, which is not there.
+    /// Other lookups ask the server: their program may expect a znode whose event is on its way.
+    pub(crate) async fn is_absent(&self, thread: u32, znode: &str) -> bool {
+        let is_walking = self.walks.lock().is_walking(thread, znode, self.reader.tree.now());
+        is_walking && Box::pin(self.reader.lacks(znode)).await
     }
 
     fn note(self: &Arc<Self>, thread: u32, need: Need, znode: &str) -> Option<Waiting<()>> {
         let answers = self.reader.cache.answers();
         let is_missing = is_missing(&answers, need, znode);
         let walk = self.walks.lock().access(thread, need, znode, is_missing, answers.now)?;
-        Some(Box::pin(self.clone().run(walk, need)))
+        Some(Box::pin(self.clone().run(walk, need, znode.into())))
     }
 
-    /// Sends the requests of a walk in rounds, since a listing shows what to request next.
-    async fn run(self: Arc<Self>, walk: u64, need: Need) {
-        while let Some(znodes) = self.next_round(walk) {
-            // A program that needs an answer gets the error of its own request.
-            join_all(znodes.into_iter().map(|znode| self.request(need, znode))).await;
+    /// Sends the requests of a walk in rounds, since a listing shows what to request next. The first
+    /// one also lists the directory whose attributes the program is waiting for.
+    async fn run(self: Arc<Self>, walk: u64, need: Need, accessed: String) {
+        let (_, mut goes_on) = join(self.list(&accessed), self.send_round(walk, need)).await;
+        while goes_on {
+            goes_on = self.send_round(walk, need).await;
         }
+    }
+
+    /// Returns false if the walk has nothing to request.
+    async fn send_round(&self, walk: u64, need: Need) -> bool {
+        let Some(znodes) = self.next_round(walk) else { return false };
+        // A program that needs an answer gets the error of its own request.
+        join_all(znodes.into_iter().map(|znode| self.request(need, znode))).await;
+        true
     }
 
     fn next_round(&self, walk: u64) -> Option<Vec<String>> {
@@ -102,7 +120,7 @@ impl Prefetcher {
 
     async fn request(&self, need: Need, znode: String) -> Result<()> {
         let Reader { tree, cache } = &self.reader;
-        if need == Need::Value {
+        if matches!(need, Need::Value | Need::Target) {
             self.values_requested.fetch_add(1, Ordering::Relaxed);
             let asked = cache.moment();
             let content = tree.get_data(&znode, false).await?.into();

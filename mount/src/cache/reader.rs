@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use znodefs::Stat;
 use znodefs::client::Operations;
+use znodefs::{Stat, path};
 
 use super::{Cache, Turn};
 use crate::failure::Result;
@@ -43,6 +43,21 @@ impl Reader {
         let answers = &mut *self.cache.answers();
         let state = answers.mirror.state(path, answers.now)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
+    }
+
+    /// Returns whether all names of a znode's directory are known, and its own is not among them.
+    /// Waits for a listing that is on its way.
+    pub(super) async fn lacks(&self, znode: &str) -> bool {
+        if self.cache.answers().mirror.entry(znode).is_some() {
+            return false;
+        }
+        let _turn = self.turn(path::parent(znode).unwrap_or(znode)).await;
+        // A request may have found a znode that no event reports.
+        if self.cache.lock().announced().child(znode).is_some() {
+            return false;
+        }
+        let answers = &mut *self.cache.answers();
+        answers.mirror.lacks(znode, answers.now) && self.tree.may_skip(Read::Acl, znode)
     }
 
     /// Like [`Tree::fetch`].

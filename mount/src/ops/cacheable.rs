@@ -218,7 +218,7 @@ pub(crate) async fn open(
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
-            fs.prefetcher.note_read(caller.thread, &file.path).map(tokio::spawn);
+            fs.prefetcher.note_read(&file).map(tokio::spawn);
         }
         let opened = files::open(fs, caller, inode, flags).await;
         if opened.as_ref().is_err_and(|failure| failure.errno() == Errno::ESTALE) {

@@ -85,6 +85,7 @@ async fn request_entry(
             let path = path::join(&directory.path, &znode_name);
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             let known = settled_znode(fs, dentry).await;
+            require(!fs.prefetcher.is_absent(caller.thread, &path).await, Errno::ENOENT)?;
             fs.prefetcher.note_lookup(caller.thread, &path).map(tokio::spawn);
             let znode = fs.prefetcher.fetch(&path, known.as_ref()).await?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
@@ -276,6 +277,7 @@ pub(crate) async fn access(
 pub(crate) async fn readlink(fs: &Filesystem, number: u64) -> Result<Bytes> {
     let inode = fs.cache.inode(number)?;
     require(inode.shape == Shape::Link, Errno::EINVAL)?;
+    fs.prefetcher.note_read(&inode).map(tokio::spawn);
     let known = fs.cache.known_value(&inode, false);
     let target = match known {
         Some(known) => known.data,

@@ -34,6 +34,42 @@ fn values_are_requested_ahead_of_a_reader_of_small_files_only() {
 }
 
 #[test]
+fn ls_gets_the_targets_of_links_ahead_and_no_content_of_files() {
+    let server = Znoded::start();
+    let (mount, _client) = mount_with_files(&server, 10);
+    server.mount(&[]).sh("cd d; for f in *; do ln -s $f $f.link; done").ok();
+    let listed = mount.sh(r"ls -l d | grep -c '\(..\).link -> \1$'").ok();
+    assert_eq!(listed.trim(), FILES.to_string());
+    let ahead = statistic(&mount, "values_requested_ahead");
+    assert!((FILES / 2..FILES).contains(&ahead), "{ahead}");
+}
+
+#[test]
+fn a_walk_takes_absent_names_from_its_listings_and_other_programs_ask() {
+    let server = Znoded::start();
+    let there = server.mount(&[]);
+    there.sh("mkdir -p hosts/{10..49}; for h in hosts/*; do echo up > $h/status; done").ok();
+    there.sh("touch hosts/30/drained").ok();
+    let [requests_for_present, requests_for_absent] =
+        [("status", 40), ("drained", 1)].map(|(name, found)| {
+            let mount = server.mount(&[]);
+            let script = format!("set -- hosts/*/{name}; echo $#");
+            assert_eq!(mount.sh(&script).ok(), format!("{found}\n"));
+            let sent = sent_when_quiet(&mount);
+            mount.sh("test ! -e hosts/31/other").ok();
+            assert_eq!(sent_when_quiet(&mount), sent + 1);
+            sent
+        });
+    assert!(requests_for_absent < requests_for_present + 20, "{requests_for_absent}");
+    let script = format!(
+        "echo hosts/*/drained; touch {}/hosts/40/drained; sync .; echo hosts/*/drained",
+        there.display()
+    );
+    let found = server.mount(&[]).sh(&script).ok();
+    assert_eq!(found, "hosts/30/drained\nhosts/30/drained hosts/40/drained\n");
+}
+
+#[test]
 fn grep_finds_most_values_requested_also_in_directories_that_were_listed_before() {
     let server = Znoded::start();
     let mut client = WireClient::connect(&server.address());

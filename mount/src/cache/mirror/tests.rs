@@ -45,6 +45,18 @@ fn a_transaction_is_shown_after_the_next_reply() {
 }
 
 #[test]
+fn a_name_is_absent_only_while_all_names_are_current() {
+    let mut mirror = mirror();
+    assert!(mirror.lacks("/d/b", NOW));
+    assert!(!mirror.lacks("/d/a", NOW) && !mirror.lacks("/unlisted/b", NOW));
+    assert!(!mirror.lacks("/d/b", ACL_VALIDITY), "a hidden znode may have been created");
+    report(&mut mirror, Deleted, "/d/a", None);
+    assert!(!mirror.lacks("/d/a", NOW), "the transaction may create it again");
+    mirror.confirm();
+    assert!(mirror.lacks("/d/a", NOW));
+}
+
+#[test]
 fn a_state_expires_unless_acls_are_reported() {
     let mut mirror = mirror();
     assert_eq!(mirror.state("/d/a", ACL_VALIDITY), None);

@@ -9,6 +9,7 @@ use znodefs::path;
 use crate::cache::answers::Answers;
 use crate::cache::mirror::Mirror;
 use crate::cache::value_cache::AGE_MAX;
+use crate::tree::Shape;
 
 /// The longest value to request. Longer ones would delay the replies that programs wait for.
 const VALUE_LENGTH_MAX: usize = 16 << 10;
@@ -33,6 +34,8 @@ pub(super) enum Need {
     /// The attributes of a file.
     Attributes,
     Value,
+    /// The value of a symbolic link. `ls -l` reads those, but no file.
+    Target,
 }
 
 /// The znodes that a walk visits.
@@ -42,6 +45,16 @@ pub(super) enum Scope {
     Tree(Arc<str>),
     /// The same path, which may be empty, below each entry of a directory: `DIRECTORY/*REST`.
     Pattern { directory: String, rest: String },
+}
+
+impl Scope {
+    /// Returns the directory that contains all its znodes.
+    pub(super) fn top(&self) -> &str {
+        match self {
+            Scope::Tree(top) => top,
+            Scope::Pattern { directory, .. } => directory,
+        }
+    }
 }
 
 pub(super) fn is_worth_listing(mirror: &Mirror, directory: &str) -> bool {
@@ -59,7 +72,8 @@ fn missing_bytes(answers: &Answers, need: Need, znode: &str) -> Option<usize> {
     let entry = mirror.entry(znode).filter(|it| it.is_directory == (need == Need::Directory))?;
     let is_current = mirror.is_current(entry, *now);
     match need {
-        Need::Value => {
+        Need::Target if entry.znode.shape(None) != Shape::Link => None,
+        Need::Value | Need::Target => {
             let length = entry.znode.stat.data_length as usize;
             let is_cached =
                 values.has(znode, *now, if is_current { Duration::MAX } else { AGE_MAX });
@@ -81,7 +95,7 @@ pub(super) fn missing<'a>(
 ) -> impl Iterator<Item = String> {
     let mut room = match need {
         // Values must stay in the cache until they are read.
-        Need::Value => ROUND_BYTES_MAX.min(answers.values.size_max() / 4),
+        Need::Value | Need::Target => ROUND_BYTES_MAX.min(answers.values.size_max() / 4),
         _ => ROUND_BYTES_MAX,
     };
     let visited = visit(&answers.mirror, scope, last).take(VISITS_MAX);

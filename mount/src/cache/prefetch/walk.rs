@@ -29,10 +29,11 @@ const OPENED_MAX: usize = 4096;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of znodes that one access allows. A directory stays followed, so it needs better
-/// evidence than a file: an access by the thread that has listed its parent.
+/// evidence than a file. An access is expected if the walk has requested its znode, or if the thread
+/// enters a directory that it has found in a listing.
 const FOR_FILE: usize = 16;
 const FOR_DIRECTORY: usize = 2;
-const FOR_OWN_DIRECTORY: usize = 128;
+const FOR_EXPECTED: usize = 128;
 
 /// A directory that a program has opened.
 struct Opened {
@@ -93,8 +94,10 @@ impl Walks {
     /// Records that a thread opens a directory. If it has opened the parent too, a third
     /// directory makes a walk through the tree evident.
     pub(super) fn open(&mut self, thread: u32, directory: &Arc<str>, now: Duration) {
-        let was_read = self.opened.peek(directory).is_some_and(|earlier| earlier.was_read);
-        let mut opened = Opened { thread, top: None, is_listed: false, was_read };
+        let earlier = self.opened.peek(directory);
+        let was_read = earlier.is_some_and(|earlier| earlier.was_read);
+        let is_listed = earlier.is_some_and(|it| it.thread == thread && it.is_listed);
+        let mut opened = Opened { thread, top: None, is_listed, was_read };
         if let Some(parent) = path::parent(directory)
             && let Some(above) = self.opened.get_mut(parent).filter(|it| it.thread == thread)
         {
@@ -136,13 +139,14 @@ impl Walks {
             return None;
         }
         let (scope, opener) = self.scope(znode)?;
-        let allowed = match need {
-            Need::Directory if thread == opener => FOR_OWN_DIRECTORY,
-            Need::Directory => FOR_DIRECTORY,
-            Need::Attributes | Need::Value => FOR_FILE,
-        };
         let walk = Some(self.walk(need, scope, znode, now)).filter(|walk| walk.last != znode)?;
         let was_requested = walk.ahead.remove(znode);
+        let allowed = match need {
+            _ if was_requested => FOR_EXPECTED,
+            Need::Directory if thread == opener => FOR_EXPECTED,
+            Need::Directory => FOR_DIRECTORY,
+            Need::Attributes | Need::Value | Need::Target => FOR_FILE,
+        };
         let is_on_its_way = was_requested && walk.is_running;
         if was_requested && is_missing && !is_on_its_way || walk.ahead.len() > AHEAD_MAX {
             // The program is slower than its answers expire, or skips most of them.
@@ -151,6 +155,18 @@ impl Walks {
         }
         walk.advance(znode, allowed, now);
         if is_missing && !is_on_its_way { walk.start() } else { None }
+    }
+
+    /// Returns whether a thread walks through directories, and has come to that of a znode.
+    pub(super) fn is_walking(&self, thread: u32, znode: &str, now: Duration) -> bool {
+        let leads_there = |walk: &Walk| {
+            walk.need == Need::Directory
+                && now < walk.time + PAUSE_MAX
+                && path::is_within(znode, walk.scope.top())
+        };
+        let mut upward = std::iter::successors(path::parent(znode), |it| path::parent(it));
+        self.walks.iter().any(leads_there)
+            && upward.find_map(|it| self.opened.peek(it)).is_some_and(|it| it.thread == thread)
     }
 
     /// Returns what a program may be walking through if it accesses a znode, and the thread that
@@ -211,5 +227,58 @@ impl Walks {
         walk.ahead.extend(round.iter().cloned());
         walk.is_running = !round.is_empty();
         walk.is_running.then_some(round)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::ZERO;
+    const WALKER: u32 = 7;
+
+    fn open(walks: &mut Walks, directory: &str) {
+        walks.open(WALKER, &directory.into(), NOW);
+    }
+
+    /// Returns the walks after a thread has listed `/top` and opened a directory in it.
+    fn descending(opens_top_again: bool) -> Walks {
+        let mut walks = Walks::new();
+        open(&mut walks, "/top");
+        walks.list("/top");
+        assert!(!walks.is_walking(WALKER, "/top/name", NOW), "a listing is not a walk");
+        if opens_top_again {
+            open(&mut walks, "/top");
+        }
+        open(&mut walks, "/top/a");
+        walks
+    }
+
+    #[test]
+    fn a_walk_is_that_of_one_thread_through_one_tree_until_it_pauses() {
+        let walks = descending(false);
+        assert!(walks.is_walking(WALKER, "/top/a/name", NOW));
+        assert!(!walks.is_walking(WALKER + 1, "/top/a/name", NOW));
+        assert!(!walks.is_walking(WALKER, "/other/name", NOW));
+        assert!(!walks.is_walking(WALKER, "/top/a/name", NOW + PAUSE_MAX));
+    }
+
+    /// Python's `rglob` lists each directory twice, and the kernel answers the second time.
+    #[test]
+    fn a_directory_that_is_opened_again_stays_the_top_of_its_walk() {
+        assert_eq!(descending(true).walks[0].scope, Scope::Tree("/top".into()));
+    }
+
+    #[test]
+    fn other_threads_get_many_directories_only_after_a_correct_guess() {
+        let mut walks = Walks::new();
+        open(&mut walks, "/hosts");
+        walks.list("/hosts");
+        walks.access(1, Need::Directory, "/hosts/1", true, NOW);
+        walks.access(2, Need::Directory, "/hosts/2", true, NOW);
+        assert_eq!(std::mem::take(&mut walks.walks[0].allowed), FOR_DIRECTORY);
+        walks.walks[0].ahead.insert("/hosts/3".into());
+        walks.access(3, Need::Directory, "/hosts/3", false, NOW);
+        assert_eq!(walks.walks[0].allowed, FOR_EXPECTED);
     }
 }
