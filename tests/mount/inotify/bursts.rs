@@ -83,7 +83,9 @@ fn memory_peak(mount: &mut Mount) -> u64 {
 
 /// Checks that the mount releases the memory after a burst.
 fn check_afterwards(mounts: &mut TwoMounts) {
-    assert!(mounts.here.sh("cat @status/state").ok() == "connected\n");
+    // Its server may have been restarted a moment ago.
+    let is_connected = || mounts.here.sh("cat @status/state").ok() == "connected\n";
+    wait_until("the mount is connected", LIMIT, is_connected);
     let peak = memory_peak(&mut mounts.here);
     assert!(peak < MEMORY_MAX_KIB, "{peak} KiB");
 }
