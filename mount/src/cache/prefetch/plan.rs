@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use znodefs::path;
+use znodefs::subtree::ancestry;
 
 use crate::cache::answers::Answers;
 use crate::cache::mirror::Mirror;
@@ -123,7 +124,7 @@ fn visit<'a>(mirror: &'a Mirror, scope: &'a Scope, last: &'a str) -> Paths<'a> {
             return Box::new(entries(directory, name).map(move |entry| entry + rest));
         }
     };
-    let upward = std::iter::successors(Some(last), |it| path::parent(it));
+    let upward = ancestry(last);
     let siblings = |it: &'a str| Some(entries(path::parent(it)?, path::name(it)));
     let mut levels: Vec<_> = upward.take_while(|it| *it != top).filter_map(siblings).collect();
     levels.reverse();

@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use znodefs::path;
+use znodefs::subtree::ancestry;
 
 use crate::cache::answers::Answers;
 
@@ -36,7 +37,7 @@ impl Trails {
         if answers.acl_validity(znode).is_zero() {
             for trail in self.0.iter_mut().filter(|trail| path::is_within(&trail.end, znode)) {
                 trail.refreshes += 1;
-                let upward = std::iter::successors(Some(trail.end.as_str()), |it| path::parent(it));
+                let upward = ancestry(&trail.end);
                 let steps = upward.take_while(|step| *step != znode).take(LENGTH_MAX);
                 below.extend(
                     steps.filter(|it| answers.mirror.entry(it).is_some()).map(String::from),

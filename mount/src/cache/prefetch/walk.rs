@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lru::LruCache;
 use znodefs::path;
+use znodefs::subtree::ancestry;
 
 use super::plan::{Need, Scope, missing};
 use crate::cache::answers::Answers;
@@ -164,7 +165,7 @@ impl Walks {
                 && now < walk.time + PAUSE_MAX
                 && path::is_within(znode, walk.scope.top())
         };
-        let mut upward = std::iter::successors(path::parent(znode), |it| path::parent(it));
+        let mut upward = ancestry(znode).skip(1);
         self.walks.iter().any(leads_there)
             && upward.find_map(|it| self.opened.peek(it)).is_some_and(|it| it.thread == thread)
     }
@@ -172,7 +173,7 @@ impl Walks {
     /// Returns what a program may be walking through if it accesses a znode, and the thread that
     /// has listed it.
     fn scope(&self, znode: &str) -> Option<(Scope, u32)> {
-        std::iter::successors(Some(znode), |it| path::parent(it)).find_map(|entry| {
+        ancestry(znode).find_map(|entry| {
             let directory = path::parent(entry)?;
             let Opened { thread, top, .. } =
                 self.opened.peek(directory).filter(|it| it.was_read)?;

@@ -2,6 +2,7 @@
 
 use nix::errno::Errno;
 use znodefs::client::Operations;
+use znodefs::subtree::ancestry;
 use znodefs::{ErrorCode, Zxid, path};
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
@@ -96,7 +97,7 @@ impl Replayer {
 
     /// Looks up a directory and those above it as a program would, as far as they exist.
     async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<()> {
-        let above = std::iter::successors(Some(directory), |it| path::parent(it));
+        let above = ancestry(directory);
         let mut paths: Vec<_> = above.filter(|it| *it != "/").collect();
         paths.reverse();
         for path in paths {

@@ -14,6 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lru::LruCache;
+use znodefs::subtree::ancestry;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
@@ -147,7 +148,7 @@ impl LastKnown {
         }
         self.add(znode, Parts::of(read));
         // A path needs its directories, so they are the last to go.
-        for directory in std::iter::successors(path::parent(znode), |it| path::parent(it)) {
+        for directory in ancestry(znode).skip(1) {
             if self.entries.get(directory).is_none() {
                 self.add(directory, Parts::default());
                 self.request(directory, Parts::default());
