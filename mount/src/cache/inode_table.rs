@@ -6,6 +6,9 @@
 //! inode. The number is derived from this identity, so it is the same after a forget and on every
 //! mount. Only a rename keeps the number of an inode while the kernel holds it, because the kernel
 //! continues to use it.
+//!
+//! An inotify watch holds its inode, but not the directories above it. So a directory stays here
+//! after the kernel has forgotten it, for as long as it leads to another inode.
 
 mod moves;
 
@@ -440,20 +443,33 @@ impl InodeTable {
         number
     }
 
-    /// Forgets `lookups` of an inode. Returns it if these were the last.
-    pub(super) fn forget(&mut self, number: u64, lookups: u64) -> Option<Inode> {
-        if number == ROOT {
-            return None;
+    /// Forgets `lookups` of an inode. Returns the inodes that have left the table: itself if these
+    /// were the last, and the forgotten directories that have led only to it.
+    pub(super) fn forget(&mut self, number: u64, lookups: u64) -> Vec<Inode> {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.lookups = inode.lookups.saturating_sub(lookups);
         }
-        let inode = self.inodes.get_mut(&number)?;
-        inode.lookups = inode.lookups.saturating_sub(lookups);
-        if inode.lookups > 0 {
+        let first = self.remove_unused(number);
+        std::iter::successors(first, |below| self.remove_unused(below.parent)).collect()
+    }
+
+    fn remove_unused(&mut self, number: u64) -> Option<Inode> {
+        self.get(number).filter(|inode| inode.lookups == 0 && !inode.is_root())?;
+        if self.names.contains_key(&number) || self.former.keys().any(|(it, _)| *it == number) {
             return None;
         }
         self.detach(number, Presence::Live);
         let forgotten = self.inodes.remove(&number)?;
         self.unindex(number, &forgotten.path);
         Some(forgotten)
+    }
+
+    /// Returns the directories that the table lacks although it has entries of them. Mounts of 0.3
+    /// hand over such tables.
+    pub(super) fn missing_directories(&self) -> BTreeSet<String> {
+        let lacking = self.names.iter().filter(|(parent, _)| self.get(**parent).is_none());
+        let entries = lacking.filter_map(|(_, names)| self.get(*names.values().next()?));
+        entries.filter_map(|entry| Some(znodefs::path::parent(&entry.path)?.into())).collect()
     }
 
     /// Updates an inode's znode. `None` or another czxid means that the znode was deleted; the

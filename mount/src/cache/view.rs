@@ -18,7 +18,7 @@ pub(crate) mod tasks;
 mod tests;
 pub(crate) mod validity;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -97,6 +97,8 @@ pub(crate) struct KernelView {
     /// The inodes that the kernel has forgotten since the connection was lost, by directory and
     /// name.
     forgotten: HashMap<(u64, Arc<str>), Inode>,
+    /// The directories above watched inodes that a predecessor has lost.
+    unreachable: BTreeSet<String>,
     options: ViewOptions,
     effects: Vec<ViewEffect>,
     status: StatusWatch,
@@ -134,6 +136,7 @@ impl KernelView {
             expiring: Expiring::default(),
             replaced: Vec::new(),
             forgotten: HashMap::new(),
+            unreachable: BTreeSet::new(),
             options,
             effects: Vec::new(),
             status: StatusWatch::Unseen,
@@ -320,16 +323,17 @@ impl KernelView {
     /// Processes the kernel's forget of `lookups` of an inode. During an outage the inode is
     /// remembered, since the kernel then looks up every name again.
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
-        let Some(inode) = self.inodes.forget(number, lookups) else { return };
-        self.answers.removed.remove(&number);
-        self.moves.last_stats.remove(&number);
-        let is_directory = |inode: &Inode| inode.shape.is_directory();
-        if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
-            self.announcer.announced.release(&inode.path);
-        }
-        let is_remembered = inode.is_live() && !is_connected;
-        if is_remembered && self.forgotten.len() < FORGOTTEN_MAX {
-            self.forgotten.insert((inode.parent, inode.name.clone()), inode);
+        for inode in self.inodes.forget(number, lookups) {
+            self.answers.removed.remove(&inode.number);
+            self.moves.last_stats.remove(&inode.number);
+            let is_directory = |inode: &Inode| inode.shape.is_directory();
+            if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
+                self.announcer.announced.release(&inode.path);
+            }
+            let is_remembered = inode.is_live() && !is_connected;
+            if is_remembered && self.forgotten.len() < FORGOTTEN_MAX {
+                self.forgotten.insert((inode.parent, inode.name.clone()), inode);
+            }
         }
     }
 

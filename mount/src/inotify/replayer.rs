@@ -152,6 +152,11 @@ impl Replayer {
                 kernel.expire_names(directory, names).await;
             },
             Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
+            Task::Reveal(directory) => {
+                while Box::pin(self.reveal(&*kernel, &directory)).await.is_err() {
+                    self.tree.sleep(RETRY_PAUSE).await;
+                }
+            }
             Task::Survey(directory) => {
                 let is_done = Box::pin(self.survey(&directory)).await;
                 drop(slot);

@@ -9,6 +9,7 @@ mod failures;
 mod fixture;
 mod fleet;
 mod following;
+mod forgetting;
 mod new_files;
 mod open_files;
 mod order;

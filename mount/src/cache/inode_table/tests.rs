@@ -33,6 +33,18 @@ fn a_znode_keeps_its_inode_number_after_a_forget() {
 }
 
 #[test]
+fn a_forgotten_directory_stays_while_it_leads_to_an_inode() {
+    let mut table = InodeTable::new();
+    let a = add(&mut table, ROOT, "/a", directory(5));
+    let b = add(&mut table, a, "/a/b", directory(6));
+    let file = add(&mut table, b, "/a/b/f", znode(7));
+    assert!(table.forget(b, 1).is_empty() && table.forget(a, 1).is_empty());
+    assert_eq!(table.shown_path(file).as_deref(), Some("a/b/f"));
+    let left: Vec<_> = table.forget(file, 1).iter().map(|inode| inode.number).collect();
+    assert_eq!((left, table.len()), (vec![file, b, a], 1));
+}
+
+#[test]
 fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it() {
     let mut table = InodeTable::new();
     let successor = add(&mut table, ROOT, "/a", znode(6));

@@ -57,6 +57,7 @@ impl SavedView {
     /// Fills a new view, which must have its kernel.
     pub(crate) fn load(self, view: &mut KernelView) {
         view.inodes = InodeTable::load(self.inodes);
+        view.unreachable = view.inodes.missing_directories();
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
         view.forgotten = self.forgotten.into_iter().map(by_name).collect();
         for (inode, value) in self.removed {

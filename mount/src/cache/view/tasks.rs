@@ -26,6 +26,8 @@ pub(crate) enum Task {
     ExpireNames(u64),
     /// Follow the directory into which a transaction has moved a file.
     Locate(String, Zxid),
+    /// Look up this directory and those above it.
+    Reveal(String),
 }
 
 /// The kinds of tasks that can be started.
@@ -49,6 +51,9 @@ impl KernelView {
         }
         if let Some((file, moved)) = self.moves.unfollowed.pop() {
             return Some(Task::Locate(file, moved));
+        }
+        if let Some(directory) = self.unreachable.pop_first() {
+            return Some(Task::Reveal(directory));
         }
         if self.status == StatusWatch::Due {
             self.status = StatusWatch::Current;

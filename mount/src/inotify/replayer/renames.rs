@@ -96,7 +96,7 @@ impl Replayer {
     }
 
     /// Looks up a directory and those above it as a program would, as far as they exist.
-    async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<()> {
+    pub(super) async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<()> {
         let above = ancestry(directory);
         let mut paths: Vec<_> = above.filter(|it| *it != "/").collect();
         paths.reverse();

@@ -1,0 +1,53 @@
+//! An idle watch gets its events after the kernel has freed unused names, as any busy machine does.
+
+use std::path::Path;
+
+use znodefs_tests::{Mount, Shell, wait_until};
+
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_both_servers, on_steady_znoded};
+
+pub fn count(mount: &Mount, name: &str) -> usize {
+    let stats = std::fs::read_to_string(mount.join("@status/stats")).unwrap();
+    let line = stats.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.unwrap().parse().unwrap()
+}
+
+/// Makes the kernel free the unused names of one mount.
+pub fn free_names(mount: &Mount) {
+    Shell::new(Path::new("/")).sh(&format!("mount -i -o remount {}", mount.display())).ok();
+}
+
+fn idle_watches_outlast_the_directories_above_them(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p app/conf etc/app; echo 1 > etc/app/file").ok();
+    let directory = Inotifywait::of(&mounts.here.join("app/conf"));
+    let file = Inotifywait::of(&mounts.here.join("etc/app/file"));
+    free_names(&mounts.here);
+    mounts.there.sh("echo 1 > app/conf/new; echo 2 > etc/app/file").ok();
+    directory.expect(&["CREATE new", "MODIFY new", "CLOSE_WRITE new"]);
+    file.expect(&["MODIFY .", "CLOSE_WRITE ."]);
+    free_names(&mounts.here);
+    mounts.there.sh("rm -r app etc").ok();
+    directory.wait_for("DELETE new");
+    directory.wait_for("DELETE_SELF ");
+    file.wait_for("DELETE_SELF .");
+    wait_until("only the root is left", LIMIT, || count(&mounts.here, "inodes") == 1);
+}
+
+fn an_idle_watch_follows_the_rename_of_a_forgotten_directory(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p a/b/c elsewhere").ok();
+    let watching = Inotifywait::of(&mounts.here.join("a/b/c"));
+    for (rename, directory) in [("a moved", "moved/b/c"), ("moved/b elsewhere", "elsewhere/b/c")] {
+        free_names(&mounts.here);
+        let name = directory.replace('/', "-");
+        mounts.there.sh(&format!("mv {rename}; mkdir {directory}/{name}")).ok();
+        watching.wait_for(&format!("CREATE,ISDIR {name}"));
+    }
+}
+
+on_both_servers![idle_watches_outlast_the_directories_above_them];
+
+mod renames {
+    use super::*;
+
+    on_steady_znoded![an_idle_watch_follows_the_rename_of_a_forgotten_directory];
+}
