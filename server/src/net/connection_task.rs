@@ -2,6 +2,7 @@
 //! process it, and writes the output.
 
 mod handshake;
+mod records;
 
 use std::io;
 use std::pin::Pin;
@@ -23,6 +24,7 @@ use crate::shared::connection::Connection;
 use crate::shared::limits::BufferShare;
 use crate::shared::metrics::Limit;
 use handshake::Handshake;
+use records::RecordWriter;
 
 /// Limits of the adaptive size of socket reads.
 const READ_LENGTH_MIN: usize = 2 << 10;
@@ -44,6 +46,7 @@ pub(super) struct ConnectionTask {
     pub(super) client: ClientConnection,
     pub(super) stream: Transport,
     pub(super) security: PortSecurity,
+    writer: RecordWriter,
     read_length: usize,
     memory: Option<AwaitedMemory>,
     /// The time since which the socket is full, and the number of bytes sent until then.
@@ -64,6 +67,7 @@ pub(super) async fn serve(
         client,
         stream: Transport::new(stream),
         security,
+        writer: RecordWriter::default(),
         read_length: READ_LENGTH_MIN,
         memory: None,
         full_since: None,
@@ -147,8 +151,7 @@ impl ConnectionTask {
             Handshake::Connecting => connection.outbox().socket = self.stream.shared_plain(),
         }
         loop {
-            let stream = &mut self.stream;
-            self.client.work(|bytes| stream.try_write(bytes))?;
+            self.client.work(|bytes| self.writer.try_write(&mut self.stream, bytes))?;
             self.wait().await?;
         }
     }
@@ -289,10 +292,10 @@ impl ConnectionTask {
 
     /// Sends the remaining output before closing the connection.
     async fn finish_output(&mut self) -> Result<(), CloseReason> {
-        let (client, stream) = (&mut self.client, &mut self.stream);
+        let ConnectionTask { client, stream, writer, .. } = self;
         let deadline = async {
             loop {
-                if client.write_output(&mut |bytes| stream.try_write(bytes))? {
+                if client.write_output(&mut |bytes| writer.try_write(stream, bytes))? {
                     return Err(CloseReason::ByReplica);
                 }
                 stream.writable().await?;

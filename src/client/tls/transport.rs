@@ -130,9 +130,14 @@ impl Transport {
     /// [`WouldBlock`](io::ErrorKind::WouldBlock), the next call must begin with the same data:
     /// with TLS, a part of it may be encrypted already.
     pub fn try_write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.try_write_split(data, 0)
+    }
+
+    /// Like [`try_write`](Self::try_write). With TLS, a new record begins at the offset `at`.
+    pub fn try_write_split(&mut self, data: &[u8], at: usize) -> io::Result<usize> {
         match &mut self.tls {
             None => self.tcp.try_write(data),
-            Some(tls) => tls.write(&self.tcp, data),
+            Some(tls) => tls.write(&self.tcp, data.split_at(at.min(data.len()))),
         }
     }
 
@@ -313,9 +318,12 @@ impl Tls {
         Ok(count)
     }
 
-    fn write(&mut self, tcp: &TcpStream, data: &[u8]) -> io::Result<usize> {
+    fn write(&mut self, tcp: &TcpStream, (head, tail): (&[u8], &[u8])) -> io::Result<usize> {
         if self.unsent == 0 {
-            self.unsent = self.session.writer().write(data)?;
+            self.unsent = self.session.writer().write(head)?;
+            if self.unsent == head.len() {
+                self.unsent += self.session.writer().write(tail)?;
+            }
         }
         self.flush(tcp)?;
         Ok(std::mem::take(&mut self.unsent))

@@ -1,9 +1,11 @@
 """A session of kazoo, the Python client, against a server: `kazoo_client.py HOST:PORT STEP …`.
 
 Each step is one function below; a step that does not see what it should ends with a traceback and
-exit code 1. Nothing about the server under test is known here.
+exit code 1. Nothing about the server under test is known here. The session uses TLS if
+ZNODE_TLS_CA and ZNODE_TLS_CERT are set.
 """
 
+import os
 import queue
 import sys
 
@@ -142,8 +144,19 @@ def next_event(events):
     return event.type, event.path
 
 
+def new_client():
+    authority, certificate = os.environ.get("ZNODE_TLS_CA"), os.environ.get("ZNODE_TLS_CERT")
+    return KazooClient(
+        hosts=sys.argv[1],
+        use_ssl=bool(authority),
+        ca=authority,
+        certfile=certificate,
+        keyfile=certificate,
+    )
+
+
 def with_another_session(client, call):
-    other = KazooClient(hosts=sys.argv[1])
+    other = new_client()
     other.start(timeout=WAIT_SECONDS)
     try:
         call(other)
@@ -153,7 +166,7 @@ def with_another_session(client, call):
 
 
 def main():
-    client = KazooClient(hosts=sys.argv[1])
+    client = new_client()
     client.start(timeout=WAIT_SECONDS)
     try:
         globals()[sys.argv[2]](client, *sys.argv[3:])

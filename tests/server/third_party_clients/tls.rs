@@ -18,6 +18,8 @@ use znodefs_tests::{
     Authority, Directory, Mount, Process, SecureReplica, Shell, binary, wait_until,
 };
 
+use crate::zk_cli;
+
 const LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
@@ -151,21 +153,35 @@ pub fn zk_cli_with_tls(
 #[test]
 fn zk_cli_connects_with_tls() {
     let replica = SecureReplica::start("");
+    let alice = replica.client("alice");
+    zk_cli::check_tour(&zk_cli_with_tls(&replica, &alice, Path::new("ca.pem"), zk_cli::TOUR));
     let commands = "create /java x auth::cdrwa\ngetAcl /java\nget -w /java\nset /java y";
-    let output = zk_cli_with_tls(&replica, &replica.client("alice"), Path::new("ca.pem"), commands);
+    let output = zk_cli_with_tls(&replica, &alice, Path::new("ca.pem"), commands);
     for text in ["Created /java", "'x509,'CN=alice\n: cdrwa", "type:NodeDataChanged path:/java"] {
         assert!(output.contains(text), "no '{text}' in {output}");
     }
 }
 
 #[test]
-fn kazoo_connects_with_tls() {
-    let replica = SecureReplica::start("");
+fn kazoo_gets_each_message_at_once_with_tls() {
+    let replica = SecureReplica::start("maxSessionTimeout=600000\n");
     replica.client("alice");
     let script = source_directory().join("tests/common/clients/kazoo_tls.py");
     let mut command = Command::new(python());
     command.arg("-B").arg(script).arg(format!("localhost:{}", replica.secure));
     Shell::new(&replica.directory).run(command.args(["ca.pem", "alice.pem"])).ok();
+}
+
+#[test]
+fn kazoo_runs_all_its_steps_with_tls() {
+    let replica = SecureReplica::start("");
+    let script = source_directory().join("tests/common/clients/kazoo_client.py");
+    for step in ["create_read_delete", "watches", "transactions", "access", "recipes"] {
+        let mut command = Command::new(python());
+        command.arg("-B").arg(&script).arg(format!("localhost:{}", replica.secure)).arg(step);
+        command.env("ZNODE_TLS_CA", "ca.pem").env("ZNODE_TLS_CERT", replica.client("alice"));
+        Shell::new(&replica.directory).run(&mut command).ok();
+    }
 }
 
 #[test]

@@ -32,8 +32,8 @@ pub fn without_events(output: &str) -> String {
     text
 }
 
-fn zk_cli_creates_reads_watches_and_deletes(server: &mut dyn Server) {
-    let lines = "create /cli one
+/// Commands that create, read, watch and delete in an empty tree.
+pub const TOUR: &str = "create /cli one
 get -s /cli
 create -s /cli/n- x
 create -e /cli/e y
@@ -55,9 +55,16 @@ getAcl /cli
 getAllChildrenNumber /cli
 deleteall /cli
 ls /";
-    let output = zk_cli_session(&server.address(), lines);
+
+fn zk_cli_creates_reads_watches_and_deletes(server: &mut dyn Server) {
+    check_tour(&zk_cli_session(&server.address(), TOUR));
+}
+
+/// Checks the output of [`TOUR`].
+#[track_caller]
+pub fn check_tour(output: &str) {
     assert_in_order(
-        &without_events(&output),
+        &without_events(output),
         &[
             "Created /cli",
             "dataVersion = 0",
@@ -79,7 +86,7 @@ ls /";
         ],
     );
     assert_in_order(
-        &output,
+        output,
         &[
             "type:NodeDataChanged path:/cli",
             "type:NodeChildrenChanged path:/cli",
