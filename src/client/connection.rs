@@ -208,10 +208,19 @@ impl ConnectionDriver {
             if let Some(stream) = self.connect(&mut dialer).await {
                 self.handler.server = stream.tcp().peer_addr().ok();
                 let connected_at = Instant::now();
-                self.session.connection_opened(self.now(), dialer.timeout());
+                // Each abandoned request for a new session would leave one behind.
+                let timeout = match self.session.has_session() {
+                    true => dialer.resume_timeout(),
+                    false => dialer.timeout(),
+                };
+                self.session.connection_opened(self.now(), timeout);
                 let reason = self.serve(stream, &mut dialer).await;
-                if connected_at.elapsed() >= STABLE_AFTER && self.session.is_attached() {
-                    dialer.hosts().reset_backoff();
+                match self.session.is_attached() {
+                    true if connected_at.elapsed() >= STABLE_AFTER => {
+                        dialer.hosts().reset_backoff()
+                    }
+                    false if connected_at.elapsed() >= timeout => dialer.note_unanswered(),
+                    _ => {}
                 }
                 self.search = None;
                 self.disconnected(&reason);

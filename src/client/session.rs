@@ -201,6 +201,11 @@ impl<T> ClientSession<T> {
         self.is_attached() && !self.auth_in_flight.iter().any(Option::is_none)
     }
 
+    /// Returns whether the next connection resumes a session.
+    pub(crate) fn has_session(&self) -> bool {
+        self.session_id != SessionId(0)
+    }
+
     pub(crate) fn is_read_only(&self) -> bool {
         self.is_attached() && self.is_read_only
     }

@@ -310,6 +310,43 @@ async fn an_unresponsive_server_is_pinged_and_then_dropped() {
 }
 
 #[tokio::test]
+async fn the_only_address_is_tried_again_long_before_the_session_expires() {
+    let server = FakeServer::start().await;
+    let options = ClientOptions { session_timeout: Duration::from_secs(600), ..options() };
+    let (client, connection) = connected(&server, options, ignore).await;
+    drop(connection);
+    let _silent = server.accept().await;
+    let mut slow = server.accept().await;
+    let greeting = slow.greeting().await;
+    assert_eq!(greeting.session_id, SessionId(7));
+    // The second attempt waits longer than the first.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    slow.welcome(7, greeting.timeout_ms).await;
+    state(&client, SessionState::Connected).await;
+}
+
+#[tokio::test]
+async fn a_tls_handshake_without_an_answer_does_not_delay_the_next_attempt() {
+    let own = rcgen::generate_simple_self_signed(vec!["localhost".into()]).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let authorities = directory.path().join("ca.pem");
+    std::fs::write(&authorities, own.cert.pem()).unwrap();
+    let files = tls::ClientFiles { authorities, certificate: None, key: None };
+    let options = ClientOptions {
+        tls: Some(tls::ClientTls::load(files).unwrap()),
+        session_timeout: Duration::from_secs(600),
+        connect_timeout: None,
+        ..options()
+    };
+    let server = FakeServer::start().await;
+    let servers = server.connect_string();
+    tokio::select! {
+        result = Client::connect(&servers, options) => panic!("{:?}", result.map(|_| ())),
+        _ = async { [server.accept().await, server.accept().await, server.accept().await] } => {}
+    }
+}
+
+#[tokio::test]
 async fn requests_fail_after_a_session_timeout_without_a_server() {
     let server = FakeServer::start().await;
     let options = ClientOptions { session_timeout: Duration::from_millis(600), ..options() };

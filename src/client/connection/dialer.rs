@@ -2,6 +2,9 @@
 //! connection attempt to one address after the other without waiting for earlier ones to fail (RFC
 //! 8305, "Happy Eyeballs"). With TLS, a server has accepted after the handshake. [`HostList`]
 //! decides the order of the servers; the session protocol is not handled here.
+//!
+//! A load balancer has one address, and leads each connection to another server. So with few
+//! addresses, an attempt that gets no answer is soon followed by another one to the same address.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -20,6 +23,10 @@ use crate::tls::{ClientTls, Transport, errors};
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum of [`Dialer::timeout`].
 const TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// With fewer addresses, one share of a round is too long for a lock holder to wait.
+const MANY_ADDRESSES: usize = 3;
+/// With few addresses, the time after which a silent one is tried again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 // The "reasons" of attempts that have neither failed nor succeeded.
 const RESOLVING: &str = "still resolving host name";
@@ -75,7 +82,10 @@ pub(super) struct Dialer {
     round_timeout: Duration,
     lookups: JoinSet<(usize, String, String, std::io::Result<Vec<SocketAddr>>)>,
     connects: JoinSet<(CandidateAddress, Result<Transport, String>)>,
-    connecting: Vec<SocketAddr>,
+    /// The addresses with attempts in progress, and when the latest one began; the oldest first.
+    connecting: Vec<(CandidateAddress, Instant)>,
+    /// The connect requests without a response in time since the last established session.
+    unanswered: u32,
     candidates: VecDeque<CandidateAddress>,
     /// The number of addresses resolved in this round.
     address_count: usize,
@@ -98,6 +108,7 @@ impl Dialer {
             lookups: JoinSet::new(),
             connects: JoinSet::new(),
             connecting: Vec::new(),
+            unanswered: 0,
             candidates: VecDeque::new(),
             address_count: 0,
             start_at: Instant::now(),
@@ -131,12 +142,31 @@ impl Dialer {
         (self.round_timeout / count.max(1)).max(TIMEOUT_MIN)
     }
 
+    /// Returns how long a server may take to resume a session. With few addresses the wait is short
+    /// at first, and doubles with each request that is not answered, since servers may be slow.
+    pub(crate) fn resume_timeout(&self) -> Duration {
+        match self.has_few_addresses() {
+            true => self.timeout().min(REPEAT_INTERVAL * (1 << self.unanswered.min(16))),
+            false => self.timeout(),
+        }
+    }
+
+    /// Records that a server has not answered a connect request in time.
+    pub(crate) fn note_unanswered(&mut self) {
+        self.unanswered = self.unanswered.saturating_add(1);
+    }
+
+    fn has_few_addresses(&self) -> bool {
+        self.address_count + self.lookups.len() < MANY_ADDRESSES
+    }
+
     /// Drops all other attempts after a session is established, and sets the time for later rounds.
     pub(crate) fn stop_dialing(&mut self, round_timeout: Duration) {
         self.round_timeout = round_timeout;
         self.lookups = JoinSet::new();
         self.connects = JoinSet::new();
         self.connecting.clear();
+        self.unanswered = 0;
         self.candidates.clear();
         self.start_at = Instant::now();
     }
@@ -155,10 +185,12 @@ impl Dialer {
                     continue;
                 }
             }
+            let silent = self.connecting.first().filter(|_| self.has_few_addresses());
+            let repeat_at = silent.map(|(_, since)| *since + REPEAT_INTERVAL);
             tokio::select! {
                 biased;
                 Some(Ok((candidate, result))) = self.connects.join_next() => {
-                    self.connecting.retain(|address| *address != candidate.address);
+                    self.connecting.retain(|(one, _)| one.address != candidate.address);
                     match result {
                         Ok(stream) => {
                             self.hosts.continue_after(candidate.index);
@@ -180,6 +212,10 @@ impl Dialer {
                     }
                 },
                 () = tokio::time::sleep_until(self.start_at), if !is_due => {}
+                () = tokio::time::sleep_until(repeat_at.unwrap_or(self.start_at)), if repeat_at.is_some() => {
+                    let (candidate, _) = self.connecting.remove(0);
+                    self.connect(candidate);
+                }
                 // A task panicked.
                 else => {}
             }
@@ -210,7 +246,7 @@ impl Dialer {
         self.attempts.set_reason(server, CONNECTING);
         self.hosts.shuffle(&mut addresses);
         self.address_count += addresses.len();
-        addresses.retain(|address| !self.connecting.contains(address));
+        addresses.retain(|address| self.connecting.iter().all(|(one, _)| one.address != *address));
         let candidate = |address| {
             let (server, host) = (server.to_string(), host.to_string());
             CandidateAddress { index, server, host, address }
@@ -220,7 +256,7 @@ impl Dialer {
 
     fn connect(&mut self, candidate: CandidateAddress) {
         self.start_at = Instant::now() + ATTEMPT_INTERVAL;
-        self.connecting.push(candidate.address);
+        self.connecting.push((candidate.clone(), Instant::now()));
         let timeout = self.timeout();
         let tls = self.tls.clone();
         self.connects.spawn(async move {
