@@ -1,7 +1,9 @@
 //! What one certificate says about itself: when it is valid, and for which hosts. No I/O.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
 
 use openssl::asn1::Asn1Time;
 use openssl::nid::Nid;
@@ -9,8 +11,29 @@ use openssl::x509::{GeneralNameRef, X509, X509Ref, X509VerifyResult};
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
+/// The number of certificates that [`parse`] remembers.
+const REMEMBERED_MAX: usize = 16;
+
+/// The certificates that were used last, with their encodings; the most recent first.
+static REMEMBERED: Mutex<VecDeque<(Vec<u8>, X509)>> = Mutex::new(VecDeque::new());
+
+/// Decodes a certificate. That takes OpenSSL longer than to verify a signature, a handshake needs
+/// the peer's certificate twice, and many peers send the same authority. So recent results are
+/// remembered. They contain no verdict: each handshake makes all checks.
 pub(super) fn parse(certificate: &CertificateDer<'_>) -> Result<X509, CertificateError> {
-    X509::from_der(certificate).map_err(|_| CertificateError::BadEncoding)
+    let remembered = || REMEMBERED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = remembered();
+    let place = recent.iter().position(|(encoded, _)| encoded[..] == certificate[..]);
+    if let Some((encoded, parsed)) = place.and_then(|place| recent.remove(place)) {
+        recent.push_front((encoded, parsed.clone()));
+        return Ok(parsed);
+    }
+    drop(recent);
+    let parsed = X509::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let mut recent = remembered();
+    recent.truncate(REMEMBERED_MAX - 1);
+    recent.push_front((certificate.to_vec(), parsed.clone()));
+    Ok(parsed)
 }
 
 /// Checks that a certificate is valid at the time `now`.
@@ -138,6 +161,20 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn remembered_certificates_are_limited_and_found_by_their_whole_encoding() {
+        let key = KeyPair::generate().unwrap();
+        for number in 0..2 * REMEMBERED_MAX {
+            let params = CertificateParams::new([format!("zoo{number}")]).unwrap();
+            let mut encoded = params.self_signed(&key).unwrap().der().to_vec();
+            for flipped in [0, 0, 1] {
+                *encoded.last_mut().unwrap() ^= flipped;
+                assert_eq!(parse(&encoded[..].into()).unwrap().to_der().unwrap(), encoded);
+            }
+        }
+        assert_eq!(REMEMBERED.lock().unwrap().len(), REMEMBERED_MAX);
+    }
 
     #[test]
     fn the_common_name_counts_only_without_alternative_names() {

@@ -152,12 +152,15 @@ pub fn certified_key(Credentials { chain, key }: Credentials) -> Result<Arc<Cert
         Ok(key) => key,
         Err(_) => Arc::new(PrivateKey::load(&key)?),
     };
-    let certified = parse(chain.first().ok_or(Error::NoCertificatesPresented)?)?.public_key();
-    let public = key.public_key().and_then(|public| PKey::public_key_from_der(&public).ok());
+    let own = Arc::new(CertifiedKey::new(chain, key));
+    // This is much faster, but fails for certificates of version 1 and other encodings of a key.
+    if own.keys_match().is_ok() {
+        return Ok(own);
+    }
+    let certified = parse(own.end_entity_cert()?)?.public_key();
+    let public = own.key.public_key().and_then(|public| PKey::public_key_from_der(&public).ok());
     match (certified, public) {
-        (Ok(certified), Some(public)) if certified.public_eq(&public) => {
-            Ok(Arc::new(CertifiedKey::new(chain, key)))
-        }
+        (Ok(certified), Some(public)) if certified.public_eq(&public) => Ok(own),
         _ => Err(InconsistentKeys::KeyMismatch.into()),
     }
 }
