@@ -6,6 +6,7 @@
 //! those of a copy start again. So every tool that copies ACLs passes them through [`for_copy`] or
 //! [`for_import`] if it creates the znode, and through [`replacing`] if that exists.
 
+use crate::wire::role::rule;
 use crate::{Acl, Permissions, Stat};
 
 const SCHEME: &str = "digest";
@@ -97,6 +98,17 @@ pub fn keeping(permissions: &[Acl], old: &[Acl], stat: &Stat) -> Vec<Acl> {
         true => replacing(permissions, old, stat),
         false => Fields::of(old).unless_copied(stat).stored_in(permissions),
     }
+}
+
+/// Returns the metadata of `acl` with the rule of `ruled`. Mounts show an ACL that not everyone may
+/// read as a mode without access for other users, so that mode is stored.
+pub fn with_rule(ruled: &[Acl], acl: &[Acl], is_directory: bool) -> Vec<Acl> {
+    let mut fields = Fields::of(acl);
+    let is_public = rule::covers(acl, &Acl::open(), Permissions::READ);
+    if !is_public && !rule::is_ruled(acl) && fields.get("mode").is_none() {
+        fields.0.insert(0, if is_directory { "mode=40700" } else { "mode=100600" });
+    }
+    fields.stored_in(&rule::applied(ruled, acl))
 }
 
 /// The fields of an entry, each `NAME=VALUE`.

@@ -164,7 +164,7 @@ impl Tree {
         (self.at_real_root(), self.absolute(path))
     }
 
-    fn absolute(&self, path: &str) -> String {
+    pub(crate) fn absolute(&self, path: &str) -> String {
         match (if self.is_absolute { "" } else { self.service.chroot() }, path) {
             (chroot, "/") if !chroot.is_empty() => chroot.into(),
             (chroot, path) => format!("{chroot}{path}"),

@@ -11,7 +11,7 @@ LOOK_INTERVAL=5
 STALE_MAX=10
 NEWLINE='
 '
-waiting='' watcher='' held_in='' confirmed=0 answer='' stale=0
+waiting='' watcher='' held_in='' confirmed=0 answer='' stale=0 warned=$NEWLINE
 
 usage() { sed -n 's/^#   /usage: /p' "$0" >&2; exit 2; }
 say() { printf '%s: %s\n' "${0##*/}" "$*" >&2; }
@@ -108,6 +108,14 @@ is_missing() {
     # Without the mount, every path is missing.
     [ -r "$status/state" ] || error="$1: not mounted"
     case $error in *': No such file or directory') error='' ;; *) error=${error#stat: }; return 1 ;; esac
+}
+
+# is_closed PATH: succeeds if we may not read PATH, as opposed to an outage, and warns once.
+is_closed() {
+    case $(LC_ALL=C head --bytes=0 -- "$1" 2>&1) in *': Permission denied') ;; *) return 1 ;; esac
+    case $warned in *"$NEWLINE$1$NEWLINE"*) return ;; esac
+    warned=$warned$1$NEWLINE
+    say "$1: Permission denied: skipped (its writer's umask or host excludes us: see 'znode access')"
 }
 
 # attempt CMD…: runs a command, and sets output to all that it prints. Fails if it has lost a race or the servers.

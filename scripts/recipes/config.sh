@@ -6,8 +6,8 @@
 #                                            after each change
 #
 # FILE is on a znodefs mount. mv replaces a file in one transaction, so readers never see a partial or empty
-# file. CMD does not run twice for the same content, nor if FILE is deleted. Failures are reported on standard
-# error.
+# file. FILE keeps its mode, so a private one stays private. CMD does not run twice for the same content, nor if
+# FILE is deleted. Failures are reported on standard error.
 set -eu
 recipes=${0%"${0##*/}"}
 . "${recipes:-.}/common.sh"
@@ -19,7 +19,14 @@ shift 2
 publish() {
     next=$parent.${path##*/}.$(uname -n).$$
     trap 'stop_waiting; rm -f -- "$next"' EXIT
-    cat >"$next"
+    if is_missing "$path" || [ -L "$path" ]; then
+        cat >"$next"
+    else
+        [ -z "$error" ] || fail "$error"
+        (umask 077 && cat >"$next")
+        chown --reference="$path" -- "$next" 2>/dev/null || :
+        chmod --reference="$path" -- "$next"
+    fi
     mv --no-target-directory -- "$next" "$path"
 }
 

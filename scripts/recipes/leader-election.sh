@@ -31,6 +31,8 @@ find_leader() {
     queue=$(candidates) || return
     for candidate in $queue; do
         if read_line "$election/$candidate"; then leader=$value; return; fi
+        # It leads all the same.
+        ! is_closed "$election/$candidate" || { leader=$candidate; return; }
         # Deleted meanwhile: the next one leads.
         is_missing "$election/$candidate" || [ -z "$error" ] || return
     done

@@ -22,7 +22,7 @@ print_instance() {
     if read_line "$service/$1"; then
         printf '%s %s\n' "$1" "$value"
     else
-        is_missing "$service/$1" || [ -z "$error" ]
+        is_missing "$service/$1" || is_closed "$service/$1" || [ -z "$error" ]
     fi
 }
 

@@ -4,14 +4,17 @@
 mod four_letter_word;
 mod no_quorum;
 
-use std::path::Path;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Error, Sink};
-use znodefs::connection::{ClientConfig, ConnectionArguments, IdentityFiles};
+use znodefs::connection::{ClientConfig, ConnectionArguments, IdentityFiles, SettingError};
 use znodefs::path;
 use znodefs::tls::ClientTls;
 
 use super::failure::Failure;
+use super::output::shell_word;
 
 pub use four_letter_word::{accepts_tls, four_letter_word};
 
@@ -44,9 +47,24 @@ impl Given {
         let Given { servers, mut options } = self;
         let local = || ConnectString { servers: vec![("127.0.0.1".into(), 2181)], chroot: None };
         let servers = config.apply(servers, &mut options.files).unwrap_or_else(local);
-        let tls = options.files.load_tls()?;
+        let tls = options.files.load_tls().map_err(|error| explain(error, &options.files))?;
         Ok(Settings { options, servers, tls })
     }
+}
+
+/// Adds the remedies for a user who may not read the host's key.
+fn explain(error: SettingError, files: &IdentityFiles) -> Failure {
+    let is_denied = |key: &&PathBuf| {
+        File::open(key).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    let Some(key) = files.tls_key.as_ref().or(files.tls_cert.as_ref()).filter(is_denied) else {
+        return error.into();
+    };
+    let key = shell_word(&key.to_string_lossy());
+    Failure::usage(format!(
+        "{error} (use the mount, which needs no key: for a lock, 'flock FILE COMMAND'; or give this \
+         user's group the key, and so all rights of the host: chgrp GROUP {key}; chmod 640 {key})"
+    ))
 }
 
 /// The options of the command line, completed by a `client.conf`.

@@ -2,8 +2,8 @@
 //! it takes a client and returns data.
 //!
 //! [`walk`] and [`read`] visit a subtree, and [`text`] is the format of [`export`] and
-//! [`import`]. [`acl`], [`locks`], [`quota`] and [`remove`] serve the commands of those names, and
-//! `copy` the console.
+//! [`import`]. [`acl`], [`locks`], [`quota`] and [`remove`] serve the commands of those names,
+//! [`rules`] `znode access`, and `copy` the console.
 
 pub mod acl;
 #[cfg(feature = "web")]
@@ -13,6 +13,7 @@ pub mod import;
 pub mod locks;
 pub mod quota;
 pub mod remove;
+pub mod rules;
 pub mod text;
 
 use znodefs::ErrorCode;

@@ -33,17 +33,34 @@ impl Author {
         Ok(Author { identities, digest_ids: client.digest_ids() })
     }
 
+    pub(super) fn is_known(&self) -> bool {
+        !self.identities.is_empty()
+    }
+
     pub(super) fn has_role(&self) -> bool {
         self.identities.iter().any(|own| own.scheme == role::SCHEME)
     }
 
+    pub(super) fn is_superuser(&self) -> bool {
+        self.identities.iter().any(|own| own.scheme == "super")
+    }
+
+    /// Returns an entry for this client.
+    pub(super) fn entry(&self, permissions: Permissions) -> Acl {
+        own_entry(&self.identities, permissions)
+    }
+
     /// Returns the entry that `acl` needs in addition, if it may deny this client a permission.
     pub(super) fn missing_entry(&self, acl: &[Acl], needed: Permissions) -> Option<Acl> {
+        // A rule takes no other entries.
+        if role::rule::is_ruled(acl) {
+            return None;
+        }
         let may_match =
             |entry: &&Acl| entry.scheme != "digest" || self.digest_ids.contains(&entry.id);
         let entries: Vec<Acl> = acl.iter().filter(may_match).cloned().collect();
         (!grants(&entries, &self.identities, needed))
-            .then(|| own_entry(&self.identities, needed.union(Permissions::ADMIN)))
+            .then(|| self.entry(needed.union(Permissions::ADMIN)))
     }
 
     /// Returns the bytes that servers put in place of an entry of the scheme `auth`, at most.

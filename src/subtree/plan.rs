@@ -9,9 +9,10 @@ use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_
 use super::privacy::Privacy;
 use super::read::{TreeReader, Znode};
 use super::writes::may_need_two_requests;
-use super::{WriteError, ancestry};
+use super::{WriteError, absolute, ancestry};
 use crate::client::{Client, Error, Operations};
 use crate::own_access::grants;
+use crate::wire::role::rule;
 use crate::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
 
 /// The greatest advance of a counter of sequential names.
@@ -98,6 +99,8 @@ pub struct Plan<'a> {
     pub ephemerals: usize,
     /// The number of ACLs that are equal except for password hashes, which the servers hide.
     pub masked: usize,
+    /// The tops of rules that the archive lacks. They stay, with their ancestors.
+    pub rules: Vec<String>,
     /// The number of differences that [`Existing::Keep`] leaves.
     pub left: usize,
     /// Parents whose counters are too high to restore.
@@ -107,6 +110,8 @@ pub struct Plan<'a> {
     pub(super) author: Author,
     /// Set if the client has a role.
     privacy: Option<Privacy>,
+    /// The ACLs of new znodes that differ from those of their entries.
+    new_acls: HashMap<String, Vec<Acl>>,
     existing: Existing,
     /// The tops of the subtrees that stay as they are.
     kept: HashSet<String>,
@@ -151,6 +156,12 @@ impl<'a> Plan<'a> {
             missing.map(|(path, new)| (path.clone(), Change::Create(new))).collect();
         plan.changes.append(&mut creations);
         plan.raise_counters();
+        plan.follow_rules();
+        let sets_acl = |change: &Change<'_>| matches!(change, Change::Update { acl: Some(_), .. });
+        if !plan.author.is_known() && plan.changes.values().any(sets_acl) {
+            plan.author =
+                Author::of(client).await.map_err(|error| WriteError::request(top, error))?;
+        }
         Ok(plan)
     }
 
@@ -163,12 +174,14 @@ impl<'a> Plan<'a> {
             locks: Vec::new(),
             ephemerals: 0,
             masked: 0,
+            rules: Vec::new(),
             left: 0,
             reset_counters: Vec::new(),
             counters: BTreeMap::new(),
             seen: HashMap::new(),
             author: Author::default(),
             privacy: None,
+            new_acls: HashMap::new(),
             existing,
             kept: HashSet::new(),
             recreations: Vec::new(),
@@ -183,7 +196,7 @@ impl<'a> Plan<'a> {
             self.author = Author::of(client).await?;
         }
         if self.author.has_role() {
-            self.privacy = Some(Privacy::above(client, top).await?);
+            self.privacy = Some(Privacy::above(client, top, self.author.is_superuser()).await?);
         }
         Ok(())
     }
@@ -191,6 +204,26 @@ impl<'a> Plan<'a> {
     /// Returns the existing descendants of the top, except those below a znode that stays as it is.
     pub fn found(&self) -> impl Iterator<Item = &String> + Clone {
         self.seen.keys().chain(&self.kept).filter(|path| **path != self.archive.top)
+    }
+
+    /// Returns a warning if a rule admits readers that the archive's ACLs exclude.
+    pub fn widening(&self) -> Option<String> {
+        let count = self.privacy.as_ref().map(|privacy| privacy.widened).filter(|it| *it > 0)?;
+        Some(format!("znodes whose rule admits more readers than their own ACL did: {count}"))
+    }
+
+    /// Returns the ACL with which a znode is created.
+    pub(super) fn acl_of_new(&self, path: &str, entry: &'a Entry<'a>) -> &[Acl] {
+        self.new_acls.get(path).unwrap_or(&entry.acl)
+    }
+
+    fn follow_rules(&mut self) {
+        let Some(privacy) = &mut self.privacy else { return };
+        for (path, change) in &self.changes {
+            if let Change::Create(entry) | Change::Recreate(_, entry) = change {
+                self.new_acls.extend(privacy.of_new(path, entry).map(|acl| (path.clone(), acl)));
+            }
+        }
     }
 
     fn is_kept(&self, path: &str) -> bool {
@@ -219,16 +252,18 @@ impl<'a> Plan<'a> {
             length: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_empty_directory: znode.data.is_none() && znode.stat.num_children == 0,
         };
+        let has_rule = rule::is_top(&znode.acl, &absolute(client.chroot(), &znode.path));
         let Some(entry) = entry else {
+            self.rules.extend((has_rule && !keeps).then(|| znode.path.clone()));
             self.changes.insert(znode.path, Change::Delete(obsolete));
             return Ok(());
         };
-        if self.needs_recreation(&znode, entry) {
+        if !has_rule && self.needs_recreation(&znode, entry) {
             self.recreations.push((znode.path.clone(), Change::Recreate(obsolete, entry)));
         }
         let is_unfinished = (obsolete.version, obsolete.length) == (0, 0)
             && may_need_two_requests(client, &znode.path, entry);
-        let acl = self.new_acl(client, &znode, entry);
+        let acl = self.new_acl(&znode, entry, !keeps || is_unfinished);
         let has_new_data = self.archive.load(entry.data)? != znode.data;
         if keeps && !is_unfinished {
             self.left += usize::from(has_new_data || acl.is_some());
@@ -245,9 +280,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the ACL to set, if it differs.
-    fn new_acl(&mut self, client: &Client, znode: &Znode, entry: &Entry<'_>) -> Option<Vec<Acl>> {
+    fn new_acl(&mut self, znode: &Znode, entry: &Entry<'_>, is_reset: bool) -> Option<Vec<Acl>> {
         let wanted = if entry.resets_acl { &entry.acl } else { &znode.acl };
-        let protected = self.privacy.as_mut().map(|privacy| privacy.protect(client, znode, wanted));
+        let protected =
+            self.privacy.as_mut().map(|privacy| privacy.protect(znode, wanted, is_reset));
         let wanted = protected.as_ref().unwrap_or(wanted);
         // Servers reject an empty ACL.
         if *wanted == znode.acl || wanted.is_empty() {
@@ -276,7 +312,7 @@ impl<'a> Plan<'a> {
 
     /// Keeps the ancestors of the znodes that stay.
     fn settle_deletions(&mut self) {
-        let staying = self.kept.iter().chain(&self.archive.ignored);
+        let staying = self.kept.iter().chain(&self.archive.ignored).chain(&self.rules);
         let staying: HashSet<&str> = staying.flat_map(|path| ancestry(path)).collect();
         let is_deletion = |change: &Change<'_>| matches!(change, Change::Delete(_));
         self.changes.retain(|path, change| !(is_deletion(change) && staying.contains(&**path)));

@@ -1,45 +1,115 @@
-//! With roles, the servers close the root, and a znode that is created with the default ACL in a
-//! private directory is private. An archive with the default ACL must not open these afterwards.
+//! With roles, the servers close the root, hand rules down, and make a znode private that is created
+//! with the default ACL in a private directory. An archive changes none of that.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
-use super::absolute;
+use super::archive::{Entry, Value};
 use super::read::Znode;
+use super::{absolute, ancestry};
 use crate::client::{Client, Error};
-use crate::wire::role::{is_default, is_private, with_permissions_of};
+use crate::wire::role::{is_default, is_private, rule, with_permissions_of};
 use crate::wire::{Request, Response};
-use crate::{Acl, ErrorCode, path};
+use crate::{Acl, ErrorCode, Permissions, metadata, path};
 
-/// The existing directories that are private after the plan, by their paths without a chroot.
-pub(super) struct Privacy(HashSet<String>);
+/// What directories hand down after the plan, by their paths without a chroot. Parents must come
+/// before their children.
+pub(super) struct Privacy {
+    chroot: Option<String>,
+    /// The existing ones that are private.
+    closed: HashSet<String>,
+    /// The ACLs of those with a rule.
+    ruled: HashMap<String, Vec<Acl>>,
+    /// Whether the client can bring a rule back where there is none.
+    is_superuser: bool,
+    /// The number of entries to which a rule admits more readers than their own ACL.
+    pub widened: usize,
+}
 
 impl Privacy {
-    /// Begins with the parent of `top`.
-    pub(super) async fn above(client: &Client, top: &str) -> Result<Privacy, Error> {
-        let top = absolute(client.chroot(), top);
-        let Some(path) = path::parent(&top) else { return Ok(Privacy(HashSet::new())) };
-        let is_closed = match client.submit_absolute(&Request::GetAcl { path }).await {
-            Ok(reply) => matches!(reply.response, Response::Acl { acl, .. } if is_private(&acl)),
-            Err(error) if matches!(error.code(), Some(ErrorCode::NoAuth | ErrorCode::NoNode)) => {
-                true
-            }
-            Err(error) => return Err(error),
+    /// Begins with the ancestors of `top`.
+    pub(super) async fn above(
+        client: &Client,
+        top: &str,
+        is_superuser: bool,
+    ) -> Result<Privacy, Error> {
+        let mut privacy = Privacy {
+            chroot: client.chroot().map(String::from),
+            closed: HashSet::new(),
+            ruled: HashMap::new(),
+            is_superuser,
+            widened: 0,
         };
-        Ok(Privacy(is_closed.then(|| path.into()).into_iter().collect()))
+        let top = absolute(client.chroot(), top);
+        for path in ancestry(&top).skip(1) {
+            let acl = match client.submit_absolute(&Request::GetAcl { path }).await {
+                Ok(reply) => match reply.response {
+                    Response::Acl { acl, .. } => Some(acl),
+                    _ => break,
+                },
+                Err(error) if error.code() == Some(ErrorCode::NoAuth) => Some(Vec::new()),
+                Err(error) if error.code() == Some(ErrorCode::NoNode) => None,
+                Err(error) => return Err(error),
+            };
+            privacy.closed.extend(acl.as_deref().is_none_or(is_private).then(|| path.into()));
+            if let Some(acl) = acl {
+                privacy.hand_down(path.into(), &acl);
+                break;
+            }
+        }
+        Ok(privacy)
     }
 
-    /// Returns the ACL that a znode gets in place of `wanted`. Parents must come first.
-    pub(super) fn protect(&mut self, client: &Client, znode: &Znode, wanted: &[Acl]) -> Vec<Acl> {
-        let path = absolute(client.chroot(), &znode.path);
+    fn hand_down(&mut self, path: String, acl: &[Acl]) {
+        if rule::is_ruled(acl) {
+            self.ruled.insert(path, acl.to_vec());
+        }
+    }
+
+    /// Returns the ACL that an existing znode gets in place of `wanted`, and has after the plan if
+    /// it `is_reset`.
+    pub(super) fn protect(&mut self, znode: &Znode, wanted: &[Acl], is_reset: bool) -> Vec<Acl> {
+        let path = absolute(self.chroot.as_deref(), &znode.path);
         let stays_closed = path::parent(&path)
-            .is_none_or(|parent| self.0.contains(parent) && is_private(&znode.acl));
-        let acl = match stays_closed && is_default(wanted) {
-            true => with_permissions_of(wanted, &znode.acl),
-            false => wanted.to_vec(),
+            .is_none_or(|parent| self.closed.contains(parent) && is_private(&znode.acl));
+        let acl = if rule::is_ruled(&znode.acl) {
+            self.widened += usize::from(is_reset && is_widened(wanted, &znode.acl));
+            metadata::with_rule(&znode.acl, wanted, znode.data.is_none())
+        } else if rule::is_ruled(wanted) {
+            let parent = path::parent(&path).and_then(|parent| self.ruled.get(parent));
+            let is_continued = parent.is_some_and(|acl| rule::top_of(acl) == rule::top_of(wanted));
+            match self.is_superuser && (is_continued || rule::is_top(wanted, &path)) {
+                true => wanted.to_vec(),
+                false => rule::released(wanted),
+            }
+        } else if stays_closed && is_default(wanted) {
+            with_permissions_of(wanted, &znode.acl)
+        } else {
+            wanted.to_vec()
         };
         if znode.stat.num_children > 0 && is_private(&acl) {
-            self.0.insert(path);
+            self.closed.insert(path.clone());
         }
+        self.hand_down(path, if is_reset { &acl } else { &znode.acl });
         acl
     }
+
+    /// Returns the ACL with which to create a znode, if it is not that of its entry.
+    pub(super) fn of_new(&mut self, path: &str, entry: &Entry<'_>) -> Option<Vec<Acl>> {
+        let path = absolute(self.chroot.as_deref(), path);
+        let acl = match path::parent(&path).and_then(|parent| self.ruled.get(parent)) {
+            _ if self.is_superuser && rule::is_top(&entry.acl, &path) => entry.acl.clone(),
+            Some(parent) => {
+                self.widened += usize::from(is_widened(&entry.acl, parent));
+                metadata::with_rule(parent, &entry.acl, matches!(entry.data, Value::Null))
+            }
+            None if rule::is_ruled(&entry.acl) => rule::released(&entry.acl),
+            None => return None,
+        };
+        self.hand_down(path, &acl);
+        (acl != entry.acl).then_some(acl)
+    }
+}
+
+fn is_widened(wanted: &[Acl], ruled: &[Acl]) -> bool {
+    !rule::covers(wanted, ruled, Permissions::READ)
 }

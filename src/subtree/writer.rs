@@ -101,7 +101,8 @@ impl<'c> Writer<'c> {
         let quotas = check::binding_quotas(client, &archive.top, needed).await.map_err(failed)?;
         if !quotas.is_empty() {
             // Values that shrink make room for the others.
-            writes.all[writes.deletions.end..].sort_by_key(|write| write.growth().1 >= 0);
+            writes.all[writes.deletions.end..writes.openings]
+                .sort_by_key(|write| write.growth().1 >= 0);
         }
         loop {
             let phases = self.order(&writes, limit, &quotas)?;
@@ -122,7 +123,7 @@ impl<'c> Writer<'c> {
     }
 
     /// Returns the first of these that the quotas admit: one transaction, deletions last, and
-    /// deletions first. Changes of ACLs precede each.
+    /// deletions first. Changes of ACLs precede and follow each.
     fn order(
         &self,
         writes: &Writes<'_>,
@@ -130,25 +131,27 @@ impl<'c> Writer<'c> {
         quotas: &HardQuotas,
     ) -> Result<Vec<Phase>, WriteError> {
         let Range { start, end } = writes.deletions;
-        let acls = || Phase { requests: writes.batches(0..start, 0), in_flight_max: WINDOW };
+        let acls = |range| Phase { requests: writes.batches(range, 0), in_flight_max: WINDOW };
         // Quotas do not count the room that a transaction in flight makes.
         let in_flight_max = if quotas.is_empty() { BATCHES_IN_FLIGHT } else { 1 };
         let phase = |range, limit| Phase { requests: writes.batches(range, limit), in_flight_max };
         let deletions = || phase(start..end, limit.min(BATCH_LENGTH));
-        let others = || phase(end..writes.all.len(), limit.min(BATCH_LENGTH));
-        let admitted = |phases: Vec<Phase>| {
+        let others = || phase(end..writes.openings, limit.min(BATCH_LENGTH));
+        let admitted = |mut phases: Vec<Phase>| {
+            phases.insert(0, acls(0..start));
+            phases.push(acls(writes.openings..writes.all.len()));
             if !quotas.is_empty() {
                 let transactions = requests(&phases).map(|range| &writes.all[range.clone()]);
                 quotas.clone().admit(self.client, transactions)?;
             }
             Ok(phases)
         };
-        let whole = phase(start..writes.all.len(), limit);
+        let whole = phase(start..writes.openings, limit);
         let best = match whole.requests.len() {
-            0 | 1 => vec![acls(), whole],
-            _ => vec![acls(), others(), deletions()],
+            0 | 1 => vec![whole],
+            _ => vec![others(), deletions()],
         };
-        admitted(best).or_else(|_: WriteError| admitted(vec![acls(), deletions(), others()]))
+        admitted(best).or_else(|_: WriteError| admitted(vec![deletions(), others()]))
     }
 
     /// Changes the tree. Calls `progress` for each operation.

@@ -1,22 +1,24 @@
 //! Turns a [`Plan`] into operations, and divides them into transactions. No I/O.
 //!
-//! A transaction cannot change ACLs. So those of existing znodes change first, before new data could
-//! be read under an old one. If a new ACL would lock the client out before its work on the znode is
-//! done, the client adds an entry for itself and removes it at the end.
+//! A transaction cannot change ACLs. So those of existing znodes are narrowed first, before new data
+//! could be read under an old one, and widened last, when the old data is gone. If a new ACL would
+//! lock the client out before its work on the znode is done, the client adds an entry for itself and
+//! removes it at the end.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::archive::{Entry, Original, Value};
-use super::plan::{Change, Counter, Obsolete, Plan};
+use super::plan::{Change, Counter, Obsolete, Plan, Replacement};
 use super::{WriteError, ancestry};
 use crate::client::{Client, Error};
 use crate::wire::Request;
 use crate::wire::request::CreateRequest;
-use crate::{Acl, CreateMode, ErrorCode, OpCode, Permissions, path};
+use crate::wire::role::{is_default, is_private, rule, with_permissions_of};
+use crate::{Acl, CreateMode, ErrorCode, OpCode, Permissions, metadata, path};
 
 /// The bytes of the header of a request, and of an operation in a transaction or its end.
 const HEADER_LENGTH: usize = 8;
@@ -55,11 +57,15 @@ pub(super) enum Kind<'a> {
     RaiseCounter(i32),
 }
 
-/// The operations of a plan: changes of ACLs, then deletions, then the others.
+/// The operations of a plan: changes of ACLs, deletions, the others, and ACLs that open znodes.
 pub(super) struct Writes<'a> {
     pub all: Vec<Write<'a>>,
     /// Where the deletions are, children first, with the creations that replace a znode.
     pub deletions: Range<usize>,
+    /// Where the ACLs begin that admit new readers, children first.
+    pub openings: usize,
+    /// Those ACLs with the versions that they replace, until they are added.
+    opened: BTreeMap<&'a str, (Cow<'a, [Acl]>, i32)>,
     /// The final ACLs of the znodes that get an entry for this client.
     pub final_acls: BTreeMap<String, Vec<Acl>>,
     /// The permissions that the client needs on znodes after their ACLs have changed.
@@ -87,6 +93,8 @@ impl<'a> Writes<'a> {
         let mut writes = Writes {
             all: Vec::with_capacity(plan.changes.len()),
             deletions: 0..0,
+            openings: 0,
+            opened: BTreeMap::new(),
             final_acls: BTreeMap::new(),
             needs: needed_permissions(plan, client),
             counters: plan.counters.iter().map(|(path, counter)| (*path, counter)).collect(),
@@ -94,18 +102,54 @@ impl<'a> Writes<'a> {
             client,
             has_counter_extension,
         };
-        for (path, change) in plan.changes.iter().rev() {
-            if let Change::Update { acl: Some(acl), .. } = change {
-                let version = acl.version;
-                let acl = writes.with_own_access(path, &acl.new);
-                writes.push(path, Kind::SetAcl { acl, version });
-            }
-        }
+        writes.add_acls();
         let start = writes.all.len();
         writes.add_deletions();
         writes.deletions = start..writes.all.len();
         writes.add_others();
+        writes.openings = writes.all.len();
+        for (path, (acl, version)) in std::mem::take(&mut writes.opened).into_iter().rev() {
+            writes.push(path, Kind::SetAcl { acl, version });
+        }
         writes
+    }
+
+    fn add_acls(&mut self) {
+        let mut shrinking = HashSet::new();
+        for (path, change) in self.plan.changes.iter().rev() {
+            if let Change::Delete(_) = change {
+                shrinking.extend(path::parent(path));
+            }
+            let Change::Update { data, acl: Some(acl) } = change else { continue };
+            let Replacement { old, new, version } = &**acl;
+            let loses_contents = data.is_some() || shrinking.contains(path.as_str());
+            let acl = if loses_contents && !rule::covers(old, new, Permissions::READ) {
+                self.opened.insert(path, (new.into(), version.wrapping_add(1)));
+                self.narrowed(path, old, new).into()
+            } else {
+                self.with_own_access(path, new)
+            };
+            self.push(path, Kind::SetAcl { acl, version: *version });
+        }
+    }
+
+    /// Returns an ACL that allows other clients only what both `old` and `new` do.
+    fn narrowed(&self, path: &str, old: &[Acl], new: &[Acl]) -> Vec<Acl> {
+        let mut acl: Vec<Acl> = Vec::new();
+        for entry in new.iter().chain(old).filter(|entry| entry.scheme != "auth") {
+            let [before, after] = [old, new].map(|acl| rule::permissions_of(acl, entry).0);
+            let common = Acl { permissions: Permissions(before & after), ..entry.clone() };
+            if entry.permissions.0 != 0 && common.permissions.0 != 0 && !acl.contains(&common) {
+                acl.push(common);
+            }
+        }
+        let needed = self.needs.get(path).copied().unwrap_or_default();
+        let needed = needed.union(Permissions::READ).union(Permissions::ADMIN);
+        let author = &self.plan.author;
+        let own = author.missing_entry(&acl, needed);
+        acl.extend(own.or_else(|| acl.is_empty().then(|| author.entry(needed))));
+        acl.extend(new.iter().filter(|entry| metadata::is_entry(entry)).cloned());
+        acl
     }
 
     fn add_deletions(&mut self) {
@@ -155,7 +199,19 @@ impl<'a> Writes<'a> {
 
     fn create(&mut self, path: &'a str, entry: &'a Entry<'a>) {
         let start = self.all.iter().rposition(|write| !write.continues).map_or(0, |last| last + 1);
-        let acl = self.with_own_access(path, &entry.acl);
+        let acl = self.plan.acl_of_new(path, entry);
+        let parent = path::parent(path).and_then(|parent| self.opened.get(parent));
+        // The servers hand down the ACL that the parent has meanwhile.
+        if let Some((parent, _)) = parent.filter(|_| self.plan.author.has_role() && is_default(acl))
+        {
+            let acl = if is_private(parent) {
+                with_permissions_of(acl, parent).into()
+            } else {
+                acl.into()
+            };
+            self.opened.insert(path, (acl, 0));
+        }
+        let acl = self.with_own_access(path, acl);
         self.push(path, Kind::Create { data: entry.data, acl, original: entry.original.as_ref() });
         // A request that sets data has no ACL, so the value may be longer.
         if self.request_length(&self.all[start..]) > self.client.request_length_max()

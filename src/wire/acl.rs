@@ -190,7 +190,8 @@ fn is_comma_of_id(before: &str, after: &str) -> bool {
         // RFC 2253: the comma is escaped, or an attribute follows.
         Some(("x509", subject)) => subject.ends_with('\\') || rest.starts_with('='),
         Some(("digest" | "sasl", user)) => {
-            let schemes = ["world", "auth", "digest", "ip", "x509", "sasl", "role"];
+            let schemes =
+                ["world", "auth", "digest", "ip", "x509", "sasl", "role", "group", "rule"];
             !user.contains(':') && !schemes.contains(&word)
         }
         _ => false,

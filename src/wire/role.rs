@@ -1,6 +1,8 @@
 //! The roles of hosts, an extension of `znoded` (`ssl.roles`). A certificate names its role in a
 //! `subjectAltName`, and ACLs name it with the scheme `role`.
 
+pub mod rule;
+
 use crate::{Acl, Permissions};
 
 /// The ACL scheme whose IDs are the names of roles.

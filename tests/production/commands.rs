@@ -50,6 +50,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("web2", "znode register /services/web znode ls /services", "web"),
     ("admin", "znode quota set /app --count 4711; znode quota /app", "4711"),
     ("admin", "znode quota rm /app; znode ls /zookeeper/quota | wc -l", "0"),
+    ("admin", "znode access /ruled --read all; znode access", "/ruled  all"),
     ("reader", TOP, "leader"),
     ("reader", WEB, "leader"),
     ("admin", MOUNT, "two"),

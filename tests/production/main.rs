@@ -6,6 +6,8 @@ mod certificates;
 mod closed;
 mod commands;
 mod members;
+mod rules;
 mod setup;
 mod take_over;
+mod umasks;
 mod undo;

@@ -303,7 +303,8 @@ impl Queues {
             return error.into();
         }
         let reason = "no permission to create or list lock znodes: give this mount's identity \
-                      cdrwa on /znodefs/locks and everything below it (logged once)";
+                      cdrwa on /znodefs/locks and everything below it or, if the file has a rule, \
+                      let the host write it with 'znode access' (logged once)";
         Failure::explained(Errno::EACCES, queue.path(), reason)
     }
 }

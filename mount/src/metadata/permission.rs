@@ -5,9 +5,9 @@
 //! do.
 //!
 //! If the mount's certificate has a role, a znode is either shared or private to the host. A mode
-//! that admits only the owner removes all other identities.
+//! that admits only the owner removes all other identities. Below a rule, modes do not change the ACL.
 
-use znodefs::wire::role::{self, Role};
+use znodefs::wire::role::{self, Role, rule};
 use znodefs::{Acl, Permissions};
 
 /// The permissions of the `w` bit, except the owner's right to change the ACL.
@@ -32,6 +32,8 @@ pub(crate) struct ProvedIdentities {
     certified: Option<String>,
     /// The role in the certificate, which other hosts have too.
     role: Option<Role>,
+    /// The groups in the certificate.
+    groups: Vec<String>,
 }
 
 impl ProvedIdentities {
@@ -39,7 +41,9 @@ impl ProvedIdentities {
     pub(crate) fn new(mut proved: Vec<(String, String)>) -> ProvedIdentities {
         let named = proved.extract_if(.., |(scheme, _)| scheme == role::SCHEME).last();
         let role = named.and_then(|(_, name)| Role::from_name(&name));
-        ProvedIdentities { proved, certified: None, role }
+        let groups = proved.extract_if(.., |(scheme, _)| scheme == rule::GROUP_SCHEME);
+        let groups = groups.map(|(_, name)| name).collect();
+        ProvedIdentities { proved, certified: None, role, groups }
     }
 
     pub(crate) fn with_certificate(self, subject: Option<String>) -> ProvedIdentities {
@@ -69,6 +73,7 @@ impl ProvedIdentities {
         match acl.scheme.as_str() {
             "world" => true,
             role::SCHEME => self.role.unwrap_or(Role::Reader).name() == acl.id,
+            rule::GROUP_SCHEME => self.groups.contains(&acl.id),
             "x509" if self.certified.as_ref() == Some(&acl.id) => true,
             "digest" | "sasl" | "x509" => self.is_ours(acl),
             _ => true,
@@ -85,15 +90,30 @@ impl ProvedIdentities {
             false => all_of(&mut acl.iter().filter(|acl| self.may_match(acl))),
         };
         let other = all_of(&mut acl.iter().filter(|acl| acl.scheme == "world"));
-        let limit =
-            if self.role == Some(Role::Reader) { Permissions::READ } else { Permissions::ALL };
+        let only_reads = self.role == Some(Role::Reader) && !rule::is_ruled(acl);
+        let limit = if only_reads { Permissions::READ } else { Permissions::ALL };
         Rights { owner: Permissions(owner.0 & limit.0), other: Permissions(other.0 & limit.0) }
+    }
+
+    /// Returns the permission bits that an ACL allows the users of this mount. A rule admits whole
+    /// hosts.
+    pub(crate) fn mode(&self, acl: &[Acl], is_directory: bool) -> u16 {
+        let rights = self.rights(acl);
+        let other = if rule::is_ruled(acl) { rights.owner } else { rights.other };
+        Rights { other, ..rights }.mode(is_directory)
+    }
+
+    pub(crate) fn has_role(&self) -> bool {
+        self.role.is_some()
     }
 
     /// Returns the ACL for a new znode with these permission bits in a directory, whose other
     /// identities it inherits. Without identities it is open to everyone, as with other clients,
     /// unless the directory is closed to them. Neither ACL contains metadata.
     pub(crate) fn acl_of_new(&self, directory: &[Acl], mode: u32) -> Vec<Acl> {
+        if rule::is_ruled(directory) {
+            return directory.to_vec();
+        }
         let mut inherited = self.inherited(directory);
         if self.is_open_to_writers(directory) {
             inherited.extend(Acl::open());
@@ -173,6 +193,9 @@ impl ProvedIdentities {
     /// Returns the ACL after a chmod, which changes the entries of the mount's identities and of
     /// everyone. Returns `None` without identities or changes.
     pub(crate) fn with_mode(&self, acl: &[Acl], mode: u32) -> Option<Vec<Acl>> {
+        if rule::is_ruled(acl) {
+            return None;
+        }
         let (scheme, id) = self.proved.iter().find(|(scheme, _)| scheme != "super")?;
         let before = self.rights(acl);
         // The owner must remain able to change the ACL.

@@ -1,9 +1,10 @@
 //! Owners, permission bits and access checks. The servers enforce what the mount itself may do.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
-use znodefs::wire::role::Role;
+use znodefs::wire::role::{Role, rule};
 use znodefs::{Acl, Permissions};
 
 use crate::cache::Inode;
@@ -73,6 +74,7 @@ pub(crate) struct Access {
     /// Permission bits to hide, and those to hide in files without a stored mode.
     umask: u16,
     default_umask: u16,
+    is_hiding_logged: AtomicBool,
 }
 
 impl Access {
@@ -82,7 +84,9 @@ impl Access {
         let gid = options.gid.unwrap_or(mounter.1);
         let [umask, default_umask] =
             [0, options.default_umask].map(|mask| options.umask.unwrap_or(mask));
-        Access { options: options.clone(), identities, uid, gid, mounter, umask, default_umask }
+        let options = options.clone();
+        let is_hiding_logged = AtomicBool::new(false);
+        Access { options, identities, uid, gid, mounter, umask, default_umask, is_hiding_logged }
     }
 
     /// Returns the attributes of an empty file with the default owner.
@@ -145,14 +149,14 @@ impl Access {
 
     /// Returns the permission bits of a znode without a stored mode.
     fn default_permissions(&self, acl: &[Acl], is_directory: bool) -> u16 {
-        let permissions = self.identities.rights(acl).mode(is_directory);
+        let permissions = self.identities.mode(acl, is_directory);
         permissions & !self.default_umask & !self.umask
     }
 
     /// Returns the permission bits that an ACL allows. The group uses this mount like the owner,
     /// and ACLs have no permissions for executing and searching.
     fn permitted(&self, metadata: &Metadata, acl: &[Acl], is_directory: bool) -> u16 {
-        let allowed = self.identities.rights(acl).mode(is_directory);
+        let allowed = self.identities.mode(acl, is_directory);
         let class = |bits: u16| bits & 6 | 1;
         let is_confined = metadata.mode.is_some_and(|mode| mode & CONFINED != 0);
         let owner = class(allowed >> 6);
@@ -217,7 +221,7 @@ impl Access {
 
     /// Returns the ACL for a znode whose directory had the ACL `before`, and has `directory` after a
     /// rename or chmod; `None` if it stays. With a role, the znode keeps its mode while it is
-    /// private, and is shared again as far as that mode says.
+    /// private or below a rule, and is shared again as far as that mode says.
     pub(super) fn rehomed(
         &self,
         [before, directory]: [&[Acl]; 2],
@@ -226,18 +230,34 @@ impl Access {
     ) -> Option<Vec<Acl>> {
         let metadata = Metadata::of(acl);
         let mode = metadata.mode.map(|mode| mode & !CONFINED);
+        let shown_mode = || {
+            let kind = if is_directory { libc::S_IFDIR } else { libc::S_IFREG };
+            let kind = if metadata.is_link() { libc::S_IFLNK } else { kind };
+            kind | u32::from(self.ownership(acl, is_directory).permissions)
+        };
         let mode = match [before, directory, acl].map(|acl| self.is_private(acl)) {
+            // A rule begins below the directory.
+            _ if rule::is_ruled(acl) && !rule::is_ruled(before) => return None,
+            _ if rule::is_ruled(acl) || rule::is_ruled(directory) => shown_mode(),
             [true, false, true] => mode?,
-            [_, true, false] => {
-                let kind = if is_directory { libc::S_IFDIR } else { libc::S_IFREG };
-                let kind = if metadata.is_link() { libc::S_IFLNK } else { kind };
-                kind | u32::from(self.ownership(acl, is_directory).permissions)
-            }
+            [_, true, false] => shown_mode(),
             _ => return self.identities.moved_into(&Metadata::without(directory), acl),
         };
         let new = self.identities.acl_of_new(&Metadata::without(directory), mode);
         let new = self.storable(self.with_mode(&metadata.stored_in(&new), directory, mode), acl);
         (new != acl).then_some(new)
+    }
+
+    /// Explains once why another host's znode is closed.
+    pub(super) fn note_hidden(&self, path: &str) {
+        if self.identities.has_role() && !self.is_hiding_logged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                %path,
+                "this host may not read the znode: a mode or umask such as 600 or 077 makes it \
+                 private to the host that has created it, or a rule omits this host (share its \
+                 directory with 'znode access'; logged once)"
+            );
+        }
     }
 
     /// Returns the ACL that stands for the directory of the mount's root.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
-use znodefs::{SessionId, path};
+use znodefs::{ErrorCode, SessionId, path};
 
 use super::Filesystem;
 use super::access::{Ownership, want};
@@ -15,7 +15,7 @@ use super::moved::{self, Reach};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
-use crate::failure::{Result, require};
+use crate::failure::{Result, Unless, require};
 use crate::metadata::{Metadata, natural_time};
 use crate::naming::{self, FileName};
 use crate::tree::outage::Memory;
@@ -87,7 +87,11 @@ async fn request_entry(
             let known = settled_znode(fs, dentry).await;
             require(!fs.prefetcher.is_absent(caller.thread, &path).await, Errno::ENOENT)?;
             fs.prefetcher.note_lookup(caller.thread, &path).map(tokio::spawn);
-            let znode = fs.prefetcher.fetch(&path, known.as_ref()).await?;
+            let znode = fs.prefetcher.fetch(&path, known.as_ref()).await;
+            if znode.as_ref().is_err_and(|failure| failure.code() == Some(ErrorCode::NoAuth)) {
+                fs.access.note_hidden(&path);
+            }
+            let znode = znode?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
             {
                 // A successor must not displace a file while this mount is still removing it.
@@ -112,8 +116,9 @@ async fn request_entry(
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             *own_name = naming::file_name(&znode_name, directory.is_root()).ok_or(Errno::ENOENT)?;
             let known = settled_znode(fs, Dentry::new(parent, own_name)).await;
-            let znode = fs.tree.fetch(&path, known.as_ref()).await?;
-            let znode = znode.ok_or(Errno::ENOENT)?;
+            // The creation of another host's private lock then fails with `EEXIST`.
+            let znode = fs.tree.fetch(&path, known.as_ref()).await.unless(ErrorCode::NoAuth)?;
+            let znode = znode.flatten().ok_or(Errno::ENOENT)?;
             require(fits(fs, suffix, &path, &znode).await?, Errno::ENOENT)?;
             // The znode of another holder has an inode of its own, which cannot be changed.
             let is_own =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::wire::role::rule;
 use znodefs::{Acl, path};
 
 use super::Filesystem;
@@ -23,7 +24,7 @@ pub(super) type AclChange = [Arc<[Acl]>; 2];
 
 /// Adapts a subtree, parents first, that moves from one directory to another.
 pub(super) fn follow_rename(fs: &Filesystem, directories: &AclChange, sources: &mut [MovedZnode]) {
-    let is_opened = fs.access.is_private(&directories[0]);
+    let is_opened = fs.access.is_private(&directories[0]) || rule::is_ruled(&directories[0]);
     let mut parents: HashMap<String, AclChange> = HashMap::new();
     for source in sources {
         let parent = path::parent(&source.path).and_then(|parent| parents.get(parent));
@@ -71,7 +72,7 @@ async fn adapt(
             view.note(Outcome::AclReplaced(path, &acl));
             view.forget_attributes(path);
         }
-        if !is_directory {
+        if !is_directory || rule::is_ruled(&acl) {
             break;
         }
         // An interrupted chmod may have adapted this directory, but not its entries.

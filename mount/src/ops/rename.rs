@@ -8,6 +8,7 @@ use std::ffi::OsStr;
 use fuser::Errno;
 use znodefs::client::Operations;
 use znodefs::recipe::lock_directory::is_lock_directory;
+use znodefs::wire::role::rule;
 use znodefs::{ErrorCode, Stat, path};
 
 use super::Filesystem;
@@ -88,6 +89,8 @@ impl Place {
     /// Keeps what moves into a private directory private.
     async fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
         for source in &*sources {
+            // Not even an administrator's copy would have the rule.
+            require(!rule::is_top(&source.acl, &fs.tree.absolute(&source.path)), Errno::EPERM)?;
             // Its copy would not end with its holder.
             let is_lock =
                 is_lock_directory(&fs.tree, &source.path, &source.stat, Some(&source.acl));

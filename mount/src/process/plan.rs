@@ -12,6 +12,7 @@ use znodefs::Credential;
 use znodefs::connection::SettingError;
 use znodefs::program::log::{self, LogTarget, open_log_file};
 use znodefs::tls::ClientTls;
+use znodefs::wire::role;
 
 use super::cli::{Access, Invocation, MountSource};
 use crate::caller::mounts::MountEntry;
@@ -139,10 +140,14 @@ impl MountPlan {
     fn identities(&self) -> Vec<(String, String)> {
         let mut identities: Vec<_> = self.credentials.iter().map(Credential::identity).collect();
         if let Some(tls) = &self.tls
-            && let Some(role) = tls.certificates().first().and_then(znodefs::tls::role_of)
+            && let Some(certificate) = tls.certificates().first()
+            && let Some(role) = znodefs::tls::role_of(certificate)
         {
             identities.extend(tls.subject().map(|subject| ("x509".into(), subject)));
-            identities.push((znodefs::wire::role::SCHEME.into(), role.name().into()));
+            identities.push((role::SCHEME.into(), role.name().into()));
+            for group in znodefs::tls::groups_of(certificate) {
+                identities.push((role::rule::GROUP_SCHEME.into(), group.as_str().into()));
+            }
         }
         identities
     }

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use parking_lot::Mutex;
+use znodefs_wire::role::rule::{GROUP_SCHEME, Group};
 use znodefs_wire::role::{self, Role};
 use znodefs_wire::{DigestAlgorithm, ErrorCode};
 
@@ -23,6 +24,11 @@ pub fn role_identities(role: Role) -> Vec<Identity> {
     let mut identities = vec![Identity { scheme: role::SCHEME.into(), id: role.name().into() }];
     identities.extend(role.is_superuser().then(Identity::superuser));
     identities
+}
+
+/// Returns the identity of a client whose certificate has this group.
+pub fn group_identity(group: &Group) -> Identity {
+    Identity { scheme: GROUP_SCHEME.into(), id: group.as_str().into() }
 }
 
 /// How clients prove who they are.

@@ -9,6 +9,7 @@ mod expiry;
 mod outstanding;
 mod reconfig;
 mod roles;
+mod rules;
 mod sessions;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use subtle::ConstantTimeEq;
-use znodefs_wire::role::{self, Role};
+use znodefs_wire::role::{self, Role, rule};
 
 /// Compares two secrets in constant time.
 pub fn is_same_secret(one: &str, other: &str) -> bool {
@@ -80,6 +80,21 @@ static SCHEMES: &[Scheme] = &[
         name: role::SCHEME,
         is_valid_id: |id| Role::from_name(id).is_some(),
         matches: |entry, id| entry == id,
+        user: |id| id,
+        names_user: false,
+    },
+    Scheme {
+        name: rule::GROUP_SCHEME,
+        is_valid_id: |id| id.parse::<rule::Group>().is_ok(),
+        matches: |entry, id| entry == id,
+        user: |id| id,
+        names_user: false,
+    },
+    // Marks the ACL of a rule.
+    Scheme {
+        name: rule::SCHEME,
+        is_valid_id: rule::is_valid_id,
+        matches: |_, _| false,
         user: |id| id,
         names_user: false,
     },

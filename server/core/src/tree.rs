@@ -35,5 +35,5 @@ pub(crate) use owner::TTL_MS_MAX;
 pub use restore::{RestoreError, TreeRestorer};
 pub use snapshot::SnapshotCursor;
 pub use watch_manager::{
-    DataWatch, FOLLOWED_MAX, Notices, Unfiltered, WatchKind, WatchManager, WatcherId,
+    DataWatch, FOLLOWED_MAX, Notices, Spared, Unfiltered, WatchKind, WatchManager, WatcherId,
 };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use tracing::{info, warn};
-use znodefs::tls::{key_id, role_of};
+use znodefs::tls::{groups_of, key_id, role_of};
 use znodefs::wire::jute::put_buffer;
 use znodefs::wire::role::Role;
 use znodefs::wire::{Decoder, Encode, ReplyHeader, Request, RequestHeader};
@@ -224,7 +224,7 @@ impl Login {
         }
     }
 
-    /// Adds the subject of a verified certificate, and its role if roles apply.
+    /// Adds the subject of a verified certificate, and its role and groups if roles apply.
     pub(crate) fn add_certificate(
         &mut self,
         shared: &SharedState,
@@ -238,6 +238,7 @@ impl Login {
         if settings.has_roles() {
             let role = role_of(certificate).unwrap_or(Role::Reader);
             proved.extend(authentication::role_identities(role));
+            proved.extend(groups_of(certificate).iter().map(authentication::group_identity));
             outbox.key = key_id(certificate);
         }
         // A new connection has few identities.

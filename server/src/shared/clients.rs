@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 use znodefs::SessionId;
+use znodefs::wire::role::rule::GROUP_SCHEME;
 use znodefs_core::txn::Identity;
 
 /// The file in use, and the one before it.
@@ -37,9 +38,10 @@ pub(crate) struct ClientRecord {
 
 impl ClientRecord {
     pub(crate) fn users(identities: &[Identity]) -> Vec<String> {
+        let is_shared = |one: &Identity| one.role().is_some() || one.scheme == GROUP_SCHEME;
         let named = identities
             .iter()
-            .filter(|one| one.scheme != "ip" && !one.is_superuser() && one.role().is_none());
+            .filter(|one| one.scheme != "ip" && !one.is_superuser() && !is_shared(one));
         let user = |one: &Identity| super::audit::user(&one.scheme, &one.id);
         named.take(USERS_MAX).map(|one| znodefs::escape::foreign(user(one)).to_string()).collect()
     }

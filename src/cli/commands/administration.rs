@@ -1,5 +1,6 @@
 //! Commands that show and change the ensemble itself. Their sessions ignore a chroot.
 
+mod access;
 mod config;
 mod ensemble;
 mod quota;
@@ -14,6 +15,7 @@ use crate::cli::failure::Failure;
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     Ensemble(ensemble::EnsembleCommand),
+    Access(access::AccessCommand),
     Config(config::ConfigCommand),
     Reconfig(reconfig::ReconfigCommand),
     Quota(quota::QuotaCommand),
@@ -24,6 +26,7 @@ impl Command {
     pub async fn run(self, given: Given) -> Result<ExitCode, Failure> {
         match self {
             Command::Ensemble(ensemble) => ensemble.run(given).await?,
+            Command::Access(access) => access.run(&given.load()?.connector()).await?,
             Command::Config(config) => config.run(&given.load()?.connector()).await?,
             Command::Reconfig(reconfig) => reconfig.run(&given.load()?.connector()).await?,
             Command::Quota(quota) => quota.run(&given.load()?.connector()).await?,

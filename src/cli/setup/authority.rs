@@ -16,8 +16,9 @@ use openssl::x509::extension::{
 };
 use openssl::x509::{X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
-use znodefs::tls::{key_id, role_of, subject_of};
+use znodefs::tls::{groups_of, key_id, role_of, subject_of};
 use znodefs::wire::role::Role;
+use znodefs::wire::role::rule::Group;
 
 use super::host_name::HostName;
 use crate::cli::failure::Failure;
@@ -37,6 +38,8 @@ pub fn validity(now: i64, lifetime: Duration) -> Range<i64> {
 pub struct Identity {
     pub name: HostName,
     pub role: Role,
+    /// Sorted.
+    pub groups: Vec<Group>,
     /// The name by which servers know a revoked key.
     pub key_id: String,
     pub validity: Range<i64>,
@@ -50,10 +53,16 @@ impl Identity {
         Some(Identity {
             name: subject_of(&der)?.strip_prefix("CN=")?.parse().ok()?,
             role: role_of(&der)?,
+            groups: groups_of(&der),
             key_id: key_id(&der)?,
             validity: seconds(certificate.not_before())?..seconds(certificate.not_after())?,
             pem,
         })
+    }
+
+    /// Returns the certificate without the key.
+    pub fn certificate_pem(&self) -> Result<String, ErrorStack> {
+        X509::from_pem(self.pem.as_bytes())?.to_pem().map(text)
     }
 }
 
@@ -110,15 +119,24 @@ impl Authority {
         &self,
         name: &HostName,
         role: Role,
+        groups: &[Group],
         validity: Range<i64>,
     ) -> Result<Identity, Failure> {
-        self.certify(&new_key()?, name, role, validity)
+        self.certify(&new_key()?, name, role, groups, validity)
     }
 
     /// Certifies the same key again, so that one revocation covers all certificates of a host.
     pub fn renew(&self, old: &Identity, validity: Range<i64>) -> Result<Identity, Failure> {
         let key = PKey::private_key_from_pem(old.pem.as_bytes())?;
-        self.certify(&key, &old.name, old.role, validity)
+        self.certify(&key, &old.name, old.role, &old.groups, validity)
+    }
+
+    /// Returns the certificate with which the mounts of a superuser are writers. It is for the same
+    /// key, so that a revocation covers it, and is useless without that key's file.
+    pub fn for_mounts(&self, host: &Identity) -> Result<Identity, Failure> {
+        let writer = Identity { role: Role::Writer, ..host.clone() };
+        let writer = self.renew(&writer, host.validity.clone())?;
+        Identity::try_from(writer.certificate_pem()?).map_err(Failure::failed)
     }
 
     fn certify(
@@ -126,12 +144,16 @@ impl Authority {
         key: &PKey<Private>,
         name: &HostName,
         role: Role,
+        groups: &[Group],
         validity: Range<i64>,
     ) -> Result<Identity, Failure> {
         let mut usage = ExtendedKeyUsage::new();
         usage.client_auth();
         let mut names = SubjectAlternativeName::new();
         names.uri(&role.uri());
+        for group in groups {
+            names.uri(&group.uri());
+        }
         if role == Role::Replica {
             usage.server_auth();
             match name.address() {

@@ -32,6 +32,9 @@ pub struct Bundle {
     /// Includes the host itself if it is a replica, even before it has a vote.
     pub members: Members,
     pub client_port: u16,
+    /// The certificate for the mounts of a superuser. Bundles of 0.3 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_mounts: Option<Identity>,
 }
 
 /// Stored as `server.N` lines.

@@ -27,7 +27,7 @@ impl Directory {
     /// Fills a missing or empty directory.
     pub fn create(path: &Path, authority: Authority, roster: Roster) -> Result<Directory, Failure> {
         files::create_directory(path, 0o700)?;
-        let directory = Directory { path: path.into(), authority, roster, _lock: lock(path)? };
+        let mut directory = Directory { path: path.into(), authority, roster, _lock: lock(path)? };
         if fs::read_dir(path).map_err(cannot("read", path))?.next().is_some() {
             return Err(Failure::failed(format!(
                 "{} is not empty (choose another directory, or use 'znode ensemble add')",
@@ -58,7 +58,8 @@ impl Directory {
     }
 
     /// Writes the roster first, so that no bundle has a key that cannot be revoked.
-    pub fn save(&self) -> Result<(), Failure> {
+    pub fn save(&mut self) -> Result<(), Failure> {
+        self.roster.certify_mounts(&self.authority)?;
         self.write(ROSTER_FILE, &(format_json(&self.roster) + "\n"))?;
         let authority = self.authority.certificate_pem()?;
         for host in &self.roster.hosts {

@@ -118,10 +118,12 @@ impl Installation<'_> {
     }
 
     /// Writes the files. `owner` gets the key and the data. Returns whether running mounts must be
-    /// reloaded: they follow a renewed certificate, but not other servers or another role.
+    /// reloaded: they follow a renewed certificate, but not other servers, roles or groups.
     pub fn write(&self, owner: Option<&User>) -> Result<bool, Failure> {
         let Bundle { identity, members, client_port, server_id, .. } = self.bundle;
-        let changes_role = self.old_identity()?.is_some_and(|old| old.role != identity.role);
+        let old = self.old_identity()?;
+        let changes_role = old.as_ref().is_some_and(|old| old.role != identity.role);
+        let changes_groups = old.is_some_and(|old| old.groups != identity.groups);
         files::create_directory(&self.etc, 0o755)?;
         self.mark(&self.etc, None)?;
         let identity_file = self.etc.join(IDENTITY_FILE);
@@ -130,13 +132,16 @@ impl Installation<'_> {
             files::remove(&identity_file)?;
         }
         files::write(&identity_file, &identity.pem, PRIVATE, owner)?;
+        if self.mount_certificate().exists() {
+            self.write_mount_certificate()?;
+        }
         let old = files::read(&self.client_file())?;
         let new = settings::client(old.as_deref(), &members.servers(*client_port));
         files::write(&self.client_file(), &new, PUBLIC, None)?;
         if let Some(id) = server_id {
             self.write_replica(*id, owner)?;
         }
-        Ok(changes_role || old.is_some_and(|old| old != new))
+        Ok(changes_role || changes_groups || old.is_some_and(|old| old != new))
     }
 
     fn write_replica(&self, id: u8, owner: Option<&User>) -> Result<(), Failure> {
@@ -175,11 +180,40 @@ impl Installation<'_> {
     /// Creates the mountpoint and the settings of its unit, unless these exist.
     pub fn write_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
         let path = self.mount_file(instance);
+        if self.bundle.for_mounts.is_some() {
+            self.write_mount_certificate()?;
+        }
         if path.exists() {
             return Ok(());
         }
         files::create_directory(mountpoint, 0o755)?;
-        files::write(&path, settings::MOUNT, PUBLIC, None)
+        files::write(&path, &settings::mount(&self.mount_options()), PUBLIC, None)
+    }
+
+    /// Returns the options of a new mount. Its users must not act as a superuser.
+    pub fn mount_options(&self) -> String {
+        match self.bundle.for_mounts {
+            None => "allow_other".into(),
+            Some(_) => format!(
+                "allow_other,tls_cert={},tls_key={}",
+                self.mount_certificate().display(),
+                self.etc.join(IDENTITY_FILE).display()
+            ),
+        }
+    }
+
+    fn mount_certificate(&self) -> PathBuf {
+        self.etc.join(settings::MOUNT_CERTIFICATE_FILE)
+    }
+
+    fn write_mount_certificate(&self) -> Result<(), Failure> {
+        let Bundle { identity, for_mounts, .. } = self.bundle;
+        let certificate = match for_mounts {
+            // A bundle that 0.3 has renewed must not make the mounts superusers.
+            None if identity.role.is_superuser() => return Ok(()),
+            _ => for_mounts.as_ref().unwrap_or(identity).certificate_pem()?,
+        };
+        files::write(&self.mount_certificate(), &certificate, PUBLIC, None)
     }
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use znodefs::wire::membership::{Member, MemberRole, ServerId};
 use znodefs::wire::role::Role;
 
-use super::authority::Identity;
+use super::authority::{Authority, Identity};
 use super::bundle::{Bundle, Members};
 use super::host_name::HostName;
 use crate::cli::failure::Failure;
@@ -32,6 +32,9 @@ pub struct Host {
     pub server_id: Option<u8>,
     /// In seconds since 1970.
     pub revoked_at: Option<i64>,
+    /// See [`Authority::for_mounts`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    for_mounts: Option<Identity>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -99,7 +102,20 @@ impl Roster {
             return Err(Failure::usage(format!("the name '{}' is used twice", identity.name)));
         }
         let server_id = (identity.role == Role::Replica).then(|| self.next_id()).transpose()?;
-        self.hosts.push(Host { identity, server_id, revoked_at: None });
+        self.hosts.push(Host { identity, server_id, revoked_at: None, for_mounts: None });
+        Ok(())
+    }
+
+    /// Gives each superuser a certificate for its mounts that matches its own.
+    pub fn certify_mounts(&mut self, authority: &Authority) -> Result<(), Failure> {
+        for Host { identity, for_mounts, revoked_at, .. } in &mut self.hosts {
+            let is_current =
+                |old: &Identity| old.validity == identity.validity && old.groups == identity.groups;
+            let needs_one = identity.role.is_superuser() && revoked_at.is_none();
+            if needs_one && !for_mounts.as_ref().is_some_and(is_current) {
+                *for_mounts = Some(authority.for_mounts(identity)?);
+            }
+        }
         Ok(())
     }
 
@@ -142,6 +158,7 @@ impl Roster {
             server_id: host.server_id,
             members,
             client_port: self.ports.client,
+            for_mounts: host.for_mounts.clone(),
         }
     }
 }

@@ -13,10 +13,15 @@ pub const IDENTITY_FILE: &str = "host.pem";
 pub const CLIENT_FILE: &str = "client.conf";
 pub const REPLICA_FILE: &str = "zoo.cfg";
 
-pub const MOUNT: &str = "\
-# Options of znode-mount(8). The servers and the identity are in client.conf.
-OPTIONS=allow_other
-";
+/// The certificate that makes the mounts of a superuser writers.
+pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
+
+pub fn mount(options: &str) -> String {
+    format!(
+        "# Options of znode-mount(8). The servers and the identity are in client.conf.\n\
+         OPTIONS={options}\n"
+    )
+}
 
 pub fn client(old: Option<&str>, servers: &ConnectString) -> String {
     let new = format!(

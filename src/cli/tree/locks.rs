@@ -9,15 +9,13 @@ use znodefs::client::{Client, Error, Operations};
 use znodefs::recipe::LockMode;
 use znodefs::recipe::contender::Contender;
 use znodefs::recipe::lock_directory::HOLDER;
+use znodefs::wire::role::rule::LOCKS_PATH;
 use znodefs::{ErrorCode, SessionId, Stat, path};
 
 use super::walk::TreeWalk;
 use super::{if_exists, is_reserved, pipeline};
 use crate::cli::connector::Connector;
 use crate::cli::ensemble_status::client_addresses;
-
-/// The parent of the queues of file locks. Each is named after its file's path, percent-encoded.
-pub const FILE_LOCKS: &str = "/znodefs/locks";
 
 /// What precedes the counter in the names of Curator's contenders, which begin with `_c_`.
 const CURATOR_MARKERS: [(&str, LockMode); 5] = [
@@ -65,9 +63,9 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
     drop(client.sync(top));
     let (mut locks, mut candidates) = (Locks::default(), Vec::new());
     let below = TreeWalk::new(client, top);
-    let below = below.only(|path| path != FILE_LOCKS && !is_reserved(client, top, path));
+    let below = below.only(|path| path != LOCKS_PATH && !is_reserved(client, top, path));
     let is_wanted = |queue: &str| file_of(queue).is_none_or(|file| path::is_within(&file, top));
-    let files = TreeWalk::with_depth(client, FILE_LOCKS, 2).only(is_wanted);
+    let files = TreeWalk::with_depth(client, LOCKS_PATH, 2).only(is_wanted);
     for (mut walk, is_optional) in [(below, false), (files, true)] {
         loop {
             match walk.next().await {
@@ -221,5 +219,5 @@ fn claims_of(queue: &str, contenders: &BTreeMap<String, (Stat, Option<String>)>)
 /// Returns the path of the file whose lock has this queue; `None` for other znodes.
 fn file_of(queue: &str) -> Option<String> {
     let file = || percent_decode_str(path::name(queue)).decode_utf8_lossy().into_owned();
-    (path::parent(queue) == Some(FILE_LOCKS)).then(file)
+    (path::parent(queue) == Some(LOCKS_PATH)).then(file)
 }

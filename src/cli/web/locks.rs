@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 use znodefs::client::{Client, Error, Operations};
+use znodefs::wire::role::rule::LOCKS_PATH;
 use znodefs::{ErrorCode, path};
 
 use super::problem::Problem;
 use crate::cli::connector::{Connector, without_chroot};
 use crate::cli::failure::Failure;
-use crate::cli::tree::locks::{self, Claim, FILE_LOCKS};
+use crate::cli::tree::locks::{self, Claim};
 use crate::cli::tree::{is_reserved, pipeline};
 use crate::cli::watch::change_stream::{ChangeStream, StreamItem};
 use crate::cli::watch::watched_tree::{ChangeKind, TreeChange};
@@ -53,8 +54,8 @@ impl Tracker {
 
     pub async fn run(&self, connector: &Connector<'_>) -> Infallible {
         let mut tops = vec![connector.path_from_root("/")];
-        if !path::is_within(FILE_LOCKS, &tops[0]) {
-            tops.push(FILE_LOCKS.into());
+        if !path::is_within(LOCKS_PATH, &tops[0]) {
+            tops.push(LOCKS_PATH.into());
         }
         let servers = without_chroot(connector.servers);
         let connector = Connector { servers: &servers, ..*connector };

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use znodefs::client::{Client, Error, Operations};
+use znodefs::wire::role::rule::{Hosts, Rule};
 use znodefs::{ErrorCode, Stat, metadata, path};
 
 use super::listing::{Listings, PAGE_LENGTH, Selection};
@@ -32,12 +33,16 @@ fn stat_json(stat: &Stat) -> Value {
     json_fields(stat).into_iter().collect()
 }
 
-/// Returns the stat, the ACL, and the mode that a mount has stored. Each is null if it may not be
-/// read.
+/// Returns the stat, the ACL, its rule, and the mode that a mount has stored. Each is null if it
+/// may not be read.
 pub async fn znode(client: &Client, path: &str) -> Result<Value, Problem> {
     let (stat, list) = (client.stat(path, false), client.get_acl(path));
     let (stat, list) = (if_allowed(stat.await)?, if_allowed(list.await)?);
     let mode = list.as_ref().and_then(|(list, _)| metadata::mode(list));
+    let rule = list.as_ref().and_then(|(list, _)| Rule::of(list)).map(|rule| {
+        let names = |hosts: &[Hosts]| hosts.iter().map(Hosts::to_string).collect::<Vec<_>>();
+        json!({ "top": rule.top, "read": names(&rule.readers), "write": names(&rule.writers) })
+    });
     let entries = list.map(|(list, _)| {
         let entries = list.iter().filter(|entry| !metadata::is_entry(entry)).map(|entry| {
             json!({
@@ -49,7 +54,7 @@ pub async fn znode(client: &Client, path: &str) -> Result<Value, Problem> {
         });
         entries.collect::<Value>()
     });
-    Ok(json!({ "stat": stat.as_ref().map(stat_json), "acl": entries, "mode": mode }))
+    Ok(json!({ "stat": stat.as_ref().map(stat_json), "acl": entries, "mode": mode, "rule": rule }))
 }
 
 pub async fn data(client: &Client, path: &str) -> Result<Value, Problem> {

@@ -1,4 +1,4 @@
-//! The role and the key of a certificate's holder, and single extensions. No I/O.
+//! The role, the groups and the key of a certificate's holder, and single extensions. No I/O.
 //!
 //! This decodes only the fields that it needs: OpenSSL's decoding of the key is costly, and
 //! `x509-cert` rejects some certificates that Java accepts, such as those valid since before 1970.
@@ -7,6 +7,7 @@ use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Decode, Encode, ErrorKind, Result, Tag, Tagged};
 use rustls::pki_types::CertificateDer;
 use znodefs_wire::role::Role;
+use znodefs_wire::role::rule::{GROUPS_MAX, Group};
 
 use super::subject::elements;
 
@@ -17,9 +18,19 @@ const URI: u32 = 6;
 
 /// Returns the first role that a certificate names.
 pub fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
-    let names = extension(certificate, SUBJECT_ALT_NAME).ok()??;
-    let mut uris = sequence(names).ok()?.into_iter().filter(|name| has_tag(name, URI));
-    uris.find_map(|uri| Role::from_uri(str::from_utf8(uri.value()).ok()?))
+    uris(certificate).find_map(Role::from_uri)
+}
+
+/// Returns the groups that a certificate names, up to [`GROUPS_MAX`].
+pub fn groups_of(certificate: &CertificateDer<'_>) -> Vec<Group> {
+    uris(certificate).filter_map(Group::from_uri).take(GROUPS_MAX).collect()
+}
+
+fn uris(certificate: &[u8]) -> impl Iterator<Item = &str> {
+    let names = extension(certificate, SUBJECT_ALT_NAME).ok().flatten();
+    let names = names.and_then(|names| sequence(names).ok()).unwrap_or_default();
+    let uris = names.into_iter().filter(|name| has_tag(name, URI));
+    uris.filter_map(|uri| str::from_utf8(uri.value()).ok())
 }
 
 /// Returns the SHA-256 of a certificate's `subjectPublicKeyInfo` in hexadecimal; `None` if the

@@ -82,6 +82,12 @@ impl Production {
         self.client().call(&Request::SetAcl { path: "/", acl, version: -1 }).expect("a new ACL");
     }
 
+    /// Adds a host with these options of `znode ensemble add`.
+    pub fn add_host(&mut self, name: &str, options: &str) {
+        self.files.add_host(name, options);
+        self.hosts.push(Host::new(name, &self.files, self.ensemble.connect_string()));
+    }
+
     /// Returns a host.
     #[track_caller]
     pub fn host(&self, name: &str) -> &Host {

@@ -36,10 +36,11 @@ fn secrets_are_private_and_settings_are_readable_whatever_the_umask() {
     assert_eq!(
         machines.sh("zk1", "find r/*/znodefs r/var/lib/* -printf '%f %u %m\n' | sort").ok(),
         "ca.pem root 644\nca.pem znodefs 644\nclient.conf root 644\nhost.pem znodefs 600\n\
-         mount-m.conf root 644\nmyid znodefs 644\nznodefs root 755\nznodefs znodefs 700\n\
-         zoo.cfg root 644\n"
+         mount-m.conf root 644\nmount.pem root 644\nmyid znodefs 644\nznodefs root 755\n\
+         znodefs znodefs 700\nzoo.cfg root 644\n"
     );
     assert_eq!(machines.sh("zk1", "ls /etc/znodefs").ok(), "zoo.cfg\n");
+    machines.sh("zk1", "! grep PRIVATE r/etc/znodefs/mount.pem").ok();
     machines
         .sh("zk1", "cd r/etc/znodefs; openssl verify -x509_strict -CAfile ca.pem host.pem")
         .ok();
@@ -124,6 +125,7 @@ fn mistakes_leave_the_administrators_directory_unchanged() {
         ("add prod ../a", "one host name"),
         ("add prod a --valid-for 365", "with a unit"),
         ("add prod web1 --write", "has the role reader"),
+        ("add prod web2 --group all", "built in"),
         ("add prod zk4 --replica --replace web1", "not a replica"),
         ("add . a", "znode ensemble init"),
         ("renew prod web1 wbe2", "unknown host"),

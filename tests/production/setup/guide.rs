@@ -1,7 +1,8 @@
 //! Runs `docs/production.md` as it is printed.
 //!
 //! `HOST$ ` precedes a command, and `…` stands for the rest of its output. A command that ends with
-//! `# waits` runs until the next one, below which the rest of its output stands.
+//! `# waits` runs until the next one, below which the rest of its output stands. One that
+//! ends with `&` runs to the end. `app@HOST$ ` is a shell of a service user with umask 077.
 
 use std::collections::HashMap;
 
@@ -10,7 +11,7 @@ use znodefs_tests::binaries::source_directory;
 
 use super::machines::Machines;
 
-const HOSTS: [&str; 6] = ["zk1", "zk2", "zk3", "zk4", "web1", "web2"];
+const HOSTS: [&str; 7] = ["zk1", "zk2", "zk3", "zk4", "web1", "web2", "db1"];
 
 struct Step<'a> {
     host: &'a str,
@@ -54,15 +55,32 @@ fn compare<'a>(step: &Step<'a>, output: &str) -> Vec<(&'a str, String)> {
 pub fn follow(machines: &Machines, page: &str) {
     let mut waiting: Option<Background> = None;
     let mut real_words: HashMap<&str, String> = HashMap::new();
-    for step in steps(page) {
+    let mut exports: HashMap<&str, &str> = HashMap::new();
+    let mut services = Vec::new();
+    for mut step in steps(page) {
+        if step.command.starts_with("export ") {
+            exports.insert(step.host, step.command);
+        }
         if step.command.starts_with("znoded history") {
             // The replica catches up while a reader changes windows.
             machines.sh(step.host, "znode -s $HOSTNAME:2281 ls /").ok();
         }
         let words = step.command.split(' ');
         let words = words.map(|word| real_words.get(word).map_or(word, String::as_str));
-        let script = format!("exec 2>&1; {}", words.collect::<Vec<_>>().join(" "));
-        if step.command.ends_with("# waits") {
+        let export = exports.get(step.host).unwrap_or(&":");
+        let command = words.collect::<Vec<_>>().join(" ");
+        let mut script = format!("exec 2>&1; {export}; {}", command.trim_end_matches('&'));
+        if let Some(host) = step.host.strip_prefix("app@") {
+            step.host = host;
+            let quoted = script.replace('\'', r"'\''");
+            // The mount catches up while a reader changes windows.
+            script = format!(
+                "sync /mnt/zk; umask 077; setpriv --reuid app --regid 64182 --clear-groups bash -c '{quoted}'"
+            );
+        }
+        if step.command.ends_with('&') {
+            services.push(machines.start(step.host, &script));
+        } else if step.command.ends_with("# waits") {
             let started = waiting.insert(machines.start(step.host, &script));
             step.printed.iter().for_each(|line| started.wait_for(line));
         } else if let Some(mut waiting) = waiting.take() {

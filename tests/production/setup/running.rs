@@ -181,3 +181,22 @@ fn strangers_get_nothing_and_a_joined_host_still_uses_other_ensembles() {
         znode lock /job -- znode get /f";
     assert!(machines.sh("web1", script).ok().ends_with("1\n1\n2\n2\n"));
 }
+
+#[test]
+fn three_replicas_join_with_mounts_that_are_writers() {
+    let Some(machines) = Machines::boot(&["zk1", "zk2", "zk3"]) else { return };
+    let script = "znode ensemble init prod zk1 zk2 zk3
+        for h in zk1 zk2 zk3; do ssh $h znode ensemble join --mount /mnt/zk - < prod/$h.bundle; done";
+    machines.sh("admin", script).ok();
+    ["zk1", "zk2", "zk3"].iter().for_each(|host| machines.until(host, "mountpoint /mnt/zk"));
+    machines.sh("zk1", "cd /mnt/zk; echo x > shared; umask 077; echo x > own").ok();
+    machines.sh("zk2", "sync /mnt/zk; echo y >> /mnt/zk/shared; znode get /own").ok();
+    machines.sh("zk2", "cat /mnt/zk/own").fails("Permission denied");
+    let group = format!(
+        "{ADMIN} access /db --read db; znode ensemble add prod zk2 --replica --group db
+        ssh zk2 znode ensemble join - < prod/zk2.bundle"
+    );
+    machines.sh("admin", &group).ok();
+    machines.sh("zk2", "ls /mnt/zk/db; ! cat /mnt/zk/own").ok();
+    machines.sh("admin", "znode ensemble add prod zk2 --replica --group web").fails("group db");
+}

@@ -9,7 +9,7 @@ use znodefs_wire::{Acl, ErrorCode, OpCode, Permissions, path};
 use znodefs_wire::{CreateMode, Request};
 
 use super::outstanding::NodeState;
-use super::roles::inherited_acl;
+use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
 use super::{Checked, RequestContext, RequestProcessor, SessionOwner, role_may_change};
 use crate::tree::{OwnerKind, TTL_MS_MAX, access, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
@@ -54,7 +54,8 @@ impl RequestProcessor {
             | Request::Delete { path, .. }
             | Request::SetData { path, .. }
             | Request::SetAcl { path, .. }
-                if !role_may_change(context.identities, path) =>
+                if !role_may_change(context.identities, path)
+                    && !writes_only_by_rules(context.identities) =>
             {
                 self.check_owner(context).and(Err(ErrorCode::NoAuth))
             }
@@ -90,15 +91,15 @@ impl RequestProcessor {
         }
         let fixed = access::fixup_acl(acl, context.identities, self.options.schemes)?;
         if acl.iter().any(|entry| entry.scheme == "auth") {
-            self.count_expansion(&fixed)?;
+            self.count_expansion(access::encoded_length(&fixed))?;
         }
         self.last_acl = fixed.clone();
         Ok(fixed)
     }
 
     /// Limits how much longer than its request a transaction gets through ACLs.
-    fn count_expansion(&mut self, acl: &[Acl]) -> Result<(), ErrorCode> {
-        let left = self.expansion_left.checked_sub(access::encoded_length(acl));
+    pub(super) fn count_expansion(&mut self, length: usize) -> Result<(), ErrorCode> {
+        let left = self.expansion_left.checked_sub(length);
         self.expansion_left = left.ok_or(ErrorCode::InvalidAcl)?;
         Ok(())
     }
@@ -111,13 +112,9 @@ impl RequestProcessor {
         }
         self.check_owner(context)?;
         let parent_path = parent_of_any(create.path)?;
-        let mut acl = self.fixup_acl(context, &create.acl)?;
+        let asked = self.fixup_acl(context, &create.acl)?;
         let mut parent = self.node(context, parent_path)?;
-        self.checked.check(&parent.acl, Permissions::CREATE, context.identities)?;
-        if let Some(inherited) = inherited_acl(context.identities, &acl, &parent.acl) {
-            self.count_expansion(&inherited)?;
-            acl = inherited.into();
-        }
+        let acl = self.acl_of_new(context, &create, kind, asked, &parent.acl)?;
 
         parent.child_counter = parent.child_counter.max(context.counter_min);
         let mut path = create.path.to_string();
@@ -201,8 +198,9 @@ impl RequestProcessor {
             return Err(ErrorCode::BadArguments);
         }
         let parent = self.node(context, parent_path)?;
-        self.checked.check(&parent.acl, Permissions::DELETE, context.identities)?;
+        self.permit(context, path, &parent.acl, Permissions::DELETE)?;
         let node = self.node(context, path)?;
+        check_deletion(context, path, &node)?;
         next_version(node.version, version)?;
         if node.num_children > 0 {
             return Err(ErrorCode::NotEmpty);
@@ -221,7 +219,7 @@ impl RequestProcessor {
         self.check_owner(context)?;
         validate(path)?;
         let mut node = self.node(context, path)?;
-        self.checked.check(&node.acl, Permissions::WRITE, context.identities)?;
+        self.permit(context, path, &node.acl, Permissions::WRITE)?;
         let data_length = data.as_ref().map_or(0, Bytes::len) as i32;
         self.check_quota(context, path, 0, i64::from(data_length) - i64::from(node.data_length))?;
         node.version = next_version(node.version, version)?;
@@ -243,8 +241,9 @@ impl RequestProcessor {
         validate(path)?;
         let acl = self.fixup_acl(context, acl)?;
         let mut node = self.node(context, path)?;
-        self.checked.check(&node.acl, Permissions::ADMIN, context.identities)?;
+        self.permit(context, path, &node.acl, Permissions::ADMIN)?;
         node.aversion = next_version(node.aversion, version)?;
+        let acl = changed_acl(context, path, &node, acl)?;
         node.acl = acl.clone();
         let aversion = node.aversion;
         self.outstanding.set(context.zxid, path, Some(node));

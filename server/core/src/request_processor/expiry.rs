@@ -2,6 +2,7 @@
 //! come from [`WriteTimes`], not from wall clocks. No I/O.
 
 use znodefs_wire::SessionId;
+use znodefs_wire::role::rule;
 
 use super::{EpochUsedUp, RequestProcessor, WriteTimes};
 use crate::tree::{DataTree, NodeRef, OwnerKind};
@@ -59,7 +60,7 @@ impl RequestProcessor {
     }
 
     /// Prepares the deletion of an expired znode. Returns `None` without using a zxid if prepared
-    /// changes have renewed it.
+    /// changes have renewed it, or if a rule would end with it.
     pub fn prepare_delete_container(
         &mut self,
         tree: &DataTree,
@@ -72,6 +73,7 @@ impl RequestProcessor {
             let idle_ms = times.age_ms(state.mzxid);
             state.num_children == 0
                 && is_due(state.kind, state.child_counter, idle_ms, never_used_ms_max)
+                && !rule::is_top(&state.acl, path)
         });
         if !due {
             return Ok(None);

@@ -8,13 +8,18 @@ use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
 use crate::tree::{DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
 use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
 
-/// Returns whether the role of a client, if it has one, lets it change a znode.
+/// Returns whether the role of a client, if it has one, lets it change a znode without a rule.
 pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
     match identities.iter().find_map(Identity::role) {
         None => true,
         Some(Role::Writer) => !path.starts_with(REVOKED_PATH) && !path.starts_with(QUOTA_PATH),
         Some(role) => role.is_superuser(),
     }
+}
+
+/// Returns the ACL of a znode that all hosts read, and writers change.
+pub(super) fn shared_acl() -> Vec<Acl> {
+    vec![Role::Writer.acl(Permissions::ALL), Acl::world(Permissions::READ)]
 }
 
 /// Returns the ACL for a new znode, if a client with a role asks for the default ACL in a parent
@@ -47,7 +52,7 @@ impl RequestProcessor {
         let read = || Acl::world(Permissions::READ);
         let for_markers = Permissions::CREATE.union(Permissions::READ);
         let lists = [
-            ("/", vec![Role::Writer.acl(Permissions::ALL), read()]),
+            ("/", shared_acl()),
             (ZOOKEEPER_PATH, vec![Role::Writer.acl(for_markers), read()]),
             (QUOTA_PATH, vec![read()]),
         ];

@@ -5,6 +5,7 @@ mod checks;
 mod model;
 mod multi;
 mod reconfig;
+mod rules;
 mod sessions;
 mod special_nodes;
 

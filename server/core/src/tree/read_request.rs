@@ -3,6 +3,7 @@
 use bytes::{BufMut, BytesMut};
 use znodefs_wire::acl::put_acl_list;
 use znodefs_wire::jute::{put_boolean, put_buffer, put_ustring};
+use znodefs_wire::role::rule;
 use znodefs_wire::{Acl, ErrorCode, Permissions, SessionId, Zxid};
 use znodefs_wire::{Encode, OpCode, Request, Stat, filter};
 
@@ -168,10 +169,15 @@ fn answer_unwatched(
         }
         Request::MultiRead(operations) => multi_read(tree, reader, operations, out),
         Request::WhoAmI => {
-            out.put_i32(reader.identities.len() as i32);
+            let has_role = reader.identities.iter().any(|identity| identity.role().is_some());
+            out.put_i32(reader.identities.len() as i32 + i32::from(has_role));
             for identity in reader.identities {
                 put_ustring(out, &identity.scheme);
                 put_ustring(out, access::user_name(identity));
+            }
+            if has_role {
+                put_ustring(out, rule::GROUP_SCHEME);
+                put_ustring(out, rule::ALL);
             }
             Ok(())
         }

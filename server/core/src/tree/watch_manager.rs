@@ -6,6 +6,7 @@
 //! triggering watches and one per connection for removing them.
 
 mod filter;
+mod hidden;
 mod interests;
 mod selection;
 mod set_watches;
@@ -23,6 +24,7 @@ use znodefs_wire::{AddWatchMode, EventType, WatcherType};
 use super::store::path_index::{PathHasher, spread};
 use filter::Filters;
 pub use filter::{FOLLOWED_MAX, Unfiltered};
+pub use hidden::Spared;
 pub use selection::Notices;
 use slab::{NONE, Slab};
 

@@ -121,7 +121,10 @@ impl ConfigDraft {
             authentication.enable("x509");
         }
         if self.client_tls.roles {
-            authentication.enable(znodefs::wire::role::SCHEME);
+            use znodefs::wire::role::{self, rule};
+            for scheme in [role::SCHEME, rule::GROUP_SCHEME, rule::SCHEME] {
+                authentication.enable(scheme);
+            }
         }
         authentication
             .finish(&mut self.config)

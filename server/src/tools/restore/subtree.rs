@@ -114,7 +114,7 @@ impl Subtree<'_> {
         if skipped > 0 {
             say!("ephemeral znodes and locks, left as they are: {skipped}");
         }
-        summary.print_locks();
+        summary.print_warnings();
         for parent in &summary.reset_counters {
             let parent = escape::whole(parent);
             say!("sequential names may repeat below {parent}: its counter is too high to restore");

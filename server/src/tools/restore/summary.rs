@@ -21,6 +21,8 @@ pub(super) struct Summary {
     /// Znodes that cannot be told from locks.
     created_locks: Vec<String>,
     deleted_locks: Vec<String>,
+    kept_rules: Vec<String>,
+    widening: Option<String>,
 }
 
 impl Summary {
@@ -32,6 +34,8 @@ impl Summary {
             reset_counters: plan.reset_counters.clone(),
             kept_locks: [&plan.locks[..], &plan.occupied].concat(),
             created_locks: contents.possible_locks.iter().filter(is_created).cloned().collect(),
+            kept_rules: plan.rules.clone(),
+            widening: plan.widening(),
             ..Summary::default()
         };
         summary.kept_locks.sort();
@@ -54,8 +58,10 @@ impl Summary {
         summary
     }
 
-    pub(super) fn print_locks(&self) {
+    pub(super) fn print_warnings(&self) {
+        self.widening.iter().for_each(|warning| say!("{warning}"));
         for (paths, what) in [
+            (&self.kept_rules, "not deleted, since they have rules"),
             (&self.kept_locks, "left as they are, since they may be held locks"),
             (&self.created_locks, "created, but may be locks without a holder"),
             (&self.deleted_locks, "deleted, but may be locks with a holder"),

@@ -67,7 +67,7 @@ pub(super) async fn restore(
     if ephemerals > 0 {
         say!("ephemeral znodes and locks, left as they are: {ephemerals}");
     }
-    summary.print_locks();
+    summary.print_warnings();
     if !summary.reset_counters.is_empty() {
         say!(
             "sequential znodes are numbered from the start below {}: their counters were too high to restore",

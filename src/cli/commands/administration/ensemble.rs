@@ -7,7 +7,7 @@ mod hosts;
 mod init;
 mod join;
 mod renew;
-mod replicas;
+pub mod replicas;
 mod revoke;
 mod transfer_leader;
 mod verify;

@@ -89,6 +89,12 @@ impl ImportCommand {
         for lock in &plan.locks {
             print_message(&format!("{lock}: may be a held lock, so it is left as it is"));
         }
+        for path in &plan.rules {
+            print_message(&format!("{path}: has a rule, so it is not deleted"));
+        }
+        if let Some(warning) = plan.widening() {
+            print_message(&format!("{top}: {warning}"));
+        }
         if plan.masked > 0 {
             print_message(&format!(
                 "{top}: ACLs compared without their password hashes: {}",

@@ -10,6 +10,7 @@ use crate::cli::failure::{Failure, no_node_hint, print_message};
 use crate::cli::output::{Progress, print_line, shell_word};
 use crate::cli::tree::acl::edit::{AclEdit, is_more_private, parse_grant, parse_revoke};
 use crate::cli::tree::acl::{AclBatch, Found, PathError, is_masked, set};
+use crate::cli::tree::rules;
 
 /// Print or change a znode's access control list
 #[derive(Debug, clap::Args)]
@@ -107,7 +108,24 @@ impl AclCommand {
         let action = self.action.or(self.path.map(|path| AclAction::Get { path }));
         // Unreachable: clap requires a path or a subcommand.
         let Some(action) = action else { return Err(Failure::usage("acl: no path")) };
-        match action {
+        let (AclAction::Get { path }
+        | AclAction::Set { path, .. }
+        | AclAction::Grant { path, .. }
+        | AclAction::Revoke { path, .. }) = &action;
+        let path = path.clone();
+        let Err(failure) = action.run(client).await else { return Ok(()) };
+        if failure.message().contains(&ErrorCode::NoAuth.to_string())
+            && let Some(hint) = rules::hint(client, &path).await
+        {
+            return Err(Failure::failed(format!("{path}: {} ({hint})", ErrorCode::NoAuth)));
+        }
+        Err(failure)
+    }
+}
+
+impl AclAction {
+    async fn run(self, client: &Client) -> Result<(), Failure> {
+        match self {
             AclAction::Get { path } => {
                 let (acl, _) =
                     client.get_acl(&path).await.map_err(|error| failure((path.clone(), error)))?;

@@ -15,7 +15,7 @@ use crate::cli::arguments::{
 };
 use crate::cli::failure::Failure;
 use crate::cli::output::{print_line, shell_word};
-use crate::cli::tree::ancestry;
+use crate::cli::tree::{ancestry, rules};
 
 /// Create a znode and print its path
 ///
@@ -82,8 +82,14 @@ impl CreateCommand {
             self.create_parents(client).await?;
             result = self.create(client, data).await;
         }
-        let created = result
-            .map_err(|error| Failure::operation(&self.path, error, |code| self.hint(code)))?;
+        let of_rule = match &result {
+            Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                rules::hint(client, path::parent(&self.path).unwrap_or("/")).await
+            }
+            _ => None,
+        };
+        let hint = |code| of_rule.or_else(|| self.hint(code));
+        let created = result.map_err(|error| Failure::operation(&self.path, error, hint))?;
         let mut out = std::io::stdout().lock();
         print_line(&mut out, &created)?;
         out.flush()?;

@@ -4,6 +4,7 @@
  * @typedef {{czxid: string, mzxid: string, ctime: number, mtime: number, version: number, cversion: number,
  *   aversion: number, ephemeralOwner: string, dataLength: number, numChildren: number}} Stat
  * @typedef {{scheme: string, id: string, permissions: string, masked: boolean}} Acl
+ * @typedef {{top: string, read: string[], write: string[]}} Rule
  * @typedef {{data: string | null, stat: Stat}} Data
  * @typedef {{quorum: boolean, servers: number, missing: string[], waiting: string[]}} Health
  * @typedef {{servers: string, viewOnly: boolean, zxid: string | null, health: Health | null}} Status
@@ -15,7 +16,7 @@
  * @typedef {{start: number, end: number}} Range
  * @typedef {{
  *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null,
- *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null}, data: Data,
+ *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null, rule: Rule | null}, data: Data,
  *   children: {total: number, matches: number, page: number, pageLength: number,
  *     children: {name: string, stat: Stat | null}[]},
  *   search: {found: {path: string}[], complete: boolean, searched: number, unreadable: number},

@@ -21,7 +21,7 @@ import {
 } from "./dom.js";
 import { bestView, decode, gunzip, showValue } from "./value.js";
 
-/** @import {Acl, Data, Page, Stat} from "./api.js" */
+/** @import {Acl, Data, Page, Rule, Stat} from "./api.js" */
 
 /** The bytes of a value that are shown at first. */
 const PREVIEW = 32 * 1024;
@@ -70,6 +70,13 @@ function grant({ scheme, id, permissions }) {
   const rights = [...permissions].map((letter) => RIGHTS[letter]).join(", ");
   return fact(new Map(Object.entries(names)).get(scheme) ?? `${scheme} ${id}`, `may ${rights || "do nothing"}`);
 }
+
+/** @param {Rule} rule */
+const ruleFacts = ({ top, read, write }) => [
+  fact("Rule", `Set on ${top} with znode access`),
+  read.length > 0 && fact("May read", read.join(", ")),
+  fact("May read and write", write.join(", ") || "Only administrators"),
+];
 
 /** The filter and the page that the user has chosen, kept while moving among siblings. */
 let chosen = { path: "", filter: "", page: /** @type {number | undefined} */ (undefined) };
@@ -200,9 +207,9 @@ export function treePage(path, wake) {
   async function load() {
     const znode = await call("znode", { path });
     ({ stat, acl } = znode);
-    editingAcl.disabled = !acl;
+    editingAcl.disabled = !acl || znode.rule !== null;
     update(details, ...fileFacts(nameOf(path), znode.mode), ...stat ? facts(stat) : [empty("No access")]);
-    update(access, ...acl?.map(grant) ?? [empty("No access")]);
+    update(access, ...znode.rule ? ruleFacts(znode.rule) : acl?.map(grant) ?? [empty("No access")]);
     update(problem);
     const listed = list.load(stat?.numChildren ? path : parentOf(path)).catch(report);
     if (!data || data.stat.mzxid !== stat?.mzxid || data.stat.aversion !== stat.aversion) {

@@ -44,12 +44,26 @@ impl Files {
             free_port(),
             free_port()
         );
-        let shell = Shell::new(&files.home(ADMIN)).variable("ROOT", files.directory.display());
-        shell.variable("ZNODE", binary("znode").display()).sh(&script).ok();
-        for name in WRITERS.into_iter().chain([ADMIN, READER]) {
-            write_private(&files.identity(name).credentials, &format!("x509:CN={name}\n"));
-        }
+        files.administer(&script);
+        WRITERS.into_iter().chain([ADMIN, READER]).for_each(|name| files.write_credentials(name));
         files
+    }
+
+    pub(super) fn add_host(&self, name: &str, options: &str) {
+        self.administer(&format!(
+            r#""$ZNODE" ensemble add prod {name} {options} &&
+            "$ZNODE" ensemble join --root "$ROOT/{name}" prod/{name}.bundle"#
+        ));
+        self.write_credentials(name);
+    }
+
+    fn administer(&self, script: &str) {
+        let shell = Shell::new(&self.home(ADMIN)).variable("ROOT", self.directory.display());
+        shell.variable("ZNODE", binary("znode").display()).sh(script).ok();
+    }
+
+    fn write_credentials(&self, name: &str) {
+        write_private(&self.identity(name).credentials, &format!("x509:CN={name}\n"));
     }
 
     fn configuration(&self, host: &str) -> PathBuf {

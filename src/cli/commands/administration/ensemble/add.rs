@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use znodefs::client::{Client, ConnectString};
 use znodefs::wire::role::Role;
+use znodefs::wire::role::rule::{GROUPS_MAX, Group};
 
 use super::super::reconfig::ReconfigCommand;
 use super::administrator::{Lifetime, read_members, say, say_join};
@@ -27,6 +28,8 @@ Examples:
   znode ensemble add prod web1 --write
   ssh root@web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle
 
+  znode ensemble add prod db1 --group db                    see 'znode access'
+
   znode ensemble add prod zk4 --replica
   ssh root@zk4 znode ensemble join - < prod/zk4.bundle
   znode ensemble add prod zk4 --replica --replace zk3       give it the vote of zk3")]
@@ -39,6 +42,9 @@ pub struct AddCommand {
     /// Let the host change the tree and take locks
     #[arg(long, group = "role")]
     write: bool,
+    /// Give the host the access that rules give this group (repeatable); to leave one, revoke the host
+    #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
+    groups: Vec<Group>,
     /// Make the host a superuser
     #[arg(long, group = "role")]
     admin: bool,
@@ -56,7 +62,12 @@ pub struct AddCommand {
 }
 
 impl AddCommand {
-    pub async fn run(self, given: Given) -> Result<(), Failure> {
+    pub async fn run(mut self, given: Given) -> Result<(), Failure> {
+        self.groups.sort();
+        self.groups.dedup();
+        if self.groups.len() > GROUPS_MAX {
+            return Err(Failure::usage(format!("a host can have at most {GROUPS_MAX} groups")));
+        }
         let mut directory = Directory::open(&self.directory)?;
         let leaving = self.leaving(&mut directory)?;
         let name = &self.host;
@@ -68,6 +79,9 @@ impl AddCommand {
             return Err(Failure::failed(format!(
                 "{name} has the role {role} (to change it, revoke the host and add it again)"
             )));
+        }
+        if !self.groups.is_empty() && self.groups != host.identity.groups {
+            return self.add_groups(&mut directory);
         }
         directory.save()?;
         if self.replica && (leaving.is_some() || !directory.roster.votes(&host)) {
@@ -102,12 +116,30 @@ impl AddCommand {
 
     fn issue(&self, directory: &mut Directory) -> Result<(), Failure> {
         let role = self.role();
-        let identity = directory.authority.issue(&self.host, role, self.lifetime.validity())?;
+        let identity =
+            directory.authority.issue(&self.host, role, &self.groups, self.lifetime.validity())?;
         directory.roster.add(identity)?;
         directory.save()?;
         let then = if self.replica { ", then repeat this command to give it a vote" } else { "" };
         say(format!("added the {} {}. Install its bundle{then}:", role.name(), self.host))?;
         say_join(directory, &self.host)
+    }
+
+    /// The old certificate stays valid with its key, so a host can only gain groups.
+    fn add_groups(&self, directory: &mut Directory) -> Result<(), Failure> {
+        let name = &self.host;
+        let identity = &mut directory.roster.named(name)?.identity;
+        if let Some(left) = identity.groups.iter().find(|group| !self.groups.contains(group)) {
+            return Err(Failure::failed(format!(
+                "{name} has the group {} (name it too; to leave it, revoke the host and add it again)",
+                left.as_str()
+            )));
+        }
+        identity.groups.clone_from(&self.groups);
+        *identity = directory.authority.renew(identity, self.lifetime.validity())?;
+        directory.save()?;
+        say(format!("{name} has new groups. Install its bundle:"))?;
+        say_join(directory, name)
     }
 
     async fn give_vote(

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::Serialize;
+use znodefs::wire::role::rule::Group;
 
 use super::administrator::{format_time, say};
 use crate::cli::failure::Failure;
@@ -11,7 +12,7 @@ use crate::cli::setup::directory::Directory;
 use crate::cli::setup::machine;
 use crate::cli::setup::roster::{Host, Roster};
 
-/// List the hosts with their role, expiry and revocation
+/// List the hosts with their role, groups, expiry and revocation
 ///
 /// Works offline. The expiry is that of a host's newest bundle, whether or not it is installed.
 #[derive(Debug, clap::Args)]
@@ -20,7 +21,7 @@ pub struct HostsCommand {
     /// Directory of 'znode ensemble init'
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Print a line of JSON for each host, with host, role, expires, state, revoked and key
+    /// Print a line of JSON for each host, with host, role, groups, expires, state, revoked and key
     #[arg(long)]
     json: bool,
 }
@@ -29,6 +30,7 @@ pub struct HostsCommand {
 struct Row<'a> {
     host: &'a str,
     role: &'a str,
+    groups: Vec<&'a str>,
     expires: String,
     state: &'a str,
     revoked: Option<String>,
@@ -44,9 +46,10 @@ impl HostsCommand {
         }
         let cells = rows.map(|row| {
             let state = format!("{} {}", row.state, row.revoked.unwrap_or_default());
-            [row.host.into(), row.role.into(), row.expires, state]
+            [row.host.into(), row.role.into(), row.expires, state, row.groups.join(",")]
         });
-        Ok(print_table(&mut std::io::stdout(), ["HOST", "ROLE", "EXPIRES", "STATE"], cells)?)
+        let headings = ["HOST", "ROLE", "EXPIRES", "STATE", "GROUPS"];
+        Ok(print_table(&mut std::io::stdout(), headings, cells)?)
     }
 }
 
@@ -61,6 +64,7 @@ fn row<'a>(roster: &Roster, host: &'a Host, now: i64) -> Row<'a> {
     Row {
         host: identity.name.as_str(),
         role: identity.role.name(),
+        groups: identity.groups.iter().map(Group::as_str).collect(),
         expires: format_time(identity.validity.end),
         state,
         revoked: host.revoked_at.map(format_time),

@@ -38,7 +38,7 @@ pub struct InitCommand {
 impl InitCommand {
     pub fn run(self) -> Result<(), Failure> {
         let authority = Authority::generate(machine::now())?;
-        let issue = |name, role| authority.issue(name, role, self.lifetime.validity());
+        let issue = |name, role| authority.issue(name, role, &[], self.lifetime.validity());
         let administrator = "admin".parse().map_err(Failure::failed)?;
         let mut identities = vec![issue(&administrator, Role::Admin)?];
         for name in &self.replicas {

@@ -62,6 +62,8 @@ struct Service {
     unit: String,
     /// The same without systemd.
     command: String,
+    /// Whether it fails until the ensemble serves.
+    needs_quorum: bool,
 }
 
 impl JoinCommand {
@@ -83,18 +85,28 @@ impl JoinCommand {
         if let Some((instance, mountpoint)) = &mount {
             installation.write_mount(instance, mountpoint)?;
             services.push(Service::mount(&installation, instance, mountpoint));
+            if bundle.identity.role.is_superuser() && bundle.for_mounts.is_none() {
+                print_message(
+                    "warning: with this bundle of 0.3, a new mount gives its users the superuser's \
+                     access (run 'znode ensemble renew' before you join with --mount)",
+                );
+            }
         }
         let identity = &bundle.identity;
         let etc = installation.etc.display();
         say(format!("installed the {} {} in {etc}", identity.role.name(), identity.name))?;
 
         if self.root.is_none()
-            && let Err(failure) = check_servers(&bundle, &installation, given).await
+            && let Err(failure) = check_servers(&bundle, &installation, &given).await
         {
             print_message(&format!("warning: {}", failure.message()));
         }
         match self.root.is_none() && machine::has_units() {
-            true => start(&services, outdates_mounts),
+            true => {
+                let serves =
+                    async || bundle.server_id.is_none() || serves(&installation, &given).await;
+                start(&services, outdates_mounts, serves).await
+            }
             false => print_commands(&services, outdates_mounts),
         }
     }
@@ -136,14 +148,16 @@ impl Service {
         let as_owner = owner.map(|user| format!("runuser -u {} -- ", user.name));
         let file = word(&installation.replica_file());
         let command = format!("{}znoded {file}", as_owner.unwrap_or_default());
-        Service { unit: "znoded.service".into(), command }
+        Service { unit: "znoded.service".into(), command, needs_quorum: false }
     }
 
     fn mount(installation: &Installation<'_>, instance: &str, mountpoint: &Path) -> Service {
         let file = word(&installation.client_file());
+        let options = shell_word(&installation.mount_options());
         Service {
             unit: format!("znode-mount@{instance}.service"),
-            command: format!("znode-mount -o allow_other {file} {}", word(mountpoint)),
+            command: format!("znode-mount -o {options} {file} {}", word(mountpoint)),
+            needs_quorum: true,
         }
     }
 }
@@ -173,7 +187,7 @@ fn check_clock(bundle: &Bundle, now: i64) -> Result<(), Failure> {
 async fn check_servers(
     bundle: &Bundle,
     installation: &Installation<'_>,
-    mut given: Given,
+    given: &Given,
 ) -> Result<(), Failure> {
     let servers = bundle.members.servers(bundle.client_port).servers;
     if let Some((host, _)) = servers.iter().find(|server| server.to_socket_addrs().is_err()) {
@@ -185,16 +199,32 @@ async fn check_servers(
         return Ok(());
     }
     // A new ensemble may still be electing its leader, so wait as long as a mount does.
+    let mut given = Given { servers: given.servers.clone(), options: given.options.clone() };
     given.options.connect_timeout = given.options.timeout;
     let settings = given.only(&installation.client_file())?;
     settings.connector().with_session(async |_| Ok(())).await
 }
 
-fn start(services: &[Service], outdates_mounts: bool) -> Result<(), Failure> {
+async fn serves(installation: &Installation<'_>, given: &Given) -> bool {
+    let Ok(settings) = given.only(&installation.client_file()) else { return false };
+    settings.connector().with_session(async |_| Ok(())).await.is_ok()
+}
+
+async fn start(
+    services: &[Service],
+    outdates_mounts: bool,
+    serves: impl AsyncFn() -> bool,
+) -> Result<(), Failure> {
     if outdates_mounts {
         systemctl(&["try-reload-or-restart", "znode-mount@*.service"])?;
     }
-    for Service { unit, .. } in services {
+    for Service { unit, needs_quorum, .. } in services {
+        if *needs_quorum && !serves().await {
+            // The other replicas may not have joined yet. The unit repeats its start.
+            systemctl(&["enable", "--quiet", "--now", "--no-block", unit])?;
+            say(format!("{unit} starts as soon as the ensemble serves"))?;
+            continue;
+        }
         systemctl(&["enable", "--quiet", "--now", unit])?;
         say(format!("{unit} is running"))?;
     }

@@ -1,0 +1,207 @@
+//! Enforces rules ([`znodefs_wire::role::rule`]): who may change a znode below one, and which ACL it
+//! gets. No I/O.
+//!
+//! The queue of a file lock lies outside of its file's subtree. Its permissions are looked up with
+//! each request, so they follow a changed rule at once.
+
+use std::sync::Arc;
+
+use znodefs_wire::filter::MARKER_PREFIX;
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::role::Role;
+use znodefs_wire::role::rule::{self, GROUP_SCHEME, LOCKS_PATH};
+use znodefs_wire::{Acl, CreateMode, ErrorCode, Permissions, path};
+
+use super::outstanding::NodeState;
+use super::roles::{inherited_acl, shared_acl};
+use super::{RequestContext, RequestProcessor};
+use crate::tree::{OwnerKind, access};
+use crate::txn::Identity;
+
+/// Returns whether a client is a reader with a group, which writes only where a rule lets it.
+pub(super) fn writes_only_by_rules(identities: &[Identity]) -> bool {
+    identities.iter().any(|identity| identity.scheme == GROUP_SCHEME)
+        && identities.iter().find_map(Identity::role) == Some(Role::Reader)
+}
+
+fn is_superuser(context: &RequestContext<'_>) -> bool {
+    context.identities.iter().any(Identity::is_superuser)
+}
+
+fn is_own_marker(context: &RequestContext<'_>, path: &str) -> bool {
+    let name = path.strip_prefix(MARKER_PREFIX);
+    name.is_some_and(|name| name.starts_with(&format!("{:x}-", context.session_id.0)))
+}
+
+/// Returns whether the queues of all file locks need this znode.
+fn is_above_queues(path: &str) -> bool {
+    path != "/" && path::is_within(LOCKS_PATH, path)
+}
+
+/// Returns whether an ACL has the mark of a rule that could apply at `path`.
+fn has_mark_for(acl: &[Acl], path: &str) -> bool {
+    rule::top_of(acl).is_some_and(|top| path::is_within(path, &top))
+}
+
+/// Returns the ACL of a znode that has no rule so far. A mark that is copied from elsewhere, or by
+/// another client than the superuser, makes none.
+fn outside_of_rules(
+    context: &RequestContext<'_>,
+    path: &str,
+    asked: Arc<[Acl]>,
+) -> Result<Arc<[Acl]>, ErrorCode> {
+    if !rule::is_ruled(&asked) || is_superuser(context) && has_mark_for(&asked, path) {
+        return Ok(asked);
+    }
+    let released = rule::released(&asked);
+    // An empty list would be open to everyone.
+    if released.is_empty() { Err(ErrorCode::InvalidAcl) } else { Ok(released.into()) }
+}
+
+/// Returns whether a client wants a new znode to be closed to some of the rule's hosts. A mark asks
+/// for whatever the rule is, and the contenders of locks are read-only as a precaution.
+fn is_narrower(asked: &[Acl], ruled: &[Acl], kind: OwnerKind) -> bool {
+    let covers = |permission| rule::covers(asked, ruled, permission);
+    !(rule::is_ruled(asked)
+        || covers(Permissions::READ) && (kind.is_ephemeral() || covers(Permissions::WRITE)))
+}
+
+/// Returns whether an ACL grants what the rule does. Mounts that know no rules add their own host.
+fn keeps_rule(context: &RequestContext<'_>, asked: &[Acl], ruled: &[Acl]) -> bool {
+    let grants = |entry: &&Acl| entry.permissions.0 != 0;
+    let is_own_host = |entry: &Acl| {
+        let is_it = |own: &Identity| own.scheme == entry.scheme && own.id == entry.id;
+        entry.scheme == "x509" && context.identities.iter().any(is_it)
+    };
+    ruled.iter().filter(grants).all(|entry| asked.contains(entry))
+        && asked.iter().filter(grants).all(|entry| ruled.contains(entry) || is_own_host(entry))
+}
+
+impl RequestProcessor {
+    /// Checks that the client may change `path`, for which it needs a permission in `guard`: the
+    /// znode's ACL, or its parent's.
+    pub(super) fn permit(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        guard: &Arc<[Acl]>,
+        wanted: Permissions,
+    ) -> Result<(), ErrorCode> {
+        let identities = context.identities;
+        let permitted = match self.rule_of_lock(context, path) {
+            Some(file) => self.checked.check(&file, Permissions::WRITE, identities),
+            // Only the metadata can change.
+            None if rule::is_ruled(guard) && wanted == Permissions::ADMIN => {
+                self.checked.check(guard, Permissions::WRITE, identities)
+            }
+            None if rule::is_ruled(guard) => self.checked.check(guard, wanted, identities),
+            None if !writes_only_by_rules(identities) => {
+                return self.checked.check(guard, wanted, identities);
+            }
+            None if wanted == Permissions::WRITE && is_own_marker(context, path) => Ok(()),
+            None => Err(ErrorCode::NoAuth),
+        };
+        // A host that has lost its access can still give its locks back.
+        let own = OwnerKind::Ephemeral(context.session_id);
+        permitted.or_else(|error| match self.node(context, path) {
+            Ok(node) if wanted == Permissions::DELETE && node.kind == own => Ok(()),
+            _ => Err(error),
+        })
+    }
+
+    /// Returns the ACL of the file that `path` locks, if that is below a rule.
+    fn rule_of_lock(&self, context: &RequestContext<'_>, path: &str) -> Option<Arc<[Acl]>> {
+        let file = rule::locked_file(path)?;
+        let find = |path: &str| self.node(context, path).ok();
+        // From the root down, since the name may have far more components than the tree has levels.
+        let ancestors = file.match_indices('/').map_while(|(end, _)| find(&file[..end]));
+        let nearest = find(&file).or_else(|| ancestors.last())?;
+        rule::is_ruled(&nearest.acl).then_some(nearest.acl)
+    }
+
+    /// Checks that the client may create a znode, and returns its ACL.
+    pub(super) fn acl_of_new(
+        &mut self,
+        context: &RequestContext<'_>,
+        create: &CreateRequest<'_>,
+        kind: OwnerKind,
+        asked: Arc<[Acl]>,
+        parent: &Arc<[Acl]>,
+    ) -> Result<Arc<[Acl]>, ErrorCode> {
+        let path = create.path;
+        let has_rule = rule::is_ruled(parent);
+        let is_sequential =
+            CreateMode::from_flags(create.flags).is_some_and(CreateMode::is_sequential);
+        if has_rule || writes_only_by_rules(context.identities) {
+            // Clients create all parents of a path, also those above their own rule.
+            if !is_sequential && self.outstanding.exists(context.tree, path) {
+                return Err(ErrorCode::NodeExists);
+            }
+            let is_plain = kind == OwnerKind::Persistent
+                && !is_sequential
+                && create.data.as_ref().is_none_or(|data| data.is_empty());
+            if is_above_queues(path) {
+                return if is_plain { Ok(shared_acl().into()) } else { Err(ErrorCode::NoAuth) };
+            }
+            if kind.is_ephemeral() && is_own_marker(context, path) {
+                return outside_of_rules(context, path, asked);
+            }
+        }
+        self.permit(context, path, parent, Permissions::CREATE)?;
+        let acl = if self.rule_of_lock(context, path).is_some() {
+            shared_acl()
+        } else if is_superuser(context) && rule::is_top(&asked, path) && !kind.is_ephemeral() {
+            return Ok(asked);
+        } else if has_rule {
+            if is_narrower(&asked, parent, kind) {
+                return Err(ErrorCode::NoAuth);
+            }
+            rule::applied(parent, &asked)
+        } else {
+            let asked = outside_of_rules(context, path, Arc::clone(&asked))?;
+            match inherited_acl(context.identities, &asked, parent) {
+                Some(inherited) => inherited,
+                None => return Ok(asked),
+            }
+        };
+        self.count_expansion(
+            access::encoded_length(&acl).saturating_sub(access::encoded_length(&asked)),
+        )?;
+        Ok(acl.into())
+    }
+}
+
+/// Checks that a client may delete a znode, apart from the permissions of its parent.
+pub(super) fn check_deletion(
+    context: &RequestContext<'_>,
+    path: &str,
+    node: &NodeState,
+) -> Result<(), ErrorCode> {
+    let is_kept = rule::is_top(&node.acl, path) && !is_superuser(context);
+    if is_kept { Err(ErrorCode::NoAuth) } else { Ok(()) }
+}
+
+/// Returns the ACL that a znode gets for a client that may set it.
+pub(super) fn changed_acl(
+    context: &RequestContext<'_>,
+    path: &str,
+    node: &NodeState,
+    asked: Arc<[Acl]>,
+) -> Result<Arc<[Acl]>, ErrorCode> {
+    if asked.iter().any(rule::is_override) {
+        let acl: Vec<_> = asked.iter().filter(|one| !rule::is_override(one)).cloned().collect();
+        let is_valid = !acl.is_empty() && (!rule::is_ruled(&acl) || has_mark_for(&acl, path));
+        return match is_superuser(context) {
+            true if is_valid => Ok(acl.into()),
+            true => Err(ErrorCode::InvalidAcl),
+            false => Err(ErrorCode::NoAuth),
+        };
+    }
+    match rule::is_ruled(&node.acl) {
+        true if keeps_rule(context, &asked, &node.acl) => {
+            Ok(rule::applied(&node.acl, &asked).into())
+        }
+        true => Err(ErrorCode::NoAuth),
+        false => outside_of_rules(context, path, asked),
+    }
+}

@@ -1,0 +1,296 @@
+//! `znode access`: shows, sets and removes the rules of a closed ensemble.
+
+use std::io::stdout;
+
+use znodefs::client::{Client, Operations};
+use znodefs::recipe::lock_directory::is_lock_directory;
+use znodefs::wire::role;
+use znodefs::wire::role::rule::{self, Hosts, Rule};
+use znodefs::{Permissions, path};
+
+use super::ensemble::replicas::Replicas;
+use crate::cli::arguments::parse_path;
+use crate::cli::connector::{Connector, without_chroot};
+use crate::cli::failure::{Failure, print_message};
+use crate::cli::output::{print_line, print_table};
+use crate::cli::tree::acl::PathError;
+use crate::cli::tree::ancestry;
+use crate::cli::tree::rules::{self, AclChange, Goal};
+
+/// Passes over a subtree in which other clients keep creating znodes.
+const PASSES_MAX: usize = 20;
+
+/// Show or set which hosts may read and write a directory
+///
+/// A rule applies to PATH and everything below it, down to the next rule. There the servers admit
+/// exactly its hosts and the administrators, whatever a mode, a rename or an import says. Modes
+/// concern only the users of each host.
+///
+/// Only an administrator sets rules, and only while all members of the ensemble are reachable and
+/// can enforce them. An interrupted command continues when it is repeated.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+HOSTS is a list of groups (see 'znode ensemble add --group'), separated by commas. 'writers' stands
+for the hosts that were added with --write, and 'all' for every host.
+
+Examples:
+  znode access /db --read db --write deploy     create /db if needed, and set or replace its rule
+  znode access /cron --read all --write writers
+  znode access                                  list all rules
+  znode access /db/password                     show the rule that applies there
+  znode access /db --remove")]
+#[command(group = clap::ArgGroup::new("change").multiple(true).requires("path"))]
+pub struct AccessCommand {
+    /// Top of the subtree
+    #[arg(value_parser = parse_path)]
+    path: Option<String>,
+    /// Hosts that may read and watch
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', group = "change")]
+    read: Vec<Hosts>,
+    /// Hosts that may also write and take locks
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', group = "change")]
+    #[arg(value_parser = parse_writers)]
+    write: Vec<Hosts>,
+    /// Remove the rule; its znodes get the rule above, or keep their hosts as an ordinary ACL
+    #[arg(long, group = "change", conflicts_with_all = ["read", "write"])]
+    remove: bool,
+    /// Print the changes without making them
+    #[arg(short = 'n', long, requires = "change")]
+    dry_run: bool,
+    /// Also change znodes that are closed to some of the new readers
+    #[arg(long, requires = "change")]
+    force: bool,
+}
+
+fn parse_writers(text: &str) -> Result<Hosts, &'static str> {
+    match text.parse()? {
+        Hosts::All => Err("a reader without a group never writes: name 'writers' and the groups"),
+        hosts => Ok(hosts),
+    }
+}
+
+fn failure((path, error): PathError) -> Failure {
+    Failure::operation(&path, error, |_| None)
+}
+
+fn names(hosts: &[Hosts]) -> String {
+    match hosts {
+        [] => "-".into(),
+        _ => hosts.iter().map(Hosts::to_string).collect::<Vec<_>>().join(","),
+    }
+}
+
+fn print_rules(connector: &Connector<'_>, rules: &[Rule]) -> Result<(), Failure> {
+    let row = |rule: &Rule| {
+        [connector.path_in_chroot(&rule.top).into(), names(&rule.readers), names(&rule.writers)]
+    };
+    Ok(print_table(&mut stdout(), ["PATH", "READ", "WRITE"], rules.iter().map(row))?)
+}
+
+impl AccessCommand {
+    pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
+        let top = connector.path_from_root(self.path.as_deref().unwrap_or("/"));
+        let rule = Rule::new(&top, self.read.clone(), self.write.clone());
+        let work = async |client: &Client| match (&self.path, self.remove) {
+            (None, _) => list(connector, client, &top).await,
+            (_, true) => self.change(connector, client, Goal::Remove(&top)).await,
+            _ if self.read.is_empty() && self.write.is_empty() => {
+                show(connector, client, &top).await
+            }
+            _ => self.change(connector, client, Goal::Set(&rule)).await,
+        };
+        connector.with_root_session(work).await
+    }
+
+    async fn change(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+        goal: Goal<'_>,
+    ) -> Result<(), Failure> {
+        let top = goal.top();
+        let shown = connector.path_in_chroot(top);
+        check_administrator(client).await?;
+        let exists = check_place(client, top).await?;
+        if let Goal::Set(rule) = goal {
+            check_members(connector).await?;
+            warn_of_closed_ancestors(client, rule).await;
+        }
+        let changes = if exists { goal.changes(client).await.map_err(failure)? } else { vec![] };
+        if self.dry_run {
+            let is_created = !exists && !self.remove;
+            return self.print_changes(connector, is_created.then_some(shown), &changes);
+        }
+        self.check_force(connector, &changes, "nothing was changed")?;
+        let count = match goal {
+            Goal::Remove(_) if changes.is_empty() => return say(format!("{shown} has no rule")),
+            Goal::Set(rule) if !exists => {
+                rules::create(client, rule).await.map_err(failure)?;
+                1 + self.finish(connector, client, &goal, changes).await?
+            }
+            _ => self.finish(connector, client, &goal, changes).await?,
+        };
+        let outcome = match goal {
+            Goal::Set(rule) => {
+                format!("read {}, write {}", names(&rule.readers), names(&rule.writers))
+            }
+            Goal::Remove(_) => "removed the rule".into(),
+        };
+        say(format!("{shown}: {outcome}; znodes changed: {count}"))
+    }
+
+    /// Makes the changes, and then those of the znodes that were created meanwhile.
+    async fn finish(
+        &self,
+        connector: &Connector<'_>,
+        client: &Client,
+        goal: &Goal<'_>,
+        mut changes: Vec<AclChange>,
+    ) -> Result<usize, Failure> {
+        const INCOMPLETE: &str = "the change is incomplete: repeat the command";
+        let incomplete =
+            |error| Failure::failed(format!("{}; {INCOMPLETE}", failure(error).message()));
+        let mut count = 0;
+        for _ in 0..PASSES_MAX {
+            count += rules::write(client, changes).await.map_err(incomplete)?;
+            changes = goal.changes(client).await.map_err(incomplete)?;
+            if changes.is_empty() {
+                return Ok(count);
+            }
+            self.check_force(connector, &changes, INCOMPLETE)?;
+        }
+        Err(Failure::failed(format!("other clients keep changing ACLs; {INCOMPLETE}")))
+    }
+
+    /// Lists the private znodes, and fails without `--force` if there is one.
+    fn check_force(
+        &self,
+        connector: &Connector<'_>,
+        changes: &[AclChange],
+        outcome: &str,
+    ) -> Result<(), Failure> {
+        let opened: Vec<_> = changes.iter().filter(|change| change.opens).collect();
+        for change in &opened {
+            say(format!("private: {}", connector.path_in_chroot(&change.old.path)))?;
+        }
+        if self.force || opened.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "more hosts could read the private znodes (add --force to open them); {outcome}"
+        )))
+    }
+
+    fn print_changes(
+        &self,
+        connector: &Connector<'_>,
+        created: Option<&str>,
+        changes: &[AclChange],
+    ) -> Result<(), Failure> {
+        created.iter().try_for_each(|path| say(format!("create {path}")))?;
+        for change in changes {
+            let verb = if change.opens { "open" } else { "change" };
+            say(format!("{verb} {}", connector.path_in_chroot(&change.old.path)))?;
+        }
+        if !self.force && changes.iter().any(|change| change.opens) {
+            print_message("opening private znodes needs --force");
+        }
+        Ok(())
+    }
+}
+
+fn say(text: String) -> Result<(), Failure> {
+    Ok(print_line(&mut stdout(), text)?)
+}
+
+async fn list(connector: &Connector<'_>, client: &Client, top: &str) -> Result<(), Failure> {
+    let (mut found, unreadable) = rules::find(client, top).await.map_err(failure)?;
+    let above = Rule::of(&rules::nearest(client, top).await.map_err(failure)?.acl);
+    found.splice(..0, above.filter(|rule| rule.top != top));
+    print_rules(connector, &found)?;
+    if !unreadable.is_empty() {
+        let count = unreadable.len();
+        print_message(&format!(
+            "znodes that this host may not read, and that may have rules: {count}"
+        ));
+    }
+    Ok(())
+}
+
+async fn show(connector: &Connector<'_>, client: &Client, path: &str) -> Result<(), Failure> {
+    match Rule::of(&rules::nearest(client, path).await.map_err(failure)?.acl) {
+        Some(rule) => print_rules(connector, &[rule]),
+        None => say(format!("{}: no rule, so modes decide", connector.path_in_chroot(path))),
+    }
+}
+
+async fn check_administrator(client: &Client) -> Result<(), Failure> {
+    let identities = client.who_am_i().await.map_err(|error| failure(("/".into(), error)))?;
+    let has = |scheme| identities.iter().any(|identity| identity.scheme == scheme);
+    if !has(role::SCHEME) {
+        return Err(Failure::failed(
+            "rules need znoded with ssl.roles=true, as 'znode ensemble init' sets it up (elsewhere, \
+             use 'znode acl')",
+        ));
+    }
+    if !has("super") {
+        return Err(Failure::failed(
+            "not permitted: only an administrator changes rules (set ZNODE_CONFIG to the \
+             client.conf of 'znode ensemble init')",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns whether the top of a rule exists. Fails if it could not have one for good.
+async fn check_place(client: &Client, top: &str) -> Result<bool, Failure> {
+    if rules::is_exempt(top) {
+        return Err(Failure::failed(format!("{top} is reserved, and cannot have a rule")));
+    }
+    let found = rules::nearest(client, top).await.map_err(failure)?;
+    let is_lock = is_lock_directory(client, &found.path, &found.stat, Some(&found.acl)).await;
+    let is_lock = is_lock.map_err(|error| failure((found.path.clone(), error)))?;
+    if is_lock || found.stat.ephemeral_owner.0 != 0 {
+        let path = found.path;
+        return Err(Failure::failed(format!("{path} ends with a session (name its directory)")));
+    }
+    Ok(found.path == top)
+}
+
+/// Fails unless every member confirms that it knows rules. Any voter may lead next, and each member
+/// tells the leader the groups of its own clients.
+async fn check_members(connector: &Connector<'_>) -> Result<(), Failure> {
+    let refusal = |member: String, fix: &str| {
+        Failure::failed(format!("{member} could not enforce the rule ({fix}); nothing was changed"))
+    };
+    let servers = without_chroot(connector.servers);
+    Replicas::with(&Connector { servers: &servers, ..*connector }, async |replicas| {
+        let mut ids = replicas.members.iter().map(|member| member.server_id);
+        if let Some(id) = ids.find(|id| !replicas.serving.contains_key(id)) {
+            let fix = "start it, or remove it with 'znode reconfig'";
+            return Err(refusal(replicas.describe_missing(id), fix));
+        }
+        for replica in replicas.serving.values() {
+            let known = replica.client.who_am_i().await.map_err(|error| replica.failure(&error))?;
+            if !known.iter().any(|it| it.scheme == rule::GROUP_SCHEME && it.user == rule::ALL) {
+                return Err(refusal(replica.to_string(), "upgrade it, and set ssl.roles=true"));
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn warn_of_closed_ancestors(client: &Client, rule: &Rule) {
+    for ancestor in path::parent(&rule.top).into_iter().flat_map(ancestry) {
+        if let Ok((acl, _)) = client.get_acl(ancestor).await
+            && !rule::covers(&acl, &rule.acl(), Permissions::READ)
+        {
+            return print_message(&format!(
+                "warning: {ancestor} may be closed to some of these hosts, whose mounts then cannot \
+                 reach {}",
+                rule.top
+            ));
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Finds, sets and removes rules ([`znodefs::wire::role::rule`]). The client must have no chroot.
+
+use znodefs::client::{Client, Operations};
+use znodefs::wire::role::rule::{self, LOCKS_PATH, Rule};
+use znodefs::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
+
+use super::acl::{AclBatch, Found, PathError};
+use super::{ancestry, if_exists, pipeline};
+
+/// Returns whether a znode belongs to the servers or to all mounts, so that no rule applies to it.
+pub fn is_exempt(path: &str) -> bool {
+    let of_mounts = path::parent(LOCKS_PATH).unwrap_or(LOCKS_PATH);
+    path::is_within(path, "/zookeeper") || path::is_within(path, of_mounts)
+}
+
+/// Returns a znode or, if it is missing, its nearest ancestor.
+pub async fn nearest(client: &Client, path: &str) -> Result<Found, PathError> {
+    drop(client.sync(path));
+    let mut path = path;
+    loop {
+        match (client.get_acl(path).await, path::parent(path)) {
+            (Ok((acl, stat)), _) => return Ok(Found { path: path.into(), acl, stat }),
+            (Err(error), Some(parent)) if error.code() == Some(ErrorCode::NoNode) => path = parent,
+            (Err(error), _) => return Err((path.into(), error)),
+        }
+    }
+}
+
+/// Returns a hint for a refused change, if a rule applies at its path.
+pub async fn hint(client: &Client, path: &str) -> Option<String> {
+    let Rule { top, .. } = Rule::of(&nearest(client, path).await.ok()?.acl)?;
+    Some(format!("the rule of {top} decides who has access here: see 'znode access'"))
+}
+
+/// Returns the rules at and below `top`, and the znodes that the client may not search.
+pub async fn find(client: &Client, top: &str) -> Result<(Vec<Rule>, Vec<String>), PathError> {
+    let mut batch = AclBatch::new(client);
+    let mut znodes = batch.read_subtree(top).await?;
+    znodes.retain(|znode| rule::is_top(&znode.acl, &znode.path));
+    let rules = znodes.iter().filter_map(|znode| Rule::of(&znode.acl)).collect();
+    Ok((rules, batch.refused.into_keys().collect()))
+}
+
+/// What becomes of a subtree.
+pub enum Goal<'a> {
+    Set(&'a Rule),
+    /// The znodes of the rule at this path get the rule above it. Without one, they keep their hosts.
+    Remove(&'a str),
+}
+
+/// A znode whose ACL must change.
+pub struct AclChange {
+    pub old: Found,
+    new: Vec<Acl>,
+    /// Whether hosts could read it afterwards that its own ACL excludes.
+    pub opens: bool,
+}
+
+impl Goal<'_> {
+    pub fn top(&self) -> &str {
+        match self {
+            Goal::Set(rule) => &rule.top,
+            Goal::Remove(top) => top,
+        }
+    }
+
+    /// Returns what is left to do in an existing subtree, parents first. Leaves out the rules
+    /// further down.
+    pub async fn changes(&self, client: &Client) -> Result<Vec<AclChange>, PathError> {
+        let top = self.top();
+        let ruled = match (self, path::parent(top)) {
+            (Goal::Set(rule), _) => Some(rule.acl()),
+            (Goal::Remove(_), Some(parent)) => {
+                Rule::of(&nearest(client, parent).await?.acl).map(|rule| rule.acl())
+            }
+            (Goal::Remove(_), None) => None,
+        };
+        let mut changes = Vec::new();
+        let mut other_top: Option<String> = None;
+        for znode in AclBatch::new(client).read_subtree(top).await? {
+            if znode.path != top && rule::is_top(&znode.acl, &znode.path) {
+                other_top.take_if(|other| !path::is_within(&znode.path, other));
+                other_top.get_or_insert_with(|| znode.path.clone());
+            }
+            let is_of_other = other_top.as_ref().is_some_and(|it| path::is_within(&znode.path, it));
+            if !is_of_other && !is_exempt(&znode.path) {
+                changes.extend(self.change(znode, ruled.as_deref()));
+            }
+        }
+        Ok(changes)
+    }
+
+    fn change(&self, old: Found, ruled: Option<&[Acl]>) -> Option<AclChange> {
+        let is_removal = matches!(self, Goal::Remove(_));
+        let is_done = match ruled {
+            _ if is_removal => rule::top_of(&old.acl).is_none_or(|top| top != self.top()),
+            Some(ruled) => rule::applied(ruled, &old.acl) == rule::applied(&old.acl, &old.acl),
+            None => true,
+        };
+        if is_done {
+            return None;
+        }
+        let plain: Vec<Acl> =
+            old.acl.iter().filter(|it| !metadata::is_entry(it)).cloned().collect();
+        let own = metadata::keeping(&plain, &old.acl, &old.stat);
+        let is_directory = old.stat.num_children > 0 || old.stat.data_length == 0;
+        let new = match ruled {
+            Some(ruled) => metadata::with_rule(ruled, &own, is_directory),
+            None => rule::released(&own),
+        };
+        // A command that names the readers means to replace those of an earlier rule.
+        let is_meant = !is_removal && rule::is_ruled(&old.acl);
+        let opens = !is_meant && !rule::covers(&old.acl, &new, Permissions::READ);
+        Some(AclChange { old, new, opens })
+    }
+}
+
+/// Creates the top of a rule with its missing parents, unless another client is first.
+pub async fn create(client: &Client, rule: &Rule) -> Result<(), PathError> {
+    let missing: Vec<&str> = ancestry(&rule.top).take_while(|path| *path != "/").collect();
+    for path in missing.into_iter().rev() {
+        let acl = if path == rule.top { rule.acl() } else { Acl::open() };
+        match client.create(path, None, acl, CreateMode::Persistent).await {
+            Err(error) if error.code() != Some(ErrorCode::NodeExists) => {
+                return Err((path.into(), error));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Sets the ACLs, and returns how many it has set. Skips znodes that have changed meanwhile.
+pub async fn write(client: &Client, changes: Vec<AclChange>) -> Result<usize, PathError> {
+    let set = |AclChange { old, new, .. }: &AclChange| {
+        let acl = [&new[..], &[rule::override_entry()]].concat();
+        client.set_acl(&old.path, acl, Some(old.stat.aversion))
+    };
+    let mut count = 0;
+    pipeline(changes, set, |change, reply| match if_exists(reply) {
+        Err(error) if error.code() != Some(ErrorCode::BadVersion) => Err((change.old.path, error)),
+        set => {
+            count += usize::from(matches!(set, Ok(Some(_))));
+            Ok(())
+        }
+    })
+    .await?;
+    Ok(count)
+}
