@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
 
-last_release=ea76859
+last_release=2826e7d7
 
 # has_commit COMMIT
 has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }

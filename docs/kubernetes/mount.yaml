@@ -22,7 +22,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       containers:
         - name: znode-mount
-          image: znodefs:0.3.0
+          image: znodefs:0.4.0
           # mkdir fails on a dead mount, which znode-mount replaces. seal keeps pods from writing to the node's disk
           # between two mounts. A container whose mount was taken over must not end, since it would take the mount
           # back at its restart. It mounts again if the other pod goes away, as when a rollout is undone.
