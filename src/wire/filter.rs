@@ -69,9 +69,13 @@ pub fn changes_path(directory: &str, since: Zxid) -> String {
 
 /// Returns the arguments of a [`changes_path`].
 pub fn changes_of(changes_path: &str) -> Option<(&str, Zxid)> {
-    let rest = changes_path.strip_prefix(PATH)?.strip_prefix("-since-")?;
-    let (since, directory) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
-    Some((directory, Zxid(since.parse().ok()?)))
+    split_zxid(changes_path.strip_prefix(PATH)?.strip_prefix("-since-")?)
+}
+
+/// Splits `ZXID/PATH`.
+pub(crate) fn split_zxid(text: &str) -> Option<(&str, Zxid)> {
+    let (zxid, path) = text.find('/').map_or((text, "/"), |slash| text.split_at(slash));
+    Some((path, Zxid(zxid.parse().ok()?)))
 }
 
 /// A znode without its data.
@@ -135,18 +139,22 @@ pub struct EventDetail {
     pub is_last: bool,
     /// The znode after the whole transaction.
     pub znode: Description,
+    /// Whether the transaction moves values from the znodes that it deletes to those that it creates
+    /// or sets. Only the last event tells, and no replica of version 0.3.
+    pub is_rename: Option<bool>,
 }
 
 impl EventDetail {
     /// Creates the record.
     pub fn new(is_last: bool, znode: Description) -> EventDetail {
-        EventDetail { is_last, znode }
+        EventDetail { is_last, znode, is_rename: None }
     }
 
     /// Decodes the rest of an event; `None` if it is a standard one.
     pub fn decode(decoder: &mut Decoder<'_>) -> Option<EventDetail> {
         let is_last = decoder.read_boolean().ok()?;
-        Some(EventDetail { is_last, znode: Description::decode(decoder).ok()? })
+        let znode = Description::decode(decoder).ok()?;
+        Some(EventDetail { is_last, znode, is_rename: decoder.read_boolean().ok() })
     }
 }
 
@@ -154,6 +162,7 @@ impl Encode for EventDetail {
     fn encode(&self, out: &mut BytesMut) {
         put_boolean(out, self.is_last);
         self.znode.encode(out);
+        self.is_rename.iter().for_each(|is_rename| put_boolean(out, *is_rename));
     }
 }
 

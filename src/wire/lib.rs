@@ -9,6 +9,8 @@
 //! this documentation exist only for its own programs.
 
 pub mod acl;
+#[doc(hidden)]
+pub mod condition;
 pub mod connect;
 mod digest;
 #[doc(hidden)]

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use znodefs::wire::{Decoder, Request};
+use znodefs::wire::{Decoder, Request, condition};
 use znodefs::{Acl, CreateMode, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::tree::{Applied, CONFIG_PATH};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
@@ -225,7 +225,9 @@ impl<'a> Operation<'a> {
             }
             _ => return None,
         };
-        Some(Operation { name, path: request.path(), znode_type, acl })
+        let conditional = request.path().filter(|_| acl.is_some()).and_then(condition::parse);
+        let path = conditional.map(|(znode, _)| znode).or(request.path());
+        Some(Operation { name, path, znode_type, acl })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use znodefs_wire::request::CreateRequest;
 use znodefs_wire::{Acl, ErrorCode, OpCode, Permissions, path};
-use znodefs_wire::{CreateMode, Request};
+use znodefs_wire::{CreateMode, Request, condition};
 
 use super::outstanding::NodeState;
 use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
@@ -48,7 +48,23 @@ pub(super) fn next_version(current: i32, expected: i32) -> Result<i32, ErrorCode
 
 impl RequestProcessor {
     /// Checks a change and records its result.
-    pub(super) fn change(&mut self, context: &RequestContext<'_>, request: Request<'_>) -> Checked {
+    pub(super) fn change(
+        &mut self,
+        context: &RequestContext<'_>,
+        mut request: Request<'_>,
+    ) -> Checked {
+        if let Request::Check { path, .. } | Request::SetAcl { path, .. } = &mut request
+            && let Some((znode, existed_at)) = condition::parse(path)
+        {
+            self.check_owner(context)?;
+            validate(znode)?;
+            let node = self.node(context, znode).ok().filter(|node| node.czxid <= existed_at);
+            let node = node.ok_or(condition::UNMET)?;
+            *path = znode;
+            if let Request::Check { version, .. } = request {
+                return next_version(node.aversion, version).map(|_| TxnChange::Check);
+            }
+        }
         match request {
             Request::Create(CreateRequest { path, .. })
             | Request::Delete { path, .. }
@@ -150,6 +166,7 @@ impl RequestProcessor {
             child_counter: 0,
             num_children: 0,
             data_length,
+            czxid: context.zxid,
             mzxid: context.zxid,
         };
         self.outstanding.set(context.zxid, &path, Some(state));

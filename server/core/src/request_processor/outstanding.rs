@@ -22,6 +22,8 @@ pub(super) struct NodeState {
     pub child_counter: i32,
     pub num_children: i32,
     pub data_length: i32,
+    /// The transaction that created it.
+    pub czxid: Zxid,
     /// The transaction that wrote the data.
     pub mzxid: Zxid,
 }
@@ -37,6 +39,7 @@ impl NodeState {
             child_counter: node.child_counter(),
             num_children: stat.num_children,
             data_length: stat.data_length,
+            czxid: stat.czxid,
             mzxid: stat.mzxid,
         }
     }

@@ -2,6 +2,7 @@
 //! changes.
 
 mod checks;
+mod conditions;
 mod model;
 mod multi;
 mod reconfig;

@@ -8,6 +8,7 @@
 mod filter;
 mod hidden;
 mod interests;
+mod renames;
 mod selection;
 mod set_watches;
 mod slab;

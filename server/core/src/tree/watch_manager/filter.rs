@@ -38,6 +38,7 @@ pub(super) struct Filters {
     pub interests: Interests,
     /// The events of the transaction that is being applied.
     pub raised: Vec<Raised>,
+    pub is_rename: bool,
 }
 
 impl Filters {
@@ -47,6 +48,7 @@ impl Filters {
             by_connection: HashMap::default(),
             interests: Interests::new(hash_seed),
             raised: Vec::new(),
+            is_rename: false,
         }
     }
 }

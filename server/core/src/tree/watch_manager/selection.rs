@@ -17,6 +17,7 @@ use znodefs_wire::{
 
 use super::filter::{Filter, Unfiltered};
 use super::interests::Key;
+use super::renames::is_rename;
 use super::{WatchManager, WatcherId};
 use crate::tree::access::{CheckedReaders, is_allowed};
 use crate::tree::description::describe;
@@ -92,14 +93,19 @@ impl<'a> Substitute<'a> {
 }
 
 impl<'a> Notice<'a> {
-    fn described(tree: &'a DataTree, event: &'a Raised, is_last: bool) -> Notice<'a> {
+    /// `is_rename` is given for the last event of a change.
+    fn described(tree: &'a DataTree, event: &'a Raised, is_rename: Option<bool>) -> Notice<'a> {
         let node = tree.node(&event.path);
         // The reader of the event may not be one of a znode that has replaced it.
         let [plain, full] = [false, true].map(|is_admin| match node {
             Some(node) if *node.acl() != event.acl => Description::Withheld,
             node => describe(node, |_| is_admin),
         });
-        let frame = |znode| event.frame(Some(EventDetail::new(is_last, znode)));
+        let frame = |znode| {
+            let mut detail = EventDetail::new(is_rename.is_some(), znode);
+            detail.is_rename = is_rename.filter(|_| event.event_type == EventType::NodeDeleted);
+            event.frame(Some(detail))
+        };
         let admin_frame = (plain != full).then(|| frame(full));
         Notice { event, frame: frame(plain), admin_frame, substitute: Substitute::of(tree, event) }
     }
@@ -156,8 +162,9 @@ fn may_change_type(parent: NodeRef<'_>, creations: usize, events: usize) -> bool
 
 impl WatchManager {
     /// Records the change of an ACL for [`finish`](Self::finish), since the tree raises no event
-    /// for it. Must be called before a transaction is applied.
+    /// for it, and whether the transaction is a rename. Must be called before it is applied.
     pub fn begin(&mut self, tree: &DataTree, txn: &Txn) {
+        self.filters.is_rename = !self.filters.all.is_empty() && is_rename(tree, txn);
         // A multi cannot set an ACL.
         if let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body
             && let Some(node) = tree.node(path)
@@ -253,7 +260,8 @@ impl WatchManager {
             audience.retain(|number| self.filters.all[*number].reports_attributes);
         }
         let encoded = if audience.is_empty() { &[] } else { events };
-        let encode = |(index, event)| Notice::described(tree, event, index + 1 == events.len());
+        let is_rename = |index| (index + 1 == events.len()).then_some(self.filters.is_rename);
+        let encode = |(index, event)| Notice::described(tree, event, is_rename(index));
         let notices: Vec<_> = encoded.iter().enumerate().map(encode).collect();
         let mut unaware = Vec::new();
         for &number in &audience {
