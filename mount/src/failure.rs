@@ -19,6 +19,10 @@ pub(crate) enum Failure {
     /// The user needs the reason to understand the errno.
     #[error("{reason}")]
     Explained { errno: Errno, path: String, reason: String },
+    /// The inode with this number was renamed or removed since the call began. The mount knows that
+    /// now, so the call can be made again.
+    #[error("the file was renamed or removed")]
+    Outdated(u64),
 }
 
 impl From<Errno> for Failure {
@@ -46,6 +50,7 @@ impl Failure {
         match self {
             Failure::Plain(errno) | Failure::Explained { errno, .. } => *errno,
             Failure::Server(error) => errno_of_error(error),
+            Failure::Outdated(_) => Errno::ESTALE,
         }
     }
 

@@ -17,16 +17,17 @@ use crate::cache::{Moment, view::ViewInput};
 pub use crate::caller::Caller;
 pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
-use crate::fuse::{call::Call, call::Space, replay};
+use crate::fuse::call::{Answer, Call, Space};
+use crate::fuse::{replay, route};
 pub use crate::kernel::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Timer, Waiting};
 pub use crate::locks::{queues::LockRequest, table::LockKey};
-use crate::locks::{queues::Obstacle, table::Range};
+use crate::locks::{queues::Obstacle, registry::Lock, table::Range};
 pub use crate::metadata::AttributeChange;
 pub use crate::naming::NAME_LENGTH_MAX;
 pub use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::lifetimes::{Mutation, guard};
 pub use crate::ops::{Filesystem, directories::ListingValidity};
-use crate::ops::{attributes, cacheable, create, files, locking, lookup, remove, rename, xattr};
+use crate::ops::{attributes, cacheable, create, files, locking, lookup, xattr};
 pub use crate::ops::{files::Opened, lookup::LookupReply, rename::RenameKind};
 pub use crate::tree::PendingReply;
 
@@ -106,10 +107,39 @@ fn errno<T>(result: crate::failure::Result<T>) -> Result<T> {
     result.map_err(|failure| failure.errno())
 }
 
+impl Filesystem {
+    /// Describes the first contradiction between the tables of the mount.
+    pub fn disagreement(&self) -> Option<String> {
+        let files = self.files.all();
+        let unknown = files.iter().find(|file| self.cache.inode(file.inode).is_err());
+        let unknown = unknown.map(|file| format!("the open file of {} has no inode", file.inode));
+        let is_closed = |handle: &u64| self.files.get(*handle).is_none();
+        let is_orphan = |lock: &&Lock| !lock.is_lost() && lock.handles.iter().any(is_closed);
+        let describe = |lock: &Lock| format!("the lock of {} has a closed file", lock.path);
+        let orphan = self.locks.registry().all().find(is_orphan).map(describe);
+        unknown.or(orphan).or_else(|| self.cache.lock().disagreement())
+    }
+
+    /// Makes a change, and after `ESTALE` once more, as the kernel does.
+    async fn change(&self, caller: Caller, inode: u64, call: Call) -> Result<()> {
+        let answer = || Box::pin(route::answer_program(self, caller, inode, &call));
+        match errno(answer().await) {
+            Err(Errno::ESTALE) => errno(answer().await).map(drop),
+            result => result.map(drop),
+        }
+    }
+
+    /// Returns how many lookups of an inode the kernel has not forgotten.
+    pub fn lookups(&self, inode: u64) -> u64 {
+        self.cache.inodes().lookups(inode)
+    }
+}
+
 #[rustfmt::skip]
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
     pub fn set_nostream(&self, is_set: bool) { self.committer.timer.set_disabled(is_set) }
+    pub fn set_fresh(&self) { self.make_fresh() }
     pub fn forget_listing(&self, directory: u64) { self.cache.forget(Forget::Listing(directory)); }
     pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
     pub fn now(&self) -> Duration { self.tree.now() }
@@ -151,11 +181,11 @@ impl Filesystem {
     pub async fn create(&self, caller: Caller, parent: u64, name: &OsStr, mode: u32, flags: i32) -> Result<(LookupReply, Opened)>
         { errno(guard(self, caller, Mutation::Creates(parent, name), Box::pin(create::create(self, caller, (parent, name), mode, flags))).await) }
     pub async fn unlink(&self, caller: Caller, parent: u64, name: &OsStr) -> Result<()>
-        { errno(guard(self, caller, Mutation::Removes(parent, name), Box::pin(remove::unlink(self, caller, (parent, name)))).await) }
+        { self.change(caller, parent, Call::Unlink(name.into())).await }
     pub async fn rmdir(&self, caller: Caller, parent: u64, name: &OsStr) -> Result<()>
-        { errno(guard(self, caller, Mutation::Removes(parent, name), Box::pin(remove::rmdir(self, caller, (parent, name)))).await) }
+        { self.change(caller, parent, Call::Rmdir(name.into())).await }
     pub async fn rename(&self, caller: Caller, from: Name<'_>, to: Name<'_>, kind: RenameKind) -> Result<()>
-        { errno(guard(self, caller, Mutation::Other, Box::pin(rename::rename(self, caller, from, to, kind))).await) }
+        { self.change(caller, from.0, Call::Rename { name: from.1.into(), new_parent: to.0, new_name: to.1.into(), kind }).await }
 
     pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
         { errno(cacheable::opendir(self, caller, inode).await) }
@@ -227,7 +257,7 @@ impl Filesystem {
         { replay::attributes(self, inode) }
 }
 
-/// The calls whose replies the kernel may cache, each with how long.
+/// The calls with a path as the kernel gets them answered, with how long it may cache the reply.
 pub struct CacheableRequests(Arc<Filesystem>);
 
 #[rustfmt::skip]
@@ -239,16 +269,27 @@ impl CacheableRequests {
         { now(cacheable::known_attributes(&self.0, caller, inode, handle))? }
     pub async fn attributes(&self, caller: Caller, inode: u64, handle: Option<u64>) -> Result<(FileAttr, Duration)>
         { errno(cacheable::attributes(&self.0, caller, inode, handle).await) }
+
+    async fn call(&self, caller: Caller, inode: u64, call: Call) -> Result<Answer>
+        { errno(Box::pin(route::answer_program(&self.0, caller, inode, &call)).await) }
+    pub async fn lookup(&self, caller: Caller, (parent, name): Name<'_>) -> Result<LookupOutcome>
+        { match self.call(caller, parent, Call::Lookup(name.into())).await? { Answer::Entry(entry) => Ok(entry), _ => Err(Errno::EIO) } }
+    pub async fn stat(&self, caller: Caller, inode: u64) -> Result<(FileAttr, Duration)>
+        { match self.call(caller, inode, Call::GetAttributes(None)).await? { Answer::Attributes(found) => Ok(found), _ => Err(Errno::EIO) } }
+    pub async fn setattr(&self, caller: Caller, inode: u64, change: AttributeChange) -> Result<()>
+        { self.call(caller, inode, Call::SetAttributes(None, change)).await.map(drop) }
+    pub async fn mkdir(&self, caller: Caller, (parent, name): Name<'_>, mode: u32) -> Result<LookupOutcome>
+        { match self.call(caller, parent, Call::Mkdir(name.into(), mode)).await? { Answer::Entry(entry) => Ok(entry), _ => Err(Errno::EIO) } }
+    pub async fn unlink(&self, caller: Caller, (parent, name): Name<'_>) -> Result<()>
+        { self.call(caller, parent, Call::Unlink(name.into())).await.map(drop) }
+    pub async fn rmdir(&self, caller: Caller, (parent, name): Name<'_>) -> Result<()>
+        { self.call(caller, parent, Call::Rmdir(name.into())).await.map(drop) }
+    pub async fn rename(&self, caller: Caller, from: Name<'_>, to: Name<'_>, kind: RenameKind) -> Result<()>
+        { self.call(caller, from.0, Call::Rename { name: from.1.into(), new_parent: to.0, new_name: to.1.into(), kind }).await.map(drop) }
     pub async fn open(&self, caller: Caller, inode: u64, flags: i32) -> Result<Opened>
-    {
-        let open = Box::pin(cacheable::open(&self.0, caller, inode, flags));
-        match Call::Open(flags).mutation(inode) {
-            Some(mutation) => errno(guard(&self.0, caller, mutation, open).await),
-            None => errno(open.await),
-        }
-    }
-    pub async fn create(&self, caller: Caller, name: Name<'_>, mode: u32, flags: i32) -> Result<(LookupReply, Opened, Duration)>
-        { errno(guard(&self.0, caller, Mutation::Creates(name.0, name.1), Box::pin(cacheable::create(&self.0, caller, name, mode, flags))).await) }
+        { match self.call(caller, inode, Call::Open(flags)).await? { Answer::Opened(opened) => Ok(opened), _ => Err(Errno::EIO) } }
+    pub async fn create(&self, caller: Caller, (parent, name): Name<'_>, mode: u32, flags: i32) -> Result<(LookupReply, Opened, Duration)>
+        { match self.call(caller, parent, Call::Create { name: name.into(), mode, flags }).await? { Answer::Created(created) => Ok(created), _ => Err(Errno::EIO) } }
     pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
-        { self.0.opendir(caller, inode).await }
+        { match self.call(caller, inode, Call::OpenDirectory).await? { Answer::OpenedDirectory(opened) => Ok(opened), _ => Err(Errno::EIO) } }
 }

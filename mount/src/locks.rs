@@ -182,9 +182,7 @@ impl Locks {
         names_holder: bool,
         removal: impl Future<Output = Result<()>>,
     ) -> Result<Option<Lock>> {
-        let znode = self.registry().at(path).rfind(|it| !it.is_lost()).and_then(Lock::own_znode);
-        let ((), lock) =
-            self.leave(thread, path, self.tree.unless_replaced(znode, removal)).await?;
+        let ((), lock) = self.leave(thread, path, removal).await?;
         let is_named = |id| {
             names_holder && self.registry().get(id).is_some_and(|it| it.holder.is_one_process())
         };

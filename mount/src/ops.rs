@@ -44,6 +44,7 @@ use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
 use access::Access;
 use directories::Listings;
+use moved::repetitions::Repetitions;
 
 /// A tree as a file system.
 pub struct Filesystem {
@@ -63,6 +64,7 @@ pub struct Filesystem {
     pub(crate) replayer: Arc<Replayer>,
     pub(crate) locks: Arc<Locks>,
     recent: Recent,
+    repetitions: Repetitions,
     pub(crate) open_flags: OpenFlags,
 }
 
@@ -120,6 +122,7 @@ impl Filesystem {
             replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
             locks,
             recent: Recent::default(),
+            repetitions: Repetitions::default(),
             open_flags: OpenFlags::default(),
             reads: tree.accepting_stale(),
             reader: Reader::new(tree.clone(), cache.clone()),
@@ -133,6 +136,12 @@ impl Filesystem {
     /// Starts reporting remote changes to the kernel. The replayer must run.
     pub fn attach(&self, kernel: Arc<dyn Kernel>) {
         self.cache.attach(kernel);
+    }
+
+    /// `-o fresh`. A predecessor may have let the kernel cache names.
+    pub(crate) fn make_fresh(&self) {
+        self.tree.set_fresh();
+        self.cache.lock().expire_directories();
     }
 
     /// `FORGET`.

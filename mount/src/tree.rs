@@ -1,8 +1,10 @@
 //! Reads and changes znodes through the mount's session, independently of inodes and handles. File
 //! or directory is decided in [`znode`] only, and lost replies are resolved in [`change`] only,
-//! with the markers of [`once`]. [`stale`] answers reads without a quorum.
+//! with the markers of [`once`]. Each change names its [`Target`]. [`stale`] answers reads without a
+//! quorum.
 
 mod binding;
+pub(crate) mod catch_up;
 mod change;
 pub(crate) mod filter;
 #[cfg(test)]
@@ -15,6 +17,7 @@ mod read;
 pub(crate) mod rename;
 pub(crate) mod saved;
 pub(crate) mod stale;
+mod target;
 mod znode;
 
 use std::net::SocketAddr;
@@ -31,6 +34,7 @@ use crate::kernel::{Timer, Waiting};
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
 use change::oversize::{Oversize, send_within_limit};
+pub(crate) use target::Target;
 pub(crate) use znode::{Content, Shape, Znode};
 
 /// A pending request. It is executed even if the future is dropped.
@@ -122,6 +126,8 @@ struct Shared {
     doubts: AtomicU64,
     outage: outage::Outage,
     markers: once::Markers,
+    refusal: target::Refusal,
+    freshness: catch_up::Freshness,
     oversize: Oversize,
     /// The last number of znodes that the servers have reported.
     count: AtomicU64,
@@ -185,10 +191,14 @@ impl Tree {
 
     /// Sends a request with paths from the real root that makes these changes.
     fn submit_for(&self, absolute: &Request<'_>, changes: &[Request<'_>]) -> PendingReply {
+        self.submit_as(absolute, &Request::Multi(changes.to_vec()))
+    }
+
+    fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
         send_within_limit(self, absolute, "", || match self.is_absolute {
             true => self.service.submit_absolute(absolute),
-            false => self.service.submit_as(absolute, &Request::Multi(changes.to_vec())),
+            false => self.service.submit_as(absolute, relative),
         })
     }
 

@@ -9,6 +9,7 @@ pub mod certificates;
 mod clients;
 pub mod deadline;
 pub mod history;
+pub mod local_disk;
 mod machine;
 pub mod mount;
 pub mod process;

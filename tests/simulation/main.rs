@@ -14,6 +14,7 @@ mod replica;
 mod scenarios;
 mod silent_faults;
 
+use mount::Level;
 use network::Latency;
 use replica::log::{Detail, Log};
 use replica::mutation::Mutation;
@@ -140,10 +141,14 @@ const MOUNT_SEEDS: u64 = 100;
 const FEW_MOUNT_SEEDS: u64 = 12;
 
 fn total_of_mounts(seeds: impl IntoIterator<Item = u64>) -> mount::Counts {
+    total_at(Level::Mount, seeds)
+}
+
+fn total_at(level: Level, seeds: impl IntoIterator<Item = u64>) -> mount::Counts {
     let mut total = mount::Counts::default();
     for seed in seeds {
-        let outcome = mount::run(seed, None, Detail::Nothing);
-        assert!(outcome.violation.is_none(), "{}", mount::report::describe(seed, None));
+        let outcome = mount::run(level, seed, None, Detail::Nothing);
+        assert!(outcome.violation.is_none(), "{}", mount::report::describe(level, seed, None));
         total.add(&outcome.counts);
     }
     total
@@ -172,9 +177,24 @@ fn mounts_hold_their_invariants_in_rare_races() {
 }
 
 #[test]
+fn mounts_act_like_a_local_disk_for_a_few_seeds() {
+    for level in [Level::Oracle, Level::Fresh] {
+        assert!(total_at(level, 0..FEW_MOUNT_SEEDS).changes > 0);
+    }
+}
+
+#[test]
+fn mounts_act_like_a_local_disk_for_a_fixed_set_of_seeds() {
+    for level in [Level::Oracle, Level::Fresh] {
+        let total = total_at(level, FEW_MOUNT_SEEDS..MOUNT_SEEDS);
+        assert!(total.outages > 0 && total.take_overs > 0, "{total:?}");
+    }
+}
+
+#[test]
 fn one_seed_is_one_run_of_mounts() {
-    for seed in 0..10 {
-        let run = || mount::run(seed, None, Detail::Last).lines;
+    for (level, seed) in Level::ALL.into_iter().flat_map(|it| (0..10).map(move |seed| (it, seed))) {
+        let run = || mount::run(level, seed, None, Detail::Last).lines;
         assert_eq!(run(), run());
     }
 }

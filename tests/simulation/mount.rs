@@ -12,6 +12,7 @@ mod jobs;
 mod kernel;
 mod locks;
 pub mod mutations;
+mod oracle;
 mod privacy;
 mod programs;
 pub mod report;
@@ -20,7 +21,6 @@ mod session;
 mod shared_random;
 mod stale;
 mod watches;
-mod writes;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -109,20 +109,54 @@ pub struct World {
     /// Whether the mounts have the option `stale`.
     is_stale: bool,
     filtering: Filtering,
+    settings: Settings,
+}
+
+/// What runs on the mounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    /// A scenario for each promise.
+    Mount,
+    /// Random commands, which a model of a local disk judges.
+    Oracle,
+    /// The same on mounts with the option `fresh`.
+    Fresh,
+}
+
+impl Level {
+    pub const ALL: [Level; 3] = [Level::Mount, Level::Oracle, Level::Fresh];
+
+    /// Returns the value of `--level`.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+/// What determines a run.
+#[derive(Clone, Copy)]
+struct Settings {
+    seed: u64,
+    mutation: Option<Mutation>,
+    detail: Detail,
+    is_fresh: bool,
 }
 
 /// The task of a program.
 type Program = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs a seed.
-pub fn run(seed: u64, mutation: Option<Mutation>, detail: Detail) -> Outcome {
+pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) -> Outcome {
     let idle = Idle::default();
     let noted = idle.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .on_thread_park(move || noted.note())
         .build()
         .expect("an executor");
-    runtime.block_on(simulate(seed, mutation, detail, idle))
+    let settings = Settings { seed, mutation, detail, is_fresh: level == Level::Fresh };
+    match level {
+        Level::Mount => runtime.block_on(simulate(settings, idle)),
+        Level::Oracle | Level::Fresh => runtime.block_on(oracle::simulate(settings, idle)),
+    }
 }
 
 /// The longest run, in simulated time.
@@ -141,35 +175,14 @@ async fn pass(clock: &VirtualClock, idle: &Idle, is_so: impl Fn() -> bool) -> bo
     }
 }
 
-async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: Idle) -> Outcome {
-    let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
+async fn simulate(settings: Settings, idle: Idle) -> Outcome {
+    let Settings { seed, mutation, .. } = settings;
     let sessions: Vec<SessionId> = (1..=MOUNTS as i64).map(SessionId).collect();
     let all = [&sessions[..], &[privacy::SESSION]].concat();
-    let filtering = Filtering::of(seed);
-    let ensemble = Ensemble::start(clock.clone(), random.clone(), &all, filtering, mutation);
-    prepare(&ensemble, mutation);
-    let world = Arc::new(World {
-        clock: clock.clone(),
-        random: random.clone(),
-        ensemble: ensemble.clone(),
-        counts: Mutex::default(),
-        violation: Mutex::default(),
-        last_content: Mutex::default(),
-        holders: Mutex::default(),
-        machines: Mutex::default(),
-        log: (detail != Detail::Nothing).then(|| Mutex::new(Log::new(detail))),
-        is_stale: stale::has_option(seed),
-        filtering,
-    });
-    // Everything is applied before the first mount.
-    pass(&clock, &idle, || false).await;
-    let mut mounts = Vec::new();
-    for (number, session) in sessions.into_iter().enumerate() {
-        let starting = tokio::spawn(start(world.clone(), number, session, mutation));
-        pass(&clock, &idle, || starting.is_finished()).await;
-        mounts.push(starting.await.expect("a mount"));
-    }
-    let is_busy = random.one_in(2);
+    let world = World::new(settings, &all, stale::has_option(seed));
+    prepare(&world.ensemble, mutation);
+    let mounts = world.mount_all(&idle, &sessions).await;
+    let is_busy = world.random.one_in(2);
     let set_busy = |is_busy| mounts.iter().for_each(|mount| mount.session.set_busy(is_busy));
     set_busy(is_busy);
     // Locks delay other requests, so half of the runs have none.
@@ -179,7 +192,7 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     set_busy(false);
     run_jobs(&world, &idle, &mounts).await;
     set_busy(is_busy);
-    finish(&world, &idle, vec![Box::pin(with_credentials(world.clone(), mutation))]).await;
+    finish(&world, &idle, vec![Box::pin(with_credentials(world.clone()))]).await;
     fleet::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     fleet::modes::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     run_lock_files(&world, &idle, &mounts).await;
@@ -187,7 +200,6 @@ async fn simulate(seed: u64, mutation: Option<Mutation>, detail: Detail, idle: I
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }
-    world.machines.lock().iter().for_each(|machine| machine.unmount());
     world.outcome(&mounts)
 }
 
@@ -277,8 +289,8 @@ fn take_overs(world: &Arc<World>, mounts: &[Arc<Mount>]) -> Vec<Program> {
     mounts.iter().map(often).collect()
 }
 
-async fn with_credentials(world: Arc<World>, mutation: Option<Mutation>) {
-    let mount = start(world.clone(), MOUNTS, privacy::SESSION, mutation).await;
+async fn with_credentials(world: Arc<World>) {
+    let mount = start(world.clone(), MOUNTS, privacy::SESSION).await;
     world.keep_secrets(mount, CALLS / 2).await;
 }
 
@@ -300,10 +312,16 @@ fn prepare(ensemble: &Ensemble, mutation: Option<Mutation>) {
     }
 }
 
-/// Runs programs until all have ended.
+/// Runs programs until all have ended, and checks the tables of the mounts after each step.
 async fn finish(world: &World, idle: &Idle, programs: Vec<Program>) {
     let tasks: Vec<_> = programs.into_iter().map(tokio::spawn).collect();
-    pass(&world.clock, idle, || tasks.iter().all(|task| task.is_finished())).await;
+    let have_ended = || {
+        if let Some(detail) = world.machines.lock().iter().find_map(|it| it.disagreement()) {
+            world.violate("what a mount knows agrees", detail);
+        }
+        tasks.iter().all(|task| task.is_finished())
+    };
+    pass(&world.clock, idle, have_ended).await;
     for task in tasks {
         if !task.is_finished() {
             world.violate("no deadlock", "a program waits forever".into());
@@ -314,12 +332,8 @@ async fn finish(world: &World, idle: &Idle, programs: Vec<Program>) {
 }
 
 /// Mounts the tree on a machine of its own.
-async fn start(
-    world: Arc<World>,
-    number: usize,
-    id: SessionId,
-    mutation: Option<Mutation>,
-) -> Arc<Mount> {
+async fn start(world: Arc<World>, number: usize, id: SessionId) -> Arc<Mount> {
+    let mutation = world.settings.mutation;
     let (clock, random) = (world.clock.clone(), world.random.clone());
     let shared = (clock.clone(), random.clone());
     let session = Session::start(id, &world.ensemble, shared, mutation);
@@ -330,6 +344,7 @@ async fn start(
     let options = MountOptions {
         uid: Some(0),
         gid: Some(0),
+        default_umask: 0o022,
         fence,
         sync: mutation == Some(Mutation::SyncWrites),
         stale,
@@ -355,7 +370,44 @@ async fn cut_connections(world: Arc<World>, mounts: Vec<Arc<Mount>>) {
 }
 
 impl World {
+    /// Starts the servers with these sessions.
+    fn new(settings: Settings, sessions: &[SessionId], is_stale: bool) -> Arc<World> {
+        let Settings { seed, mutation, detail, .. } = settings;
+        let (clock, random) = (Arc::<VirtualClock>::default(), Arc::new(SharedRandom::new(seed)));
+        let filtering = Filtering::of(seed);
+        let ensemble =
+            Ensemble::start(clock.clone(), random.clone(), sessions, filtering, mutation);
+        Arc::new(World {
+            clock,
+            random,
+            ensemble,
+            counts: Mutex::default(),
+            violation: Mutex::default(),
+            last_content: Mutex::default(),
+            holders: Mutex::default(),
+            machines: Mutex::default(),
+            log: (detail != Detail::Nothing).then(|| Mutex::new(Log::new(detail))),
+            is_stale,
+            filtering,
+            settings,
+        })
+    }
+
+    async fn mount_all(self: &Arc<Self>, idle: &Idle, sessions: &[SessionId]) -> Vec<Arc<Mount>> {
+        // Everything is applied before the first mount.
+        pass(&self.clock, idle, || false).await;
+        let mut mounts = Vec::new();
+        for (number, session) in sessions.iter().enumerate() {
+            let starting = tokio::spawn(start(self.clone(), number, *session));
+            pass(&self.clock, idle, || starting.is_finished()).await;
+            mounts.push(starting.await.expect("a mount"));
+        }
+        mounts
+    }
+
+    /// Ends the run.
     fn outcome(&self, mounts: &[Arc<Mount>]) -> Outcome {
+        self.machines.lock().iter().for_each(|machine| machine.unmount());
         let mut counts = self.counts.lock().clone();
         counts.outages = mounts.iter().map(|mount| mount.session.outages()).sum();
         counts.expiries = mounts.iter().map(|mount| mount.session.expiries()).sum();

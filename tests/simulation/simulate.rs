@@ -26,12 +26,14 @@ use replica::plan::Limits;
 use replica::report;
 
 const USAGE: &str = "\
-usage: scripts/simulate --seeds A..B [--level replica|mount] [--small] [--mutation NAME]
+usage: scripts/simulate --seeds A..B [--level LEVEL] [--small] [--mutation NAME]
                         [--keep-going] [--trace] [--jobs N] [--seconds N] [--faults N] [--clients N]
 
   --seeds A..B      the seeds to run, B not included
   --level LEVEL     replica: replicas with clients, on disks that fail; mount: mounts of one tree,
-                    with the kernels and programs that use them (default: one after the other)
+                    with the kernels and programs that use them; oracle: random commands on mounts that
+                    lag, judged by a model of a local disk; fresh: the same with `-o fresh`
+                    (default: one after the other)
   --small           replicas with two clients that send few requests, and more faults: finds bugs in
                     the protocol between replicas sooner
   --mutation NAME   enable a deliberate bug; `--mutation list` lists them. `--mutation all` runs
@@ -48,7 +50,7 @@ struct Options {
     seeds: Range<u64>,
     mutation: Option<Mutation>,
     replicas: bool,
-    mounts: bool,
+    mounts: Vec<mount::Level>,
     /// The mutation of the mounts.
     mount_mutation: Option<mount::mutations::Mutation>,
     every_mutation: bool,
@@ -81,7 +83,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
         seeds: 0..0,
         mutation: None,
         replicas: true,
-        mounts: true,
+        mounts: mount::Level::ALL.into(),
         mount_mutation: None,
         every_mutation: false,
         limits: Limits::NONE,
@@ -100,15 +102,16 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
                 options.seeds = range.ok_or(format!("{value} is not a range like 0..1000"))?;
             }
             "--level" => {
-                (options.replicas, options.mounts) = match value()?.as_str() {
-                    "replica" => (true, false),
-                    "mount" => (false, true),
-                    other => return Err(format!("--level is replica or mount, not {other}")),
+                let value = value()?;
+                options.replicas = value == "replica";
+                options.mounts.retain(|level| level.name() == value);
+                if !options.replicas && options.mounts.is_empty() {
+                    return Err(format!("--level is replica, mount, oracle or fresh, not {value}"));
                 }
             }
             "--small" => {
                 options.limits.small = true;
-                options.mounts = false;
+                options.mounts.clear();
             }
             "--mutation" => match value()?.as_str() {
                 "all" => options.every_mutation = true,
@@ -133,7 +136,10 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
         return Err("--seeds A..B is needed".to_owned());
     }
     // A mutation affects only its own level.
-    options.mounts &= options.mutation.is_none();
+    let own_level = options.mount_mutation.map(mount::mutations::Mutation::level);
+    options
+        .mounts
+        .retain(|it| options.mutation.is_none() && own_level.is_none_or(|own| own == *it));
     options.replicas &= options.mount_mutation.is_none();
     Ok(options)
 }
@@ -154,12 +160,14 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     if options.every_mutation {
         let Options { replicas, mounts, seeds, limits, jobs, .. } = options;
-        let mut is_missed = mounts && mount::report::prove(&seeds);
+        let mut is_missed = !mounts.is_empty() && mount::report::prove(&seeds);
         is_missed |= replicas && prove(seeds, limits, jobs);
         return ExitCode::from(u8::from(is_missed));
     }
     let mut failed = options.replicas && replica_level(&options);
-    failed |= options.mounts && mount_level(&options);
+    for level in &options.mounts {
+        failed |= mount_level(&options, *level);
+    }
     ExitCode::from(u8::from(failed))
 }
 
@@ -186,23 +194,23 @@ fn replica_level(options: &Options) -> bool {
     failed
 }
 
-fn mount_level(options: &Options) -> bool {
+fn mount_level(options: &Options, level: mount::Level) -> bool {
     let mutation = options.mount_mutation;
     if options.trace {
-        let outcome = mount::run(options.seeds.start, mutation, Detail::All);
+        let outcome = mount::run(level, options.seeds.start, mutation, Detail::All);
         println!("{:#?}\n{:?}", outcome.counts, outcome.violation);
         return outcome.violation.is_some();
     }
     let total = Mutex::new(mount::Counts::default());
-    println!("mounts:");
+    println!("{}:", level.name());
     let failed = run_all(options, |seed| {
-        let outcome = mount::run(seed, mutation, Detail::Nothing);
+        let outcome = mount::run(level, seed, mutation, Detail::Nothing);
         if let Ok(mut total) = total.lock() {
             total.add(&outcome.counts);
         }
         outcome.violation.map(|violation| match options.keep_going {
             true => format!("seed {seed}: {}: {}", violation.invariant, violation.detail),
-            false => mount::report::describe(seed, mutation),
+            false => mount::report::describe(level, seed, mutation),
         })
     });
     println!("{:#?}", total.into_inner().unwrap_or_default());

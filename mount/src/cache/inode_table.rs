@@ -10,6 +10,8 @@
 //! An inotify watch holds its inode, but not the directories above it. So a directory stays here
 //! after the kernel has forgotten it, for as long as it leads to another inode.
 
+#[cfg(any(test, feature = "harness"))]
+mod agreement;
 mod moves;
 
 use std::collections::{BTreeSet, HashMap};
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
-use crate::tree::{Content, Shape, Znode};
+use crate::tree::{Content, Shape, Target, Znode};
 
 /// Each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
@@ -120,6 +122,11 @@ impl Inode {
         let Stat { czxid, mzxid, .. } = self.znode.stat;
         let created = if self.shape == Shape::Data { mzxid } else { czxid };
         created > zxid && !self.may_go_back
+    }
+
+    /// Returns its znode for a change.
+    pub(crate) fn target(&self) -> Target {
+        Target::new(self.path.clone(), &self.znode.stat)
     }
 
     pub(crate) fn is_live(&self) -> bool {

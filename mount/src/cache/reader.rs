@@ -41,7 +41,9 @@ impl Reader {
     /// Returns the present state of a znode if that needs no request.
     pub(super) fn recall(&self, path: &str) -> Option<Znode> {
         let answers = &mut *self.cache.answers();
-        let state = answers.mirror.state(path, answers.now)?;
+        // Without events about it, an ACL is only known to be recent.
+        let is_current = answers.mirror.has_all_events || !self.tree.is_fresh();
+        let state = answers.mirror.state(path, answers.now).filter(|_| is_current)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }
 

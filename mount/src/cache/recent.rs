@@ -101,6 +101,13 @@ impl Recent {
         }
     }
 
+    /// Starts the time of the thread's entry, if it has one, again.
+    pub(crate) fn prolong(&self, thread: u32, act: Act, now: Duration) {
+        if let Some(entry) = self.0.lock().get_mut(&(thread, act)) {
+            entry.1 = now;
+        }
+    }
+
     /// Removes the thread's entry, and returns its moment if it is recent and for this inode.
     pub(crate) fn take(&self, thread: u32, act: Act, inode: u64, now: Duration) -> Option<Moment> {
         self.0.lock().remove(&(thread, act))?.moment(act, inode, now)

@@ -6,6 +6,8 @@
 //! It owns all of this state, so one step checks a reply against all reported changes and records
 //! that the kernel knows it.
 
+#[cfg(any(test, feature = "harness"))]
+mod agreement;
 pub(crate) mod attributes;
 pub(super) mod calls;
 mod invalidation;
@@ -211,6 +213,9 @@ impl KernelView {
         described.trim(|znode| announcer.changes.is_pending(znode) || echoes.is_undecided(znode));
         described.reported(change);
         announcer.hear(change, described.is_whole());
+        if let Some((zxid, is_rename)) = change.zxid.zip(described.is_rename()) {
+            moved::note_verdict(self, zxid, is_rename);
+        }
     }
 
     /// Starts reporting remote changes to local programs.
@@ -325,7 +330,7 @@ impl KernelView {
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
             self.answers.removed.remove(&inode.number);
-            self.moves.last_stats.remove(&inode.number);
+            self.moves.unproven.remove(&inode.number);
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
                 self.announcer.announced.release(&inode.path);

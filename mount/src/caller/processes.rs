@@ -74,6 +74,11 @@ pub trait Processes: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a thread is seen to wait in a call that names its file by a path.
+    fn has_path_argument(&self, _thread: u32) -> bool {
+        false
+    }
+
     /// Returns whether a thread's command line shows that it removes a name.
     fn is_removing(&self, thread: u32, name: &str) -> bool;
 

@@ -47,6 +47,27 @@ impl SystemCall {
             _ => None,
         }
     }
+
+    /// Covers the calls whose requests are the same with a descriptor.
+    fn has_path_argument(&self) -> bool {
+        let argument = |index: usize| self.arguments.get(index).copied().unwrap_or_default();
+        let has_path =
+            |flags| argument(1) != 0 && argument(flags) as i32 & libc::AT_EMPTY_PATH == 0;
+        match self.number {
+            libc::SYS_fchmodat | libc::SYS_truncate => true,
+            libc::SYS_setxattr | libc::SYS_lsetxattr => true,
+            libc::SYS_removexattr | libc::SYS_lremovexattr => true,
+            libc::SYS_fchownat => has_path(4),
+            libc::SYS_utimensat => has_path(3),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_chmod | libc::SYS_chown | libc::SYS_lchown => true,
+            _ => false,
+        }
+    }
+}
+
+pub(super) fn has_path_argument(thread: u32) -> bool {
+    SystemCall::of(thread).is_some_and(|call| call.has_path_argument())
 }
 
 pub(super) fn wants_process_lock(thread: u32) -> bool {

@@ -21,11 +21,19 @@ pub(crate) struct Described {
     znodes: LruCache<Box<str>, (Description, Option<Zxid>)>,
     /// Whether all events of the latest change have arrived.
     is_whole: bool,
+    is_rename: Option<bool>,
+    is_filtered: bool,
 }
 
 impl Described {
     pub(crate) fn new() -> Described {
-        Described { next: None, znodes: LruCache::unbounded(), is_whole: false }
+        Described {
+            next: None,
+            znodes: LruCache::unbounded(),
+            is_whole: false,
+            is_rename: None,
+            is_filtered: false,
+        }
     }
 
     /// Records the rest of the event that is reported next.
@@ -45,6 +53,8 @@ impl Described {
         }
         let detail = self.next.take();
         self.is_whole = detail.as_ref().is_some_and(|detail| detail.is_last);
+        self.is_filtered = detail.is_some();
+        self.is_rename = detail.as_ref().and_then(|detail| detail.is_rename);
         if let Some(detail) = detail {
             self.znodes.put(change.path.as_str().into(), (detail.znode, change.zxid));
         }
@@ -63,6 +73,16 @@ impl Described {
     /// Returns whether the latest event is known to be the last of its transaction.
     pub(crate) fn is_whole(&self) -> bool {
         self.is_whole
+    }
+
+    /// Returns whether the latest event has ended a rename, if the server has told.
+    pub(crate) fn is_rename(&self) -> Option<bool> {
+        self.is_rename
+    }
+
+    /// Returns whether the latest event was one of a filtered watch.
+    pub(crate) fn is_filtered(&self) -> bool {
+        self.is_filtered
     }
 
     pub(crate) fn forget(&mut self, znode: &str) {

@@ -1,7 +1,8 @@
 //! Recognizes renames among remote changes. A rename is one transaction that creates or sets its
-//! target, creates what is below it, and deletes the source from the bottom. Servers that send no
-//! zxid with their events have no recognizable renames. A state machine without I/O.
+//! target, creates what is below it, and deletes the same names at and below the source. Servers that
+//! send no zxid with their events have no recognizable renames. A state machine without I/O.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use znodefs::{Zxid, path};
@@ -60,6 +61,11 @@ pub(crate) struct RenameDetector {
     stage: Stage,
     target: String,
     first: u64,
+    /// The paths that it has created below the target, and those that it has deleted since.
+    #[serde(skip)]
+    created: Vec<String>,
+    #[serde(skip)]
+    deleted: Vec<String>,
 }
 
 impl RenameDetector {
@@ -73,6 +79,7 @@ impl RenameDetector {
         if is_first {
             self.stage = Stage::Start;
             znode.clone_into(&mut self.target);
+            (self.created, self.deleted) = Default::default();
         }
         let is_within = path::is_within(znode, &self.target);
         let mut finding = Finding::Nothing;
@@ -83,16 +90,21 @@ impl RenameDetector {
                 Stage::Target { is_kept: change.kind == Changed, below: 0 }
             }
             (Stage::Target { is_kept: false, below }, Created) if is_within => {
+                self.created.push(znode.into());
                 Stage::Target { is_kept: false, below: below + 1 }
             }
             (Stage::Target { is_kept, below: 0 }, Deleted) if !is_within => {
                 let from = znode.into();
                 let to = self.target.as_str().into();
                 let first = self.first;
-                finding = Finding::Rename(Rename { from, to, zxid, keeps_target: is_kept, first });
+                let rename = Rename { from, to, zxid, keeps_target: is_kept, first };
+                if self.has_same_names(&rename) {
+                    finding = Finding::Rename(rename);
+                }
                 Stage::Complete
             }
             (Stage::Target { is_kept, below }, Deleted) if !is_within => {
+                self.deleted.push(znode.into());
                 Stage::Target { is_kept, below: below - 1 }
             }
             (Stage::Complete, _) => {
@@ -102,6 +114,12 @@ impl RenameDetector {
             _ => Stage::Other,
         };
         finding
+    }
+
+    fn has_same_names(&mut self, rename: &Rename) -> bool {
+        let moved: Option<BTreeSet<_>> =
+            self.deleted.drain(..).map(|it| rename.new_path(&it)).collect();
+        moved == Some(self.created.drain(..).collect())
     }
 }
 
@@ -139,6 +157,13 @@ mod tests {
     #[test]
     fn other_transactions_are_no_renames() {
         for other in ["-/a +/b", "+/b -/b", "+/b +/c -/a", "+/b -/a -/c", "=/b -/b/c", "=/a =/b"] {
+            assert_eq!(rename_in(other, Some(Zxid(1))), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn the_names_below_source_and_target_must_be_the_same() {
+        for other in ["+/b +/b/input -/a/scratch -/a", "+/b +/b/c -/x/c -/a", "+/b +/b/c -/c -/a"] {
             assert_eq!(rename_in(other, Some(Zxid(1))), None, "{other}");
         }
     }

@@ -22,12 +22,13 @@ use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
+use crate::cache::view::moved::follow_queued;
 use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
-use crate::failure::{Failure, Result, Unless, require};
+use crate::failure::{Failure, Result, Unless};
 use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
-use crate::tree::{Content, Tree, next_version};
+use crate::tree::{Content, Target, Tree, next_version};
 
 /// How often an operation is repeated in a new session.
 pub(crate) const EXPIRIES_MAX: u32 = 3;
@@ -177,15 +178,17 @@ impl Committer {
 
     /// Takes the changes that a trigger commits. It must be the file's turn.
     fn begin(&self, file: &FileHandle, trigger: Trigger) -> Option<(Commit, Stage)> {
-        if trigger == Trigger::Timer {
+        if let Trigger::Timer | Trigger::OtherUse = trigger {
             if !self.is_open(file) {
                 return None;
             }
-            let is_locked = self.is_locked(file);
+            let is_locked = trigger == Trigger::Timer && self.is_locked(file);
             let mut state = file.state();
-            let Due::Commit { withheld } = state.due(self.tree.now(), is_locked) else {
-                return None;
+            let due = match trigger {
+                Trigger::Timer => state.due(self.tree.now(), is_locked),
+                _ => state.due_at_once(self.tree.now()),
             };
+            let Due::Commit { withheld } = due else { return None };
             return Some((state.begin_interim_commit(withheld)?, Stage::Interim));
         }
         let mut state = file.state();
@@ -224,11 +227,9 @@ impl Committer {
             }
             let send = async {
                 self.rebase(&inode, &mut pending).await?;
-                self.send_with_times(file, &inode.path, &pending, stage).await
+                self.send_with_times(file, &inode.target(), &pending, stage).await
             };
-            // A lock may end while a read waits, so it is checked after the place.
             let send = self.locks.guard_commit(&fences, &inode.path, Box::pin(send));
-            let send = self.stays_in_place(&inode).applied_to(send);
             match self.tree.bound_to(file.needs_session().then_some(session), send).await {
                 Ok(content) => {
                     let stat = content.stat;
@@ -246,6 +247,7 @@ impl Committer {
                     // The task of a rename may not have seen its earlier reply yet.
                     drop(self.renaming.write().await);
                     let mut view = self.cache.lock();
+                    follow_queued(&mut view, &inode.path);
                     if view.inodes().get(file.inode).is_none_or(|now| {
                         now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
                     }) {
@@ -299,16 +301,9 @@ impl Committer {
         };
         let finished = async {
             file.check_session(self.tree.session_id())?;
-            // A successor of the znode may have version 0 too. Its event precedes any reply.
-            let known = self.cache.known_value(&inode, false);
-            let stat = match known {
-                Some(known) => known.stat,
-                None => self.tree.stat(&inode.path, false).await?,
-            };
-            require((stat.czxid, stat.version) == (inode.czxid(), 0), Errno::ESTALE)?;
             let base = Value { data: Bytes::new(), version: 0 };
             let commit = Commit::ReadModify { changes: Changes::truncation(0), base };
-            self.send_with_times(file, &inode.path, &commit, Stage::Completion).await
+            self.send_with_times(file, &inode.target(), &commit, Stage::Completion).await
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
@@ -346,28 +341,28 @@ impl Committer {
     async fn send_as_creator(
         &self,
         file: &FileHandle,
-        path: &str,
+        target: &Target,
         commit: &Commit,
         stage: Stage,
     ) -> Result<Content> {
         let result = match stage {
-            Stage::Interim => Box::pin(self.send_interim(file, path, commit)).await,
-            Stage::Complete | Stage::Completion => self.send(path, commit).await,
+            Stage::Interim => Box::pin(self.send_interim(file, target, commit)).await,
+            Stage::Complete | Stage::Completion => self.send(target, commit).await,
         };
         let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
         if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
             return result;
         }
-        let (acl, stat) = self.tree.get_acl(path).await?;
+        let (acl, stat) = self.tree.get_acl(&target.path).await?;
         let Some(wider) = self.identities.with_own(&acl, Permissions::WRITE) else { return result };
-        let Some(widened) = self.tree.update_acl(path, &wider, Some(stat.aversion)).await? else {
+        let Some(widened) = self.tree.update_acl(target, &wider, Some(stat.aversion)).await? else {
             return result;
         };
-        let result = self.send(path, commit).await;
-        let restored = self.tree.update_acl(path, &acl, Some(widened.aversion)).await;
+        let result = self.send(target, commit).await;
+        let restored = self.tree.update_acl(target, &acl, Some(widened.aversion)).await;
         if let Err(error) = restored.unless(ErrorCode::NoNode) {
             tracing::error!(
-                %path, %error,
+                path = %target.path, %error,
                 "cannot restrict the ACL: this mount's identity keeps write permission; repeat the \
                  chmod"
             );
@@ -377,18 +372,21 @@ impl Committer {
 
     /// Sets the data of a znode. Changes that do not depend on what was read are applied to the
     /// newest value, again after concurrent changes.
-    pub(crate) async fn send(&self, path: &str, commit: &Commit) -> Result<Content> {
+    pub(crate) async fn send(&self, target: &Target, commit: &Commit) -> Result<Content> {
+        let path = &*target.path;
         let (changes, mut base) = match commit {
-            Commit::Replace(data) => return self.tree.replace_data(path, Some(data.clone())).await,
+            Commit::Replace(data) => {
+                return self.tree.replace_data(target, Some(data.clone())).await;
+            }
             Commit::Modify { changes, base } => (changes, base.clone()),
             Commit::ReadModify { changes, base } => (changes, Some(base.clone())),
         };
         loop {
             let base = match base.take() {
                 Some(base) => base,
-                None => Value::of(self.tree.get_data(path, false).await?.into()),
+                None => Value::of(self.tree.content_of(target).await?),
             };
-            if let Some(content) = self.apply(path, changes, base).await? {
+            if let Some(content) = self.apply(target, changes, base).await? {
                 return Ok(content);
             }
             if let Commit::ReadModify { .. } = commit {
@@ -398,13 +396,18 @@ impl Committer {
         }
     }
 
-    async fn apply(&self, path: &str, changes: &Changes, base: Value) -> Result<Option<Content>> {
-        if changes.length(base.data.len()) > self.tree.value_length_max(path) {
-            return Err(self.too_large(path));
+    async fn apply(
+        &self,
+        target: &Target,
+        changes: &Changes,
+        base: Value,
+    ) -> Result<Option<Content>> {
+        if changes.length(base.data.len()) > self.tree.value_length_max(&target.path) {
+            return Err(self.too_large(&target.path));
         }
         let data = Some(Bytes::from(changes.apply(&base.data)));
         let appended_at = changes.is_append().then_some(base.data.len());
-        self.tree.update_data(path, data, base.version, appended_at).await
+        self.tree.update_data(target, data, base.version, appended_at).await
     }
 
     pub(crate) fn too_large(&self, path: &str) -> Failure {

@@ -5,6 +5,7 @@ pub(crate) mod stream;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use znodefs::Stat;
 
 use super::changes::Changes;
 use super::looks::EarlyLook;
@@ -178,6 +179,9 @@ pub(crate) struct OpenFile {
     /// Whether a new value has turned out too large, so that no part of it may be committed.
     #[serde(skip)]
     pub is_abandoned: bool,
+    /// Whether a rename has put another file in the place of the one that a program reads.
+    #[serde(skip)]
+    is_superseded: bool,
     #[serde(skip)]
     pub stream: Stream,
     #[serde(skip)]
@@ -237,6 +241,13 @@ impl OpenFile {
     /// Records that a remote rename has replaced the value.
     pub(crate) fn note_replaced(&mut self) {
         self.is_replaced = !self.mode.write && self.progress == Progress::All;
+        self.is_superseded = !self.mode.write && self.has_read();
+    }
+
+    /// Returns whether a read at an offset would continue an older value with this one.
+    pub(crate) fn would_continue(&self, offset: u64, new: &Stat) -> bool {
+        let is_other = self.value.as_ref().is_some_and(|value| value.version != new.version);
+        is_other && offset > 0 && self.has_read() && !self.mode.write
     }
 
     /// Returns whether the program has read to the end of a value that a rename has replaced, and
@@ -297,7 +308,7 @@ impl OpenFile {
         if self.detached || !self.depends_on_value() {
             return false;
         }
-        let anew = (offset == 0 && self.has_read()) || self.take_anew;
+        let anew = (offset == 0 && self.has_read()) || self.take_anew && !self.is_superseded;
         self.value.is_none() || (anew && self.changes.is_empty() && self.committing.is_none())
     }
 
@@ -305,7 +316,7 @@ impl OpenFile {
     /// one first.
     pub(crate) fn ends_at(&self, offset: u64) -> bool {
         let is_end = self.value.as_ref().is_some_and(|value| value.data.len() as u64 == offset);
-        is_end && offset > 0 && !self.take_anew && !self.mode.write
+        is_end && offset > 0 && !self.take_anew && !self.mode.write && !self.is_superseded
     }
 
     /// Returns whether the content depends on the znode's value.
@@ -329,6 +340,7 @@ impl OpenFile {
         self.progress = Progress::Nothing;
         self.take_anew = false;
         self.is_replaced = false;
+        self.is_superseded = false;
     }
 
     /// Records that the server has caught up: unless reading has begun, the next read takes a new

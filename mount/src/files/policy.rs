@@ -45,6 +45,9 @@ pub(crate) enum Trigger {
     Stop,
     /// A file that stays open is [due](OpenFile::due): `daemon >> log`.
     Timer,
+    /// A log is opened, or appended to through another open file, which makes it due at once:
+    /// `exec >> log; echo ERROR; grep ERROR log`.
+    OtherUse,
 }
 
 impl Trigger {
@@ -114,6 +117,7 @@ pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> O
         Trigger::LaterChange => (!is_named && file.is_truncating(), Blame::Writer),
         Trigger::Stop => (is_appending, Blame::Log),
         Trigger::Timer => (is_named, Blame::Writer),
+        Trigger::OtherUse => (!is_named && is_appending, Blame::Writer),
     };
     commits.then_some(blame)
 }

@@ -9,7 +9,7 @@ use fuser::Errno;
 use znodefs::client::{Error, Operations};
 
 use super::FileHandle;
-use super::commit::Committer;
+use super::commit::{Committer, Occasion};
 use super::open_file::stream::Due;
 use super::policy::{Blame, Trigger};
 use crate::failure::Failure;
@@ -45,9 +45,27 @@ impl Committer {
         });
     }
 
+    /// Commits the lines of a log before a call that must come after them, as on a local disk.
+    /// `named` is the open file of that call. During an outage they stay buffered.
+    pub(crate) async fn commit_logs(&self, inode: u64, named: Option<&FileHandle>) {
+        let occasion = Occasion { trigger: Trigger::OtherUse, thread: 0, named };
+        let mut logs = self.files.of(inode);
+        logs.retain(|file| occasion.decide(file).is_some());
+        logs.sort_by_cached_key(|file| file.last_change());
+        for log in logs {
+            if self.is_served() && !self.timer.is_disabled.load(Ordering::Relaxed) {
+                Box::pin(self.commit_due(&log, occasion.trigger)).await;
+            }
+        }
+    }
+
+    fn is_served(&self) -> bool {
+        self.tree.is_connected() && !self.tree.service().is_read_only()
+    }
+
     fn tick(self: &Arc<Self>) {
         // A commit that waits for a server would prevent a take-over.
-        let is_served = self.tree.is_connected() && !self.tree.service().is_read_only();
+        let is_served = self.is_served();
         let mut ready = Vec::new();
         for file in self.files.all() {
             match self.due(&file) {
@@ -69,7 +87,7 @@ impl Committer {
             let files = files.to_vec();
             tokio::spawn(async move {
                 for file in files {
-                    this.commit_due(&file).await;
+                    this.commit_due(&file, Trigger::Timer).await;
                 }
                 drop(chore);
             });
@@ -91,8 +109,8 @@ impl Committer {
         has_mark || file.owner.is_some() && self.locks.registry().all().any(is_own)
     }
 
-    async fn commit_due(&self, file: &FileHandle) {
-        let Err(error) = self.commit_in_order(file, Trigger::Timer, Blame::Writer).await else {
+    async fn commit_due(&self, file: &FileHandle, trigger: Trigger) {
+        let Err(error) = self.commit_in_order(file, trigger, Blame::Writer).await else {
             return;
         };
         let may_pass = match error {

@@ -76,7 +76,7 @@ impl Call {
     pub(crate) fn reach(&self) -> Option<Reach> {
         match self {
             Call::GetAttributes(None)
-            | Call::SetAttributes(None, _)
+            | Call::SetAttributes(..)
             | Call::GetXattr(_)
             | Call::SetXattr(..) => Some(Reach::PathOrDescriptor),
             Call::Access(_)
@@ -87,6 +87,17 @@ impl Call {
             | Call::Rmdir(_)
             | Call::Rename { .. } => Some(Reach::Path),
             _ => self.created_name().map(|_| Reach::Path),
+        }
+    }
+
+    /// Returns whether a program learns the state of the tree from it. Reads continue the value of
+    /// their open, and the kernel asks for attributes of its own before each write.
+    pub(crate) fn reads_tree(&self) -> bool {
+        match self {
+            Call::Lookup(_) | Call::GetAttributes(_) | Call::Access(_) | Call::ReadLink => true,
+            Call::Open(_) | Call::OpenDirectory | Call::ReadDirectory { offset: 0, .. } => true,
+            Call::GetXattr(name) => name.as_encoded_bytes().starts_with(b"user."),
+            _ => matches!(self, Call::ListXattr),
         }
     }
 

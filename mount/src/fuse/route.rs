@@ -20,6 +20,7 @@ use crate::ops::cacheable::{self, LookupOutcome};
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, moved, remove, rename, xattr,
 };
+use crate::tree::catch_up::as_one_call;
 
 pub(crate) struct Router {
     filesystem: Arc<Filesystem>,
@@ -106,29 +107,36 @@ impl Router {
                 if caller.thread == 0 && matches!(call, Call::Lookup(_) | Call::Open(_)) {
                     warn_invisible();
                 }
-                let answer = || answer_unless_fenced(fs, caller, inode, call);
-                match call.reach() {
-                    Some(reach) => moved::follow(fs, caller, inode, reach, answer).await,
-                    None => answer().await,
-                }
+                answer_program(fs, caller, inode, call).await
             }
         }
     }
 }
 
-async fn answer_unless_fenced(
+/// Answers the call of a program about the tree.
+pub(crate) async fn answer_program(
     fs: &Filesystem,
     caller: Caller,
     inode: u64,
     call: &Call,
 ) -> Result<Answer> {
-    match call.mutation(inode) {
-        Some(mutation) => {
-            let change = Box::pin(answer_from_tree(fs, caller, inode, call));
-            lifetimes::guard(fs, caller, mutation, change).await
+    let answer = || answer_from_tree(fs, caller, inode, call);
+    let once = async {
+        if fs.tree.is_fresh() && call.reads_tree() {
+            Box::pin(fs.tree.catch_up_together()).await?;
         }
-        None => answer_from_tree(fs, caller, inode, call).await,
-    }
+        let Some(reach) = call.reach() else { return answer().await };
+        let Some(mutation) = call.mutation(inode) else {
+            return moved::follow(fs, caller, inode, reach, answer).await;
+        };
+        let inodes = match call {
+            Call::Rename { new_parent, .. } => &[inode, *new_parent][..],
+            _ => &[inode],
+        };
+        let change = Box::pin(moved::change(fs, caller, inodes, reach, answer));
+        lifetimes::guard(fs, caller, mutation, change).await
+    };
+    as_one_call(once).await
 }
 
 /// Every call copies this future, so its largest parts are boxed.
@@ -143,7 +151,8 @@ async fn answer_from_tree(
     let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
     match call {
         Call::Lookup(name) => {
-            let found = Box::pin(lookup::lookup(fs, caller, inode, name));
+            let found =
+                Box::pin(moved::look_up(fs, caller, lookup::lookup(fs, caller, inode, name)));
             cacheable::entry(fs, caller, (inode, name), found).await.map(Answer::Entry)
         }
         Call::GetAttributes(handle) => {

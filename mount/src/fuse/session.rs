@@ -12,7 +12,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::{ViewInput, attributes};
+use crate::cache::view::{ViewInput, attributes, moved};
 use crate::events::echo::EchoFilter;
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
@@ -175,7 +175,11 @@ impl EventStream {
         let answered = filesystem.tree.service().last_zxid();
         let input = match delivery {
             // Every change of every mount sets a marker.
-            Delivery::Event(event) if filesystem.tree.is_marker_change(event) => return,
+            Delivery::Event(event) if filesystem.tree.is_marker_change(event) => {
+                // A mount makes no other transaction that looks like a rename.
+                let note = |zxid| moved::note_verdict(&mut filesystem.cache.lock(), zxid, true);
+                return event.zxid.into_iter().for_each(note);
+            }
             Delivery::Event(event) if event.event_type == ACL_CHANGED => {
                 let zxid = event.zxid.unwrap_or(answered);
                 return attributes::acl_changed(&mut filesystem.cache.lock(), &event.path, zxid);

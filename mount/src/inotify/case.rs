@@ -53,6 +53,8 @@ impl Case<'_> {
     /// Returns whether a znode was created no later than the change.
     pub(super) fn is_old(&self, czxid: Zxid) -> bool {
         match (self.remote.zxid, self.now) {
+            // One transaction can delete a znode and create its successor.
+            (Some(zxid), _) if self.remote.last == Some(Deleted) => czxid < zxid,
             (Some(zxid), _) => czxid <= zxid,
             (None, Some(now)) if self.sequel.is_recreated => czxid < now.stat.czxid,
             (None, _) => true,

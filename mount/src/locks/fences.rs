@@ -10,11 +10,15 @@ use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
 
 use super::holder::LockedFile;
-use super::registry::{Fence, Lock, LockId, Registry, ids};
+use super::registry::{Fence, Lock, LockId, LockKind, Registry, ids};
 use super::{Locks, Openings};
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result};
-use crate::tree::Condition;
+use crate::tree::{Condition, Target};
+
+/// Up to this number, a change has all locks of the mount as conditions. That takes less time than
+/// finding out which of them the caller holds.
+const UNINSPECTED_MAX: usize = 8;
 
 /// Returns all open files of these inodes. Locks were taken through those in `locked`.
 fn open_files(
@@ -108,7 +112,16 @@ impl Locks {
         let condition = Condition::new(move || {
             let locks = locks.clone();
             let retaken = retaken.clone();
-            async move { locks.check(thread, retaken.as_deref()).await }
+            async move {
+                let is_kept = |lock: &&Lock| !lock.is_lost();
+                let kept = ids(locks.registry().fenced().filter(is_kept));
+                let own = match kept.len() > UNINSPECTED_MAX {
+                    true => locks.held_by(thread, |_| kept).await.iter().map(|it| it.id).collect(),
+                    false => kept,
+                };
+                let znodes = locks.znodes_of(own);
+                locks.check(thread, retaken.as_deref()).await.map(|()| znodes)
+            }
         });
         condition.check().await?;
         // A retry cannot identify a caller that was killed, so the change must not outlive the session.
@@ -157,10 +170,26 @@ impl Locks {
                 let (locks, fences, path) = &*shared;
                 locks.check_kept(fences, path)?;
                 locks.verify().await?;
-                locks.check_kept(fences, path)
+                let znodes = locks.znodes_of(fences.iter().map(|fence| fence.id));
+                locks.check_kept(fences, path).map(|()| znodes)
             }
         });
         condition.applied_to(commit).await
+    }
+
+    /// Returns the znodes of held locks, with paths from the real root. A mount that lags has not
+    /// heard yet that another client has broken one.
+    fn znodes_of(&self, locks: impl IntoIterator<Item = LockId>) -> Vec<Target> {
+        let table = self.queues.table();
+        let registry = self.registry();
+        let held = locks.into_iter().filter_map(|id| registry.get(id));
+        let znode = |lock: &Lock| match &lock.kind {
+            LockKind::File(key, _) => Some(Target::unique(&table.held(*key)?.contender)),
+            LockKind::Znode(znode) => {
+                Some(self.tree.absolute_target(&Target::at(&*lock.path, znode.czxid?)))
+            }
+        };
+        held.filter(|lock| !lock.is_lost() && !lock.is_leaving).filter_map(znode).collect()
     }
 
     fn is_verified(&self) -> bool {

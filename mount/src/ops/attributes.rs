@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
 use znodefs::Acl;
-use znodefs::client::Operations;
 
 use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
+use super::moved::{in_place, refresh};
 use super::{Filesystem, lookup, privacy};
 use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
@@ -19,7 +19,7 @@ use crate::files::commit::times::PendingTimes;
 use crate::files::open_file::Commit;
 use crate::files::policy::Trigger;
 use crate::metadata::{AttributeChange, Metadata, Times, nanoseconds};
-use crate::tree::{Shape, Znode};
+use crate::tree::{Content, Shape, Znode};
 
 /// `handle` is the open file for ftruncate.
 pub(crate) async fn setattr(
@@ -30,8 +30,9 @@ pub(crate) async fn setattr(
     change: AttributeChange,
 ) -> Result<FileAttr> {
     fs.access.check_writable()?;
+    let meant = &fs.cache.inode(number)?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
-        set_ownership(fs, caller, number, change).await?;
+        set_ownership(fs, caller, meant, change).await?;
     }
     if change.sets_times() {
         require(fs.access.owns(caller, &fs.cache.inode(number)?.znode).await, Errno::EPERM)?;
@@ -48,12 +49,12 @@ pub(crate) async fn setattr(
     }
     match (change.size, handle.and_then(|handle| fs.files.get(handle))) {
         (Some(size), Some(file)) => files::truncate(fs, caller, &file, size).await?,
-        (Some(size), None) => truncate(fs, caller, number, size).await?,
-        (None, _) if change.mtime == Some(TimeOrNow::Now) => touch(fs, caller, number).await?,
+        (Some(size), None) => truncate(fs, caller, meant, size).await?,
+        (None, _) if change.mtime == Some(TimeOrNow::Now) => touch(fs, caller, meant).await?,
         (None, _) => {}
     }
     if change.sets_times() && !is_deferred {
-        set_times(fs, caller, number, change).await?;
+        set_times(fs, caller, meant, change).await?;
     }
     Ok(lookup::seen_by(fs, caller, handle, lookup::getattr(fs, number).await?).await)
 }
@@ -100,14 +101,18 @@ fn defer_times(
 }
 
 /// truncate(2), which is committed immediately.
-async fn truncate(fs: &Filesystem, caller: Caller, number: u64, size: u64) -> Result<()> {
+async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> Result<()> {
+    let number = meant.number;
     fs.barriers.settle(number).await;
     commit(fs, Trigger::ChangeByName, caller.thread, number, None).await?;
-    let inode = fs.cache.live_inode(number)?;
+    fs.committer.commit_logs(number, None).await;
+    let inode = in_place(fs, meant)?;
+    require(inode.is_live(), Errno::ESTALE)?;
     require(!inode.shape.is_directory(), Errno::EISDIR)?;
     fs.access.check(caller, &inode, want::WRITE).await?;
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
-    let content = fs.committer.send(&inode.path, &Commit::Modify { changes, base: None }).await?;
+    let content =
+        fs.committer.send(&inode.target(), &Commit::Modify { changes, base: None }).await?;
     fs.cache.lock().note(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
         if state.mode().write && caller.belongs_to(state.opener()) {
@@ -119,8 +124,8 @@ async fn truncate(fs: &Filesystem, caller: Caller, number: u64, size: u64) -> Re
 
 /// Sets the same data again, which notifies watchers. This is unnecessary if an open file has just
 /// created the znode or has pending changes.
-async fn touch(fs: &Filesystem, caller: Caller, number: u64) -> Result<()> {
-    let inode = fs.cache.inode(number)?;
+async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
+    let (number, inode) = (meant.number, in_place(fs, meant)?);
     let files = fs.files.of(number);
     let is_busy =
         files.iter().map(|file| file.state()).any(|file| file.is_new() || file.is_changed());
@@ -132,11 +137,12 @@ async fn touch(fs: &Filesystem, caller: Caller, number: u64) -> Result<()> {
         // With another version, no mount would recognize it.
         let now = Some(TimeOrNow::SpecificTime(fs.cache.wall()));
         let change = AttributeChange { atime: now, mtime: now, ..AttributeChange::default() };
-        return Box::pin(set_times(fs, caller, number, change)).await;
+        return Box::pin(set_times(fs, caller, meant, change)).await;
     }
-    let (data, stat) = fs.tree.get_data(&inode.path, false).await?;
+    let target = inode.target();
+    let Content { data, stat } = fs.tree.content_of(&target).await?;
     // A concurrent change has the same effect.
-    if let Some(touched) = fs.tree.update_data(&inode.path, data, stat.version, None).await? {
+    if let Some(touched) = fs.tree.update_data(&target, data, stat.version, None).await? {
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
         fs.cache.lock().note(Outcome::Shown(number, &touched));
     }
@@ -147,10 +153,14 @@ async fn touch(fs: &Filesystem, caller: Caller, number: u64) -> Result<()> {
 async fn set_ownership(
     fs: &Filesystem,
     caller: Caller,
-    number: u64,
+    meant: &Inode,
     change: AttributeChange,
 ) -> Result<()> {
-    let inode = fs.cache.inode(number)?;
+    let (number, mut inode) = (meant.number, meant.clone());
+    if fs.access.has_credentials() && inode.shape.is_directory() && inode.is_live() {
+        // Its entries may change before it does.
+        inode = refresh(fs, meant).await?;
+    }
     fs.access.check_ownership_change(caller, &inode, change).await?;
     let mut pending_times = None;
     if fs.access.has_credentials() {
@@ -194,7 +204,7 @@ async fn set_ownership(
             None => acl,
         }
     };
-    let stored = store(fs, number, change).await;
+    let stored = store(fs, meant, change).await;
     match contents {
         Some(contents) if stored.is_ok() => contents.await,
         _ if fs.access.may_drop_modes() => if_storable(stored),
@@ -214,14 +224,13 @@ fn if_storable(stored: Result<()>) -> Result<()> {
 async fn set_times(
     fs: &Filesystem,
     caller: Caller,
-    number: u64,
+    inode: &Inode,
     change: AttributeChange,
 ) -> Result<()> {
-    commit(fs, Trigger::SetTimes, caller.thread, number, None).await?;
-    let inode = fs.cache.inode(number)?;
+    commit(fs, Trigger::SetTimes, caller.thread, inode.number, None).await?;
     let now = fs.cache.wall();
     let is_directory = inode.shape.is_directory();
-    let stored = store(fs, number, |znode| {
+    let stored = store(fs, inode, |znode| {
         let mut metadata = Metadata::of(&znode.acl);
         let stat = fs.cache.dated(&inode.path, znode.stat, is_directory);
         let (modified, accessed) = metadata.times(&stat, is_directory);
@@ -245,10 +254,11 @@ async fn set_times(
 /// Changes the metadata in the ACL of an inode's znode. Removed files store nothing.
 pub(super) async fn store(
     fs: &Filesystem,
-    number: u64,
+    meant: &Inode,
     change: impl Fn(&Znode) -> Vec<Acl>,
 ) -> Result<()> {
-    let inode = fs.cache.inode(number)?;
+    let (number, inode) = (meant.number, in_place(fs, meant)?);
+    let mut is_current = false;
     let reported = fs.cache.reported_state(&inode.path);
     let mut known =
         reported.filter(|it| it.stat.czxid == inode.czxid()).unwrap_or(inode.znode.clone());
@@ -263,7 +273,12 @@ pub(super) async fn store(
         }
         let acl = fs.access.storable(change(&own), &known.acl);
         if without_spent_mark(&acl, &known) == without_spent_mark(&own.acl, &known) {
-            break;
+            if std::mem::replace(&mut is_current, true) {
+                break;
+            }
+            // No condition of a request shows whether the mount is right.
+            known = refresh(fs, &inode).await?.znode;
+            continue;
         }
         let was_set = set_acl(fs, &inode, acl, Some(known.stat.aversion)).await?;
         let now = fs.cache.inode(number)?.znode.stat;
@@ -271,7 +286,13 @@ pub(super) async fn store(
         if was_set && (now.version, now.cversion) == (known.stat.version, known.stat.cversion) {
             break;
         }
-        known = fs.tree.fetch(&inode.path, None).await?.ok_or(Errno::ENOENT)?;
+        match fs.tree.fetch(&inode.path, None).await?.filter(|found| inode.target().is(&found.stat))
+        {
+            Some(found) => known = found,
+            None if was_set => break,
+            None => return Err(inode.target().missing()),
+        }
+        is_current = true;
     }
     Ok(())
 }
@@ -296,7 +317,7 @@ pub(super) async fn set_acl(
 ) -> Result<bool> {
     let acl = without_spent_mark(&acl, &inode.znode);
     let asked = fs.cache.moment();
-    let Some(stat) = fs.tree.update_acl(&inode.path, &acl, aversion).await? else {
+    let Some(stat) = fs.tree.update_acl(&inode.target(), &acl, aversion).await? else {
         return Ok(false);
     };
     fs.cache.lock().note_acl_set(asked, inode, acl, stat);

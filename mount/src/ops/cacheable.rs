@@ -9,7 +9,7 @@ use fuser::{Errno, FileAttr};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
-use super::moved::{Reach, check_path, take_old_name};
+use super::moved::{Reach, check_path, end_repetition, is_by_path, refuse, take_old_name};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
@@ -83,6 +83,8 @@ pub(crate) fn entry_validity(
     let view = fs.cache.lock();
     // What a name with a suffix finds depends on who holds the znode.
     let name = name.to_str().filter(|name| !has_suffix(name));
+    let name = name.filter(|_| fs.repetitions.allows_caching(number, fs.tree.now()));
+    let name = name.filter(|_| !fs.tree.is_fresh());
     match name.is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
         true => {
             Validity { name: FOREVER, attributes: attributes_validity(fs, &view, asked, number) }
@@ -106,8 +108,7 @@ pub(crate) fn check_name(fs: &Filesystem, caller: Caller, inode: u64) -> Result<
 /// `allow_other`, an open begins with a request for the attributes.
 fn refuse_as_stale(fs: &Filesystem, caller: Caller, inode: u64) -> Failure {
     note(fs, caller, Act::FoundStale, inode);
-    note(fs, caller, Act::Repeats, inode);
-    Errno::ESTALE.into()
+    refuse(fs, caller, &[inode])
 }
 
 fn note(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
@@ -127,7 +128,9 @@ pub(crate) fn attributes_validity(
 ) -> Duration {
     let inode = view.inodes().get(number).filter(|_| view.may_keep_attributes(asked, number));
     let shared = inode.filter(|inode| !fs.files.has_own_length(number, inode.length()));
-    shared.map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
+    shared
+        .filter(|_| !fs.tree.is_fresh())
+        .map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
 }
 
 /// `GETATTR`.
@@ -163,7 +166,7 @@ pub(crate) async fn known_attributes(
         looked.is_some_and(|asked| view.is_unchanged(asked, inode))
             || opened.is_some_and(|asked| view.is_current(asked, inode))
     };
-    let known = (is_known && fs.barriers.is_settled(inode))
+    let known = (is_known && !fs.tree.is_fresh() && fs.barriers.is_settled(inode))
         .then(|| lookup::cached_attributes(fs, inode))??;
     Some(seen_by(fs, caller, handle, known).await)
 }
@@ -180,10 +183,7 @@ pub(crate) async fn attributes(
     files::follow_appends_of(fs, caller, inode).await;
     let attributes = seen_by(fs, caller, handle, attributes).await;
     // fstat(2) does not name its file either, and is not repeated.
-    if handle.is_none()
-        && has_lost_its_name(fs, inode)
-        && !caller.inspect(move |caller| caller.has_open(inode)).await
-    {
+    if handle.is_none() && has_lost_its_name(fs, inode) && is_by_path(fs, caller, inode).await {
         check_name(fs, caller, inode)?;
     }
     Ok((attributes, attributes_validity(fs, &fs.cache.lock(), asked, inode)))
@@ -200,7 +200,7 @@ async fn note_open<T>(
     let asked = fs.cache.moment();
     let opened = open.await?;
     // An open ends its system call, so the thread's next request is not a repetition.
-    fs.recent.take(caller.thread, Act::Repeats, inode, fs.tree.now());
+    end_repetition(fs, caller);
     fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now());
     Ok(opened)
 }
@@ -214,20 +214,22 @@ pub(crate) async fn open(
     flags: i32,
 ) -> Result<Opened> {
     let open = async {
-        let is_repeated = fs.recent.end(caller.thread, Act::FoundStale, inode);
+        let is_repeated = fs.recent.end(caller.thread, Act::FoundStale, inode)
+            || fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
             fs.prefetcher.note_read(&file).map(tokio::spawn);
         }
         let opened = files::open(fs, caller, inode, flags).await;
-        if opened.as_ref().is_err_and(|failure| failure.errno() == Errno::ESTALE) {
-            if is_repeated {
-                return files::open_removed(fs, caller, inode, flags).await;
-            }
-            return Err(refuse_as_stale(fs, caller, inode));
+        match opened {
+            Err(failure) if failure.errno() != Errno::ESTALE => Err(failure),
+            // It was renamed.
+            Err(failure) if fs.cache.live_inode(inode).is_ok() => Err(failure),
+            Err(_) if is_repeated => files::open_removed(fs, caller, inode, flags).await,
+            Err(_) => Err(refuse_as_stale(fs, caller, inode)),
+            opened => opened,
         }
-        opened
     };
     note_open(fs, caller, inode, open).await
 }
@@ -253,10 +255,7 @@ pub(crate) async fn opendir(
 ) -> Result<(u64, ListingValidity)> {
     let open = async {
         let inode = fs.cache.inode(number)?;
-        // Between two outages, programs may have seen a state in which it no longer exists.
-        let missed = || fs.cache.lock().announced().missed_of(&inode.path);
-        let is_last_seen = |up_to| up_to >= fs.tree.service().last_zxid();
-        if !fs.tree.is_connected() && missed().is_none_or(is_last_seen) {
+        if !fs.tree.is_connected() && !lookup::has_seen_more(fs, &fs.cache.lock(), &inode) {
             // The known state must not answer a getattr after the reconnection.
             fs.cache.lock().note(Outcome::AnsweredFromMemory);
         } else if fs.cache.lock().may_be_deleted(&inode.path) {

@@ -13,6 +13,7 @@ use super::files::{self, Opened};
 use super::lifetimes::suffix_within;
 use super::lock_znode::{self, NewZnode};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
+use super::moved::{NO_INODE, in_place, refresh};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
@@ -152,7 +153,7 @@ pub(crate) async fn create(
     let opener = files::process_of(fs, caller).await;
     let open_mode = fs.access.open_mode(flags);
     let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
-        None => open_existing(fs, caller, &new, flags).await?,
+        None => Box::pin(open_existing(fs, caller, &new, flags)).await?,
         Some(NewEntry { entry, inode, znode }) => {
             let file = match new.suffix.sequential {
                 true => OpenFile::sequential(open_mode, opener, &inode.name),
@@ -316,10 +317,12 @@ async fn send(
     new: &NewFile<'_>,
     request: &CreateRequest<'_>,
 ) -> Result<Option<(String, Stat)>> {
+    let directory = new.directory.target();
     if !new.suffix.is_lock_directory() {
-        return fs.tree.create_new(request, new.exclusive).await;
+        return fs.tree.create_new(&directory, request, new.exclusive).await;
     }
-    let stat = Box::pin(fs.tree.create_lock_directory(request.path, &request.acl)).await?;
+    let stat =
+        Box::pin(fs.tree.create_lock_directory(&directory, request.path, &request.acl)).await?;
     Ok(stat.map(|stat| (request.path.into(), stat)))
 }
 
@@ -332,7 +335,11 @@ async fn open_existing(
 ) -> Result<(LookupReply, Inode, Opened)> {
     require(!new.exclusive, Errno::EEXIST)?;
     let shown = new.file_name(&new.znode_name)?;
-    let entry = lookup(fs, caller, new.directory.number, OsStr::new(&shown)).await?;
+    let found = lookup(fs, caller, new.directory.number, OsStr::new(&shown)).await;
+    // After another client has removed the file again, the next attempt creates it.
+    let is_removed = |failure: &Failure| matches!(failure.errno(), Errno::ENOENT | Errno::ESTALE);
+    let again = |failure| if is_removed(&failure) { Failure::Outdated(NO_INODE) } else { failure };
+    let entry = found.map_err(again)?;
     let inode = fs.cache.inode(entry.attributes.ino.0)?;
     let open = async {
         // A request for an ephemeral file must not open a persistent one or that of another
@@ -343,9 +350,10 @@ async fn open_existing(
         };
         require(is_as_requested, Errno::EEXIST)?;
         require(!inode.shape.is_directory(), Errno::EISDIR)?;
+        in_place(fs, &new.directory)?;
         files::open(fs, caller, inode.number, flags).await
     };
-    let opened = open.await.inspect_err(|_| fs.forget(inode.number, 1))?;
+    let opened = open.await.inspect_err(|_| fs.forget(inode.number, 1)).map_err(again)?;
     Ok((entry, inode, opened))
 }
 
@@ -363,12 +371,12 @@ async fn create_data_file(
         ));
     }
     loop {
-        let mut znode = fs.tree.fetch(&directory.path, None).await?.ok_or(Errno::ENOENT)?;
+        let mut znode = refresh(fs, directory).await?.znode;
         if fs.tree.has_data(&directory.path, &mut znode).await? {
             require(!exclusive, Errno::EEXIST)?;
         } else {
-            let set =
-                fs.tree.update_data(&directory.path, Some(Bytes::new()), znode.stat.version, None);
+            let target = directory.target();
+            let set = fs.tree.update_data(&target, Some(Bytes::new()), znode.stat.version, None);
             let Some(Content { stat, .. }) = set.await? else { continue };
             znode = Znode { stat, null_data: Some(false), ..znode };
         }

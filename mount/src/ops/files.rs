@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::ErrorCode;
 use znodefs::client::{Error, Operations};
+use znodefs::{ErrorCode, path};
 
 use super::Filesystem;
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
 use super::lookup::{note_found, request_content};
+use super::moved::refresh;
 use crate::cache::recent::Act;
+use crate::cache::view::moved;
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
@@ -63,8 +65,10 @@ pub(crate) async fn open(
     if mode.write {
         fs.access.check_writable()?;
     }
+    let meant = fs.cache.inode(number)?;
     // Determine the process now, while the thread certainly exists.
     let opener = if mode.write { process_of(fs, caller).await } else { caller.thread };
+    fs.committer.commit_logs(number, None).await;
     if mode.read {
         let occasion = Occasion { trigger: Trigger::Open, thread: caller.thread, named: None };
         let unseen = fs.files.of(number).into_iter().filter(|it| occasion.decide(it).is_none());
@@ -72,20 +76,26 @@ pub(crate) async fn open(
     }
     fs.barriers.settle(number).await;
     commit(fs, Trigger::Open, caller.thread, number, None).await?;
+    if moved::is_unproven(&fs.cache.lock(), number) {
+        Box::pin(prove_rename(fs, number)).await?;
+    }
     let mut inode = fs.cache.live_inode(number)?;
+    if !mode.is_plain_read() {
+        inode = Box::pin(refresh(fs, &meant)).await?;
+    }
     // A request for an ephemeral file must not write that of another holder.
     require(!(mode.write && is_of_other_holder(&inode)), Errno::EEXIST)?;
-    let known = mode.is_plain_read().then(|| fs.cache.known_value(&inode, false)).flatten();
-    let content = match known.filter(|known| known.stat.aversion <= inode.znode.stat.aversion) {
+    let known = fs.cache.known_value(&inode, false).filter(|known| match mode.is_plain_read() {
+        true => known.stat.aversion <= inode.znode.stat.aversion,
+        false => known.stat.mzxid == inode.znode.stat.mzxid,
+    });
+    let content = match known {
+        _ if mode.truncate => None,
         Some(known) => Some(note_read(fs, &inode, known)),
         None => {
-            let synced = mode.synchronous.then(|| fs.tree.sync(&inode.path));
             let (znode, content) = content_to_open(fs, &inode, mode).await?;
-            if let Some(synced) = synced {
-                synced.await?;
-            }
             let length = inode.length();
-            inode = note_found(fs, &inode, znode).await.ok_or(Errno::ESTALE)?;
+            inode = note_found(fs, &inode, znode).await.ok_or(Failure::Outdated(number))?;
             if inode.length() != length {
                 // The event may arrive later, and fstat must not return the old length until then.
                 fs.cache.lock().forget_attributes(&inode.path);
@@ -114,6 +124,23 @@ pub(crate) async fn open(
     Ok(opened)
 }
 
+/// Ends the doubt about a rename that an inode has followed, before another descriptor shares it.
+async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
+    let (inode, files) = (fs.cache.live_inode(number)?, fs.files.of(number));
+    if files.is_empty() {
+        moved::note_unopened(&mut fs.cache.lock(), number);
+        return Ok(());
+    }
+    let found =
+        newest_content(fs, &inode).await.unless(ErrorCode::NoAuth)?.flatten().map(Value::of);
+    let last = files.iter().find_map(|file| file.state().last_value());
+    let mut view = fs.cache.lock();
+    if !moved::confirm(&mut view, number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
+        view.note(Outcome::Found(number, None));
+    }
+    Ok(())
+}
+
 /// Gives the kernel the length of a reader's value, unless a writer's mappings depend on another.
 async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) {
     let length = value.len();
@@ -125,36 +152,26 @@ async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: 
     }
 }
 
-/// Returns the current znode, with its value if that will be read or appended to.
+/// Returns the current znode, with its value if that may be read.
 async fn content_to_open(
     fs: &Filesystem,
     inode: &Inode,
     mode: OpenMode,
 ) -> Result<(Option<Znode>, Option<Content>)> {
-    let is_plain_write = !mode.read && !mode.synchronous;
-    let recent = is_plain_write.then(|| fs.cache.known_value(inode, true)).flatten();
-    if let Some(recent) = recent.filter(|recent| recent.stat.aversion == inode.znode.stat.aversion)
-    {
-        let acl = inode.znode.acl.clone();
-        let null_data = Some(recent.data.is_none());
-        let znode = Znode { stat: recent.stat, acl, null_data };
-        return Ok((Some(znode), (!mode.truncate).then_some(recent)));
-    }
-    if !mode.truncate {
-        match request_content(fs, inode, mode.is_plain_read()).await.unless(ErrorCode::NoNode) {
-            Ok(Some(content)) => {
-                let null_data = Some(content.data.is_none());
-                let tree = if mode.is_plain_read() { &fs.reads } else { &fs.tree };
-                let znode =
-                    tree.complete(&inode.path, content.stat, null_data, Some(&inode.znode), None);
-                return Ok((znode.await?, Some(content)));
-            }
-            // If the file may be written but not read, changes apply to any value.
-            Err(failure) if failure.code() == Some(ErrorCode::NoAuth) && !mode.read => {}
-            absent => return absent.map(|_| (None, None)),
+    match request_content(fs, inode, mode.is_plain_read()).await.unless(ErrorCode::NoNode) {
+        Ok(Some(content)) => {
+            let null_data = Some(content.data.is_none());
+            let tree = if mode.is_plain_read() { &fs.reads } else { &fs.tree };
+            let znode =
+                tree.complete(&inode.path, content.stat, null_data, Some(&inode.znode), None);
+            Ok((znode.await?, Some(content)))
         }
+        // If the file may be written but not read, changes apply to any value.
+        Err(failure) if failure.code() == Some(ErrorCode::NoAuth) && !mode.read => {
+            Ok((fs.tree.fetch(&inode.path, Some(&inode.znode)).await?, None))
+        }
+        absent => absent.map(|_| (None, None)),
     }
-    Ok((fs.tree.fetch(&inode.path, Some(&inode.znode)).await?, None))
 }
 
 /// Opens a removed file that a program holds through a descriptor, a bind mount or as its
@@ -173,8 +190,11 @@ pub(crate) async fn open_removed(
     let open = fs.files.of(number).iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
     let kept = view.last_content(&inode);
-    let data = kept.or(open).or((inode.length() == 0).then(Bytes::new)).ok_or(Errno::ESTALE)?;
-    view.keep_removed(&inode, data.clone());
+    let is_needed = inode.length() > 0 && mode.read;
+    let data = kept.or(open).or((!is_needed).then(Bytes::new)).ok_or(Errno::ESTALE)?;
+    if mode.read || data.len() == inode.length() {
+        view.keep_removed(&inode, data.clone());
+    }
     drop(view);
     let mut file =
         OpenFile::new(mode, opener, Some(Value { data, version: inode.znode.stat.version }));
@@ -235,7 +255,9 @@ pub(crate) async fn read(
         let synced = synced.then(|| fs.tree.sync(&inode.path));
         let known = fs.cache.known_value(&inode, false).filter(|_| synced.is_none());
         if let Some(known) = known {
-            file.state().supply(Value::of(known));
+            if !is_replacement(fs, file, offset, &known).await {
+                file.state().supply(Value::of(known));
+            }
             continue;
         }
         // The holder of a lock relies on the newest value.
@@ -248,14 +270,33 @@ pub(crate) async fn read(
         match content {
             // Another znode with the same name is another file.
             Ok(Some(content)) if inode.is(&content.stat) => {
-                let value = note_read(fs, &inode, content);
-                file.state().supply(value);
+                if !is_replacement(fs, file, offset, &content).await {
+                    let value = note_read(fs, &inode, content);
+                    file.state().supply(value);
+                }
             }
             Ok(_) => drop(note_found(fs, &inode, None).await),
             Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => expiries += 1,
             Err(failure) => return Err(failure),
         }
     }
+}
+
+/// Returns whether a reader must end with its old value, because a rename has brought the new one.
+/// Without a zxid in events, only the directory shows that: the same transaction has changed it.
+async fn is_replacement(fs: &Filesystem, file: &FileHandle, offset: u64, new: &Content) -> bool {
+    let continues = file.state().would_continue(offset, &new.stat);
+    let inode = fs.cache.inode(file.inode).ok().filter(|_| continues && fs.tree.is_connected());
+    let Some(directory) = inode.as_ref().and_then(|it| path::parent(&it.path)) else {
+        return false;
+    };
+    let found = Box::pin(fs.reader.fetch(directory, None)).await.ok().flatten();
+    let is_renamed =
+        new.stat.czxid != new.stat.mzxid && found.is_some_and(|it| it.stat.pzxid == new.stat.mzxid);
+    if is_renamed {
+        file.state().note_replaced();
+    }
+    is_renamed
 }
 
 /// Shows appends in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
@@ -273,20 +314,21 @@ async fn follow_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
     let has_grown = |inode: &&Inode| inode.is_live() && inode.length() as u64 > length;
     let inode = fs.cache.inodes().get(file.inode).filter(has_grown).cloned();
     if let Some(inode) = inode.filter(|_| fs.tree.is_connected())
-        && let Ok(Some(value)) = newest_value(fs, &inode).await
+        && let Ok(Some(content)) = newest_content(fs, &inode).await
+        && !is_replacement(fs, file, length, &content).await
     {
-        file.state().other_committed(&value, false);
+        file.state().other_committed(&Value::of(content), false);
     }
 }
 
 /// Returns the value of an inode's znode, if that still exists.
-async fn newest_value(fs: &Filesystem, inode: &Inode) -> Result<Option<Value>> {
+async fn newest_content(fs: &Filesystem, inode: &Inode) -> Result<Option<Content>> {
     let known = fs.cache.known_value(inode, false);
     let content = match known {
         Some(known) => Some(known),
         None => Box::pin(request_content(fs, inode, false)).await.unless(ErrorCode::NoNode)?,
     };
-    Ok(content.filter(|content| content.stat.czxid == inode.czxid()).map(Value::of))
+    Ok(content.filter(|content| inode.is(&content.stat)))
 }
 
 /// Writes at an offset, or at the end with `append`, which fcntl(2) can change.
@@ -299,6 +341,7 @@ pub(crate) async fn write(
     append: bool,
 ) -> Result<()> {
     if append {
+        fs.committer.commit_logs(file.inode, Some(file)).await;
         refresh_if_full(fs, file, bytes.len()).await?;
     }
     fs.committer.note_writer(file, caller.thread).await?;
@@ -317,8 +360,8 @@ async fn refresh_if_full(fs: &Filesystem, file: &FileHandle, appended: usize) ->
         return Ok(());
     }
     let _turn = file.committing.lock().await;
-    if let Some(value) = newest_value(fs, &inode).await? {
-        file.state().supply(value);
+    if let Some(content) = newest_content(fs, &inode).await? {
+        file.state().supply(Value::of(content));
     }
     Ok(())
 }

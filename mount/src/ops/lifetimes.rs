@@ -79,6 +79,10 @@ async fn give_back(fs: &Filesystem, caller: Caller, path: &str) {
 }
 
 async fn note_refused_removal(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
+    // The removal itself may have shown that the lock was lost.
+    if fs.tree.is_connected() {
+        let _ = fs.locks.verify().await;
+    }
     if let Some(path) = path_of(fs, name).filter(|path| has_fence(fs, path)) {
         return give_back(fs, caller, &path).await;
     }

@@ -42,7 +42,8 @@ pub(crate) async fn lookup(
     let known = |memory| {
         let dentry = Dentry::new(parent, name.to_str()?);
         let mut view = fs.cache.lock();
-        let known = view.last_known(parent, dentry.name).filter(|it| may_use(fs, memory, it));
+        let known =
+            view.last_known(parent, dentry.name).filter(|it| may_use(fs, &view, memory, it));
         // The owner of an ephemeral znode may no longer be alive.
         let known = known.filter(|known| known.znode.stat.ephemeral_owner == SessionId(0))?.clone();
         view.note(Outcome::AnsweredFromMemory);
@@ -63,9 +64,24 @@ pub(crate) async fn lookup(
     found
 }
 
-/// An inode may be older than the answers of `-o stale`. `mountpoint` needs the root in any case.
-fn may_use(fs: &Filesystem, memory: Memory, inode: &Inode) -> bool {
-    (memory == Memory::Last || !inode.is_outdated()) && (inode.is_root() || !fs.tree.is_stale())
+/// Returns whether the last known state of an inode may be shown: no program here can know of a later
+/// one. It may be older than the answers of `-o stale`. `mountpoint` needs the root in any case.
+fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) -> bool {
+    if inode.is_root() {
+        return memory == Memory::Last || !inode.is_outdated();
+    }
+    // Paths to the entries of a directory need its attributes.
+    let is_passable = memory == Memory::Last
+        && inode.shape.is_directory()
+        && view.changes().deletions(&inode.path).next().is_none();
+    (is_passable || !inode.is_outdated()) && !has_seen_more(fs, view, inode) && !fs.tree.is_stale()
+}
+
+/// Returns whether programs may have seen, between two outages, changes of an inode without events.
+pub(super) fn has_seen_more(fs: &Filesystem, view: &KernelView, inode: &Inode) -> bool {
+    view.announced()
+        .missed_of(&inode.path)
+        .is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
 }
 
 async fn request_entry(
@@ -177,8 +193,10 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
         Ok(cached_attributes(fs, number).ok_or(Errno::ESTALE)?)
     };
     let known = |memory| {
-        fs.cache.inode(number).ok().filter(|inode| may_use(fs, memory, inode))?;
-        fs.cache.lock().note(Outcome::AnsweredFromMemory);
+        let mut view = fs.cache.lock();
+        view.inodes().get(number).filter(|inode| may_use(fs, &view, memory, inode))?;
+        view.note(Outcome::AnsweredFromMemory);
+        drop(view);
         cached_attributes(fs, number)
     };
     fs.tree.or_known(asked, known).await

@@ -1,12 +1,26 @@
-//! Calls about inodes that another client renames. Descriptors and working directories follow the
-//! inode, but a path must not lead to it through its old name.
+//! Calls about inodes that another client has renamed or removed, perhaps before the mount has heard
+//! of it. Descriptors and working directories follow the inode, but a path must not lead to it through
+//! its old name: such a call gets `ESTALE`, and the kernel resolves the path again.
+
+pub(super) mod repetitions;
 
 use fuser::Errno;
+use znodefs::ErrorCode::{NoAuth, NoNode};
 
 use super::Filesystem;
+use super::lookup::{LookupReply, note_found};
+use crate::cache::Inode;
 use crate::cache::recent::Act;
+use crate::cache::view::moved::follow_queued;
 use crate::caller::Caller;
-use crate::failure::Result;
+use crate::caller::processes::inspect;
+use crate::failure::{Failure, Result, Unless};
+
+/// The maximum number of attempts while others rename or replace the file of a change.
+const ATTEMPTS_MAX: usize = 100;
+
+/// Stands for an outdated file that the kernel has not seen.
+pub(super) const NO_INODE: u64 = 0;
 
 /// How a program may have reached the inode of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,7 +33,7 @@ pub(crate) enum Reach {
     Passing,
 }
 
-/// Makes a call, and makes it again if it has missed its znode because of a rename.
+/// Makes a call that changes nothing, and makes it again if it has missed its znode because of a rename.
 pub(crate) async fn follow<T, F: Future<Output = Result<T>>>(
     fs: &Filesystem,
     caller: Caller,
@@ -41,9 +55,114 @@ pub(crate) async fn follow<T, F: Future<Output = Result<T>>>(
             return Err(failure);
         }
         if may_refuse {
-            return refuse(fs, caller, inode);
+            return Err(refuse(fs, caller, &[inode]));
         }
     }
+}
+
+/// Makes a change in or of these inodes, which hits what its path names now.
+pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
+    fs: &Filesystem,
+    caller: Caller,
+    inodes: &[u64],
+    reach: Reach,
+    call: impl Fn() -> F,
+) -> Result<T> {
+    let is_late = |inode: &u64| {
+        let has_lost_its_name = fs.cache.inodes().get(*inode).is_some_and(Inode::has_lost_its_name);
+        take_old_name(fs, caller, *inode)
+            || has_lost_its_name
+            || !repeats(fs, caller) && fs.cache.lock().transit().had_old_name(*inode)
+    };
+    let mut outdated = inodes.iter().copied().find(is_late);
+    let mut result = Err(Errno::EBUSY.into());
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(inode) = outdated {
+            let may_follow = match inodes.contains(&inode) {
+                _ if inode == NO_INODE => true,
+                true => fs.repetitions.has_reached(caller.thread, inode, fs.tree.now()),
+                // The call looks up a name in its directory itself, but the kernel would take the
+                // inode that it has found for the removed one.
+                false => repeats(fs, caller),
+            };
+            if !may_follow && (reach == Reach::Path || is_by_path(fs, caller, inode).await) {
+                return Err(refuse(fs, caller, inodes));
+            }
+        }
+        let before: Vec<_> = inodes.iter().filter_map(|it| fs.cache.live_inode(*it).ok()).collect();
+        let attempt = match call().await {
+            Err(failure) if failure.code() == Some(NoNode) || failure.errno() == Errno::ENOENT => {
+                refresh_all(fs, &before).await.and(Err(failure))
+            }
+            attempt => attempt,
+        };
+        let Err(Failure::Outdated(inode)) = attempt else {
+            result = attempt;
+            break;
+        };
+        outdated = Some(inode);
+    }
+    if result.as_ref().err().is_none_or(|failure| failure.errno() != Errno::ESTALE) {
+        end_repetition(fs, caller);
+    }
+    result
+}
+
+/// Catches up with the leader, and returns the present state of an inode. Fails with
+/// [`Failure::Outdated`] if it has been renamed or removed since the copy was made.
+pub(super) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
+    let caught_up = fs.tree.catch_up();
+    let found = if fs.cache.reported_state(&copy.path).is_some() {
+        caught_up.await?;
+        fs.reader.fetch_exactly(&copy.path, Some(&copy.znode)).await
+    } else {
+        let found = fs.reader.request(&copy.path, Some(&copy.znode)).await;
+        caught_up.await?;
+        found
+    };
+    if let Some(found) = found.unless(NoAuth)? {
+        follow_queued(&mut fs.cache.lock(), &copy.path);
+        note_found(fs, copy, found).await;
+    }
+    // The caller may have lost a lock meanwhile.
+    fs.tree.check_binding().await?;
+    in_place(fs, copy)
+}
+
+/// Like [`refresh`]. The root cannot be outdated.
+pub(super) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()> {
+    for copy in copies.iter().filter(|copy| !copy.is_root()) {
+        refresh(fs, copy).await?;
+    }
+    Ok(())
+}
+
+/// Like [`refresh`], with what the mount knows.
+pub(super) fn in_place(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
+    let now = fs.cache.inode(copy.number)?;
+    let is_same = now.czxid() == copy.czxid() || copy.is(&now.znode.stat);
+    match now.is_root() || is_same && now.path == copy.path && now.is_live() == copy.is_live() {
+        true => Ok(now),
+        false => Err(Failure::Outdated(copy.number)),
+    }
+}
+
+/// Makes a lookup. One that may belong to a repeated call sees the present tree.
+pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
+    fs: &Filesystem,
+    caller: Caller,
+    lookup: F,
+) -> Result<LookupReply> {
+    let is_repeated = fs.repetitions.is_repeating(caller.thread, fs.tree.now());
+    if !is_repeated || !fs.tree.is_connected() || fs.tree.catch_up().await.is_err() {
+        return lookup.await;
+    }
+    let found = lookup.await;
+    let inode = found.as_ref().ok().map(|entry| entry.attributes.ino.0);
+    fs.repetitions.note_lookup(caller.thread, inode, fs.tree.now());
+    // The time for the repetition does not include the wait for the servers.
+    fs.recent.prolong(caller.thread, Act::Repeats, fs.tree.now());
+    found
 }
 
 /// Fails with `ESTALE`, once, if the kernel may have used an old name that it has not expired yet.
@@ -56,10 +175,16 @@ pub(super) async fn check_path(
     if reach == Reach::Passing || !take_old_name(fs, caller, inode) || repeats(fs, caller) {
         return Ok(());
     }
-    if reach == Reach::PathOrDescriptor && caller.inspect(move |it| it.has_open(inode)).await {
+    if reach == Reach::PathOrDescriptor && !is_by_path(fs, caller, inode).await {
         return Ok(());
     }
-    refuse(fs, caller, inode)
+    Err(refuse(fs, caller, &[inode]))
+}
+
+/// Returns whether a call certainly names an inode by a path, and not by a descriptor.
+pub(super) async fn is_by_path(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
+    !caller.inspect(move |it| it.has_open(inode)).await
+        || inspect(&fs.locks.processes, move |it| it.has_path_argument(caller.thread)).await
 }
 
 /// Returns whether the caller may have reached an inode through an old name, and forgets its lookup.
@@ -72,7 +197,18 @@ fn repeats(fs: &Filesystem, caller: Caller) -> bool {
     fs.recent.has_any(caller.thread, Act::Repeats, fs.tree.now())
 }
 
-fn refuse<T>(fs: &Filesystem, caller: Caller, inode: u64) -> Result<T> {
-    fs.recent.note(caller.thread, Act::Repeats, inode, fs.cache.moment(), fs.tree.now());
-    Err(Errno::ESTALE.into())
+/// Records a request that ends its system call.
+pub(super) fn end_repetition(fs: &Filesystem, caller: Caller) {
+    fs.recent.take(caller.thread, Act::Repeats, 0, fs.tree.now());
+    // All callers that the mount cannot see have thread 0.
+    if caller.thread != 0 {
+        fs.repetitions.end(caller.thread);
+    }
+}
+
+/// Makes the kernel repeat the call of a request about these inodes.
+pub(super) fn refuse(fs: &Filesystem, caller: Caller, inodes: &[u64]) -> Failure {
+    fs.recent.note(caller.thread, Act::Repeats, inodes[0], fs.cache.moment(), fs.tree.now());
+    fs.repetitions.begin(caller.thread, inodes, fs.tree.now());
+    Errno::ESTALE.into()
 }

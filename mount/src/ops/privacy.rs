@@ -14,6 +14,7 @@ use super::Filesystem;
 use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
+use crate::tree::Target;
 use crate::tree::rename::MovedZnode;
 
 /// The number of znodes with requests in flight.
@@ -65,7 +66,8 @@ async fn adapt(
             let mut metadata = Metadata::of(&new);
             metadata.times.take_if(|times| times.are_copied(&znode.stat));
             acl = metadata.stored_in(&new).into();
-            if fs.tree.update_acl(path, &acl, Some(znode.stat.aversion)).await?.is_none() {
+            let target = Target::new(path, &znode.stat);
+            if fs.tree.update_acl(&target, &acl, Some(znode.stat.aversion)).await?.is_none() {
                 continue;
             }
             let mut view = fs.cache.lock();

@@ -12,6 +12,7 @@ use znodefs::{ErrorCode, Stat, path};
 use super::Filesystem;
 use super::lifetimes::{holds, is_of_other_holder};
 use super::lookup::{directory_to_change, settled_znode};
+use super::moved::{NO_INODE, refresh};
 use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
@@ -21,7 +22,7 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
 use crate::naming::{self, FileName};
-use crate::tree::Tree;
+use crate::tree::{Shape, Target, Tree};
 
 /// Deletes a file's znode, or sets the data of a directory to null for `@data`.
 pub(crate) async fn unlink(
@@ -34,19 +35,23 @@ pub(crate) async fn unlink(
     require(!matches!(parsed, FileName::AsDirectory(_) | FileName::Status), Errno::EISDIR)?;
     let removal = Removal::check(fs, caller, &directory, name, parsed).await?;
     let dentry = Dentry::new(parent, &removal.name);
-    let path = &removal.path;
     removal.commit_writes(fs, false).await?;
     if dentry.name == naming::DATA {
-        let content = without_name(fs, dentry, || fs.tree.replace_data(path, None));
+        let content = without_name(fs, dentry, || fs.tree.replace_data(&removal.directory, None));
         let content = content.await.map_err(refusal)?;
         fs.cache.lock().note(Outcome::Shown(parent, &content));
         return Ok(());
     }
-    let delete = |tree: Tree, path: String| async move {
-        without_name(fs, dentry, || tree.remove(&path, None)).await
+    let (stat, shape) = match &removal.held {
+        Some(held) => (held.znode.stat, held.shape),
+        None => removal.find(fs).await?,
+    };
+    require(!shape.is_directory(), Errno::EISDIR)?;
+    let delete = |tree: Tree, targets: [Target; 2]| async move {
+        without_name(fs, dentry, || tree.remove(&targets, None)).await
     };
     // The znode may have got children since it was looked up.
-    let deleted = removal.run(fs, delete).await.map_err(refusal);
+    let deleted = removal.run(fs, &stat, delete).await.map_err(refusal);
     Ok(deleted.unless(ErrorCode::NotEmpty)?.ok_or(Errno::EISDIR)?)
 }
 
@@ -82,7 +87,8 @@ pub(crate) async fn rmdir(
     let path = &removal.path;
     removal.commit_writes(fs, true).await?;
     // Try the last known state first. The server checks for children.
-    let mut deleted = match removal.known.filter(|stat| stat.data_length == 0) {
+    let known = removal.held.as_ref().filter(|held| held.shape.is_directory());
+    let mut deleted = match known.map(|held| held.znode.stat).filter(|it| it.data_length == 0) {
         Some(known) => delete_directory(fs, &removal, known).await.map(Some),
         None => Ok(None),
     };
@@ -93,8 +99,8 @@ pub(crate) async fn rmdir(
         deleted = Ok(None);
     }
     while deleted?.is_none() {
-        let stat = fs.tree.stat(path, false).await?;
-        removal.check_again(fs, &stat).await?;
+        let (stat, shape) = removal.find(fs).await?;
+        require(shape.is_directory(), Errno::ENOTDIR)?;
         // A directory's data is one of its entries.
         require(stat.data_length == 0, Errno::ENOTEMPTY)?;
         let hidden = i32::from(is_lock_directory(&fs.tree, path, &stat, None).await?);
@@ -111,13 +117,13 @@ pub(crate) async fn rmdir(
 
 /// Fails with no effect if a directory only has the stat of a lock directory, and other children.
 async fn delete_directory(fs: &Filesystem, removal: &Removal, stat: Stat) -> Result<()> {
-    let delete = |tree: Tree, path: String| async move {
+    let delete = |tree: Tree, targets: [Target; 2]| async move {
         match may_be_lock_directory(&stat) && stat.num_children > 0 {
-            true => tree.remove_lock_directory(&path, &[naming::HOLDER.into()]).await,
-            false => tree.remove(&path, Some(stat.version)).await,
+            true => tree.remove_lock_directory(&targets, &[naming::HOLDER.into()]).await,
+            false => tree.remove(&targets, Some(stat.version)).await,
         }
     };
-    removal.run(fs, delete).await.map_err(refusal)
+    removal.run(fs, &stat, delete).await.map_err(refusal)
 }
 
 /// ZooKeeper's own znodes cannot be removed.
@@ -162,8 +168,9 @@ pub(super) struct Removal {
     /// The znode's own name, if the caller has used a suffix.
     name: String,
     path: String,
-    /// The state in which the kernel has looked it up.
-    known: Option<Stat>,
+    directory: Target,
+    /// The inode that the kernel has looked up, unless that is known to be outdated.
+    held: Option<Inode>,
     suffix: Option<Suffix>,
     caller: Caller,
 }
@@ -197,18 +204,33 @@ impl Removal {
                 )
             }
         };
-        let known =
-            settled_znode(fs, Dentry::new(directory.number, &name)).await.map(|znode| znode.stat);
-        let mut removal = Removal { name, path, known, suffix, caller };
+        settled_znode(fs, Dentry::new(directory.number, &name)).await;
+        let held = fs.cache.find(directory.number, &name);
         // The known state may be that of an earlier znode.
-        let known = known.unwrap_or_default();
+        let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
+        let directory = directory.target();
+        let mut removal = Removal { name, path, directory, held, suffix, caller };
         let has_earlier = fs.locks.registry().has_earlier(&removal.path, &known);
         if has_earlier || !removal.is_own(fs, &known).await {
             let found = fs.tree.stat(&removal.path, false).await?;
             removal.check_again(fs, &found).await?;
-            removal.known = Some(found);
+            removal.held.take_if(|held| !held.is(&found));
         }
         Ok(removal)
+    }
+
+    /// Returns the znode that has the name now, and its type.
+    async fn find(&self, fs: &Filesystem) -> Result<(Stat, Shape)> {
+        let (znode, shape) = match &self.held {
+            Some(held) => refresh(fs, held).await.map(|now| (now.znode, Some(now.shape)))?,
+            None => {
+                let caught_up = fs.tree.catch_up();
+                let found = fs.tree.fetch(&self.path, None).await;
+                (caught_up.await.and(found)?.ok_or(Errno::ENOENT)?, None)
+            }
+        };
+        self.check_again(fs, &znode.stat).await?;
+        Ok((znode.stat, shape.unwrap_or_else(|| znode.shape(None))))
     }
 
     async fn is_own(&self, fs: &Filesystem, found: &Stat) -> bool {
@@ -251,21 +273,33 @@ impl Removal {
         Ok(())
     }
 
-    /// Deletes the znode with the operations and the path that it passes to `delete`.
+    /// Deletes the znode with this stat. `delete` gets the operations, the znode and its directory.
     async fn run<F: Future<Output = Result<()>>>(
         &self,
         fs: &Filesystem,
-        delete: impl FnOnce(Tree, String) -> F,
+        stat: &Stat,
+        delete: impl FnOnce(Tree, [Target; 2]) -> F,
     ) -> Result<()> {
         // The kernel reports the name with the suffix, and keeps the znode's own name.
-        let (tree, path) = match self.suffix {
-            Some(_) => fs.tree.as_remote(&self.path),
-            None => (fs.tree.clone(), self.path.clone()),
+        let targets = [Target::new(&*self.path, stat), self.directory.clone()];
+        let (tree, targets) = match self.suffix {
+            Some(_) => (fs.tree.at_real_root(), targets.map(|it| fs.tree.absolute_target(&it))),
+            None => (fs.tree.clone(), targets),
         };
         let asked = fs.cache.moment();
         let names_holder = self.suffix.is_some_and(|suffix| suffix.process.is_some());
-        let deletion = Box::pin(delete(tree, path));
-        let ended = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await?;
+        let deletion = Box::pin(delete(tree, targets));
+        let removed = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await;
+        let Some(ended) = removed.unless(ErrorCode::NoNode)? else {
+            // The name may have another znode by now, unless its directory is gone.
+            self.find(fs).await?;
+            let is_there = fs.tree.is_current(&self.directory).await?;
+            return Err(if is_there {
+                Failure::Outdated(NO_INODE)
+            } else {
+                self.directory.missing()
+            });
+        };
         fs.cache.lock().note(Outcome::Deleted(asked, &self.path));
         if let Some(lock) = ended {
             fs.committer.end_lock(&lock).await;

@@ -15,6 +15,7 @@ use super::Filesystem;
 use super::attributes::store;
 use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
+use super::moved::refresh_all;
 use super::privacy::{AclChange, follow_rename};
 use super::remove::{Removal, save_content};
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
@@ -26,11 +27,12 @@ use crate::files::policy::Trigger;
 use crate::metadata::permission::is_masked;
 use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::{self, FileName};
+use crate::tree::catch_up::has_caught_up;
 use crate::tree::rename::{
     MovedZnode, NotAtomic, RenameOperation, Renamer, exchange_files, move_subtree, new_acls,
     replace_file,
 };
-use crate::tree::{Content, Shape, Znode};
+use crate::tree::{Content, Shape, Target, Znode};
 
 /// The maximum number of attempts after concurrent changes.
 const ATTEMPTS_MAX: usize = 100;
@@ -48,6 +50,7 @@ struct Place {
     parent: u64,
     shown: String,
     path: String,
+    directory: Target,
     /// The ACLs of the old directory and of this one, if they are two.
     entered: Option<AclChange>,
 }
@@ -59,6 +62,7 @@ impl Place {
             parent: directory.number,
             shown: name.to_string_lossy().into_owned(),
             path,
+            directory: directory.target(),
             entered: None,
         }
     }
@@ -77,13 +81,14 @@ impl Place {
         Ok(Some((znode, shape)))
     }
 
-    /// Returns the shape in which the kernel holds the znode, or would get it.
-    async fn shape(&self, fs: &Filesystem) -> Result<Shape> {
+    /// Returns the znode that the kernel holds or would get, with its shape.
+    async fn find(&self, fs: &Filesystem) -> Result<(Target, Shape)> {
         settled_znode(fs, self.dentry()).await;
-        match fs.cache.find(self.parent, &self.shown) {
-            Some(held) => Ok(held.shape),
-            None => Ok(self.fetch(fs).await?.ok_or(Errno::ENOENT)?.1),
+        if let Some(held) = fs.cache.find(self.parent, &self.shown) {
+            return Ok((held.target(), held.shape));
         }
+        let (znode, shape) = self.fetch(fs).await?.ok_or(Errno::ENOENT)?;
+        Ok((Target::new(&*self.path, &znode.stat), shape))
     }
 
     /// Keeps what moves into a private directory private.
@@ -176,11 +181,23 @@ pub(crate) async fn rename(
     fs.committer
         .commit(Occasion { trigger: Trigger::Rename, thread: 0, named: None }, files)
         .await?;
+    let source = fs.cache.find(parent, &from.shown);
+    let meant: Vec<_> = [old, new].into_iter().chain(source).collect();
     for attempt in 0..ATTEMPTS_MAX {
-        let done = match kind {
-            RenameKind::Exchange => try_exchange(fs, &from, &to).await?,
-            kind if moves_data => data::try_move(fs, &from, &to, kind).await?,
-            kind => try_rename(fs, caller, &from, &to, kind, attempt == 0).await?,
+        let is_current = has_caught_up() || attempt > 0;
+        let result = match kind {
+            RenameKind::Exchange => try_exchange(fs, &from, &to).await,
+            kind if moves_data => data::try_move(fs, &from, &to, kind).await,
+            kind => try_rename(fs, caller, &from, &to, kind, attempt == 0).await,
+        };
+        // These errors are decided here, by a state that may be old.
+        let is_of_state = |failure: &Failure| {
+            [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY]
+                .contains(&failure.errno())
+        };
+        let done = match result {
+            Err(failure) if !is_current && is_of_state(&failure) => false,
+            result => result?,
         };
         if done {
             // The kernel moves its cached names, which no late replay may take for earlier files.
@@ -190,6 +207,8 @@ pub(crate) async fn rename(
             }
             return Ok(());
         }
+        fs.tree.catch_up().await?;
+        refresh_all(fs, &meant).await?;
     }
     Err(Errno::EBUSY.into())
 }
@@ -203,7 +222,7 @@ async fn try_rename(
     kind: RenameKind,
     is_first: bool,
 ) -> Result<bool> {
-    let shape = from.shape(fs).await?;
+    let (meant, shape) = from.find(fs).await?;
     // The multi fails if the name is taken after all.
     let is_free = is_first && fs.cache.lock().is_known_absent(&to.path);
     let mut target = if is_free { None } else { to.fetch(fs).await? };
@@ -221,6 +240,9 @@ async fn try_rename(
     let Some(mut sources) = sources else { return Ok(false) };
     to.confine(fs, &mut sources).await?;
     let source = &sources[0];
+    if !meant.is(&source.stat) {
+        return Ok(false);
+    }
     if shape.is_leaf() && source.is_directory() {
         // The next attempt asks for the type.
         drop_outdated_source(fs, from, to, source);
@@ -240,16 +262,21 @@ async fn try_rename(
     };
     let operations = checked(operations, &sources)?;
     // If the target's data is set, its znode remains the same.
+    let mut replaced = target.as_ref().map(|(target, _)| Target::new(&*to.path, &target.stat));
     let mut kept =
         target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
     if let Some((target, Shape::File)) = &mut kept {
-        restrict_target(fs, &to.path, target, source).await;
+        if !restrict_target(fs, &to.path, target, source).await? {
+            return Ok(false);
+        }
+        replaced = Some(Target::with_acl(&to.path, &target.stat));
     }
+    let targets = targets_of([from, to], &sources, replaced);
     // A request with the old path of an inode would conclude that the file was deleted.
     let renaming = fs.committer.begin_rename().await;
     let barriers = raise_barriers(fs, &sources, to);
     let asked = fs.cache.moment();
-    let rename = fs.tree.rename(&operations, Some((source, &to.path)));
+    let rename = fs.tree.rename(&operations, &targets, Some((source, &to.path)));
     let rename = fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
@@ -273,6 +300,19 @@ async fn try_rename(
         store_moved(fs, to, source).await;
     }
     Ok(true)
+}
+
+/// Returns the znodes that a rename rests on. It copies the ACLs of its sources.
+fn targets_of(
+    places: [&Place; 2],
+    sources: &[MovedZnode],
+    replaced: Option<Target>,
+) -> Vec<Target> {
+    let mut targets: Vec<_> = places.iter().map(|place| place.directory.clone()).collect();
+    targets.dedup();
+    targets.extend(sources.iter().map(|source| Target::with_acl(&source.path, &source.stat)));
+    targets.extend(replaced);
+    targets
 }
 
 fn renamer(fs: &Filesystem) -> Renamer {
@@ -306,19 +346,31 @@ fn check_kinds(source: Shape, target: Shape, stat: &Stat) -> Result<()> {
 
 /// Removes the permissions that the source lacks from a target before it gets the source's data. A
 /// multi cannot change an ACL, and a later change would let other users read a secret first.
-async fn restrict_target(fs: &Filesystem, path: &str, target: &mut Znode, source: &MovedZnode) {
+/// Returns false if the source has changed.
+async fn restrict_target(
+    fs: &Filesystem,
+    path: &str,
+    target: &mut Znode,
+    source: &MovedZnode,
+) -> Result<bool> {
     let [before, wanted] = [&*target.acl, &source.acl]
         .map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
     let is_secret = fs.access.is_private(&source.acl) && !fs.access.is_private(&target.acl);
     let wanted = if is_secret { 0o600 } else { wanted };
     if (is_secret || before & !wanted & 0o044 != 0) && !target.acl.is_empty() {
+        // The target stays restricted if the rename fails.
+        if !fs.tree.is_current(&Target::with_acl(&source.path, &source.stat)).await? {
+            return Ok(false);
+        }
         let acl = fs.access.with_mode(&target.acl, &[], libc::S_IFREG | before & (wanted | 0o700));
         let acl = fs.access.storable(acl, &target.acl);
         // If the mode cannot be stored, `store_moved` logs that.
-        if let Ok(Some(_)) = fs.tree.update_acl(path, &acl, Some(target.stat.aversion)).await {
-            target.acl = acl.into();
+        let znode = Target::new(path, &target.stat);
+        if let Ok(Some(stat)) = fs.tree.update_acl(&znode, &acl, Some(target.stat.aversion)).await {
+            (target.acl, target.stat.aversion) = (acl.into(), stat.aversion);
         }
     }
+    Ok(true)
 }
 
 /// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
@@ -353,7 +405,7 @@ fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<S
 /// Stores the source's metadata with a target whose data was replaced.
 async fn store_moved(fs: &Filesystem, to: &Place, source: &MovedZnode) {
     let Some(inode) = fs.cache.find(to.parent, &to.shown) else { return };
-    let stored = store(fs, inode.number, |znode| {
+    let stored = store(fs, &inode, |znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
         let is_opened = fs.access.is_private(&znode.acl) && !source.acl.iter().any(is_masked);
         let acl = if is_opened { &source.acl } else { &*znode.acl };
@@ -384,11 +436,14 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
     let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
     for ((place, moved), target) in [(one, second), (other, first)].into_iter().zip(&mut znodes) {
-        if shapes[0] == Shape::File {
-            restrict_target(fs, &place.path, target, moved).await;
+        if shapes[0] == Shape::File && !restrict_target(fs, &place.path, target, moved).await? {
+            return Ok(false);
         }
     }
-    let Some(stats) = fs.tree.rename(&operations, None).await? else { return Ok(false) };
+    let mut targets = targets_of([one, other], &[], None);
+    let places = [one, other].into_iter().zip(&znodes);
+    targets.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
+    let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
     note_exchanged(&mut fs.cache.lock(), [one, other], &znodes, &stats);

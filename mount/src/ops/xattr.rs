@@ -7,6 +7,7 @@ use fuser::Errno;
 use znodefs::{Acl, Stat};
 
 use super::attributes::{set_acl, store};
+use super::moved::refresh;
 use super::{Filesystem, lookup};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, require};
@@ -98,7 +99,11 @@ pub(crate) async fn set(
     }?;
     fs.access.check_writable()?;
     require(fs.access.stores_metadata(), Errno::ENOTSUP)?;
-    let inode = fs.cache.inode(number)?;
+    let mut inode = fs.cache.inode(number)?;
+    // Programs remove POSIX ACLs, which no file has.
+    if inode.is_live() && is_storable(OsStr::new(name)) {
+        inode = refresh(fs, &inode).await?;
+    }
     fs.access.check_owner_or_writer(caller, &inode).await?;
     let changed = |acl: &[Acl]| {
         let mut metadata = Metadata::of(acl);
@@ -112,13 +117,13 @@ pub(crate) async fn set(
     require(!(existed && must_create), Errno::EEXIST)?;
     require(existed || value.is_some() && !must_exist, Errno::ENODATA)?;
     require(metadata.xattrs_length() <= XATTRS_LENGTH_MAX, Errno::ENOSPC)?;
-    store(fs, number, |znode| changed(&znode.acl).0.stored_in(&znode.acl)).await
+    store(fs, &inode, |znode| changed(&znode.acl).0.stored_in(&znode.acl)).await
 }
 
 async fn set_acl_text(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) -> Result<()> {
     fs.access.check_writable()?;
     require(fs.access.is_owner(caller), Errno::EPERM)?;
-    let inode = fs.cache.live_inode(number)?;
+    let inode = refresh(fs, &fs.cache.live_inode(number)?).await?;
     let refused = |reason: &dyn std::fmt::Display| {
         Failure::explained(Errno::EINVAL, &inode.path, format!("user.znode.acl: {reason}"))
     };

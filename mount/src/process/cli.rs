@@ -94,6 +94,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   nometadata               add no modes, owners, times or extended attributes to ACLs
   strict_chmod             reject every chown, and chmod where it does not bind other clients
   empty=dir                show znodes that other clients create with zero bytes as directories
+  fresh                    each open, stat and listing sees every change acknowledged before it
   stale=TIME               without a quorum, answer reads from the last known state for this long
   nocache                  disable caching: every access asks the servers
   jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)

@@ -128,8 +128,16 @@ impl MountPlan {
     pub(crate) fn filesystem(&self, service: Arc<dyn Service>) -> Filesystem {
         let mut filesystem = Filesystem::new(service, &self.mount_options());
         filesystem.open_flags = self.open_flags();
-        filesystem.committer.timer.set_disabled(self.invocation.options.no_stream);
+        self.configure(&filesystem);
         filesystem
+    }
+
+    /// Applies the options that [`MountOptions`] lacks, for a start and for a take-over.
+    pub(crate) fn configure(&self, filesystem: &Filesystem) {
+        filesystem.committer.timer.set_disabled(self.invocation.options.no_stream);
+        if self.invocation.options.fresh {
+            filesystem.make_fresh();
+        }
     }
 
     pub(crate) fn open_flags(&self) -> OpenFlags {

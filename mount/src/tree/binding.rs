@@ -1,15 +1,16 @@
-//! What the changes of a system call depend on: a session, and conditions. Both are checked before
-//! each attempt to send a change, since much may have happened while a reply was lost.
+//! What the changes of a system call depend on: a session, and the locks of the caller. Both are
+//! checked before each attempt to send a change, since much may have happened while a reply was lost.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
 use futures_util::future::join;
 use tokio::sync::oneshot;
-use znodefs::SessionId;
 use znodefs::client::Error;
+use znodefs::wire::condition;
+use znodefs::{ErrorCode, SessionId};
 
-use super::Tree;
+use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
 
@@ -21,19 +22,20 @@ tokio::task_local! {
     static SENT: Cell<Option<oneshot::Sender<()>>>;
 }
 
-/// A check that may read the tree, but not change it.
+/// A check that may read the tree, but not change it. It returns the znodes, with paths from the real
+/// root, whose deletion may change its result.
 #[derive(Clone)]
-pub(crate) struct Condition(Arc<dyn Fn() -> Waiting<Result<()>> + Send + Sync>);
+pub(crate) struct Condition(Arc<dyn Fn() -> Waiting<Result<Vec<Target>>> + Send + Sync>);
 
 impl Condition {
     pub(crate) fn new<F>(check: impl Fn() -> F + Send + Sync + 'static) -> Condition
     where
-        F: Future<Output = Result<()>> + Send + 'static,
+        F: Future<Output = Result<Vec<Target>>> + Send + 'static,
     {
         Condition(Arc::new(move || Box::pin(check())))
     }
 
-    pub(crate) fn check(&self) -> Waiting<Result<()>> {
+    pub(crate) fn check(&self) -> Waiting<Result<Vec<Target>>> {
         self.0()
     }
 
@@ -74,11 +76,64 @@ impl Tree {
         SESSION.scope(session().or(only), work).await
     }
 
-    pub(super) async fn check_binding(&self) -> Result<()> {
+    /// Returns the znodes that the result rests on.
+    pub(crate) async fn check_binding(&self) -> Result<Vec<Target>> {
+        let mut locks = Vec::new();
         for condition in conditions() {
-            condition.check().await?;
+            locks.extend(condition.check().await?);
         }
         let has_ended = session().is_some_and(|session| session != self.live_session());
-        if has_ended { Err(Error::SessionExpired.into()) } else { Ok(()) }
+        if has_ended { Err(Error::SessionExpired.into()) } else { Ok(locks) }
+    }
+}
+
+/// What a change assumes about the tree, through all attempts to send it.
+pub(super) struct Assumptions<'a> {
+    tree: &'a Tree,
+    /// With paths from the real root.
+    targets: Vec<Target>,
+    /// The locks that were found deleted. The next check of the binding decides about them.
+    deleted: Vec<Target>,
+    /// Whether the request has room for conditions.
+    pub has_room: bool,
+}
+
+impl Assumptions<'_> {
+    pub(super) fn new<'a>(tree: &'a Tree, targets: &[Target]) -> Assumptions<'a> {
+        let targets = targets.iter().map(|target| tree.absolute_target(target));
+        let targets = targets.filter(|target| target.condition().is_some()).collect();
+        Assumptions { tree, targets, deleted: Vec::new(), has_room: true }
+    }
+
+    /// Checks what the leader will not, and returns the targets for the conditions of the next
+    /// attempt.
+    pub(super) async fn prepare(&mut self) -> Result<Vec<Target>> {
+        loop {
+            let mut all = self.tree.check_binding().await?;
+            all.retain(|lock| !self.deleted.contains(lock));
+            all.extend(self.targets.iter().cloned());
+            if self.has_room && self.tree.has_conditions() {
+                return Ok(all);
+            }
+            match self.tree.compare(&all).await? {
+                Some((target, code)) => self.note_failed(target, code)?,
+                // The events of that comparison may have changed the binding.
+                None => return self.tree.check_binding().await.map(|_| Vec::new()),
+            }
+        }
+    }
+
+    /// Processes the error of a condition. Fails unless another attempt may succeed.
+    pub(super) fn note_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
+        match code {
+            ErrorCode::NoNode => self.tree.note_no_conditions(),
+            condition::UNMET if self.targets.contains(target) => return Err(target.missing()),
+            condition::UNMET => {
+                self.deleted.push(target.clone());
+                self.tree.doubt();
+            }
+            _ => return Err(target.failure(code)),
+        }
+        Ok(())
     }
 }

@@ -5,6 +5,7 @@ pub(super) mod oversize;
 
 use std::collections::HashMap;
 use std::future::ready;
+use std::slice::from_ref;
 
 use bytes::Bytes;
 use fuser::Errno;
@@ -14,16 +15,19 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
 
+use super::binding::Assumptions;
+use super::catch_up::has_caught_up;
 use super::once::Applied;
 use super::rename::{MovedZnode, RenameOperation, new_stats};
-use super::{Content, Tree};
+use super::{Content, Target, Tree};
 use crate::failure::{Failure, Result, Unless, require};
 use crate::naming::COUNTER_LENGTH;
 
-/// Sends a change until its outcome is known. After each lost reply, `check` returns the result if
-/// the change was made. Also returns whether a reply was lost.
+/// Sends a change without a marker until its outcome is known. After each lost reply, `check` returns
+/// the result if the change was made. Also returns whether a reply was lost.
 pub(super) async fn resolve<T, S, C>(
     tree: &Tree,
+    targets: &[Target],
     send: impl Fn() -> S,
     check: impl Fn() -> C,
 ) -> (Result<T>, bool)
@@ -31,9 +35,11 @@ where
     S: Future<Output = Result<T, Error>>,
     C: Future<Output = Result<Option<T>>>,
 {
+    let mut assumptions = Assumptions::new(tree, targets);
+    assumptions.has_room = false;
     let mut was_lost = false;
     loop {
-        if let Err(error) = tree.check_binding().await {
+        if let Err(error) = assumptions.prepare().await {
             return (Err(error), was_lost);
         }
         match send().await {
@@ -60,10 +66,11 @@ pub(super) fn is_unknown_outcome(failure: &Failure) -> bool {
 }
 
 impl Tree {
-    /// Creates a znode, and returns its path and stat; `None` if it exists. With `exclusive`, the
-    /// caller must know who has created it.
+    /// Creates a znode in a directory, and returns its path and stat; `None` if it exists. With
+    /// `exclusive`, the caller must know who has created it.
     pub(crate) async fn create_new(
         &self,
+        directory: &Target,
         new: &CreateRequest<'_>,
         exclusive: bool,
     ) -> Result<Option<(String, Stat)>> {
@@ -71,9 +78,9 @@ impl Tree {
         let created = loop {
             let session = self.session_id();
             let before = self.service.last_zxid();
-            break match self.once(&[Request::Create(new.clone())]).await {
+            break match self.once(&[Request::Create(new.clone())], from_ref(directory)).await {
                 Ok(Some(applied)) => self.find_created(new, mode, applied).await.map(Some),
-                Ok(None) => Box::pin(self.create_unmarked(new, mode, exclusive)).await,
+                Ok(None) => Box::pin(self.create_unmarked(directory, new, mode, exclusive)).await,
                 // An unknown ephemeral znode would outlive its file or process.
                 Err(failure) if mode.is_ephemeral() && is_unknown_outcome(&failure) => {
                     let own = self.find_own(new.path, mode.is_sequential(), session, before);
@@ -118,6 +125,7 @@ impl Tree {
 
     async fn create_unmarked(
         &self,
+        directory: &Target,
         new: &CreateRequest<'_>,
         mode: CreateMode,
         exclusive: bool,
@@ -132,7 +140,8 @@ impl Tree {
                 _ => Ok(None),
             }
         };
-        let (created, was_lost) = resolve(self, || self.create_znode(new.clone()), check).await;
+        let (created, was_lost) =
+            resolve(self, from_ref(directory), || self.create_znode(new.clone()), check).await;
         match created.as_ref().map_err(Failure::code) {
             Err(Some(NodeExists)) if was_lost && mode.is_ephemeral() => find_own().await,
             // The tree shows neither the creator of a znode nor whether it has a TTL or is a
@@ -190,17 +199,22 @@ impl Tree {
         Ok(None)
     }
 
-    /// Deletes a znode. A successor that another client creates while the reply is lost, such as
-    /// the next holder of a lock, is not deleted.
-    pub(crate) async fn remove(&self, path: &str, version: Option<i32>) -> Result<()> {
-        self.remove_with(path, vec![Request::Delete { path, version: version.unwrap_or(-1) }]).await
+    /// Deletes the first of the targets. The others are the directories above it.
+    pub(crate) async fn remove(&self, targets: &[Target], version: Option<i32>) -> Result<()> {
+        let delete = Request::Delete { path: &targets[0].path, version: version.unwrap_or(-1) };
+        self.remove_with(targets, vec![delete]).await
     }
 
-    /// Sends operations that end with the deletion of `path`.
-    pub(super) async fn remove_with(&self, path: &str, operations: Vec<Request<'_>>) -> Result<()> {
-        if self.once(&operations).await?.is_some() {
+    /// Like [`Tree::remove`], with operations that end with that deletion.
+    pub(super) async fn remove_with(
+        &self,
+        targets: &[Target],
+        operations: Vec<Request<'_>>,
+    ) -> Result<()> {
+        if self.once(&operations, targets).await?.is_some() {
             return Ok(());
         }
+        let path = &*targets[0].path;
         let before = self.service.last_zxid();
         let check = || async move {
             self.sync(path).await?;
@@ -213,12 +227,16 @@ impl Tree {
                 all => self.multi(all.to_vec()).await.map(drop),
             }
         };
-        resolve(self, send, check).await.0
+        resolve(self, targets, send, check).await.0
     }
 
     /// Sets data whatever the znode contains.
-    pub(crate) async fn replace_data(&self, path: &str, data: Option<Bytes>) -> Result<Content> {
-        let stat = self.send_data(path, &data, None).await.0?;
+    pub(crate) async fn replace_data(
+        &self,
+        target: &Target,
+        data: Option<Bytes>,
+    ) -> Result<Content> {
+        let stat = self.send_data(target, &data, None).await.0?;
         Ok(Content { data, stat })
     }
 
@@ -226,14 +244,14 @@ impl Tree {
     /// change only appends, `appended_at` is the offset of the new bytes.
     pub(crate) async fn update_data(
         &self,
-        path: &str,
+        target: &Target,
         data: Option<Bytes>,
         version: i32,
         appended_at: Option<usize>,
     ) -> Result<Option<Content>> {
-        let (result, was_lost) = self.send_data(path, &data, Some(version)).await;
+        let (result, was_lost) = self.send_data(target, &data, Some(version)).await;
         match result.unless(BadVersion)? {
-            None if was_lost => self.find_update(path, &data, version, appended_at).await,
+            None if was_lost => self.find_update(&target.path, &data, version, appended_at).await,
             stat => Ok(stat.map(|stat| Content { data, stat })),
         }
     }
@@ -257,23 +275,25 @@ impl Tree {
 
     async fn send_data(
         &self,
-        path: &str,
+        target: &Target,
         data: &Option<Bytes>,
         version: Option<i32>,
     ) -> (Result<Stat>, bool) {
+        let (path, targets) = (&*target.path, from_ref(target));
         let set = [Request::SetData { path, data: data.clone(), version: version.unwrap_or(-1) }];
-        if let Some(applied) = self.once(&set).await.transpose() {
-            let stat = async { self.find_set(path, data, version, applied?).await };
+        if let Some(applied) = self.once(&set, targets).await.transpose() {
+            let stat = async { self.find_set(target, data, version, applied?).await };
             return (stat.await, false);
         }
-        resolve(self, || self.set_data(path, data.clone(), version), || ready(Ok(None))).await
+        resolve(self, targets, || self.set_data(path, data.clone(), version), || ready(Ok(None)))
+            .await
     }
 
     /// Returns the stat that setting data has left, although its reply may be lost and the znode
     /// changed or deleted since.
     async fn find_set(
         &self,
-        path: &str,
+        target: &Target,
         data: &Option<Bytes>,
         condition: Option<i32>,
         applied: Applied,
@@ -282,7 +302,7 @@ impl Tree {
             return Ok(*stat);
         }
         let Stat { mzxid, mtime, .. } = applied.created(false);
-        let found = self.probe(path).await?.unwrap_or_default();
+        let found = self.probe(&target.path).await?.filter(|it| target.is(it)).unwrap_or_default();
         let earlier = found.version.wrapping_sub((found.mzxid != mzxid).into());
         let version = condition.map_or(earlier, next_version);
         let data_length = data.as_ref().map_or(0, |data| data.len() as i32);
@@ -293,16 +313,26 @@ impl Tree {
     /// change.
     pub(crate) async fn update_acl(
         &self,
-        path: &str,
+        target: &Target,
         acl: &[Acl],
         aversion: Option<i32>,
     ) -> Result<Option<Stat>> {
-        let send = || self.set_acl(path, acl.to_vec(), aversion);
-        let (result, was_lost) = resolve(self, send, || ready(Ok(None))).await;
+        let mut was_lost = false;
+        let result = loop {
+            // The request has no room for the conditions of locks.
+            if !self.check_binding().await?.is_empty() && !has_caught_up() {
+                self.catch_up().await?;
+                self.check_binding().await?;
+            }
+            match self.set_acl_of(target, acl, aversion).await {
+                Err(Failure::Server(Error::ConnectionLoss { .. })) => was_lost = true,
+                result => break result,
+            }
+        };
         match result.unless(BadVersion)? {
             None if was_lost => {
-                let (found, stat) = self.get_acl(path).await?;
-                Ok((found == acl).then_some(stat))
+                let (found, stat) = self.get_acl(&target.path).await?;
+                Ok((found == acl && target.is(&stat)).then_some(stat))
             }
             stat => Ok(stat),
         }
@@ -313,6 +343,7 @@ impl Tree {
     pub(crate) async fn rename(
         &self,
         operations: &[RenameOperation],
+        targets: &[Target],
         moved: Option<(&MovedZnode, &str)>,
     ) -> Result<Option<HashMap<String, Stat>>> {
         let (before, Some(first)) = (self.service.last_zxid(), operations.first()) else {
@@ -336,21 +367,16 @@ impl Tree {
             require(target.await?.is_some_and(|stat| since(stat) > before), Errno::ENOENT)?;
             Ok(Some(HashMap::new()))
         };
-        let result = match self.once(&requests).await.transpose() {
+        let result = match self.once(&requests, targets).await.transpose() {
             Some(applied) => applied.map(|applied| {
                 new_stats(operations, &applied.records, applied.created(false).czxid)
             }),
-            None => resolve(self, send, check).await.0,
+            None => resolve(self, targets, send, check).await.0,
         };
         match result {
-            Err(Failure::Server(Error::MultiFailed {
-                code: BadVersion | NoNode | NodeExists | NotEmpty,
-                ..
-            })) => {
-                // If the new parent is missing, another attempt is useless.
-                if let RenameOperation::Create { path, .. } = first {
-                    self.stat(path::parent(path).unwrap_or("/"), false).await?;
-                }
+            Err(failure)
+                if matches!(failure.code(), Some(BadVersion | NoNode | NodeExists | NotEmpty)) =>
+            {
                 Ok(None)
             }
             Err(Failure::Server(Error::RequestTooLarge { .. })) => Err(Errno::EXDEV.into()),

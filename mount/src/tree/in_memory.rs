@@ -12,7 +12,7 @@ use znodefs::client::Error;
 use znodefs::client::{Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::request::CreateRequest;
-use znodefs::wire::{Decoder, Encode, Request, Response};
+use znodefs::wire::{Decoder, Encode, Request, Response, condition};
 use znodefs::{Acl, CreateMode, OpCode, SessionId, Stat, Zxid};
 use znodefs_core::request_processor::{
     PendingRequest, RequestProcessor, RequestProcessorOptions, SessionOwner,
@@ -287,16 +287,23 @@ impl Service for TestTree {
         let is_marker = |request: &Request<'_>| {
             request.path().is_some_and(|path| path.starts_with(MARKER_PREFIX))
         };
+        let is_check = |request: &&Request<'_>| matches!(request, Request::Check { .. });
         let change = match request {
-            Request::Multi(all) if all.len() == 2 && is_marker(&all[0]) => &all[1],
+            Request::Multi(all) if is_marker(&all[0]) => {
+                match all[1..].iter().filter(|it| !is_check(it)).collect::<Vec<_>>()[..] {
+                    [only] => only,
+                    _ => request,
+                }
+            }
             request => request,
         };
         let op_code = change.op_code();
-        let interlude = if is_marker(change) {
+        let conditional = change.path().and_then(condition::parse).map(|(path, _)| path);
+        let interlude = if is_marker(change) && conditional.is_none() {
             None
         } else {
             let mut state = self.0.lock();
-            let path = change.path().unwrap_or_default();
+            let path = conditional.or(change.path()).unwrap_or_default();
             state.log.push(format!("{} {path}", op_code.name()));
             let due = state.interludes.front().is_some_and(|(next, _)| *next == op_code);
             if due { state.interludes.pop_front().map(|(_, interlude)| interlude) } else { None }

@@ -1,7 +1,7 @@
 //! Creates and deletes lock directories. [`znodefs::recipe::lock_directory`] describes and
 //! recognizes them.
 
-use std::future::ready;
+use std::slice::from_ref;
 
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
 use znodefs::client::Operations;
@@ -12,7 +12,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Stat, Zxid, path};
 
 use super::change::{is_unknown_outcome, resolve};
-use super::{Tree, Znode};
+use super::{Target, Tree, Znode};
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
 
@@ -34,6 +34,7 @@ impl Tree {
     /// Creates a lock directory, and returns its stat; `None` if the name is taken.
     pub(crate) async fn create_lock_directory(
         &self,
+        parent: &Target,
         path: &str,
         acl: &[Acl],
     ) -> Result<Option<Stat>> {
@@ -52,14 +53,14 @@ impl Tree {
             let check = || async {
                 Result::<_>::Ok(self.find_own(&holder, false, session, before).await?.map(drop))
             };
-            match self.once(&operations).await {
+            match self.once(&operations, from_ref(parent)).await {
                 Ok(Some(applied)) => {
                     let stat = applied.created(false);
                     return Ok(Stat { version: VERSION, cversion: 1, num_children: 1, ..stat });
                 }
                 Err(failure) if !is_unknown_outcome(&failure) => return Err(failure),
                 Err(_) if check().await?.is_some() => {}
-                _ => resolve(self, send, check).await.0?,
+                _ => resolve(self, from_ref(parent), send, check).await.0?,
             }
             Result::<Stat>::Ok(self.stat(path, false).await?)
         };
@@ -80,9 +81,7 @@ impl Tree {
             return Ok(may_be_lock_directory(&stat) && self.probe(path).await?.is_none());
         }
         let (tree, path) = self.as_remote(path);
-        let send = || tree.delete(&path, Some(VERSION));
-        let deleted = resolve(self, send, || ready(Ok(None))).await.0;
-        match deleted.unless(NoNode) {
+        match tree.remove(&[Target::new(path, &stat)], Some(VERSION)).await.unless(NoNode) {
             Err(failure) if matches!(failure.code(), Some(NotEmpty | BadVersion | NoAuth)) => {
                 Ok(false)
             }
@@ -107,11 +106,16 @@ impl Tree {
         Ok(true)
     }
 
-    /// Deletes a lock directory together with these children.
-    pub(crate) async fn remove_lock_directory(&self, path: &str, names: &[String]) -> Result<()> {
+    /// Like [`Tree::remove`], for a lock directory together with these children.
+    pub(crate) async fn remove_lock_directory(
+        &self,
+        targets: &[Target],
+        names: &[String],
+    ) -> Result<()> {
+        let path = &*targets[0].path;
         let children: Vec<_> = names.iter().map(|name| path::join(path, name)).collect();
         let deletions = children.iter().map(|path| Request::Delete { path, version: -1 });
         let operations = deletions.chain([Request::Delete { path, version: VERSION }]);
-        self.remove_with(path, operations.collect()).await
+        self.remove_with(targets, operations.collect()).await
     }
 }

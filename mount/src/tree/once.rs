@@ -19,8 +19,10 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Request, Response, WatchedEvent};
 use znodefs::{Acl, CreateMode, Permissions, SessionId, Stat, Zxid};
 
-use super::Tree;
+use super::binding::Assumptions;
+use super::catch_up::note_caught_up;
 use super::change::{next_version, unknown_outcome};
+use super::{Target, Tree};
 use crate::failure::{Failure, Result, Unless};
 use crate::naming::MARKER_PREFIX;
 
@@ -86,17 +88,29 @@ impl Applied {
 }
 
 impl Tree {
-    /// Applies operations together and once. Returns `None`, without applying them, if the servers
-    /// do not allow markers.
-    pub(super) async fn once(&self, operations: &[Request<'_>]) -> Result<Option<Applied>> {
+    /// Applies operations together and once, unless one of the targets is gone. Returns `None`,
+    /// without applying them, if the servers do not allow markers.
+    pub(super) async fn once(
+        &self,
+        operations: &[Request<'_>],
+        targets: &[Target],
+    ) -> Result<Option<Applied>> {
+        let mut assumptions = Assumptions::new(self, targets);
         loop {
             let Some(marker) = take_marker(self).await? else { return Ok(None) };
             let mut was_lost = false;
-            let result = loop {
-                self.check_binding().await?;
-                match send_marked(self, &marker, operations).await {
-                    Err(Error::ConnectionLoss { .. }) => was_lost = true,
-                    result => break result,
+            let sent =
+                send_until_answered(self, &marker, operations, &mut assumptions, &mut was_lost);
+            let result = match sent.await {
+                Ok(result) => result,
+                Err(failure) if was_lost && failure.may_be_applied() => return Err(failure),
+                Err(failure) => {
+                    // The change itself may be why its assumptions no longer hold.
+                    if was_lost && let Some(stat) = find_applied(self, &marker, operations).await? {
+                        return Ok(Some(note_applied(self, marker, stat, Vec::new())));
+                    }
+                    self.shared.markers.0.lock().markers.push(marker);
+                    return Err(failure);
                 }
             };
             let error = match result {
@@ -175,21 +189,54 @@ async fn find_applied(
     }
 }
 
+/// Returns the servers' answer to a change. Fails if its assumptions do not hold.
+async fn send_until_answered(
+    tree: &Tree,
+    marker: &Marker,
+    operations: &[Request<'_>],
+    assumptions: &mut Assumptions<'_>,
+    was_lost: &mut bool,
+) -> Result<Result<Vec<Response>, Error>> {
+    loop {
+        let targets = assumptions.prepare().await?;
+        match send_marked(tree, marker, &targets, operations).await {
+            Err(Error::ConnectionLoss { .. }) => *was_lost = true,
+            Err(Error::MultiFailed { index, code, .. }) if (1..=targets.len()).contains(&index) => {
+                // The marker has passed, so no earlier attempt was applied.
+                *was_lost = false;
+                assumptions.note_failed(&targets[index - 1], code)?;
+            }
+            Err(Error::RequestTooLarge { limit, .. })
+                if !targets.is_empty() && limit >= tree.service.request_length_max() =>
+            {
+                assumptions.has_room = false;
+            }
+            result => return Ok(result),
+        }
+    }
+}
+
 /// Returns the records of the marker and the operations, with paths from the real root.
 async fn send_marked(
     tree: &Tree,
     marker: &Marker,
+    targets: &[Target],
     operations: &[Request<'_>],
 ) -> Result<Vec<Response>, Error> {
     let paths = operations.iter().map(|one| tree.absolute(one.path().unwrap_or_default()));
     let paths: Vec<String> = paths.collect();
+    let conditions: Vec<_> = targets.iter().filter_map(Target::condition).collect();
     let Marker { path, version, .. } = marker;
     let mut all = vec![Request::SetData { path, data: marker.next_data(), version: *version }];
+    all.extend(conditions.iter().map(|(path, version)| Request::Check { path, version: *version }));
     all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
     let request = Request::Multi(all);
     let reply = tree.submit_for(&request, operations);
     super::binding::note_sent();
-    multi_records(&request, reply.await?.response)
+    let response = reply.await?.response;
+    note_caught_up();
+    let mut records = multi_records(&request, response)?.into_iter();
+    Ok(records.next().into_iter().chain(records.skip(conditions.len())).collect())
 }
 
 async fn take_marker(tree: &Tree) -> Result<Option<Marker>> {

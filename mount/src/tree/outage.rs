@@ -26,7 +26,7 @@ pub(crate) struct Outage {
 pub(crate) enum Memory {
     /// Those without later reported changes.
     Current,
-    /// All.
+    /// Also those of directories whose entries have changed, and the root.
     Last,
 }
 

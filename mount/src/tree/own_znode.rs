@@ -9,8 +9,8 @@ use znodefs::client::{Error, Operations};
 use znodefs::{SessionId, Stat, Zxid};
 
 use super::lock_directory::may_be_lock_directory;
-use super::{Condition, Tree};
-use crate::failure::{Failure, Result};
+use super::{Target, Tree};
+use crate::failure::Failure;
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -39,53 +39,25 @@ impl Tree {
         self.shared.doubts.load(Ordering::Relaxed)
     }
 
-    /// Does not repeat a removal in a new connection if its znode has a successor by then.
-    pub(crate) async fn unless_replaced<T>(
-        &self,
-        znode: Option<OwnZnode>,
-        removal: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
-        let Some(znode) = znode else { return removal.await };
-        let tree = self.clone();
-        let doubts = self.doubts();
-        let condition = Condition::new(move || {
-            let tree = tree.clone();
-            let znode = znode.clone();
-            async move {
-                if tree.is_connected() && tree.doubts() == doubts {
-                    return Ok(());
-                }
-                tree.sync(&znode.path).await?;
-                match tree.exists(&znode.path, false).await?.is_some_and(|it| !znode.is(&it)) {
-                    true => Err(Failure::explained(Errno::ESTALE, &znode.path, "lock lost")),
-                    false => Ok(()),
-                }
-            }
-        });
-        condition.applied_to(removal).await
-    }
-
-    /// Deletes a znode unless it was deleted or replaced. The server can only check
-    /// the version of the data, so a znode that is recreated at the same moment is deleted too.
+    /// Deletes a znode unless it was deleted or replaced.
     pub(crate) async fn delete_own(&self, znode: OwnZnode) {
         // The kernel did not request this deletion, and local programs must be notified.
         let (tree, path) = self.as_remote(&znode.path);
         let attempt = || async {
-            match tree.stat(&path, false).await? {
-                found if !znode.is(&found) => Ok(()),
-                found if !may_be_lock_directory(&found) => {
-                    tree.remove(&path, Some(found.version)).await
-                }
-                _ => {
-                    let (names, _) = tree.get_children(&path, false).await?;
-                    tree.remove_lock_directory(&path, &names).await
-                }
+            let found = tree.stat(&path, false).await?;
+            let target = [Target::new(&*path, &found)];
+            if !znode.is(&found) {
+                Ok(())
+            } else if may_be_lock_directory(&found) {
+                let (names, _) = tree.get_children(&path, false).await?;
+                tree.remove_lock_directory(&target, &names).await
+            } else {
+                tree.remove(&target, Some(found.version)).await
             }
         };
         // It is deleted together with its session.
         while znode.session == Some(tree.live_session()) {
-            let attempt = self.unless_replaced(Some(znode.clone()), attempt());
-            match tree.bound_to(znode.session, attempt).await {
+            match tree.bound_to(znode.session, attempt()).await {
                 Ok(()) | Err(Failure::Server(Error::SessionExpired | Error::Closed)) => return,
                 Err(Failure::Server(error)) if error.is_outage() => tree.sleep(PAUSE).await,
                 Err(Failure::Server(Error::Service { code: NoNode, .. })) => return,

@@ -7,7 +7,7 @@ use znodefs::client::{Error, Operations};
 use znodefs::{Acl, Stat, path};
 
 use super::rename::{LENGTH_MAX, MovedZnode, ZNODES_MAX};
-use super::{Tree, Znode};
+use super::{Content, Target, Tree, Znode};
 use crate::failure::{Result, Unless, require};
 
 impl Tree {
@@ -38,6 +38,12 @@ impl Tree {
         };
         let Some((stat, acl)) = found.unless(NoNode)? else { return Ok(None) };
         self.complete(path, stat, None, known, acl).await
+    }
+
+    /// Reads the value of a target.
+    pub(crate) async fn content_of(&self, target: &Target) -> Result<Content> {
+        let content = Content::from(self.get_data(&target.path, false).await?);
+        if target.is(&content.stat) { Ok(content) } else { Err(target.missing()) }
     }
 
     /// Determines what a stat does not contain: the ACL, and whether empty data is null.

@@ -235,13 +235,14 @@ pub(crate) fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (
 }
 
 /// Returns the new stat of each znode created or set by this transaction. ZooKeeper returns only
-/// the paths of znodes created in a multi, so their stats contain only what is certain.
+/// the paths of znodes created in a multi, and a lost reply has no records, so these stats contain only
+/// what is certain.
 pub(crate) fn new_stats(
     operations: &[RenameOperation],
     records: &[Response],
     zxid: Zxid,
 ) -> HashMap<String, Stat> {
-    let pairs = operations.iter().zip(records);
+    let pairs = operations.iter().zip(records.iter().chain(std::iter::repeat(&Response::Empty)));
     let stats = pairs.filter_map(|(operation, record)| {
         let stat = match (operation, record) {
             (_, Response::Created { stat, .. } | Response::Stat(stat)) => *stat,

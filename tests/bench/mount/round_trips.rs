@@ -85,10 +85,10 @@ impl Servers {
         }
     }
 
-    fn mount(&self, program: &Path, delay: Duration) -> Mount {
+    fn mount(&self, program: &Path, delay: Duration, is_fresh: bool) -> Mount {
         self.links().iter().for_each(|link| link.delay(delay));
         // Pings would count as round trips, so they must be rare.
-        let options = "allow_other,timeout=40";
+        let options = &format!("allow_other,timeout=40{}", if is_fresh { ",fresh" } else { "" });
         match self {
             Servers::Single(proxy, _) => {
                 Mount::by_program(program, &["-o", options, proxy.address()])
@@ -132,7 +132,9 @@ pub fn measure(programs: &[PathBuf], options: &Options) -> Result<()> {
             let mut samples = vec![Vec::new(); subjects.len()];
             for _ in 0..options.rounds {
                 for ((program, ms), rounds) in subjects.iter().zip(&mut samples) {
-                    rounds.push(bench.run(program, Duration::from_millis(*ms), group)?);
+                    if !group[0].is_fresh || knows_fresh(program)? {
+                        rounds.push(bench.run(program, Duration::from_millis(*ms), group)?);
+                    }
                 }
             }
             for (index, row) in group.iter().enumerate() {
@@ -144,7 +146,16 @@ pub fn measure(programs: &[PathBuf], options: &Options) -> Result<()> {
     Ok(())
 }
 
+/// Mounts of 0.3 lack the option.
+fn knows_fresh(program: &Path) -> Result<bool> {
+    let help = std::process::Command::new(program).arg("--help").output()?.stdout;
+    Ok(String::from_utf8_lossy(&help).contains("\n  fresh "))
+}
+
 fn cell(rounds: &[Vec<Sample>], row: usize) -> String {
+    if rounds.is_empty() {
+        return format!("{:>9}{:14}", "-", "");
+    }
     let median = |part: fn(Sample) -> f64| {
         Spread::of(rounds.iter().map(|round| part(round[row])).collect::<Vec<_>>()).median
     };
@@ -188,7 +199,7 @@ impl Bench {
                 .time_limit(LIMIT)
         };
         shell(&self.there).sh("sync .; rm -rf out; mkdir out").ok();
-        let mount = self.servers.mount(program, delay);
+        let mount = self.servers.mount(program, delay, group[0].is_fresh);
         let round_trips = || self.servers.links().iter().map(Proxy::round_trips).sum::<u64>();
         let measure = |row: &Row| {
             shell(&mount).sh(&format!("sync .; {}", row.prepare)).ok();

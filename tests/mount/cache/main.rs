@@ -2,6 +2,8 @@
 //! seen, and is not used without a connection, except with `-o stale`.
 
 mod coherence;
+mod lagging;
+mod local_disk;
 mod older;
 mod outage;
 mod paths;

@@ -1,6 +1,8 @@
 //! The servers: one order of transactions, which each server applies with its own delay. The tree
 //! and the request processor are production code; the replica level simulates replication.
 
+mod conditions;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,6 +19,7 @@ use znodefs_core::request_processor::{
 use znodefs_core::tree::read_request::{Reader, answer};
 use znodefs_core::tree::{DataTree, put_reply};
 use znodefs_core::txn::{Txn, TxnBody};
+use znodefs_tests::local_disk::{Entry, Tree};
 
 use super::clock::VirtualClock;
 use super::history::History;
@@ -67,9 +70,12 @@ struct Origin {
 struct Proposal {
     txn: Txn,
     origin: Option<Origin>,
+    committed_us: u64,
 }
 
 struct Server {
+    /// The least time between a commit and its application here.
+    lag_us: u64,
     tree: DataTree,
     applied: usize,
     watches: Watches,
@@ -102,6 +108,7 @@ pub struct Ensemble {
     random: Arc<SharedRandom>,
     pub history: Arc<History>,
     mutation: Option<Mutation>,
+    filtering: Filtering,
     /// For each server, signals that a transaction is pending or was applied.
     proposed: Vec<Notify>,
     applied: Notify,
@@ -125,6 +132,7 @@ impl Ensemble {
         let options =
             RequestProcessorOptions { extended_types_enabled: true, ..Default::default() };
         let server = |number| Server {
+            lag_us: 0,
             tree: DataTree::new(1),
             applied: 0,
             watches: Watches::new(filtering, number, mutation),
@@ -144,6 +152,7 @@ impl Ensemble {
             random,
             history: Arc::default(),
             mutation,
+            filtering,
             proposed: (0..SERVERS).map(|_| Notify::new()).collect(),
             applied: Notify::new(),
             stalled_until_us: Mutex::default(),
@@ -168,7 +177,7 @@ impl Ensemble {
         if state.exposed.is_none() {
             state.exposed = privacy::find_exposed(&state.leader, privacy::PRIVATE);
         }
-        state.log.push(Proposal { txn, origin });
+        state.log.push(Proposal { txn, origin, committed_us: self.clock.now_us() });
         self.proposed.iter().for_each(Notify::notify_one);
     }
 
@@ -180,6 +189,10 @@ impl Ensemble {
     ) {
         let state = &mut *self.state.lock();
         let identities = &privacy::identities(session_id);
+        // During an upgrade, an older replica leads in every other second.
+        let is_new = self.filtering == Filtering::All
+            || self.filtering == Filtering::Some && self.clock.now_us() % 2_000_000 < 1_000_000;
+        let body = &conditions::as_understood(op_code, body, is_new, self.mutation);
         let request =
             PendingRequest { session_id, xid: 1, op_code, body, identities, owner: OWNER };
         let time_ms = 1_000_000 + (self.clock.now_us() / 1000) as i64;
@@ -190,6 +203,19 @@ impl Ensemble {
     /// Executes a write of a client without a mount.
     pub fn write(&self, request: &Request<'_>) {
         self.propose(DIRECT, (request.op_code(), &encode(request)), None);
+    }
+
+    pub fn set_lags(&self, lags_us: [u64; SERVERS]) {
+        for (server, lag_us) in self.state.lock().servers.iter_mut().zip(lags_us) {
+            server.lag_us = lag_us;
+        }
+    }
+
+    /// Returns what the leader has at these paths.
+    pub fn entries(&self, paths: &BTreeMap<&'static str, String>) -> Tree {
+        let leader = &self.state.lock().leader;
+        let found = paths.iter().filter_map(|(name, path)| Some((*name, leader.node(path)?)));
+        found.map(|(name, node)| (name, Entry::of(node.data(), node.acl()))).collect()
     }
 
     pub fn is_ephemeral(&self, path: &str) -> bool {
@@ -205,21 +231,22 @@ impl Ensemble {
     /// Applies transactions on one server, some time after they were committed.
     async fn follow(self: Arc<Ensemble>, server: usize) {
         loop {
-            let is_behind = {
-                let state = self.state.lock();
-                state.servers[server].applied < state.log.len()
+            let due_us = {
+                let State { servers, log, .. } = &*self.state.lock();
+                let Server { applied, lag_us, .. } = &servers[server];
+                log.get(*applied).map(|next| next.committed_us + lag_us)
             };
-            if !is_behind {
+            let Some(due_us) = due_us else {
                 self.proposed[server].notified().await;
                 continue;
-            }
+            };
             let stalls = self.random.one_in(40);
             let lag = self.random.around(if stalls { 100_000 } else { 300 });
             if stalls {
                 let end = self.stalled_until_us().max(self.clock.now_us() + lag);
                 *self.stalled_until_us.lock() = end;
             }
-            self.clock.sleep_us(lag).await;
+            self.clock.sleep_us(lag.max(due_us.saturating_sub(self.clock.now_us()))).await;
             self.apply_next(server);
             self.applied.notify_waiters();
         }
@@ -227,8 +254,8 @@ impl Ensemble {
 
     fn apply_next(&self, server: usize) {
         let State { log, servers, connections, .. } = &mut *self.state.lock();
-        let Server { tree, applied, watches } = &mut servers[server];
-        let Some(Proposal { txn, origin }) = log.get(*applied) else { return };
+        let Server { tree, applied, watches, .. } = &mut servers[server];
+        let Some(Proposal { txn, origin, .. }) = log.get(*applied) else { return };
         *applied += 1;
         let writer = origin.filter(|origin| origin.follows).map(|origin| origin.connection);
         let (result, mut packets) = watches.apply(tree, txn, writer);
@@ -344,7 +371,7 @@ impl Ensemble {
                 let _ = wait.await;
                 continue;
             }
-            if op_code == OpCode::Sync {
+            if op_code == OpCode::Sync && self.mutation != Some(Mutation::SyncEarly) {
                 let target = self.state.lock().log.len();
                 while self.state.lock().servers[server].applied < target {
                     self.applied.notified().await;

@@ -7,6 +7,7 @@
 //!   invalidation.
 //! - A listing is cached if the mount permits it and it was not invalidated while being read.
 //! - Contents are not cached.
+//! - After `ESTALE`, a call with a path is repeated once, and each of its names is looked up again.
 
 mod changes;
 mod file_events;
@@ -177,6 +178,17 @@ impl Machine {
         self.mounted.lock().as_ref().map_or(0, |process| Arc::strong_count(process) - 1)
     }
 
+    /// Describes a contradiction within the mount, or between it and the kernel.
+    pub fn disagreement(&self) -> Option<String> {
+        let fs = self.mounted.lock().clone()?;
+        let caches = self.caches.lock();
+        // The mount also counts the lookups whose replies are on their way.
+        let mut inodes = caches.inodes.iter().filter(|(number, _)| **number != ROOT);
+        let lost = inodes.find(|(number, inode)| fs.lookups(**number) < inode.lookups);
+        lost.map(|(number, _)| format!("the mount has lost lookups of inode {number}"))
+            .or_else(|| fs.disagreement())
+    }
+
     fn until(&self, kept: Duration) -> u64 {
         if kept.is_zero() { NEVER } else { self.clock.now_us() + kept.as_micros() as u64 }
     }
@@ -238,21 +250,8 @@ impl Machine {
                 Err(error) => Err(error),
             },
             Origin::Program(caller) => {
-                let name = OsStr::new(name);
-                let looked = fs.lookup(caller, parent, name);
-                let entry = self.filesystem().cacheable.entry(caller, (parent, name), looked).await;
-                entry.inspect_err(|error| self.distrust(parent, *error))
+                fs.cacheable.lookup(caller, (parent, OsStr::new(name))).await
             }
-        }
-    }
-
-    /// After `ESTALE`, Linux repeats a call and looks up the whole path again. Programs here get
-    /// the error instead, so their next call does that.
-    fn distrust(&self, inode: u64, error: Errno) {
-        if error == Errno::ESTALE {
-            let mut caches = self.caches.lock();
-            let names = caches.names.values_mut().filter(|known| known.inode == Some(inode));
-            names.for_each(|known| known.until_us = NEVER);
         }
     }
 
@@ -274,6 +273,11 @@ impl Machine {
         is_locked: bool,
         is_asked: bool,
     ) -> Result<Option<u64>, Errno> {
+        let is_asked =
+            is_asked || matches!(by, Origin::Program(it) if self.processes.is_repeating(it));
+        if self.kind(parent)? != FileType::Directory {
+            return Err(Errno::ENOTDIR);
+        }
         let known = match self.known_name(parent, name) {
             Ok(known) if !is_asked => return Ok(known),
             Ok(known) | Err(known) => known,
@@ -321,18 +325,17 @@ impl Machine {
             inode = self.look_up(by, inode, name, false, false).await?.ok_or(Errno::ENOENT)?;
             held.add(inode);
         }
-        if let Origin::Program(caller) = by {
-            self.check_path(caller, inode)?;
+        if by != Origin::Helper {
+            self.be_preempted().await;
         }
         Ok(inode)
     }
 
-    /// The mount refuses a path that may contain the old name of a renamed inode. It relies on the
-    /// kernel to repeat the call, so its answer is modeled here.
-    fn check_path(&self, caller: Caller, inode: u64) -> Result<(), Errno> {
-        let is_refused = self.mutation != Some(Mutation::UseLostNames)
-            && self.filesystem().take_old_name(caller, inode);
-        if is_refused { Err(Errno::ESTALE) } else { Ok(()) }
+    /// A thread can lose the processor between the resolution of its path and its request.
+    async fn be_preempted(&self) {
+        if self.random.one_in(10) {
+            self.clock.sleep_us(self.random.around(1000)).await;
+        }
     }
 
     /// Notifies the programs that watch a directory of a change of a name.
@@ -371,16 +374,12 @@ impl Machine {
 
     /// stat(2).
     pub async fn stat(&self, caller: Caller, path: &str) -> Result<FileAttr, Errno> {
-        let mut held = self.held();
-        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
-        let attributes = self.attributes(caller, inode).await?;
-        // The mount needs `/proc` to tell stat(2) from fstat(2), so its answer is modeled here.
-        if self.mutation != Some(Mutation::UseLostNames)
-            && self.filesystem().has_lost_its_name(inode)
-        {
-            return Err(Errno::ESTALE);
-        }
-        Ok(attributes)
+        let stat = || async {
+            let mut held = self.held();
+            let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
+            self.attributes(caller, inode).await
+        };
+        self.processes.resolve_path(caller, stat).await
     }
 
     /// fstat(2), and the second half of stat(2).
@@ -393,14 +392,7 @@ impl Machine {
             }
             caches.version
         };
-        let (attributes, kept) =
-            match self.filesystem().cacheable.known_attributes(caller, inode, None) {
-                Some(attributes) => (attributes, Duration::ZERO),
-                None => {
-                    let answer = self.filesystem().cacheable.attributes(caller, inode, None).await;
-                    answer?
-                }
-            };
+        let (attributes, kept) = self.filesystem().cacheable.stat(caller, inode).await?;
         if let Some(known) = self.caches.lock().inodes.get_mut(&inode)
             && known.version <= version
         {
@@ -412,10 +404,16 @@ impl Machine {
 
     /// The names in a directory, as ls(1) lists them.
     pub async fn list(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {
+        self.processes.resolve_path(caller, || self.list_once(caller, path)).await
+    }
+
+    async fn list_once(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {
         let mut held = self.held();
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
-        let opened = self.filesystem().cacheable.opendir(caller, inode).await;
-        let (handle, validity) = opened.inspect_err(|error| self.distrust(inode, *error))?;
+        if self.kind(inode)? != FileType::Directory {
+            return Err(Errno::ENOTDIR);
+        }
+        let (handle, validity) = self.filesystem().cacheable.opendir(caller, inode).await?;
         if validity != ListingValidity::Kept
             && self.mutation != Some(Mutation::KeepListings)
             && let Some(known) = self.caches.lock().inodes.get_mut(&inode)

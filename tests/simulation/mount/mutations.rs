@@ -1,6 +1,7 @@
 //! Mutations: deliberate bugs that the simulator must detect. They drop or reorder messages between
 //! the mount and the servers or the kernel.
 
+use super::Level;
 use crate::listed::listed;
 
 listed! {
@@ -59,5 +60,39 @@ listed! {
         SyncWrites,
         /// A filtered watch reports no ACLs that others set, although it has agreed to.
         FilterAcls,
+        /// The leader takes each znode for the one that a condition of a multi names.
+        IgnoreConditions,
+        /// The same for the condition of a `setACL`.
+        IgnoreConditionsOfAcls,
+        /// The same only for the condition that the writer still has its lock.
+        IgnoreConditionsOfLocks,
+        /// The leader ignores the version of the ACL in a condition.
+        IgnoreAclVersions,
+        /// A server answers `sync` without catching up.
+        SyncEarly,
+        /// A filtered watch calls every transaction a rename.
+        ClaimRenames,
+        /// The kernel does not resolve a path again after `ESTALE`, but repeats the request.
+        RepeatWithOldNames,
+        /// The mount lacks the option `fresh` in the runs that expect it.
+        NoFresh,
+    }
+}
+
+impl Mutation {
+    /// Returns the level that must catch it.
+    pub fn level(self) -> Level {
+        use Mutation::*;
+        match self {
+            IgnoreConditions
+            | IgnoreConditionsOfAcls
+            | IgnoreConditionsOfLocks
+            | IgnoreAclVersions
+            | SyncEarly
+            | ClaimRenames
+            | RepeatWithOldNames => Level::Oracle,
+            NoFresh => Level::Fresh,
+            _ => Level::Mount,
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! The programs that use the mounts. Checks their observations against the history of the tree.
 
+mod writes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,9 +16,9 @@ use znodefs_mount::harness::Caller;
 use super::history::Node;
 use super::kernel::{Machine, ReadFile};
 use super::session::Session;
-use super::writes::Writes;
 use super::{Counts, World};
 use crate::replica::invariants::Violation;
+use writes::Writes;
 
 /// The directories that programs work in. They are never removed.
 pub const DIRECTORIES: [&str; 2] = ["/d", "/e"];
@@ -26,8 +28,8 @@ pub const PATHS: [&str; 8] = ["/d/a", "/d/b", "/d/c", "/d/s", "/d/s/x", "/e/a", 
 /// Simulated thread IDs are outside the range that Linux uses.
 const FIRST_THREAD: u32 = 1 << 30;
 
-/// How often a watcher repeats a call that fails on a connected mount.
-const FAILURES_MAX: usize = 1000;
+/// How often a watcher repeats a call that the changes of others make fail.
+const ATTEMPTS_MAX: usize = 5;
 
 /// A mount and what its programs have seen.
 pub struct Mount {
@@ -389,22 +391,28 @@ impl World {
         self.insist(mount, path, read).await.unwrap_or(Node::Absent)
     }
 
-    /// Repeats a call about a path until it succeeds, as it must once the mount is connected.
+    /// Repeats a call about a path after the errors that the guide allows for a name that others
+    /// remove or replace during the call.
     async fn insist<T, F: Future<Output = Result<T, Errno>>>(
         &self,
         mount: &Mount,
         path: &str,
         call: impl Fn() -> F,
     ) -> Option<T> {
-        let mut failures = 0;
-        while failures < FAILURES_MAX {
-            if let Ok(answer) = call().await {
-                return Some(answer);
+        let mut errors = Vec::new();
+        while errors.len() < ATTEMPTS_MAX {
+            let error = match call().await {
+                Ok(answer) => return Some(answer),
+                Err(error) => error,
+            };
+            errors.push(error);
+            if error != Errno::ESTALE {
+                break;
             }
-            failures += usize::from(mount.session.is_connected());
             self.clock.sleep_us(1000).await;
         }
-        self.violate("no deadlock", format!("{path} stays unreadable on mount {}", mount.number));
+        let detail = format!("{path} on mount {}: {errors:?}", mount.number);
+        self.violate("only documented errors", detail);
         None
     }
 

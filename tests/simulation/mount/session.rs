@@ -46,6 +46,7 @@ struct Line {
     /// The least duration of the next outage.
     outage_us: u64,
     is_busy: bool,
+    may_expire: bool,
 }
 
 /// The session.
@@ -81,6 +82,7 @@ impl Session {
             expiries: 0,
             outage_us: 0,
             is_busy: false,
+            may_expire: true,
         };
         let (submitted, cut) = (Notify::new(), Notify::new());
         let (waiters, line) = (EventHub::new(), Mutex::new(line));
@@ -107,6 +109,10 @@ impl Session {
     /// On a busy machine, the task of a reply may run only after later replies have been processed.
     pub fn set_busy(&self, is_busy: bool) {
         self.line.lock().is_busy = is_busy;
+    }
+
+    pub fn never_expire(&self) {
+        self.line.lock().may_expire = false;
     }
 
     /// Breaks the connection.
@@ -188,7 +194,7 @@ impl Session {
             let outage = self.random.pick(&[100, 10_000, 10_000, 900_000]);
             let least = std::mem::take(&mut self.line.lock().outage_us);
             self.clock.sleep_us(self.random.around(outage).max(least)).await;
-            if self.random.one_in(4) {
+            if self.random.one_in(4) && self.line.lock().may_expire {
                 self.expire(&ensemble);
             }
         }

@@ -43,6 +43,11 @@ fn watcher(connection: u64) -> WatcherId {
     WatcherId { connection, address: connection as u32 }
 }
 
+/// With some filters, every third connection reaches a replica of an earlier release.
+fn is_older(is_mixed: bool, connection: u64) -> bool {
+    is_mixed && connection.is_multiple_of(3)
+}
+
 impl Watches {
     pub fn new(filtering: Filtering, server: usize, mutation: Option<Mutation>) -> Watches {
         let mut table = WatchManager::new(1);
@@ -60,11 +65,9 @@ impl Watches {
         self.filters && self.table.start_filter("/", watcher(connection))
     }
 
-    /// Returns whether the connection gets events about attributes from now on. With some filters,
-    /// every third connection reaches a replica that does not know the request.
+    /// Returns whether the connection gets events about attributes from now on.
     pub fn report_attributes(&mut self, connection: u64) -> bool {
-        let is_older = self.is_mixed && connection.is_multiple_of(3);
-        !is_older && self.table.report_attributes(watcher(connection))
+        !is_older(self.is_mixed, connection) && self.table.report_attributes(watcher(connection))
     }
 
     pub fn disconnect(&mut self, connection: u64) {
@@ -117,7 +120,13 @@ impl Watches {
                 &mut CheckedReaders::default(),
                 &[Identity::superuser()].into(),
                 |frame| {
-                    let (event, detail) = decode(frame);
+                    let (event, mut detail) = decode(frame);
+                    if let Some(EventDetail { is_rename: told @ Some(_), .. }) = &mut detail {
+                        *told = match self.mutation {
+                            Some(Mutation::ClaimRenames) => Some(true),
+                            _ => told.filter(|_| !is_older(self.is_mixed, watcher.connection)),
+                        };
+                    }
                     let is_echo = writer == Some(watcher.connection);
                     let is_marker = event.path.starts_with(filter::MARKER_PREFIX);
                     assert!(!is_marker, "a filtered watch reports no markers");

@@ -5,7 +5,6 @@ use znodefs::{SessionId, Zxid, path};
 
 use super::{KernelView, ViewEffect};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
-use crate::cache::view::moved;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::naming;
@@ -23,9 +22,6 @@ impl KernelView {
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
-            if let Some(zxid) = change.zxid {
-                moved::note_last_stats(self, &change.path, zxid);
-            }
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
         if let Some(parent) = parent {
@@ -106,6 +102,15 @@ impl KernelView {
         if self.is_announcing && self.announcer.changes.note_own_value(znode, zxid, !is_closed) {
             self.effects.push(ViewEffect::Wake);
         }
+    }
+
+    /// Makes the kernel look up the names of all directories again, which nothing else invalidates.
+    pub(crate) fn expire_directories(&mut self) {
+        let held = self.inodes.iter().filter(|it| it.is_accessed_directory() && !it.is_root());
+        let mut names: Vec<_> = held.map(|it| (it.parent, it.name.to_string())).collect();
+        // The order of the table differs between runs.
+        names.sort_unstable();
+        self.expire(names);
     }
 
     /// Makes the kernel look up these names in these directories again.

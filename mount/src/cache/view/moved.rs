@@ -3,8 +3,10 @@
 
 mod transit;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::time::Duration;
 
+use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
 use super::{KernelView, ViewEffect};
@@ -13,7 +15,14 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Finding, Rename};
 use crate::kernel::Forget;
 use crate::naming::OWN_ZNODE;
+use crate::tree::Shape;
 use transit::Transit;
+
+/// How many verdicts are kept for events that wait for the reply to a local change.
+const VERDICTS_MAX: usize = 1024;
+
+/// How long after a rename a request may still arrive from a thread that has used the old name.
+const LATE_REQUEST: Duration = Duration::from_secs(1);
 
 /// The remote renames that are under way.
 #[derive(Default)]
@@ -28,8 +37,12 @@ pub(super) struct Moves {
     pub unexpired: HashSet<(u64, u64)>,
     /// Files that have moved into directories which a filtered watch may not follow.
     pub unfollowed: Vec<(String, Zxid)>,
-    /// By inode, the transaction that has deleted a file's znode, and its last stat if known.
-    pub last_stats: HashMap<u64, (Zxid, Stat)>,
+    /// The inodes that have lost their names within [`LATE_REQUEST`], and when.
+    departures: VecDeque<(u64, Duration)>,
+    /// Whether each of the last transactions is a rename if it looks like one, as far as known.
+    verdicts: BTreeMap<Zxid, bool>,
+    /// The files that have followed a transaction without a verdict, with whether they were empty.
+    pub unproven: HashMap<u64, bool>,
 }
 
 impl KernelView {
@@ -62,6 +75,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             view.announcer.changes.cancel_rename(change.zxid);
             false
         }
+        Finding::Rename(rename) if is_disproved(view, &rename) => false,
         Finding::Rename(rename) => {
             let kept = view.inodes.at_path(&rename.to).filter(|_| rename.keeps_target);
             view.replaced.extend(kept.map(|inode| inode.number));
@@ -77,6 +91,69 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             view.moves.detected = Some(rename);
             is_queued
         }
+    }
+}
+
+/// Records whether a transaction moves the values of the znodes that it deletes.
+pub(crate) fn note_verdict(view: &mut KernelView, zxid: Zxid, is_rename: bool) {
+    view.moves.verdicts.insert(zxid, is_rename);
+    if view.moves.verdicts.len() > VERDICTS_MAX {
+        view.moves.verdicts.pop_first();
+    }
+}
+
+/// Returns whether a transaction only has the operations of a rename.
+fn is_disproved(view: &KernelView, rename: &Rename) -> bool {
+    if let Some(is_rename) = view.moves.verdicts.get(&rename.zxid) {
+        return !is_rename;
+    }
+    // A watch of the whole tree without a filter would have reported the marker of a mount.
+    if view.options.is_whole_tree && !view.described.is_filtered() {
+        return true;
+    }
+    let differs = |inode: &Inode| {
+        let described = rename.new_path(&inode.path).and_then(|path| view.described.get(&path));
+        let Some(Description::Present { is_null, .. }) = described else { return false };
+        inode.shape.is_leaf() && *is_null
+            || inode.shape == Shape::Directory && inode.znode.null_data == Some(true) && !is_null
+    };
+    view.inodes.within(&rename.from).into_iter().filter_map(|it| view.inodes.get(it)).any(differs)
+}
+
+pub(crate) fn is_unproven(view: &KernelView, number: u64) -> bool {
+    view.moves.unproven.contains_key(&number)
+}
+
+/// Records that a file has no descriptors from before its rename.
+pub(crate) fn note_unopened(view: &mut KernelView, number: u64) {
+    view.moves.unproven.remove(&number);
+}
+
+/// Returns whether a file that has followed a rename may be written. Without a verdict, the value
+/// that was `found` must continue the `last` one that is known here.
+pub(crate) fn confirm(
+    view: &mut KernelView,
+    number: u64,
+    last: Option<&[u8]>,
+    found: Option<&[u8]>,
+) -> bool {
+    let Some(was_empty) = view.moves.unproven.get(&number).copied() else { return true };
+    let read = view.answers.removed.peek(&number).and_then(|value| value.data.as_deref());
+    let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
+    let is_copy = found.is_some_and(|found| {
+        known.any(|known| found == known || !known.is_empty() && found.starts_with(known))
+    });
+    if is_copy {
+        view.moves.unproven.remove(&number);
+    }
+    is_copy
+}
+
+/// Moves the inodes at a path that late answers have added after the event of their rename.
+pub(crate) fn follow_queued(view: &mut KernelView, znode: &str) {
+    let queued = view.changes().renames().filter(|rename| path::is_within(znode, &rename.from));
+    for rename in queued.cloned().collect::<Vec<_>>() {
+        follow(view, &rename);
     }
 }
 
@@ -103,6 +180,9 @@ pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
         if inode.path == rename.from && inode.shape.is_name() {
             depart(view, inode, rename);
         }
+        if inode.shape.is_leaf() && !view.moves.verdicts.contains_key(&rename.zxid) {
+            view.moves.unproven.entry(inode.number).or_insert(inode.length() == 0);
+        }
         view.inodes.follow(inode.number, rename);
         view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
             true => Forget::Listing(inode.number),
@@ -127,6 +207,9 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     if view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
         view.moves.unexpired.insert((inode.number, inode.parent));
     }
+    let (departures, now) = (&mut view.moves.departures, view.answers.now);
+    while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
+    departures.push_back((inode.number, now));
     view.inodes.depart(inode.number);
 }
 
@@ -144,14 +227,6 @@ pub(super) fn resume_moves(view: &mut KernelView) {
         if inode.shape.is_directory() {
             view.moves.of_directories.insert(rename.zxid, rename);
         }
-    }
-}
-
-/// Remembers the files whose znode a transaction deletes, for [`Transit::is_no_copy`].
-pub(super) fn note_last_stats(view: &mut KernelView, znode: &str, zxid: Zxid) {
-    let is_known = |it: &&Inode| it.is_accessed && it.shape.is_leaf() && !it.is_outdated();
-    for inode in view.inodes.at_path(znode).filter(is_known) {
-        view.moves.last_stats.insert(inode.number, (zxid, inode.znode.stat));
     }
 }
 

@@ -41,14 +41,6 @@ impl KernelView {
             && !self.transit().has_old_name(number)
     }
 
-    /// Returns whether events show that the path in a copy of an inode still leads to its znode.
-    pub(crate) fn is_in_place(&self, inode: &Inode) -> bool {
-        let is_same = |now: &Inode| now.number == inode.number && now.czxid() == inode.czxid();
-        self.inodes.at_path(&inode.path).any(is_same)
-            && self.announced().missed_of(&inode.path).is_none()
-            && self.changes().deletions(&inode.path).next().is_none()
-    }
-
     /// Returns whether a directory that a program has accessed may be gone. The echo of a local
     /// removal releases it before its inode loses its name.
     pub(crate) fn may_be_deleted(&self, directory: &str) -> bool {

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use znodefs::ErrorCode::{InvalidAcl, NoAuth, NoNode};
-use znodefs::client::{Error, Operations};
-use znodefs::{Acl, OpCode, Stat};
+use znodefs::client::Operations;
+use znodefs::{Acl, Stat};
 
 use super::Committer;
 use crate::cache::Outcome;
@@ -15,14 +15,14 @@ use crate::files::open_file::stream::Doubt;
 use crate::files::open_file::{Commit, Value};
 use crate::metadata::Metadata;
 use crate::metadata::interim::Interim;
-use crate::tree::{Content, Znode};
+use crate::tree::{Content, Target, Znode};
 
 impl Committer {
     /// Like [`Committer::send`].
     pub(super) async fn send_interim(
         &self,
         file: &FileHandle,
-        path: &str,
+        target: &Target,
         commit: &Commit,
     ) -> Result<Content> {
         let changes = commit.clone().into_changes();
@@ -31,13 +31,12 @@ impl Committer {
         let mut overtaken = None;
         let mut marks = self.stores_metadata && !file.state().stream.is_unmarked;
         loop {
-            let Some((acl, stat, base)) =
-                self.read_base(file, path, &changes, known.take()).await?
+            let Some((acl, stat, base)) = self.read_base(target, &changes, known.take()).await?
             else {
-                return self.send(path, commit).await;
+                return self.send(target, commit).await;
             };
             if base.version != stat.version && matches!(commit, Commit::ReadModify { .. }) {
-                return self.send(path, commit).await;
+                return self.send(target, commit).await;
             }
             if let Commit::ReadModify { base, .. } = commit {
                 known = Some(base.clone());
@@ -53,18 +52,18 @@ impl Committer {
                     continue;
                 }
                 let mark = Interim::for_next(found, &stat, length);
-                match self.store_mark(file, path, (&acl, stat), mark).await {
+                match self.store_mark(file, target, (&acl, stat), mark).await {
                     Ok(None) => continue,
                     Ok(stat) => marked = stat,
                     Err(error) if matches!(error.code(), Some(NoAuth | InvalidAcl)) => {
-                        give_up_marks(file, path, &error);
+                        give_up_marks(file, &target.path, &error);
                         marks = false;
                     }
                     Err(error) => return Err(error),
                 }
                 overtaken = Some(mark);
             }
-            match self.apply(path, &changes, base.clone()).await {
+            match self.apply(target, &changes, base.clone()).await {
                 Ok(Some(content)) => return Ok(content),
                 Ok(None) => {}
                 Err(failure) => {
@@ -72,7 +71,7 @@ impl Committer {
                         file.state().stream.doubt = doubt(&changes, &base);
                     } else if let Some(marked) = marked {
                         // The mark must not apply to the next value that is written.
-                        let _ = self.tree.update_acl(path, &acl, Some(marked.aversion)).await;
+                        let _ = self.tree.update_acl(target, &acl, Some(marked.aversion)).await;
                     }
                     return Err(failure);
                 }
@@ -83,21 +82,17 @@ impl Committer {
     /// Returns the ACL with its stat, and the value to change. `None` if they may not be read.
     async fn read_base(
         &self,
-        file: &FileHandle,
-        path: &str,
+        target: &Target,
         changes: &Changes,
         known: Option<Value>,
     ) -> Result<Option<(Vec<Acl>, Stat, Value)>> {
         let is_needed = known.is_none() && changes.need_value();
-        let content = is_needed.then(|| self.tree.get_data(path, false));
-        let Some((acl, stat)) = self.tree.get_acl(path).await.unless(NoAuth)? else {
+        let content = is_needed.then(|| self.tree.get_data(&target.path, false));
+        let Some((acl, stat)) = self.tree.get_acl(&target.path).await.unless(NoAuth)? else {
             return Ok(None);
         };
-        let inode = self.cache.inode(file.inode)?;
-        if !inode.is(&stat) && &*inode.path != "/" {
-            // Another znode with the same name is another file.
-            let operation = OpCode::SetData;
-            return Err(Error::Service { code: NoNode, operation, path: path.into() }.into());
+        if !target.is(&stat) {
+            return Err(target.missing());
         }
         let base = match content {
             Some(content) => Value::of(content.await?.into()),
@@ -110,7 +105,7 @@ impl Committer {
     async fn store_mark(
         &self,
         file: &FileHandle,
-        path: &str,
+        target: &Target,
         (acl, stat): (&[Acl], Stat),
         mark: Interim,
     ) -> Result<Option<Stat>> {
@@ -119,7 +114,7 @@ impl Committer {
         metadata.times.take_if(|times| times.are_copied(&stat));
         let acl = metadata.stored_in(acl);
         let doubts = self.tree.doubts();
-        let stored = self.tree.update_acl(path, &acl, Some(stat.aversion)).await?;
+        let stored = self.tree.update_acl(target, &acl, Some(stat.aversion)).await?;
         if let Some(stat) = stored {
             self.note_acl(file.inode, acl, stat);
         }

@@ -2,15 +2,13 @@
 //! only with credentials, whose users audit ACLs. A mark that remains has no meaning.
 
 use znodefs::Permissions;
-use znodefs::client::Operations;
 
 use super::{Committer, Stage};
-use crate::cache::Inode;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
 use crate::metadata::Metadata;
-use crate::tree::{Content, Znode};
+use crate::tree::{Content, Target, Znode};
 
 impl Committer {
     /// Returns whether a commit needs no change of the ACL, so that one may be sent along with it.
@@ -23,11 +21,11 @@ impl Committer {
     pub(super) async fn send_and_unmark(
         &self,
         file: &FileHandle,
-        path: &str,
+        target: &Target,
         commit: &Commit,
         stage: Stage,
     ) -> Result<Content> {
-        let send = self.send_as_creator(file, path, commit, stage);
+        let send = self.send_as_creator(file, target, commit, stage);
         if self.identities.is_empty() {
             return send.await;
         }
@@ -37,12 +35,12 @@ impl Committer {
         }
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
         // It is not repeated after a lost reply, since it could overtake the repeated commit.
-        let unmark = || self.tree.set_acl(path, acl.clone(), Some(znode.stat.aversion));
+        let unmark = || self.tree.send_acl(target, &acl, Some(znode.stat.aversion));
         let (sent, unmarked) = self.tree.followed_by(Box::pin(send), unmark).await;
         if let Some(Ok(stat)) = unmarked {
             self.note_acl(file.inode, acl, stat);
             if sent.is_err() {
-                let marked = self.tree.set_acl(path, znode.acl.to_vec(), Some(stat.aversion)).await;
+                let marked = self.tree.send_acl(target, &znode.acl, Some(stat.aversion)).await;
                 marked.into_iter().for_each(|it| self.note_acl(file.inode, znode.acl.to_vec(), it));
             }
         }
@@ -55,14 +53,16 @@ impl Committer {
         if !was_interim && self.identities.is_empty() {
             return;
         }
-        let Ok(Inode { path, znode, .. }) = self.cache.live_inode(file.inode) else { return };
+        let Ok(inode) = self.cache.live_inode(file.inode) else { return };
+        let (target, znode) = (inode.target(), inode.znode);
         let mut metadata = Metadata::of(&znode.acl);
         let spent = metadata.interim.take_if(|mark| was_interim && mark.is_spent(&znode.stat));
         if metadata.created.take().is_none() && spent.is_none() {
             return;
         }
         let acl = metadata.stored_in(&znode.acl);
-        let removed = Box::pin(self.tree.update_acl(&path, &acl, Some(znode.stat.aversion))).await;
+        let removed =
+            Box::pin(self.tree.update_acl(&target, &acl, Some(znode.stat.aversion))).await;
         if let Ok(Some(stat)) = removed {
             self.note_acl(file.inode, acl, stat);
         }

@@ -11,7 +11,7 @@ use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
 use crate::metadata::{Metadata, Times};
-use crate::tree::{Content, Znode, next_version};
+use crate::tree::{Content, Target, Znode, next_version};
 
 /// In nanoseconds since 1970.
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
@@ -35,21 +35,21 @@ impl Committer {
     pub(super) async fn send_with_times(
         &self,
         file: &FileHandle,
-        path: &str,
+        target: &Target,
         commit: &Commit,
         stage: Stage,
     ) -> Result<Content> {
         let Some(times) = file.times() else {
-            return self.send_and_unmark(file, path, commit, stage).await;
+            return self.send_and_unmark(file, target, commit, stage).await;
         };
         let znode = self.cache.inode(file.inode)?.znode;
         let expected = next_version(znode.stat.version);
         let before = Metadata::of(&znode.acl).times;
         let wanted = Some(times.of_version(expected));
         let stored = Box::pin(self.store_times(file.inode, wanted));
-        let sent = Box::pin(self.send_as_creator(file, path, commit, stage));
+        let sent = Box::pin(self.send_as_creator(file, target, commit, stage));
         let sent = if before == wanted {
-            Box::pin(self.send_and_unmark(file, path, commit, stage)).await
+            Box::pin(self.send_and_unmark(file, target, commit, stage)).await
         } else if self.leaves_acl_alone(&znode, stage) {
             // The mark waits for the replies: its condition could match another client's ACL.
             join(stored, sent).await.1
@@ -73,11 +73,11 @@ impl Committer {
     /// As for other files, times that cannot be stored are dropped.
     async fn store_times(&self, number: u64, times: Option<Times>) -> Option<()> {
         let inode = self.cache.live_inode(number).ok()?;
-        let mut known = inode.znode.clone();
+        let (target, mut known) = (inode.target(), inode.znode.clone());
         // The ACL may not even be readable.
         while known.stat.czxid == inode.czxid() && !known.acl.is_empty() {
             let acl = Metadata { times, ..Metadata::of(&known.acl) }.stored_in(&known.acl);
-            let stored = self.tree.update_acl(&inode.path, &acl, Some(known.stat.aversion));
+            let stored = self.tree.update_acl(&target, &acl, Some(known.stat.aversion));
             if let Some(stat) = stored.await.ok()? {
                 let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
                 let znode = Znode { stat, acl: acl.into(), null_data };

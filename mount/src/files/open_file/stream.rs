@@ -107,6 +107,15 @@ impl OpenFile {
 
     /// `is_locked` tells whether the open file holds a lock on its znode.
     pub(crate) fn due(&self, now: Duration, is_locked: bool) -> Due {
+        self.due_after(DELAY, now, is_locked)
+    }
+
+    /// Like [`OpenFile::due`], for a log whose complete lines another call waits for.
+    pub(crate) fn due_at_once(&self, now: Duration) -> Due {
+        self.due_after(Duration::ZERO, now, false)
+    }
+
+    fn due_after(&self, delay: Duration, now: Duration, is_locked: bool) -> Due {
         let Stream { since, line_since, is_block, .. } = self.stream;
         if !self.has_data() || self.stream.has_failed {
             return Due::Nothing;
@@ -118,7 +127,7 @@ impl OpenFile {
                 false => Due::Warning,
             };
         }
-        if now < since + DELAY {
+        if now < since + delay {
             return Due::Later;
         }
         let appended = self.changes.appended();

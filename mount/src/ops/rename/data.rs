@@ -3,12 +3,12 @@
 
 use fuser::Errno;
 
-use super::{Place, RenameKind, checked, renamer};
+use super::{Place, RenameKind, checked, renamer, targets_of};
 use crate::failure::{Result, require};
 use crate::naming::DATA;
 use crate::ops::Filesystem;
-use crate::tree::Shape;
 use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
+use crate::tree::{Shape, Target};
 
 /// Returns false after concurrent changes.
 pub(super) async fn try_move(
@@ -28,12 +28,14 @@ pub(super) async fn try_move(
     require(source.data.is_some(), Errno::ENOENT)?;
     let path = to.path.clone();
     let data = source.data.clone();
+    let mut replaced = None;
     let mut operations = match to.fetch(fs).await? {
         Some((mut target, shape)) => {
             let exists = to.shown != DATA || fs.tree.has_data(&path, &mut target).await?;
             require(!exists || kind != RenameKind::NoReplace, Errno::EEXIST)?;
             require(to.shown == DATA || !shape.is_directory(), Errno::EISDIR)?;
             require(to.shown == DATA || shape == Shape::File, Errno::EXDEV)?;
+            replaced = Some(Target::new(&*path, &target.stat));
             vec![RenameOperation::Set { path, data, version: target.stat.version }]
         }
         None => {
@@ -53,7 +55,8 @@ pub(super) async fn try_move(
         true => RenameOperation::Set { path, data: None, version },
         false => RenameOperation::Delete { path, version },
     });
-    if fs.tree.rename(&operations, None).await?.is_none() {
+    let targets = targets_of([from, to], &sources, replaced);
+    if fs.tree.rename(&operations, &targets, None).await?.is_none() {
         return Ok(false);
     }
     // The kernel gives the new name to the source's inode, which shows another znode.

@@ -40,6 +40,7 @@ pub(crate) struct Options {
     pub no_exec: bool,
     pub no_flags: bool,
     pub no_stream: bool,
+    pub fresh: bool,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
@@ -99,7 +100,7 @@ fn suggestion(nearest: &[&str]) -> String {
 const KNOWN: &str = "\
     ro rw allow_other allow_root default_permissions auto_unmount nonempty strict_chmod sync \
     async noexec nocache debug uid=1000 gid=1000 umask=022 fsname=tree subtype=znodefs \
-    nofence noflags nometadata nostream seal noseal stale=1h \
+    nofence noflags nometadata nostream seal noseal fresh stale=1h \
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client.key \
     tls_password_file=/etc/znodefs/password \
@@ -153,6 +154,10 @@ impl Options {
                 result => result?,
             }
         }
+        if self.fresh && self.mount.stale.is_some() {
+            let reason = "it excludes stale, which answers reads without a quorum (choose one)";
+            return Err(OptionError::Refused { name: "fresh", reason });
+        }
         Ok(())
     }
 
@@ -197,6 +202,7 @@ impl Options {
             "nofence" => mount.fence = false,
             "noflags" => self.no_flags = true,
             "nostream" => self.no_stream = true,
+            "fresh" => self.fresh = true,
             "nometadata" => mount.metadata = false,
             "strict_chmod" => mount.strict_chmod = true,
             "noexec" => self.no_exec = true,
@@ -443,6 +449,14 @@ mod tests {
         assert_eq!(message("stale"), "mount option stale requires a value, such as stale=1h");
         for list in ["stale=0", "stale=yes", "stale=-1", "stale=366d"] {
             assert!(message(list).contains("expected a time from 1ms to 365d"), "{list}");
+        }
+    }
+
+    #[test]
+    fn fresh_excludes_stale() {
+        assert!(parse("fresh").unwrap().fresh);
+        for list in ["fresh,stale=1h", "stale=1h,fresh"] {
+            assert!(message(list).contains("it excludes stale"), "{list}");
         }
     }
 

@@ -210,7 +210,7 @@ impl Attempt<'_> {
             additions,
         )?;
         let filesystem = successor.filesystem().clone();
-        filesystem.committer.timer.set_disabled(plan.invocation.options.no_stream);
+        plan.configure(&filesystem);
         filesystem.locks.device.get_or_init(|| identity.device_number());
         let resumed = self.wait_for_session(&client, &filesystem, ticket.session_id()).await?;
         let end = resumed.as_ref().map(|(end, _)| *end);

@@ -15,10 +15,12 @@ pub struct Row {
     pub script: &'static str,
     /// Begins when the script has created `$READY`.
     pub burst: Option<Burst>,
+    /// Whether the mount of its group has the option `fresh`.
+    pub is_fresh: bool,
 }
 
 const fn row(name: &'static str, prepare: &'static str, script: &'static str) -> Row {
-    Row { name, prepare, pause: Duration::ZERO, script, burst: None }
+    Row { name, prepare, pause: Duration::ZERO, script, burst: None, is_fresh: false }
 }
 
 /// Returns a row that begins when the kernel's attributes have expired.
@@ -60,6 +62,17 @@ pub const GROUPS: &[&[Row]] = &[
         later("write and mv", "echo a > out/f", "echo b > out/new; mv out/new out/f"),
         later("sed -i", "", "sed -i s/b/c/ out/f"),
         later("a save in vim", "", "vim -N -u NONE -i NONE -e -c s/c/d/ -c wq out/f"),
+    ],
+    &[
+        row("echo > f", "echo a > out/f", "echo b > out/f"),
+        row("echo >> f", "", "echo c >> out/f"),
+        row("chmod", "", "chmod 755 out/f"),
+        row("rm", "", "rm out/f"),
+        row("a mkdir lock", "", "mkdir out/lock@pid=$$; rmdir out/lock@pid=$$"),
+    ],
+    &[
+        Row { is_fresh: true, ..row("cat f, fresh", "cat f", "cat f") },
+        Row { is_fresh: true, ..row("ls -l of 3 files, fresh", "ls -l tree", "ls -l tree/[amz]") },
     ],
     &[row("cp -r", "", "cp -r $SOURCE out")],
     &[row("cp -a", "", "cp -a $SOURCE out")],

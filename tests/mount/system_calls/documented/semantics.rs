@@ -4,10 +4,11 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{assert_prints, examples};
 
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     "docs/creating.md",
     "docs/file-locks.md",
     "docs/files.md",
+    "docs/lagging.md",
     "docs/locks.md",
     "docs/metadata.md",
     "docs/mount.md",

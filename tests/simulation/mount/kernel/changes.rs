@@ -2,14 +2,18 @@
 
 use std::ffi::OsStr;
 
-use fuser::{Errno, FileType};
+use fuser::{Errno, FileType, TimeOrNow};
 use znodefs_mount::harness::{AttributeChange, Caller, LookupOutcome, ROOT, RenameKind};
 
-use super::{Machine, NEVER, Name, Origin, split};
+use super::{Machine, NEVER, Name, OpenFile, Origin, split};
 
 impl Machine {
     /// mkdir(2).
     pub async fn mkdir(&self, caller: Caller, path: &str) -> Result<(), Errno> {
+        self.processes.resolve_path(caller, || self.mkdir_once(caller, path)).await
+    }
+
+    async fn mkdir_once(&self, caller: Caller, path: &str) -> Result<(), Errno> {
         let (mut held, by) = (self.held(), Origin::Program(caller));
         let (directory, name) = split(path);
         let parent = self.walk(by, directory, &mut held).await?;
@@ -20,9 +24,7 @@ impl Machine {
         }
         let version = self.caches.lock().version;
         let place = (parent, OsStr::new(name));
-        let fs = self.filesystem();
-        let made = fs.mkdir(caller, parent, OsStr::new(name), 0o755);
-        let made = self.filesystem().cacheable.entry(caller, place, made).await;
+        let made = self.filesystem().cacheable.mkdir(caller, place, 0o755).await;
         let LookupOutcome::Found(entry, validity) = made? else { return Err(Errno::ENOENT) };
         let inode = self.add_inode(entry, validity.attributes, version);
         self.keep_name(parent, name, Some(inode), validity.name);
@@ -33,18 +35,48 @@ impl Machine {
 
     /// chmod(2).
     pub async fn chmod(&self, caller: Caller, path: &str, mode: u32) -> Result<(), Errno> {
-        let mut held = self.held();
-        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let change = AttributeChange { mode: Some(mode), ..AttributeChange::default() };
-        self.filesystem().setattr(caller, inode, None, change).await?;
+        let chmod = || async {
+            let mut held = self.held();
+            let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
+            self.set_attributes(caller, inode, change).await
+        };
+        self.processes.resolve_path(caller, chmod).await
+    }
+
+    /// futimens(2) with the present time.
+    pub async fn touch(&self, caller: Caller, file: &OpenFile<'_>) -> Result<(), Errno> {
+        let now = Some(TimeOrNow::Now);
+        let change = AttributeChange { atime: now, mtime: now, ..AttributeChange::default() };
+        self.set_attributes(caller, file.inode, change).await
+    }
+
+    async fn set_attributes(
+        &self,
+        caller: Caller,
+        inode: u64,
+        change: AttributeChange,
+    ) -> Result<(), Errno> {
+        self.filesystem().cacheable.setattr(caller, inode, change).await?;
         self.forget_attributes(inode);
         Ok(())
     }
 
     /// unlink(2), or rmdir(2) for a directory.
     pub async fn remove(&self, caller: Caller, path: &str) -> Result<(), Errno> {
+        self.unlink(caller, path, None).await
+    }
+
+    /// unlinkat(2), with whether it has `AT_REMOVEDIR` if that is given.
+    pub async fn unlink(
+        &self,
+        caller: Caller,
+        path: &str,
+        wants_directory: Option<bool>,
+    ) -> Result<(), Errno> {
         self.processes.note_removing(caller, Some(split(path).1));
-        let removed = self.remove_name(caller, path).await;
+        let remove = || self.remove_name(caller, path, wants_directory);
+        let removed = self.processes.resolve_path(caller, remove).await;
         self.processes.note_removing(caller, None);
         removed
     }
@@ -54,7 +86,12 @@ impl Machine {
         self.filesystem().fsyncdir(ROOT).await
     }
 
-    async fn remove_name(&self, caller: Caller, path: &str) -> Result<(), Errno> {
+    async fn remove_name(
+        &self,
+        caller: Caller,
+        path: &str,
+        wants_directory: Option<bool>,
+    ) -> Result<(), Errno> {
         let (mut held, by) = (self.held(), Origin::Program(caller));
         let (directory, name) = split(path);
         let parent = self.walk(by, directory, &mut held).await?;
@@ -62,10 +99,12 @@ impl Machine {
         let _alone = lock.write().await;
         let inode = self.look_up(by, parent, name, true, false).await?.ok_or(Errno::ENOENT)?;
         held.add(inode);
-        let (fs, os_name) = (self.filesystem(), OsStr::new(name));
-        let removed = match self.kind(inode)? {
-            FileType::Directory => fs.rmdir(caller, parent, os_name).await,
-            _ => fs.unlink(caller, parent, os_name).await,
+        let (fs, place) = (self.filesystem(), (parent, OsStr::new(name)));
+        let removed = match (self.kind(inode)? == FileType::Directory, wants_directory) {
+            (true, Some(false)) => Err(Errno::EISDIR),
+            (false, Some(true)) => Err(Errno::ENOTDIR),
+            (true, _) => fs.cacheable.rmdir(caller, place).await,
+            (false, _) => fs.cacheable.unlink(caller, place).await,
         };
         if let Err(Errno::ENOENT) = removed {
             self.drop_cached_name(parent, name);
@@ -79,6 +118,10 @@ impl Machine {
 
     /// rename(2).
     pub async fn rename(&self, caller: Caller, from: &str, to: &str) -> Result<(), Errno> {
+        self.processes.resolve_path(caller, || self.rename_once(caller, from, to)).await
+    }
+
+    async fn rename_once(&self, caller: Caller, from: &str, to: &str) -> Result<(), Errno> {
         let (mut held, by) = (self.held(), Origin::Program(caller));
         let ((directory, name), (new_directory, new_name)) = (split(from), split(to));
         let parent = self.walk(by, directory, &mut held).await?;
@@ -110,8 +153,11 @@ impl Machine {
         }
         let (source, destination) =
             ((parent, OsStr::new(name)), (new_parent, OsStr::new(new_name)));
-        let renamed =
-            self.filesystem().rename(caller, source, destination, RenameKind::Replace).await;
+        let renamed = self
+            .filesystem()
+            .cacheable
+            .rename(caller, source, destination, RenameKind::Replace)
+            .await;
         if let Err(Errno::ENOENT) = renamed {
             self.drop_cached_name(parent, name);
             self.drop_cached_name(new_parent, new_name);

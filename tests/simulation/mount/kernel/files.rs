@@ -108,13 +108,19 @@ impl Machine {
 
     /// Closes the last descriptor of a file, with the mount's own choice of what that commits.
     pub async fn close_all(&self, caller: Caller, file: OpenFile<'_>) {
+        // Shells ignore the error.
+        let _ = self.try_close(caller, file).await;
+    }
+
+    /// Like [`Machine::close_all`], with the result of close(2).
+    pub async fn try_close(&self, caller: Caller, file: OpenFile<'_>) -> Result<(), Errno> {
         let fs = self.filesystem();
         self.close_duplicate(caller, &file);
-        // Shells ignore the error.
-        let _ = fs.flush(caller, LockKey { inode: file.inode, owner: 0 }, file.handle).await;
+        let flushed = fs.flush(caller, LockKey { inode: file.inode, owner: 0 }, file.handle).await;
         if let Some(closing) = fs.close(file.handle) {
             fs.finish_close(closing).await;
         }
+        flushed
     }
 
     /// Opens, reads to the end in two steps, and closes.
@@ -179,7 +185,8 @@ impl Machine {
         path: &str,
         flags: i32,
     ) -> Result<OpenFile<'_>, Errno> {
-        let file = self.open_path(caller, path, flags).await?;
+        let file =
+            self.processes.resolve_path(caller, || self.open_path(caller, path, flags)).await?;
         self.processes.note_file(caller, file.handle, Some(file.inode));
         Ok(file)
     }
@@ -191,55 +198,42 @@ impl Machine {
         flags: i32,
     ) -> Result<OpenFile<'_>, Errno> {
         let mut held = self.held();
-        // After ESTALE the kernel looks up the whole path once more.
-        for is_last in [false, true] {
-            let (directory, name) = split(path);
-            let parent = self.walk(Origin::Program(caller), directory, &mut held).await?;
-            let by = Origin::Program(caller);
-            let found = self.look_up(by, parent, name, false, is_last).await?;
-            let inode = match found {
-                Some(inode) => inode,
-                None if flags & libc::O_CREAT == 0 => return Err(Errno::ENOENT),
-                None => {
-                    let lock = self.lock_of(parent);
-                    let _alone = lock.write().await;
-                    match self.look_up(by, parent, name, true, false).await? {
-                        Some(inode) => inode,
-                        None => {
-                            let (handle, inode) = self.create(caller, parent, name, flags).await?;
-                            held.add(inode);
-                            return Ok(OpenFile { handle, inode, _held: held });
-                        }
+        let ((directory, name), by) = (split(path), Origin::Program(caller));
+        let parent = self.walk(by, directory, &mut held).await?;
+        let inode = match self.look_up(by, parent, name, false, false).await? {
+            Some(inode) => inode,
+            None if flags & libc::O_CREAT == 0 => return Err(Errno::ENOENT),
+            None => {
+                let lock = self.lock_of(parent);
+                let _alone = lock.write().await;
+                match self.look_up(by, parent, name, true, false).await? {
+                    Some(inode) => inode,
+                    None => {
+                        let (handle, inode) = self.create(caller, parent, name, flags).await?;
+                        held.add(inode);
+                        return Ok(OpenFile { handle, inode, _held: held });
                     }
                 }
-            };
-            if flags & libc::O_EXCL != 0 {
-                return Err(Errno::EEXIST);
             }
-            held.add(inode);
-            self.check_path(caller, inode)?;
-            if self.kind(inode)? == FileType::Directory {
-                match self.filesystem().cacheable.opendir(caller, inode).await {
-                    Ok((handle, _)) => self.filesystem().releasedir(handle),
-                    Err(Errno::ESTALE) if !is_last => continue,
-                    Err(error) => return Err(error),
-                }
-                return Err(Errno::EISDIR);
-            }
-            let opened = self.filesystem().cacheable.open(caller, inode, flags).await;
-            match opened {
-                Ok(opened) => {
-                    if flags & libc::O_TRUNC != 0 {
-                        self.forget_attributes(inode);
-                        self.notify(inode, FileEvent::Modify);
-                    }
-                    return Ok(OpenFile { handle: opened.handle, inode, _held: held });
-                }
-                Err(Errno::ESTALE) if !is_last => {}
-                Err(error) => return Err(error),
-            }
+        };
+        if flags & libc::O_EXCL != 0 {
+            return Err(Errno::EEXIST);
         }
-        Err(Errno::ESTALE)
+        held.add(inode);
+        self.be_preempted().await;
+        if self.kind(inode)? == FileType::Directory {
+            if flags & libc::O_ACCMODE == libc::O_RDONLY {
+                let (handle, _) = self.filesystem().cacheable.opendir(caller, inode).await?;
+                self.filesystem().releasedir(handle);
+            }
+            return Err(Errno::EISDIR);
+        }
+        let opened = self.filesystem().cacheable.open(caller, inode, flags).await?;
+        if flags & libc::O_TRUNC != 0 {
+            self.forget_attributes(inode);
+            self.notify(inode, FileEvent::Modify);
+        }
+        Ok(OpenFile { handle: opened.handle, inode, _held: held })
     }
 
     async fn create(

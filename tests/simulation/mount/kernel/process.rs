@@ -62,6 +62,9 @@ impl Process {
         let processes = machine.processes.clone();
         let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
         filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
+        if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
+            filesystem.set_fresh();
+        }
         filesystem.attach(surroundings.clone());
         let cacheable = CacheableRequests::new(filesystem.clone());
         Process { filesystem, cacheable, events: Arc::default(), surroundings, options }
@@ -97,6 +100,15 @@ impl World {
 
     /// Returns `None` if the mount does not come to rest.
     pub async fn take_over(&self, mount: &Mount) -> Option<()> {
+        self.replace_process(mount, self.random.one_in(2)).await
+    }
+
+    /// Like [`World::take_over`], with a successor that records every event if it is connected.
+    pub async fn take_over_without_gap(&self, mount: &Mount) -> Option<()> {
+        self.replace_process(mount, false).await
+    }
+
+    async fn replace_process(&self, mount: &Mount, misses_events: bool) -> Option<()> {
         let Mount { machine, session, .. } = mount;
         let old = machine.filesystem().filesystem.clone();
         let _paused = take_over::pause_replay(&old).await;
@@ -111,7 +123,7 @@ impl World {
         let old = machine.filesystem();
         old.surroundings.has_ended.store(true, Ordering::Relaxed);
         // Otherwise the successor has recorded every event of the gap.
-        let has_gap = !session.is_connected() || self.random.one_in(2);
+        let has_gap = !session.is_connected() || misses_events;
         self.note(mount.number, || format!("is taken over; events are missed: {has_gap}"));
         self.counts.lock().take_overs += 1;
         session.forget_unsent();

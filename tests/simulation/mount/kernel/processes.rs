@@ -38,13 +38,21 @@ pub struct ProcessTree {
     running: Mutex<BTreeMap<u32, Process>>,
     /// Added to the clock, so that no two events have the same time.
     ahead: Mutex<Duration>,
+    /// The threads in a call with a path, and whether the kernel is repeating it.
+    path_calls: Mutex<BTreeMap<u32, bool>>,
     mutation: Option<Mutation>,
 }
 
 impl ProcessTree {
     pub fn new(clock: std::sync::Arc<VirtualClock>, mutation: Option<Mutation>) -> ProcessTree {
         let running = Mutex::new(BTreeMap::from([(INIT.thread, Process::default())]));
-        ProcessTree { clock, running, ahead: Mutex::default(), mutation }
+        ProcessTree {
+            clock,
+            running,
+            ahead: Mutex::default(),
+            path_calls: Mutex::default(),
+            mutation,
+        }
     }
 
     /// Returns a child with the lowest free PID.
@@ -82,6 +90,28 @@ impl ProcessTree {
         if let Some(process) = self.running.lock().get_mut(&process.thread) {
             process.removing = name.map(str::to_string);
         }
+    }
+
+    /// Makes a call with a path. After `ESTALE`, Linux repeats it once.
+    pub async fn resolve_path<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        caller: Caller,
+        call: impl Fn() -> F,
+    ) -> Result<T, Errno> {
+        self.path_calls.lock().insert(caller.thread, false);
+        let mut result = call().await;
+        if let Err(Errno::ESTALE) = result {
+            let asks_again = self.mutation != Some(Mutation::RepeatWithOldNames);
+            self.path_calls.lock().insert(caller.thread, asks_again);
+            result = call().await;
+        }
+        self.path_calls.lock().remove(&caller.thread);
+        result
+    }
+
+    /// Returns whether a caller's lookups bypass the kernel's cache.
+    pub fn is_repeating(&self, caller: Caller) -> bool {
+        self.path_calls.lock().get(&caller.thread) == Some(&true)
     }
 
     fn identify(&self, pid: u32) -> Option<ProcessId> {
@@ -149,6 +179,11 @@ impl Processes for ProcessTree {
 
     fn wants_process_lock(&self, _: u32) -> bool {
         false
+    }
+
+    fn has_path_argument(&self, thread: u32) -> bool {
+        self.mutation != Some(Mutation::UseLostNames)
+            && self.path_calls.lock().contains_key(&thread)
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {

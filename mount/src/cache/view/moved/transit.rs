@@ -1,16 +1,16 @@
 //! Where renamed inodes are between the event and its replay.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use znodefs::{Stat, Zxid, path};
 
-use super::Moves;
+use super::{LATE_REQUEST, Moves};
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
 use crate::cache::{Dentry, Inode, Presence};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
-use crate::tree::Content;
 
 /// The parts of the view that tell about renames.
 #[derive(Clone, Copy)]
@@ -24,9 +24,18 @@ pub(crate) struct Transit<'a> {
 impl<'a> Transit<'a> {
     /// Returns whether the kernel may reach an inode through a name that a rename has removed.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
-        let unexpired = &self.moves.unexpired;
-        let mut moved = unexpired.iter().filter_map(|(number, _)| self.inodes.get(*number));
-        moved.any(|moved| {
+        self.is_within_any(number, self.moves.unexpired.iter().map(|(moved, _)| *moved))
+    }
+
+    /// Returns whether a thread may have used such a name just before it expired.
+    pub(crate) fn had_old_name(self, number: u64) -> bool {
+        let is_recent = |(_, time): &&(u64, Duration)| self.answers.now < *time + LATE_REQUEST;
+        let recent = self.moves.departures.iter().rev().take_while(is_recent);
+        self.is_within_any(number, recent.map(|(moved, _)| *moved))
+    }
+
+    fn is_within_any(self, number: u64, moved: impl Iterator<Item = u64>) -> bool {
+        moved.filter_map(|moved| self.inodes.get(moved)).any(|moved| {
             self.inodes.get(number).is_some_and(|it| path::is_within(&it.path, &moved.path))
         })
     }
@@ -39,15 +48,6 @@ impl<'a> Transit<'a> {
                 .inodes
                 .find_former(dentry)
                 .is_some_and(|it| it.generation == found.czxid.0 as u64)
-    }
-
-    /// Returns whether the value of a moved file shows that its transaction was no rename.
-    pub(crate) fn is_no_copy(self, number: u64, found: &Content) -> bool {
-        let Some((zxid, last)) = self.moves.last_stats.get(&number) else { return false };
-        let value = self.answers.removed.peek(&number).filter(|it| it.stat.mzxid == last.mzxid);
-        found.stat.mzxid == *zxid
-            && (found.stat.data_length != last.data_length
-                || value.is_some_and(|value| value.data != found.data))
     }
 
     /// Returns the directories that had a path before the renames that are still to be replayed.

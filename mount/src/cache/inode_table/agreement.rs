@@ -1,0 +1,36 @@
+//! Checks that the indexes of the inode table agree, for the simulator.
+
+use super::InodeTable;
+
+impl InodeTable {
+    /// Describes the first contradiction.
+    pub(in crate::cache) fn disagreement(&self) -> Option<String> {
+        let named = self.names.iter().flat_map(|(parent, names)| {
+            names.iter().map(move |(name, number)| (*parent, name, *number))
+        });
+        let former = self.former.iter().map(|((parent, name), number)| (*parent, name, *number));
+        for (parent, name, number) in named.chain(former) {
+            let inode = self.get(number);
+            if !inode.is_some_and(|it| it.parent == parent && it.name == *name) {
+                return Some(format!("the name {name} in {parent} leads to {inode:?}"));
+            }
+        }
+        for (path, numbers) in &self.paths {
+            let is_there = |number: &u64| self.get(*number).is_some_and(|it| it.path == *path);
+            if !self.sorted_paths.contains(path) || !numbers.iter().all(is_there) {
+                return Some(format!("the path {path} leads to other inodes: {numbers:?}"));
+            }
+        }
+        if self.paths.len() != self.sorted_paths.len() {
+            return Some("a sorted path has no inode".into());
+        }
+        let count =
+            |path: &str, number| self.at_path(path).filter(|it| it.number == number).count();
+        let lost = self.iter().find(|it| it.is_live() && count(&it.path, it.number) != 1)?;
+        Some(format!("its path does not lead to {lost:?} once"))
+    }
+
+    pub(crate) fn lookups(&self, number: u64) -> u64 {
+        self.get(number).map_or(0, |inode| inode.lookups)
+    }
+}

@@ -1,0 +1,39 @@
+//! Checks that the parts of the view say the same about each znode, for the simulator. What the
+//! kernel has and what watchers were told lag on purpose, so they may only be older.
+
+use std::time::Duration;
+
+use super::KernelView;
+use crate::cache::Inode;
+
+impl KernelView {
+    /// Describes the first contradiction.
+    pub(crate) fn disagreement(&self) -> Option<String> {
+        let mut numbers = self.answers.removed.iter().map(|(number, _)| number);
+        let unknown = |number: &&u64| self.inodes.get(**number).is_none();
+        let left = numbers.find(unknown).or(self.moves.unproven.keys().find(unknown));
+        left.map(|number| format!("the state of inode {number} has outlived it"))
+            .or_else(|| self.inodes.disagreement())
+            .or_else(|| self.inodes.iter().find_map(|inode| self.disagreement_about(inode)))
+    }
+
+    fn disagreement_about(&self, inode: &Inode) -> Option<String> {
+        let (answers, path) = (&self.answers, &*inode.path);
+        let state = answers.mirror.kind(path).map(|znode| znode.stat);
+        let is_current = answers.values.has(path, answers.now, Duration::MAX);
+        let value = answers.values.peek(path).filter(|_| is_current);
+        let is_absent = answers.absent.peek(path).is_some_and(|it| answers.may_keep(*it, path));
+        let length = value.map(|it| it.data.as_ref().map_or(0, |data| data.len() as i32));
+        let [of_state, of_value] =
+            [state, value.map(|it| it.stat)].map(|stat| stat.map(|it| (it.czxid, it.mzxid)));
+        let finding = match (of_state, of_value) {
+            (Some(_), _) | (_, Some(_)) if is_absent => {
+                "it is cached both as present and as absent"
+            }
+            (Some(state), Some(value)) if state != value => "its stat and its value differ in age",
+            _ if length != value.map(|it| it.stat.data_length) => "its value has another length",
+            _ => return None,
+        };
+        Some(format!("{path}: {finding}: {state:?}, {value:?}"))
+    }
+}

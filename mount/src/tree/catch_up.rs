@@ -1,0 +1,85 @@
+//! Waits until the mount has received every change that was acknowledged anywhere before a request
+//! of the kernel arrived. Events precede the reply to a `sync`, so the caches are current then.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use znodefs::client::Operations;
+
+use super::Tree;
+use crate::failure::Result;
+
+/// How long a `sync` waits for the one before it, so that calls can join it. In an outage their
+/// timeouts must not add up.
+const PATIENCE: Duration = Duration::from_millis(100);
+
+tokio::task_local! {
+    /// Whether the present request of the kernel has caught up.
+    static HAS_CAUGHT_UP: Cell<bool>;
+}
+
+/// Runs a request of the kernel, which catches up at most once.
+pub(crate) async fn as_one_call<F: Future>(call: F) -> F::Output {
+    HAS_CAUGHT_UP.scope(Cell::new(false), call).await
+}
+
+pub(crate) fn has_caught_up() -> bool {
+    HAS_CAUGHT_UP.try_with(Cell::get).unwrap_or(false)
+}
+
+/// Records a reply that has come by way of the leader.
+pub(super) fn note_caught_up() {
+    let _ = HAS_CAUGHT_UP.try_with(|has| has.set(true));
+}
+
+/// The state of `-o fresh`.
+#[derive(Default)]
+pub(super) struct Freshness {
+    is_wanted: AtomicBool,
+    /// The result of the next `sync`, which is not sent yet.
+    next: Mutex<Arc<OnceCell<Result<()>>>>,
+    in_flight: tokio::sync::Mutex<()>,
+}
+
+impl Tree {
+    pub(crate) fn set_fresh(&self) {
+        self.shared.freshness.is_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether every read catches up first.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.shared.freshness.is_wanted.load(Ordering::Relaxed)
+    }
+
+    /// Sends a `sync` at once, so that later requests can travel with it.
+    pub(crate) fn catch_up(&self) -> impl Future<Output = Result<()>> + use<> {
+        let synced = (!has_caught_up()).then(|| self.at_real_root().sync("/"));
+        async {
+            if let Some(synced) = synced {
+                synced.await?;
+                note_caught_up();
+            }
+            Ok(())
+        }
+    }
+
+    /// Like [`Tree::catch_up`], with one `sync` for all calls that arrive before it is sent.
+    pub(crate) async fn catch_up_together(&self) -> Result<()> {
+        let Freshness { next, in_flight, .. } = &self.shared.freshness;
+        let send = || async {
+            let _turn = tokio::select! {
+                biased;
+                turn = in_flight.lock() => Some(turn),
+                () = async { self.sleep(PATIENCE).await } => None,
+            };
+            *next.lock() = Arc::default();
+            self.catch_up().await
+        };
+        let joined = next.lock().clone();
+        joined.get_or_init(send).await.clone().inspect(|()| note_caught_up())
+    }
+}

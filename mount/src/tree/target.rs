@@ -1,0 +1,165 @@
+//! Makes a change hit the znode that it was meant for. A version cannot, since it starts again when a
+//! name is created anew.
+//!
+//! `znoded` checks a [`condition`] in the same transaction. With other leaders the mount catches up
+//! and compares first, which leaves the race with a change that is made in between.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode};
+use znodefs::client::{Error, Operations};
+use znodefs::wire::{Request, Response, condition};
+use znodefs::{Acl, ErrorCode, OpCode, Stat, Zxid};
+
+use super::Tree;
+use crate::failure::{Failure, Result, Unless};
+
+/// How long to do without conditions after a leader has not known them. The next may be newer.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
+
+/// A znode, as opposed to whatever has its path. A change of one that is gone fails with `NoNode`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub path: Arc<str>,
+    /// A transaction at which it had this path. `None` for the root, which has no successor.
+    existed_at: Option<Zxid>,
+    /// The version that its ACL must have, or the change fails with `BadVersion`.
+    aversion: Option<i32>,
+}
+
+impl Target {
+    /// Returns the znode that has had this stat.
+    pub(crate) fn new(path: impl Into<Arc<str>>, stat: &Stat) -> Target {
+        Target::at(path, stat.czxid.max(stat.mzxid).max(stat.pzxid))
+    }
+
+    /// Returns the znode that had a path at a transaction.
+    pub(crate) fn at(path: impl Into<Arc<str>>, existed_at: Zxid) -> Target {
+        let path = path.into();
+        Target { existed_at: (&*path != "/").then_some(existed_at), path, aversion: None }
+    }
+
+    /// Returns the znode of a path that is never used again.
+    pub(crate) fn unique(path: &str) -> Target {
+        Target::at(path, Zxid(i64::MAX))
+    }
+
+    /// Like [`Target::new`], for a change that also depends on the ACL.
+    pub(crate) fn with_acl(path: &str, stat: &Stat) -> Target {
+        Target { aversion: Some(stat.aversion), ..Target::new(path, stat) }
+    }
+
+    /// Returns whether the znode that was found at its path is this one.
+    pub(crate) fn is(&self, found: &Stat) -> bool {
+        self.existed_at.is_none_or(|existed_at| found.czxid <= existed_at)
+    }
+
+    /// Returns the failure of a change that has not found it.
+    pub(crate) fn missing(&self) -> Failure {
+        self.failure(NoNode)
+    }
+
+    pub(super) fn failure(&self, code: ErrorCode) -> Failure {
+        Error::Service { code, operation: OpCode::Check, path: self.path.to_string() }.into()
+    }
+
+    /// Returns the path and the version of its check. It must have a path from the real root.
+    pub(super) fn condition(&self) -> Option<(String, i32)> {
+        Some((condition::path(&self.path, self.existed_at?), self.aversion.unwrap_or(-1)))
+    }
+}
+
+/// When a leader has last not known a condition.
+#[derive(Default)]
+pub(super) struct Refusal(Mutex<Option<Duration>>);
+
+impl Tree {
+    /// Returns a target with its path from the real root.
+    pub(crate) fn absolute_target(&self, target: &Target) -> Target {
+        Target { path: self.absolute(&target.path).into(), ..target.clone() }
+    }
+
+    /// Returns whether the leader is expected to check conditions.
+    pub(super) fn has_conditions(&self) -> bool {
+        self.shared.refusal.0.lock().is_none_or(|at| self.now() >= at + REFUSAL_PAUSE)
+    }
+
+    pub(super) fn note_no_conditions(&self) {
+        *self.shared.refusal.0.lock() = Some(self.now());
+    }
+
+    /// Compares targets, with paths from the real root, with the present tree. Returns the first
+    /// that differs, with the error that its condition would have.
+    pub(super) async fn compare<'a>(
+        &self,
+        targets: &'a [Target],
+    ) -> Result<Option<(&'a Target, ErrorCode)>> {
+        let targets: Vec<_> = targets.iter().filter(|it| it.existed_at.is_some()).collect();
+        if targets.is_empty() {
+            return Ok(None);
+        }
+        let root = self.at_real_root();
+        let caught_up = self.catch_up();
+        let found: Vec<_> = targets.iter().map(|it| root.exists(&it.path, false)).collect();
+        caught_up.await?;
+        for (target, found) in targets.into_iter().zip(found) {
+            // ZooKeeper 3.9 does not show the stat of a znode that the mount may not read.
+            let Some(found) = found.await.unless(NoAuth)? else { continue };
+            match found.filter(|found| target.is(found)) {
+                None => return Ok(Some((target, condition::UNMET))),
+                Some(found) if target.aversion.is_some_and(|it| it != found.aversion) => {
+                    return Ok(Some((target, BadVersion)));
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether a change of a target would pass its condition now.
+    pub(crate) async fn is_current(&self, target: &Target) -> Result<bool> {
+        Ok(self.compare(&[self.absolute_target(target)]).await?.is_none())
+    }
+
+    /// Sets the ACL of a target, on condition of its version if one is given.
+    pub(super) async fn set_acl_of(
+        &self,
+        target: &Target,
+        acl: &[Acl],
+        aversion: Option<i32>,
+    ) -> Result<Stat> {
+        if self.has_conditions() && target.existed_at.is_some() {
+            match self.send_acl(target, acl, aversion).await {
+                Err(failure) if failure.code() == Some(NoNode) => self.note_no_conditions(),
+                result => return result.unless(condition::UNMET)?.ok_or_else(|| target.missing()),
+            }
+        }
+        if !self.is_current(target).await? {
+            return Err(target.missing());
+        }
+        Ok(self.set_acl(&target.path, acl.to_vec(), aversion).await?)
+    }
+
+    /// Sends a `setACL` at once, right after another change of the same target.
+    pub(crate) fn send_acl(
+        &self,
+        target: &Target,
+        acl: &[Acl],
+        aversion: Option<i32>,
+    ) -> impl Future<Output = Result<Stat>> + use<> {
+        let set =
+            |path| Request::SetAcl { path, acl: acl.to_vec(), version: aversion.unwrap_or(-1) };
+        let absolute = self.absolute_target(target);
+        let condition = absolute.condition().filter(|_| self.has_conditions());
+        let path = condition.as_ref().map_or(&*absolute.path, |(path, _)| path);
+        let reply = self.submit_as(&set(path), &set(&target.path));
+        async move {
+            match reply.await?.response {
+                Response::Stat(stat) => Ok(stat),
+                _ => Err(fuser::Errno::EIO.into()),
+            }
+        }
+    }
+}
