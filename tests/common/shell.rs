@@ -30,13 +30,18 @@ pub struct Ran {
     pub stdout: String,
     /// Standard error.
     pub stderr: String,
+    /// The commands of a script that have failed outside of a condition.
+    pub failed: Vec<String>,
+    /// The length of standard error at the first of them. A later error cannot excuse it.
+    first_failure: usize,
 }
 
 impl Ran {
-    /// Returns standard output of a successful command.
+    /// Returns standard output of a successful command, or of a script in which none has failed. A
+    /// script marks an expected failure with `||`, `&&` or `if`.
     #[track_caller]
     pub fn ok(self) -> String {
-        crate::restarts::require_known_outcome(&self.stderr);
+        crate::restarts::require_known_outcome(&self.stderr[..self.first_failure]);
         assert_eq!(self.code, 0, "{self:#?}");
         self.stdout
     }
@@ -66,6 +71,16 @@ impl Ran {
     pub fn says_only(&self, code: i32, parts: &[&str]) {
         let last = self.ends_saying(code, parts);
         assert_eq!(self.stderr.trim(), last.trim(), "one clear line");
+    }
+
+    /// Tells a round with restarts what may excuse a failure of the test.
+    fn reported(self) -> Ran {
+        crate::restarts::client_finished(&format!(
+            "{}{}",
+            self.stdout,
+            &self.stderr[..self.first_failure]
+        ));
+        self
     }
 
     /// Returns standard output and standard error.
@@ -124,7 +139,28 @@ impl Shell {
     /// Runs a bash script.
     #[track_caller]
     pub fn sh(&self, script: &str) -> Ran {
-        self.run(Command::new("bash").arg("-c").arg(script))
+        // bash replaces itself with a single command, unless it has a trap.
+        if !script.contains([';', '\n']) {
+            return self.run(Command::new("bash").arg("-c").arg(script));
+        }
+        let mut failures = tempfile::NamedTempFile::new().expect("a temporary file");
+        let for_all_users = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+        failures.as_file().set_permissions(for_all_users).expect("an own file");
+        let trap = format!(
+            "set -E; trap 'read -r _ _errors < /proc/self/fdinfo/2; \
+             echo \"$_errors ${{BASH_COMMAND%%[[:cntrl:]]*}}\" >> {}' ERR; ",
+            failures.path().display()
+        );
+        let mut ran = self.execute(Command::new("bash").arg("-c").arg(trap + script));
+        ran.command = format!("bash -c {script}");
+        for line in contents(failures.as_file_mut()).lines() {
+            let (length, command) = line.split_once(' ').unwrap_or_default();
+            if let (true, Ok(length)) = (ran.failed.is_empty(), length.parse()) {
+                ran.first_failure = ran.stderr.floor_char_boundary(length);
+            }
+            ran.failed.push(command.into());
+        }
+        ran.reported()
     }
 
     /// Runs a command.
@@ -134,6 +170,11 @@ impl Shell {
     /// If it cannot be started, or exceeds the timeout. It is then killed with all its descendants.
     #[track_caller]
     pub fn run(&self, command: &mut Command) -> Ran {
+        self.execute(command).reported()
+    }
+
+    #[track_caller]
+    fn execute(&self, command: &mut Command) -> Ran {
         let line = command_line(command);
         let mut stdout = tempfile::tempfile().expect("a temporary file");
         let mut stderr = tempfile::tempfile().expect("a temporary file");
@@ -152,9 +193,8 @@ impl Shell {
             // Do not wait for it: a process that hangs in a mount ends only with the mount.
             panic!("{line} did not end within {:?}\n{stdout}{stderr}", self.time_limit);
         };
-        let ran = Ran { command: line, code: exit_code(status), stdout, stderr };
-        crate::restarts::client_finished(&ran.output());
-        ran
+        let (code, first_failure) = (exit_code(status), stderr.len());
+        Ran { command: line, code, stdout, stderr, failed: Vec::new(), first_failure }
     }
 }
 
