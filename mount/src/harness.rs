@@ -139,7 +139,6 @@ impl Filesystem {
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
     pub fn set_nostream(&self, is_set: bool) { self.committer.timer.set_disabled(is_set) }
-    pub fn set_fresh(&self) { self.make_fresh() }
     pub fn forget_listing(&self, directory: u64) { self.cache.forget(Forget::Listing(directory)); }
     pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
     pub fn now(&self) -> Duration { self.tree.now() }

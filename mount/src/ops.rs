@@ -139,8 +139,8 @@ impl Filesystem {
     }
 
     /// `-o fresh`. A predecessor may have let the kernel cache names.
-    pub(crate) fn make_fresh(&self) {
-        self.tree.set_fresh();
+    pub fn make_fresh(&self) {
+        self.tree.freshness().want();
         self.cache.lock().expire_directories();
     }
 

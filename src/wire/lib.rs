@@ -10,7 +10,6 @@
 
 pub mod acl;
 #[doc(hidden)]
-pub mod condition;
 pub mod connect;
 mod digest;
 #[doc(hidden)]
@@ -41,6 +40,7 @@ pub use error_code::ErrorCode;
 pub use frame::{FRAME_LENGTH_MAX_DEFAULT, put_frame, take_frame};
 pub use jute::{Decoder, Encode, WireError};
 pub use op_code::{CreateMode, OpCode};
+pub use path::condition;
 pub use request::{MultiOp, Request, RequestHeader, WatchSets};
 pub use response::{MultiResult, ReplyHeader, Response, TreeDigest};
 pub use stat::Stat;

@@ -3,6 +3,8 @@
 //! Paths are plain `&str`. Programs validate them once, on input; all other functions here expect a
 //! valid path.
 
+pub mod condition;
+
 /// An extension of `znoded`: in a multi, a check of a znode with this name succeeds, and the creation
 /// that follows it first raises its parent's counter of sequential names to the checked version.
 #[doc(hidden)]

@@ -42,7 +42,7 @@ impl Ran {
     #[track_caller]
     pub fn ok(self) -> String {
         crate::restarts::require_known_outcome(&self.stderr[..self.first_failure]);
-        assert_eq!(self.code, 0, "{self:#?}");
+        assert!(self.code == 0 && self.failed.is_empty(), "{self:#?}");
         self.stdout
     }
 

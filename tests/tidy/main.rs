@@ -5,6 +5,7 @@ mod dependencies;
 mod layers;
 mod layout;
 mod restarts;
+mod scripts;
 
 use std::path::{Path, PathBuf};
 

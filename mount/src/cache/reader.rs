@@ -42,7 +42,7 @@ impl Reader {
     pub(super) fn recall(&self, path: &str) -> Option<Znode> {
         let answers = &mut *self.cache.answers();
         // Without events about it, an ACL is only known to be recent.
-        let is_current = answers.mirror.has_all_events || !self.tree.is_fresh();
+        let is_current = answers.mirror.has_all_events || !self.tree.freshness().is_wanted();
         let state = answers.mirror.state(path, answers.now).filter(|_| is_current)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }

@@ -61,11 +61,23 @@ pub(crate) struct RenameDetector {
     stage: Stage,
     target: String,
     first: u64,
-    /// The paths that it has created below the target, and those that it has deleted since.
+    /// `None` in a transaction whose first events a predecessor has seen.
     #[serde(skip)]
-    created: Vec<String>,
-    #[serde(skip)]
+    names: Option<Names>,
+}
+
+/// The paths that a transaction has created below its target, and those that it has deleted since.
+#[derive(Clone, Debug, Default)]
+struct Names {
+    created: BTreeSet<String>,
     deleted: Vec<String>,
+}
+
+impl Names {
+    fn agree(self, rename: &Rename) -> bool {
+        let moved: Option<_> = self.deleted.iter().map(|it| rename.new_path(it)).collect();
+        moved == Some(self.created)
+    }
 }
 
 impl RenameDetector {
@@ -79,7 +91,7 @@ impl RenameDetector {
         if is_first {
             self.stage = Stage::Start;
             znode.clone_into(&mut self.target);
-            (self.created, self.deleted) = Default::default();
+            self.names = Some(Names::default());
         }
         let is_within = path::is_within(znode, &self.target);
         let mut finding = Finding::Nothing;
@@ -90,7 +102,7 @@ impl RenameDetector {
                 Stage::Target { is_kept: change.kind == Changed, below: 0 }
             }
             (Stage::Target { is_kept: false, below }, Created) if is_within => {
-                self.created.push(znode.into());
+                self.names.as_mut().map(|names| names.created.insert(znode.into()));
                 Stage::Target { is_kept: false, below: below + 1 }
             }
             (Stage::Target { is_kept, below: 0 }, Deleted) if !is_within => {
@@ -98,13 +110,13 @@ impl RenameDetector {
                 let to = self.target.as_str().into();
                 let first = self.first;
                 let rename = Rename { from, to, zxid, keeps_target: is_kept, first };
-                if self.has_same_names(&rename) {
+                if self.names.take().is_none_or(|names| names.agree(&rename)) {
                     finding = Finding::Rename(rename);
                 }
                 Stage::Complete
             }
             (Stage::Target { is_kept, below }, Deleted) if !is_within => {
-                self.deleted.push(znode.into());
+                self.names.iter_mut().for_each(|names| names.deleted.push(znode.into()));
                 Stage::Target { is_kept, below: below - 1 }
             }
             (Stage::Complete, _) => {
@@ -114,12 +126,6 @@ impl RenameDetector {
             _ => Stage::Other,
         };
         finding
-    }
-
-    fn has_same_names(&mut self, rename: &Rename) -> bool {
-        let moved: Option<BTreeSet<_>> =
-            self.deleted.drain(..).map(|it| rename.new_path(&it)).collect();
-        moved == Some(self.created.drain(..).collect())
     }
 }
 

@@ -68,6 +68,22 @@ impl Locks {
         self.registry().settle(findings)
     }
 
+    /// Returns at least the locks that a thread holds, without a look at its descriptors.
+    async fn possibly_held_by(&self, thread: u32) -> Vec<LockId> {
+        let kept = ids(self.registry().fenced().filter(|lock| !lock.is_lost()));
+        if kept.len() <= UNINSPECTED_MAX {
+            return kept;
+        }
+        let registry = self.registry.clone();
+        let related = inspect(&self.processes, move |processes| {
+            let lineage = processes.lineage(thread);
+            let registry = registry.lock();
+            let kept = kept.into_iter().filter_map(|id| registry.get(id));
+            ids(kept.filter(|lock| !lock.holder.is_foreign(false, processes, &lineage)))
+        });
+        related.await
+    }
+
     /// Returns the fences of the locks under which a thread writes.
     pub(crate) async fn fences_of(&self, thread: u32) -> Vec<Arc<Fence>> {
         let counts = |lock: &&Lock| self.is_fencing || !lock.is_lost();
@@ -109,16 +125,12 @@ impl Locks {
             return change.await;
         }
         let locks = self.clone();
+        let own = self.possibly_held_by(thread).await;
         let condition = Condition::new(move || {
             let locks = locks.clone();
             let retaken = retaken.clone();
+            let own = own.clone();
             async move {
-                let is_kept = |lock: &&Lock| !lock.is_lost();
-                let kept = ids(locks.registry().fenced().filter(is_kept));
-                let own = match kept.len() > UNINSPECTED_MAX {
-                    true => locks.held_by(thread, |_| kept).await.iter().map(|it| it.id).collect(),
-                    false => kept,
-                };
                 let znodes = locks.znodes_of(own);
                 locks.check(thread, retaken.as_deref()).await.map(|()| znodes)
             }
@@ -186,7 +198,7 @@ impl Locks {
         let znode = |lock: &Lock| match &lock.kind {
             LockKind::File(key, _) => Some(Target::unique(&table.held(*key)?.contender)),
             LockKind::Znode(znode) => {
-                Some(self.tree.absolute_target(&Target::at(&*lock.path, znode.czxid?)))
+                Some(Target::at(&*lock.path, znode.czxid?).absolute(&self.tree))
             }
         };
         held.filter(|lock| !lock.is_lost() && !lock.is_leaving).filter_map(znode).collect()

@@ -75,7 +75,7 @@ impl Listings {
         // The kernel may cache a listing that another reader is receiving at any time.
         let others = self.open.of(directory.number);
         let is_kept = is_reported
-            && !self.tree.is_fresh()
+            && !self.tree.freshness().is_wanted()
             && !others.iter().any(|other| self.gives_old_listing(other));
         let validity = match directory.listed {
             _ if !is_kept => ListingValidity::None,

@@ -283,7 +283,7 @@ impl Removal {
         // The kernel reports the name with the suffix, and keeps the znode's own name.
         let targets = [Target::new(&*self.path, stat), self.directory.clone()];
         let (tree, targets) = match self.suffix {
-            Some(_) => (fs.tree.at_real_root(), targets.map(|it| fs.tree.absolute_target(&it))),
+            Some(_) => (fs.tree.at_real_root(), targets.map(|it| it.absolute(&fs.tree))),
             None => (fs.tree.clone(), targets),
         };
         let asked = fs.cache.moment();
@@ -292,12 +292,12 @@ impl Removal {
         let removed = fs.locks.remove(self.caller.thread, &self.path, names_holder, deletion).await;
         let Some(ended) = removed.unless(ErrorCode::NoNode)? else {
             // The name may have another znode by now, unless its directory is gone.
-            self.find(fs).await?;
-            let is_there = fs.tree.is_current(&self.directory).await?;
-            return Err(if is_there {
-                Failure::Outdated(NO_INODE)
-            } else {
-                self.directory.missing()
+            let (found, _) = self.find(fs).await?;
+            return Err(match self.directory.is_current(&fs.tree).await? {
+                false => self.directory.missing(),
+                // It has no holder, although it has had the stat of a lock directory.
+                true if found.czxid == stat.czxid => self.directory.failure(ErrorCode::BadVersion),
+                true => Failure::Outdated(NO_INODE),
             });
         };
         fs.cache.lock().note(Outcome::Deleted(asked, &self.path));

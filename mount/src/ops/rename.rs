@@ -359,7 +359,7 @@ async fn restrict_target(
     let wanted = if is_secret { 0o600 } else { wanted };
     if (is_secret || before & !wanted & 0o044 != 0) && !target.acl.is_empty() {
         // The target stays restricted if the rename fails.
-        if !fs.tree.is_current(&Target::with_acl(&source.path, &source.stat)).await? {
+        if !Target::with_acl(&source.path, &source.stat).is_current(&fs.tree).await? {
             return Ok(false);
         }
         let acl = fs.access.with_mode(&target.acl, &[], libc::S_IFREG | before & (wanted | 0o700));

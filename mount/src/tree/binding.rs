@@ -10,6 +10,7 @@ use znodefs::client::Error;
 use znodefs::wire::condition;
 use znodefs::{ErrorCode, SessionId};
 
+use super::target::{compare, has_conditions, note_no_conditions};
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
@@ -100,7 +101,7 @@ pub(super) struct Assumptions<'a> {
 
 impl Assumptions<'_> {
     pub(super) fn new<'a>(tree: &'a Tree, targets: &[Target]) -> Assumptions<'a> {
-        let targets = targets.iter().map(|target| tree.absolute_target(target));
+        let targets = targets.iter().map(|target| target.absolute(tree));
         let targets = targets.filter(|target| target.condition().is_some()).collect();
         Assumptions { tree, targets, deleted: Vec::new(), has_room: true }
     }
@@ -112,10 +113,10 @@ impl Assumptions<'_> {
             let mut all = self.tree.check_binding().await?;
             all.retain(|lock| !self.deleted.contains(lock));
             all.extend(self.targets.iter().cloned());
-            if self.has_room && self.tree.has_conditions() {
+            if self.has_room && has_conditions(self.tree) {
                 return Ok(all);
             }
-            match self.tree.compare(&all).await? {
+            match compare(self.tree, &all).await? {
                 Some((target, code)) => self.note_failed(target, code)?,
                 // The events of that comparison may have changed the binding.
                 None => return self.tree.check_binding().await.map(|_| Vec::new()),
@@ -126,7 +127,7 @@ impl Assumptions<'_> {
     /// Processes the error of a condition. Fails unless another attempt may succeed.
     pub(super) fn note_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
         match code {
-            ErrorCode::NoNode => self.tree.note_no_conditions(),
+            ErrorCode::NoNode => note_no_conditions(self.tree),
             condition::UNMET if self.targets.contains(target) => return Err(target.missing()),
             condition::UNMET => {
                 self.deleted.push(target.clone());

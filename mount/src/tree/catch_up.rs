@@ -38,21 +38,27 @@ pub(super) fn note_caught_up() {
 
 /// The state of `-o fresh`.
 #[derive(Default)]
-pub(super) struct Freshness {
+pub(crate) struct Freshness {
     is_wanted: AtomicBool,
     /// The result of the next `sync`, which is not sent yet.
     next: Mutex<Arc<OnceCell<Result<()>>>>,
     in_flight: tokio::sync::Mutex<()>,
 }
 
-impl Tree {
-    pub(crate) fn set_fresh(&self) {
-        self.shared.freshness.is_wanted.store(true, Ordering::Relaxed);
+impl Freshness {
+    pub(crate) fn want(&self) {
+        self.is_wanted.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether every read catches up first.
-    pub(crate) fn is_fresh(&self) -> bool {
-        self.shared.freshness.is_wanted.load(Ordering::Relaxed)
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Ordering::Relaxed)
+    }
+}
+
+impl Tree {
+    pub(crate) fn freshness(&self) -> &Freshness {
+        &self.shared.freshness
     }
 
     /// Sends a `sync` at once, so that later requests can travel with it.

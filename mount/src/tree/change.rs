@@ -324,7 +324,7 @@ impl Tree {
                 self.catch_up().await?;
                 self.check_binding().await?;
             }
-            match self.set_acl_of(target, acl, aversion).await {
+            match target.set_acl(self, acl, aversion).await {
                 Err(Failure::Server(Error::ConnectionLoss { .. })) => was_lost = true,
                 result => break result,
             }

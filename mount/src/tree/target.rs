@@ -61,7 +61,7 @@ impl Target {
         self.failure(NoNode)
     }
 
-    pub(super) fn failure(&self, code: ErrorCode) -> Failure {
+    pub(crate) fn failure(&self, code: ErrorCode) -> Failure {
         Error::Service { code, operation: OpCode::Check, path: self.path.to_string() }.into()
     }
 
@@ -75,86 +75,86 @@ impl Target {
 #[derive(Default)]
 pub(super) struct Refusal(Mutex<Option<Duration>>);
 
-impl Tree {
-    /// Returns a target with its path from the real root.
-    pub(crate) fn absolute_target(&self, target: &Target) -> Target {
-        Target { path: self.absolute(&target.path).into(), ..target.clone() }
-    }
+/// Returns whether the leader is expected to check conditions.
+pub(super) fn has_conditions(tree: &Tree) -> bool {
+    tree.shared.refusal.0.lock().is_none_or(|at| tree.now() >= at + REFUSAL_PAUSE)
+}
 
-    /// Returns whether the leader is expected to check conditions.
-    pub(super) fn has_conditions(&self) -> bool {
-        self.shared.refusal.0.lock().is_none_or(|at| self.now() >= at + REFUSAL_PAUSE)
-    }
+pub(super) fn note_no_conditions(tree: &Tree) {
+    *tree.shared.refusal.0.lock() = Some(tree.now());
+}
 
-    pub(super) fn note_no_conditions(&self) {
-        *self.shared.refusal.0.lock() = Some(self.now());
+/// Compares targets, with paths from the real root, with the present tree. Returns the first
+/// that differs, with the error that its condition would have.
+pub(super) async fn compare<'a>(
+    tree: &Tree,
+    targets: &'a [Target],
+) -> Result<Option<(&'a Target, ErrorCode)>> {
+    let targets: Vec<_> = targets.iter().filter(|it| it.existed_at.is_some()).collect();
+    if targets.is_empty() {
+        return Ok(None);
     }
-
-    /// Compares targets, with paths from the real root, with the present tree. Returns the first
-    /// that differs, with the error that its condition would have.
-    pub(super) async fn compare<'a>(
-        &self,
-        targets: &'a [Target],
-    ) -> Result<Option<(&'a Target, ErrorCode)>> {
-        let targets: Vec<_> = targets.iter().filter(|it| it.existed_at.is_some()).collect();
-        if targets.is_empty() {
-            return Ok(None);
-        }
-        let root = self.at_real_root();
-        let caught_up = self.catch_up();
-        let found: Vec<_> = targets.iter().map(|it| root.exists(&it.path, false)).collect();
-        caught_up.await?;
-        for (target, found) in targets.into_iter().zip(found) {
-            // ZooKeeper 3.9 does not show the stat of a znode that the mount may not read.
-            let Some(found) = found.await.unless(NoAuth)? else { continue };
-            match found.filter(|found| target.is(found)) {
-                None => return Ok(Some((target, condition::UNMET))),
-                Some(found) if target.aversion.is_some_and(|it| it != found.aversion) => {
-                    return Ok(Some((target, BadVersion)));
-                }
-                Some(_) => {}
+    let root = tree.at_real_root();
+    let caught_up = tree.catch_up();
+    let found: Vec<_> = targets.iter().map(|it| root.exists(&it.path, false)).collect();
+    caught_up.await?;
+    for (target, found) in targets.into_iter().zip(found) {
+        // ZooKeeper 3.9 does not show the stat of a znode that the mount may not read.
+        let Some(found) = found.await.unless(NoAuth)? else { continue };
+        match found.filter(|found| target.is(found)) {
+            None => return Ok(Some((target, condition::UNMET))),
+            Some(found) if target.aversion.is_some_and(|it| it != found.aversion) => {
+                return Ok(Some((target, BadVersion)));
             }
+            Some(_) => {}
         }
-        Ok(None)
+    }
+    Ok(None)
+}
+
+impl Target {
+    /// Returns it with its path from the real root.
+    pub(crate) fn absolute(&self, tree: &Tree) -> Target {
+        Target { path: tree.absolute(&self.path).into(), ..self.clone() }
     }
 
-    /// Returns whether a change of a target would pass its condition now.
-    pub(crate) async fn is_current(&self, target: &Target) -> Result<bool> {
-        Ok(self.compare(&[self.absolute_target(target)]).await?.is_none())
+    /// Returns whether a change of it would pass its condition now.
+    pub(crate) async fn is_current(&self, tree: &Tree) -> Result<bool> {
+        Ok(compare(tree, &[self.absolute(tree)]).await?.is_none())
     }
 
-    /// Sets the ACL of a target, on condition of its version if one is given.
-    pub(super) async fn set_acl_of(
+    /// Sets its ACL, on condition of its version if one is given.
+    pub(super) async fn set_acl(
         &self,
-        target: &Target,
+        tree: &Tree,
         acl: &[Acl],
         aversion: Option<i32>,
     ) -> Result<Stat> {
-        if self.has_conditions() && target.existed_at.is_some() {
-            match self.send_acl(target, acl, aversion).await {
-                Err(failure) if failure.code() == Some(NoNode) => self.note_no_conditions(),
-                result => return result.unless(condition::UNMET)?.ok_or_else(|| target.missing()),
+        if has_conditions(tree) && self.existed_at.is_some() {
+            match self.send_acl(tree, acl, aversion).await {
+                Err(failure) if failure.code() == Some(NoNode) => note_no_conditions(tree),
+                result => return result.unless(condition::UNMET)?.ok_or_else(|| self.missing()),
             }
         }
-        if !self.is_current(target).await? {
-            return Err(target.missing());
+        if !self.is_current(tree).await? {
+            return Err(self.missing());
         }
-        Ok(self.set_acl(&target.path, acl.to_vec(), aversion).await?)
+        Ok(tree.set_acl(&self.path, acl.to_vec(), aversion).await?)
     }
 
-    /// Sends a `setACL` at once, right after another change of the same target.
+    /// Sends a `setACL` at once, right after another change of the same self.
     pub(crate) fn send_acl(
         &self,
-        target: &Target,
+        tree: &Tree,
         acl: &[Acl],
         aversion: Option<i32>,
     ) -> impl Future<Output = Result<Stat>> + use<> {
         let set =
             |path| Request::SetAcl { path, acl: acl.to_vec(), version: aversion.unwrap_or(-1) };
-        let absolute = self.absolute_target(target);
-        let condition = absolute.condition().filter(|_| self.has_conditions());
+        let absolute = self.absolute(tree);
+        let condition = absolute.condition().filter(|_| has_conditions(tree));
         let path = condition.as_ref().map_or(&*absolute.path, |(path, _)| path);
-        let reply = self.submit_as(&set(path), &set(&target.path));
+        let reply = tree.submit_as(&set(path), &set(&self.path));
         async move {
             match reply.await?.response {
                 Response::Stat(stat) => Ok(stat),

@@ -27,6 +27,8 @@ pub struct World {
     pub mount: Mount,
     /// `HOST:PORT` of the server, or a comma-separated list for an ensemble.
     pub address: String,
+    /// `None` for a server of the test's own.
+    pub backend: Option<Backend>,
     server: Option<Box<dyn Server>>,
     _data: Option<Directory>,
 }
@@ -46,18 +48,24 @@ impl World {
             Backend::Embedded => {
                 let data = Directory::new();
                 let (mount, address) = Mount::embedded(&data, arguments);
-                return World { mount, address, server: None, _data: Some(data) };
+                return World {
+                    mount,
+                    address,
+                    backend: Some(backend),
+                    server: None,
+                    _data: Some(data),
+                };
             }
         };
         let world = World::of(&*server, arguments);
-        World { server: Some(server), ..world }
+        World { backend: Some(backend), server: Some(server), ..world }
     }
 
     /// Mounts the tree of an existing server.
     pub fn of(server: &dyn Server, arguments: &[&str]) -> World {
         let address = server.address();
         let mount = server.mount(arguments);
-        World { mount, address, server: None, _data: None }
+        World { mount, address, backend: None, server: None, _data: None }
     }
 
     /// Mounts the same tree again, as another machine would.

@@ -10,7 +10,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, mkdirat};
 use znodefs_tests::server::write_private;
 use znodefs_tests::{
-    Directory, Mount, Proxy, Server, WireClient, World, Znoded, binary, on_every_backend,
+    Backend, Directory, Mount, Proxy, Server, WireClient, World, Znoded, binary, on_every_backend,
 };
 
 use crate::sent_when_quiet;
@@ -22,34 +22,39 @@ fn changes_send_the_minimum_number_of_requests(world: &World) {
     const ROUNDS: u64 = 40;
     world.sh("mkdir d; echo x > d/rewritten; cat d/rewritten").ok();
     let path = |name: &str| world.path(&format!("d/{name}"));
-    let check = |what: &str, each: u64, act: &dyn Fn(u64)| {
+    // ZooKeeper checks no conditions, so the mount compares first: a sync, and a read of each znode.
+    let is_zookeeper = world.backend == Some(Backend::ZooKeeper);
+    let check = |what: &str, [on_znoded, on_zookeeper]: [u64; 2], act: &dyn Fn(u64)| {
+        let each = if is_zookeeper { on_zookeeper } else { on_znoded };
         let before = sent_when_quiet(&world.mount);
         (0..ROUNDS).for_each(act);
         let sent = sent_when_quiet(&world.mount) - before;
         assert!(sent <= each * ROUNDS + ROUNDS / 4, "{what}: {sent} requests for {ROUNDS}");
     };
-    check("mkdir and rmdir", 2, &|_| {
+    check("mkdir and rmdir", [2, 7], &|_| {
         fs::create_dir(path("lock")).unwrap();
         fs::remove_dir(path("lock")).unwrap();
     });
     let parent = RefCell::new(fs::File::open(path("")).unwrap().into());
-    check("a directory in a new one", 1, &|_| {
+    check("a directory in a new one", [1, 3], &|_| {
         parent.replace_with(|parent: &mut OwnedFd| {
             mkdirat(&parent, "n", Mode::S_IRWXU).unwrap();
             openat(&parent, "n", OFlag::O_PATH, Mode::empty()).unwrap()
         });
     });
-    check("a new file", 2, &|number| drop(fs::File::create(path(&number.to_string())).unwrap()));
+    check("a new file", [2, 6], &|number| {
+        drop(fs::File::create(path(&number.to_string())).unwrap())
+    });
     // The kernel looks up names again after a second.
-    check("removing it", 2, &|number| fs::remove_file(path(&number.to_string())).unwrap());
-    check("a new file with data", 3, &|number| {
+    check("removing it", [2, 5], &|number| fs::remove_file(path(&number.to_string())).unwrap());
+    check("a new file with data", [3, 6], &|number| {
         fs::write(path(&format!("w{number}")), "x").unwrap()
     });
-    check("a file published by rename", 5, &|_| {
+    check("a file published by rename", [5, 13], &|_| {
         fs::write(path("temporary"), "x").unwrap();
         fs::rename(path("temporary"), path("rewritten")).unwrap();
     });
-    check("reading them back", 1, &|number| {
+    check("reading them back", [1, 1], &|number| {
         assert_eq!(fs::read(path(&format!("w{number}"))).unwrap(), b"x");
     });
 }

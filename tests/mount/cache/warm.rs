@@ -96,7 +96,7 @@ fn the_comparison_after_an_outage_needs_no_request_for_each_directory() {
 }
 
 #[test]
-fn a_replica_of_the_last_release_costs_a_round_trip_a_second_and_hides_no_change() {
+fn a_replica_of_the_last_release_keeps_a_mount_warm_and_hides_no_change() {
     let Some(release) = LastRelease::find() else { return };
     let mut ensemble = Ensemble::configure(3, 0, "");
     ensemble.set_program(release.binary("znoded"), Vec::new());
@@ -111,7 +111,7 @@ fn a_replica_of_the_last_release_costs_a_round_trip_a_second_and_hides_no_change
     pause(EXPIRY);
     let before = proxy.round_trips();
     assert_eq!(std::fs::read(mount.join("t/a/b/c/d/e/f/status")).unwrap(), b"up\n");
-    assert_eq!(proxy.round_trips() - before, 1);
+    assert_eq!(proxy.round_trips() - before, 0);
     proxy.delay(Duration::ZERO);
     proxy.cut();
     wait_for_output(&mount, "grep -cx connected @status/state", "0");

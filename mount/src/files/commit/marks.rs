@@ -35,12 +35,12 @@ impl Committer {
         }
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
         // It is not repeated after a lost reply, since it could overtake the repeated commit.
-        let unmark = || self.tree.send_acl(target, &acl, Some(znode.stat.aversion));
+        let unmark = || target.send_acl(&self.tree, &acl, Some(znode.stat.aversion));
         let (sent, unmarked) = self.tree.followed_by(Box::pin(send), unmark).await;
         if let Some(Ok(stat)) = unmarked {
             self.note_acl(file.inode, acl, stat);
             if sent.is_err() {
-                let marked = self.tree.send_acl(target, &znode.acl, Some(stat.aversion)).await;
+                let marked = target.send_acl(&self.tree, &znode.acl, Some(stat.aversion)).await;
                 marked.into_iter().for_each(|it| self.note_acl(file.inode, znode.acl.to_vec(), it));
             }
         }

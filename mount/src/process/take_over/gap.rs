@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use znodefs::Zxid;
 use znodefs::client::{Delivery, FilterNews, SessionState, Sink};
 use znodefs::wire::WatchedEvent;
+use znodefs::wire::filter::{Description, EventDetail};
 
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Finding, RenameDetector};
@@ -65,7 +66,7 @@ impl Recording {
     }
 
     /// Returns the events after a position, up to a transaction that was recorded, unless some are
-    /// missing or the servers send no zxids.
+    /// missing or the servers send no zxids. Markers have no position, and prove renames.
     pub(super) fn between(
         self,
         from: EventPosition,
@@ -75,10 +76,15 @@ impl Recording {
         self.since.filter(|since| EventPosition::end_of(*since) <= from)?;
         let mut position = EventPosition::default();
         let mut between = Vec::new();
-        for event in self.events.into_iter().filter(|event| !is_marker(event)) {
+        for event in self.events {
             let zxid = event.zxid?;
-            position.advance(zxid);
-            if position > from && zxid <= up_to {
+            let is_new = if is_marker(&event) {
+                EventPosition::end_of(zxid) > from
+            } else {
+                position.advance(zxid);
+                position > from
+            };
+            if is_new && zxid <= up_to {
                 between.push(event);
             }
         }
@@ -93,6 +99,8 @@ pub(super) struct Gap {
 }
 
 enum Delayed {
+    /// Whether the next event, which is of a filtered watch, ends a rename.
+    Verdict(Option<bool>),
     Event(WatchedEvent),
     State(SessionState),
 }
@@ -118,8 +126,11 @@ impl Sink for Backlog {
     }
 
     fn note_filter(&mut self, news: FilterNews<'_>) {
-        if self.delayed.lock().is_none() {
-            self.events.note_filter(news);
+        let mut delayed = self.delayed.lock();
+        match (delayed.as_mut(), news) {
+            (Some(delayed), FilterNews::Detail(it)) => delayed.push(Delayed::Verdict(it.is_rename)),
+            (Some(_), _) => {}
+            (None, news) => self.events.note_filter(news),
         }
     }
 }
@@ -140,10 +151,21 @@ impl Backlog {
             gap.events.iter().for_each(|event| self.events.deliver(Delivery::Event(event)));
             end = Some(gap.end);
         }
+        let mut verdict = None;
         for delayed in delayed {
             match delayed {
-                Delayed::Event(event) if event.zxid.is_some() && event.zxid <= end => {}
-                Delayed::Event(event) => self.events.deliver(Delivery::Event(&event)),
+                Delayed::Verdict(is_rename) => verdict = Some(is_rename),
+                Delayed::Event(event) if event.zxid.is_some() && event.zxid <= end => {
+                    verdict = None
+                }
+                Delayed::Event(event) => {
+                    if let Some(is_rename) = verdict.take() {
+                        let mut detail = EventDetail::new(false, Description::Withheld);
+                        detail.is_rename = is_rename;
+                        self.events.note_filter(FilterNews::Detail(&detail));
+                    }
+                    self.events.deliver(Delivery::Event(&event));
+                }
                 Delayed::State(state) => self.events.deliver(Delivery::State(state)),
             }
         }

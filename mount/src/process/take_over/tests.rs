@@ -112,7 +112,7 @@ fn gap(recording: Recording) -> Option<Vec<String>> {
 fn a_gap_may_begin_within_a_transaction() {
     let events = [("/a", 4), ("/marker", 5), ("/b", 5), ("/c", 5), ("/d", 6), ("/e", 7)];
     let recorded = recording(3, &events.map(|(path, zxid)| (path, Some(zxid))));
-    assert_eq!(gap(recorded).unwrap(), ["/c", "/d"]);
+    assert_eq!(gap(recorded).unwrap(), ["/marker", "/c", "/d"]);
 }
 
 #[test]

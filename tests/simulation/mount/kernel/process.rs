@@ -63,7 +63,7 @@ impl Process {
         let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
         filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
         if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
-            filesystem.set_fresh();
+            filesystem.make_fresh();
         }
         filesystem.attach(surroundings.clone());
         let cacheable = CacheableRequests::new(filesystem.clone());
