@@ -87,7 +87,11 @@ impl Server {
             Some(settings) => Some(ReloadedUsers::load(settings, environment.random_bytes()?)?),
             None => None,
         };
-        let revoked = config.authentication.has_roles().then(RevokedKeys::default);
+        let file = config.data_dir.join(znodefs::wire::role::revocation::FILE_NAME);
+        let revoked = config.authentication.has_roles().then(|| RevokedKeys::load(&file));
+        let revoked = revoked.transpose().map_err(|error| {
+            std::io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
+        })?;
         let load = |tls| ClientPortTls::load(tls, revoked.clone());
         let client_tls = config.client_tls.as_ref().map(load).transpose()?;
         let secure_socket = bind_secure_port(&config).await?;

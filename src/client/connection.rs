@@ -27,7 +27,7 @@ use super::client_request::RequestBatch;
 use super::delivery::{Delivery, FilterNews, SessionState, Sink};
 use super::error::Error;
 use super::request_queue::{Completion, Reply};
-use super::session::{ClientSession, SessionConfig, SessionHandler};
+use super::session::{ClientSession, SessionConfig, SessionHandler, UNRELATED_TREE};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
 use crate::tls::{ClientTls, SocketReady, Transport};
 use crate::zxid::SessionId;
@@ -243,6 +243,9 @@ impl ConnectionDriver {
         let attempts = &self.shared.status.attempts;
         if self.established.is_none() && self.session.is_attached() {
             attempts.clear();
+        }
+        if reason == UNRELATED_TREE && attempts.list().iter().all(|(_, known)| known != reason) {
+            tracing::error!(server = %self.name, "not connecting: {reason}");
         }
         attempts.set_reason(&self.name, reason);
         if self.session.final_error().is_none() {

@@ -37,6 +37,11 @@ const CONNECT_RESPONSE_LENGTH_MAX: usize = 1024;
 /// cause.
 const RESENDS_MAX: u8 = 3;
 
+/// The reason for which a client stays disconnected from a new ensemble with the old addresses.
+pub(super) const UNRELATED_TREE: &str = "the servers have a new tree, unrelated to the one that \
+    this client has seen (restore a backup on each replica with 'znode ensemble join --restore'; or \
+    restart this program or mount to accept the new tree)";
+
 /// Receives the output of a session.
 pub(super) trait SessionHandler<T> {
     /// The server accepted the session. One that `is_read_only` has no quorum.
@@ -352,6 +357,12 @@ impl<T> ClientSession<T> {
     ) -> Result<(), String> {
         let response = ConnectResponse::decode(&mut Decoder::new(frame))
             .map_err(|error| format!("malformed connect response: {error}"))?;
+        if response.is_unrelated_tree() {
+            if self.session_id != SessionId(0) {
+                let _ = self.handle_expiry(handler);
+            }
+            return Err(UNRELATED_TREE.into());
+        }
         if response.timeout_ms <= 0 {
             return self.handle_expiry(handler);
         }

@@ -5,6 +5,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::jute::{Decoder, Encode, WireError, put_boolean, put_buffer};
 use crate::zxid::{SessionId, Zxid};
 
+/// Stands in place of the password, and has its length.
+const UNRELATED_TREE: &[u8; 16] = b"znodefs-new-tree";
+
 /// The length of a session password in bytes.
 pub const PASSWORD_LENGTH: usize = 16;
 
@@ -73,6 +76,18 @@ pub struct ConnectResponse {
 }
 
 impl ConnectResponse {
+    /// Returns the answer of `znoded` to a client that has seen another tree. Clients that do not
+    /// know it take it for an expired session.
+    pub fn unrelated_tree(read_only: Option<bool>) -> ConnectResponse {
+        let password = Bytes::from_static(UNRELATED_TREE);
+        ConnectResponse { password, ..ConnectResponse::invalid_session(read_only) }
+    }
+
+    /// Returns whether this is [`unrelated_tree`](Self::unrelated_tree).
+    pub fn is_unrelated_tree(&self) -> bool {
+        self.timeout_ms <= 0 && self.password == UNRELATED_TREE[..]
+    }
+
     /// Returns the response to a client whose session is invalid.
     pub fn invalid_session(read_only: Option<bool>) -> ConnectResponse {
         ConnectResponse {

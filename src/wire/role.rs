@@ -1,6 +1,7 @@
 //! The roles of hosts, an extension of `znoded` (`ssl.roles`). A certificate names its role in a
 //! `subjectAltName`, and ACLs name it with the scheme `role`.
 
+pub mod revocation;
 pub mod rule;
 
 use crate::{Acl, Permissions};
@@ -8,7 +9,11 @@ use crate::{Acl, Permissions};
 /// The ACL scheme whose IDs are the names of roles.
 pub const SCHEME: &str = "role";
 
-/// The znode whose children are named after the IDs of revoked keys.
+/// The first znode of a tree that has begun with roles. A client that has seen only earlier
+/// transactions knows another tree.
+pub const ORIGIN_PATH: &str = "/zookeeper/origin";
+
+/// The znode whose children are [revocations](revocation).
 pub const REVOKED_PATH: &str = "/zookeeper/revoked";
 
 const URI_PREFIX: &str = "znodefs:role:";

@@ -59,7 +59,8 @@ fn a_whole_restore_adds_the_revocations_of_the_backup_to_later_ones() {
         .sh(&format!("znode create /zookeeper/revoked/later && {restore} && {restore} --replace"))
         .ok();
     production.host("web2").sh("znode ls /").fails("revoked");
-    assert_eq!(production.client().children("/zookeeper/revoked").len(), 2);
+    // The key of web2, its name, and `later`.
+    assert_eq!(production.client().children("/zookeeper/revoked").len(), 3);
 }
 
 #[test]

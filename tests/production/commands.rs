@@ -7,9 +7,10 @@ use znodefs_tests::restarts::settle;
 use znodefs_tests::{Production, Server};
 
 /// The commands that only use local files, or servers of their own.
-const LOCAL: [&str; 7] = [
+const LOCAL: [&str; 8] = [
     "znode demo",
     "znode ensemble init",
+    "znode ensemble rebuild",
     "znoded export",
     "znoded import",
     "znoded inspect",
@@ -24,6 +25,7 @@ const WEB: &str = r#"znode web --listen 127.0.0.1:0 &> web & trap 'kill $!' EXIT
     until url=$(grep -so 'http://.*#token=.*' web); do sleep 0.1; done
     ask() { curl -fs --noproxy '*' -H "Authorization: Bearer ${url#*=}" -d "$1" "${url%#*}api"; }
     until ask '{"call": "data", "path": "/app/a"}'; do sleep 0.1; done
+    until ask '{"call": "znode", "path": "/ruled"}' | grep -F '"read":["all"]'; do sleep 0.1; done
     until ask '{"call": "ensemble"}' | grep follower; do sleep 0.1; done"#;
 
 const MOUNT: &str = "mkdir mnt; znode-mount -f mnt & trap 'kill $!; wait' EXIT

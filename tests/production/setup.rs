@@ -2,6 +2,7 @@
 //! the files that the commands write, and the ensemble that runs on them.
 
 mod by_hand;
+mod disaster;
 mod files;
 mod guide;
 mod machines;

@@ -160,6 +160,10 @@ impl MountPlan {
         identities
     }
 
+    pub(crate) fn has_role(&self) -> bool {
+        self.identities().iter().any(|(scheme, _)| scheme == role::SCHEME)
+    }
+
     pub(crate) fn mount_options(&self) -> MountOptions {
         let options = &self.invocation.options;
         MountOptions {

@@ -18,8 +18,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use znodefs::program::log::Limiter;
-use znodefs::tls::{Revocations, Transport, key_id, role_of};
+use znodefs::tls::{Revocations, Transport, revocable, role_of};
 use znodefs::wire::role::Role;
+use znodefs::wire::role::revocation::Revocable;
 
 use super::handshake::{self, EnsembleId, HandshakeError, Hello, IncomingProtocol, ServerId};
 use super::peer_connection::SendQueue;
@@ -172,16 +173,16 @@ impl Endpoint {
         }
     }
 
-    /// Returns the ID of the peer's key, if keys can be revoked.
-    pub(super) fn revocable_key(&self, stream: &Transport) -> Option<String> {
+    /// Returns the peer's key, if keys can be revoked.
+    pub(super) fn revocable_key(&self, stream: &Transport) -> Option<Revocable> {
         self.options.revoked.as_ref()?;
-        key_id(stream.peer_certificates().first()?)
+        revocable(stream.peer_certificates().first()?)
     }
 
     /// Waits for the end of a connection, and closes its queue if `key` is revoked before that.
     pub(super) async fn close_if_revoked<T>(
         &self,
-        key: Option<String>,
+        key: Option<Revocable>,
         queue: &SendQueue,
         running: impl Future<Output = T>,
     ) -> T {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use tracing::{info, warn};
-use znodefs::tls::{groups_of, key_id, role_of};
+use znodefs::tls::{groups_of, revocable, role_of};
 use znodefs::wire::jute::put_buffer;
 use znodefs::wire::role::Role;
 use znodefs::wire::{Decoder, Encode, ReplyHeader, Request, RequestHeader};
@@ -239,7 +239,7 @@ impl Login {
             let role = role_of(certificate).unwrap_or(Role::Reader);
             proved.extend(authentication::role_identities(role));
             proved.extend(groups_of(certificate).iter().map(authentication::group_identity));
-            outbox.key = key_id(certificate);
+            outbox.key = revocable(certificate);
         }
         // A new connection has few identities.
         let _ = self.add(shared, connection, proved, outbox);

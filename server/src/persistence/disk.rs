@@ -145,6 +145,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the free space in bytes.
     fn free_space(&self) -> Result<u64, DiskError>;
 
+    /// Returns how many more files can be created, if the file system limits that.
+    fn free_files(&self) -> Option<u64> {
+        None
+    }
+
     /// Identifies the file system, whose directories share their free space.
     fn device(&self) -> Option<u64> {
         None

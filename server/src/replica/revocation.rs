@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use tracing::warn;
+use znodefs::wire::role::revocation::Revocable;
 use znodefs::{SessionId, Zxid};
 
 use super::role_state::ServingRole;
@@ -16,7 +17,7 @@ pub(super) struct Revocation {
     copied: Option<Zxid>,
     /// The key with which each open session last connected here. It outlives the connection, so
     /// that a host that is down loses its locks too.
-    pub keys: HashMap<SessionId, String>,
+    pub keys: HashMap<SessionId, Revocable>,
     /// Whether `keys` may contain a revoked one.
     is_due: bool,
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
+use znodefs::wire::role::ORIGIN_PATH;
 use znodefs::wire::{ConnectRequest, ConnectResponse, Encode};
 use znodefs::{SessionId, Zxid};
 use znodefs_core::session_id::{ImportedSessions, zookeeper_password};
@@ -56,6 +57,20 @@ impl Replica {
             connection.close();
             return;
         }
+        if self.is_of_other_tree(seen) {
+            warn!(
+                client = %connection.peer,
+                last_seen = %seen,
+                "rejected a client that has seen another tree: restore the backup ('znode ensemble \
+                 join --restore'), or restart the client"
+            );
+            let mut outbox = connection.outbox();
+            put_connect_response(&mut outbox, &ConnectResponse::unrelated_tree(request.read_only));
+            outbox.close();
+            drop(outbox);
+            effects.wake.push(connection);
+            return;
+        }
         if self.is_read_only() && request.read_only != Some(true) {
             debug!(client = %connection.peer, "closed connection: read-only mode, but the client requires writes");
             connection.close();
@@ -81,6 +96,19 @@ impl Replica {
     /// not restore them.
     fn may_follow(&self, seen: Zxid) -> bool {
         seen <= self.last_applied() || (!self.is_read_only() && seen <= Zxid::new(self.epoch, 0))
+    }
+
+    /// Returns whether a client has seen a transaction from before this tree began, so that it would
+    /// take all its files for deleted. Epochs follow the clock, also those of a new ensemble.
+    fn is_of_other_tree(&self, seen: Zxid) -> bool {
+        if seen <= Zxid::ZERO || !self.config.authentication.has_roles() {
+            return false;
+        }
+        let tree = self.database.tree.read();
+        match tree.node(ORIGIN_PATH) {
+            Some(origin) => seen < origin.stat().czxid,
+            None => tree.last_applied() == Zxid::ZERO,
+        }
     }
 
     fn open_session(

@@ -1,34 +1,53 @@
-//! The revoked keys (`ssl.roles`), for handshakes and links. `replica` copies them from the tree.
+//! The revocations (`ssl.roles`), for handshakes and links. `replica` copies them from the tree.
 
-use std::collections::HashSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
-use znodefs::tls::{Revocations, key_id};
+use znodefs::tls::{Revocations, revocable};
+use znodefs::wire::role::revocation::{Revocable, Revoked};
 
-/// The IDs of the revoked keys. Clones share them.
+/// The revocations of the tree and of the dataDir. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RevokedKeys(watch::Sender<HashSet<String>>);
+pub(crate) struct RevokedKeys {
+    all: watch::Sender<Revoked>,
+    /// The lines of the dataDir's file, which a new or restored tree may lack.
+    of_file: Arc<str>,
+}
 
 impl RevokedKeys {
-    pub(crate) fn replace(&self, keys: HashSet<String>) {
-        self.0.send_replace(keys);
+    /// Begins with the entries in a file, if that exists.
+    pub(crate) fn load(file: &Path) -> io::Result<RevokedKeys> {
+        let text = match std::fs::read_to_string(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read?,
+        };
+        let revoked = RevokedKeys { of_file: text.into(), ..RevokedKeys::default() };
+        revoked.replace([].into_iter());
+        Ok(revoked)
     }
 
-    pub(crate) fn contains(&self, key: &str) -> bool {
-        self.0.borrow().contains(key)
+    /// Replaces the entries of the tree.
+    pub(crate) fn replace<'a>(&'a self, entries: impl Iterator<Item = &'a str>) {
+        self.all.send_replace(self.of_file.lines().map(str::trim).chain(entries).collect());
+    }
+
+    pub(crate) fn contains(&self, key: &Revocable) -> bool {
+        self.all.borrow().bars(key)
     }
 
     /// Waits until a key is revoked.
-    pub(crate) async fn wait_for(&self, key: &str) {
-        // Cannot fail, since `self` is a sender.
-        let _ = self.0.subscribe().wait_for(|keys| keys.contains(key)).await;
+    pub(crate) async fn wait_for(&self, key: &Revocable) {
+        // Cannot fail, since `self` has a sender.
+        let _ = self.all.subscribe().wait_for(|revoked| revoked.bars(key)).await;
     }
 }
 
 impl Revocations for RevokedKeys {
     /// A key that has no ID could never be revoked, and so counts too.
     fn bars(&self, certificate: &CertificateDer<'_>) -> bool {
-        key_id(certificate).is_none_or(|key| self.contains(&key))
+        revocable(certificate).is_none_or(|key| self.contains(&key))
     }
 }

@@ -147,7 +147,7 @@ pub struct Outbox {
     /// Whether the client uses TLS.
     pub uses_tls: bool,
     /// With `ssl.roles`, the ID of the client's key, until its session takes it.
-    pub(crate) key: Option<String>,
+    pub(crate) key: Option<znodefs::wire::role::revocation::Revocable>,
     pub identities: Identities,
     /// Whether the connection is being closed because the client reads too slowly.
     pub overflowed: bool,

@@ -66,7 +66,7 @@ impl Database {
             return None;
         }
         let keys = list.into_iter().flat_map(|list| list.children());
-        revoked.replace(keys.map(String::from).collect());
+        revoked.replace(keys);
         Some(version)
     }
 }

@@ -6,7 +6,7 @@
 
 mod download;
 
-use std::io;
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(crate) struct BackupArguments {
     #[arg(value_name = "DIR|URL")]
     path: PathBuf,
 
-    /// The file to write; must not exist
+    /// The file to write, which must not exist; or - for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -72,9 +72,53 @@ pub(crate) struct Backup {
 
 /// Runs `znoded backup`.
 pub(crate) fn run(arguments: &BackupArguments) -> Result<(), ToolError> {
-    let file = &arguments.file;
+    let is_piped = arguments.file == Path::new("-");
+    let backup = if is_piped { pipe(arguments)? } else { make(arguments, &arguments.file)? };
+    let tell = |text: String| match is_piped {
+        true => log::message(format_args!("{text}")),
+        false => say!("{text}"),
+    };
+    tell(format!(
+        "{}: {} znodes and {} sessions as of transaction {}; `znoded restore` creates a new ensemble \
+         from it, without sessions and ephemeral znodes ({})",
+        if is_piped { Path::new("standard output") } else { &arguments.file }.display(),
+        backup.size.znodes,
+        backup.size.sessions,
+        backup.zxid,
+        backup.size.ephemerals
+    ));
+    arguments.to.and_then(Moment::explanation).into_iter().for_each(tell);
+    if let Some(warning) = backup.warning {
+        log::message(format_args!("znoded: {warning}"));
+    }
+    Ok(())
+}
+
+/// Writes a backup to standard output, after it has been verified in a temporary file.
+fn pipe(arguments: &BackupArguments) -> Result<Backup, ToolError> {
+    let mut out = io::stdout().lock();
+    if out.is_terminal() {
+        return Err(ToolError::Usage("a backup is binary: redirect standard output".into()));
+    }
+    let directory = tempfile::tempdir().map_err(|error| {
+        ToolError::Failed(format!("cannot create a temporary directory: {error} (set TMPDIR)"))
+    })?;
+    let file = directory.path().join("backup");
+    let backup = make(arguments, &file)?;
+    let copied = std::fs::File::open(file).and_then(|mut file| {
+        // An interrupted transfer leaves no copy of the values.
+        drop(directory);
+        io::copy(&mut file, &mut out)?;
+        out.flush()
+    });
+    copied
+        .map_err(|error| ToolError::Failed(format!("cannot write to standard output: {error}")))?;
+    Ok(backup)
+}
+
+fn make(arguments: &BackupArguments, file: &Path) -> Result<Backup, ToolError> {
     refuse_existing(file)?;
-    let backup = if download::is_url(&arguments.path) {
+    if download::is_url(&arguments.path) {
         if arguments.to.is_some() {
             let reason =
                 "--to needs the files of a replica: run it on that machine, with the dataDir";
@@ -82,30 +126,13 @@ pub(crate) fn run(arguments: &BackupArguments) -> Result<(), ToolError> {
         }
         let credential = arguments.credentials.digest()?;
         download::download(&arguments.path.to_string_lossy(), &credential, file)?;
-        verify_download(file)?
-    } else {
-        let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
-        match arguments.to {
-            Some(moment) => back_up_past(&location, moment, file)?,
-            None => back_up(&location, file)?,
-        }
-    };
-    say!(
-        "{}: {} znodes and {} sessions as of transaction {}; `znoded restore` creates a new ensemble \
-         from it, without sessions and ephemeral znodes ({})",
-        file.display(),
-        backup.size.znodes,
-        backup.size.sessions,
-        backup.zxid,
-        backup.size.ephemerals
-    );
-    if let Some(explanation) = arguments.to.and_then(Moment::explanation) {
-        say!("{explanation}");
+        return verify_download(file);
     }
-    if let Some(warning) = backup.warning {
-        log::message(format_args!("znoded: {warning}"));
+    let location = Location::find(&arguments.path, arguments.log_dir.as_deref())?;
+    match arguments.to {
+        Some(moment) => back_up_past(&location, moment, file),
+        None => back_up(&location, file),
     }
-    Ok(())
 }
 
 /// Verifies a downloaded backup and removes it if it is invalid.

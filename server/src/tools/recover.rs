@@ -123,7 +123,7 @@ fn next_epoch(survey: &Survey, plan: &RepairPlan) -> Epoch {
 }
 
 /// Moves a separate log directory away, since it belongs to the old ensemble.
-fn set_log_aside(location: &Location) -> Result<Option<PathBuf>, ToolError> {
+pub(super) fn set_log_aside(location: &Location) -> Result<Option<PathBuf>, ToolError> {
     let Some(log_dir) = &location.log_dir else { return Ok(None) };
     let stamp = timestamp::for_names(timestamp::now_ms());
     let (log_path, aside) =

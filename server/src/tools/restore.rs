@@ -3,6 +3,7 @@
 
 mod attempts;
 mod contents;
+mod displace;
 mod online;
 #[cfg(feature = "harness")]
 pub(super) mod simulated;
@@ -22,18 +23,21 @@ use super::data_dir::origin;
 use super::data_dir::state::{self, NewDirectory};
 use super::data_dir::survey::TreeSize;
 use super::error::ToolError;
+use super::recover::set_log_aside;
 use super::report::describe::parse_path;
 use super::report::say;
 use crate::persistence::disk::file::{DIRECTORY_NAME, create_data_dir};
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location::LOG_IDENTITY_NAME;
 use crate::persistence::{Disk, EnsembleId, FileDisk, ReplicaIdentity};
+use displace::{Occupant, Succession};
 use online::RestoreTarget;
 use subtree::Subtree;
 
 /// Arguments of `znoded restore`.
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("online").args(["servers", "subtree"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("checked").args(["subtree", "displace"]))]
 #[command(mut_arg("timeout", |timeout| timeout.default_value("30s")))]
 #[command(mut_arg("connect_timeout", |timeout| timeout.default_value("10s")))]
 pub(crate) struct RestoreArguments {
@@ -60,8 +64,13 @@ pub(crate) struct RestoreArguments {
     #[arg(long, requires = "online")]
     replace: bool,
 
-    /// Show what --path would change, and change nothing
-    #[arg(long, requires = "subtree", conflicts_with = "path")]
+    /// If DIR has the data of an ensemble that began after FILE, move it aside; if it was restored
+    /// from FILE with this --ensemble-id, keep it
+    #[arg(long, requires = "path", conflicts_with = "online")]
+    displace: bool,
+
+    /// Show what --path or --displace would change, and change nothing
+    #[arg(long, requires = "checked")]
     dry_run: bool,
 
     #[command(flatten)]
@@ -106,10 +115,29 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
                 ToolError::Failed(format!("cannot restore {}: {error}", arguments.file.display()))
             },
         )?;
+    let succession = Succession { source, last: info.zxid, target: ensemble_id };
+    let displaced = match arguments.displace.then(|| succession.occupant(path)).transpose()? {
+        Some(Occupant::Restored) => {
+            say!(
+                "{}: already restored from this backup; it keeps its later writes",
+                path.display()
+            );
+            return Ok(());
+        }
+        Some(Occupant::Unrelated(location)) => Some(location),
+        Some(Occupant::Nothing) | None => None,
+    };
+    if arguments.dry_run {
+        say!("would restore {} as of transaction {}", path.display(), info.zxid);
+        return Ok(());
+    }
     let location = create_target(path)?;
     let replica_id = replica_id(arguments.id, &location)?;
     // Held until the new directory is in place, so that no replica starts in between.
-    let locks = lock_empty(&location)?;
+    let locks = match &displaced {
+        Some(displaced) => (Some(displaced.locked()?), Vec::new()),
+        None => (None, lock_empty(&location)?),
+    };
     let identity = ReplicaIdentity { ensemble_id, replica_id };
     let new = NewDirectory {
         data_dir: &location.data_dir,
@@ -118,18 +146,31 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
         tree: &tree,
         imported_sessions: None,
     };
-    if let Some(replaced) = state::install(&new)? {
+    let replaced = state::install(&new)?;
+    let data_dir = location.data_dir.display();
+    match &displaced {
+        Some(displaced) => {
+            for aside in replaced.into_iter().chain(set_log_aside(displaced)?) {
+                say!("{data_dir}: moved the previous files to {}", aside.display());
+            }
+        }
         // It contained nothing but a lock file.
-        let _ = std::fs::remove_dir_all(replaced);
+        None => drop(replaced.map(std::fs::remove_dir_all)),
     }
     drop(locks);
-    let data_dir = location.data_dir.display();
     say!(
         "{data_dir}: {} znodes as of transaction {}; dropped {sessions} sessions and {ephemerals} \
          ephemeral znodes",
         TreeSize::of(&tree).znodes,
         info.zxid
     );
+    describe_replica(arguments, identity, &tree);
+    Ok(())
+}
+
+/// Prints what has been created, and the next steps.
+fn describe_replica(arguments: &RestoreArguments, identity: ReplicaIdentity, tree: &DataTree) {
+    let ReplicaIdentity { ensemble_id, replica_id } = identity;
     match arguments.ensemble_id {
         Some(id) if id == ensemble_id => {
             say!("created replica {replica_id} of the existing ensemble {id}");
@@ -148,10 +189,12 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
             arguments.file.display()
         );
     }
-    if subtree::has_roles(&tree) {
-        say!("once it serves, repeat later revocations: znode ensemble revoke DIR --again");
+    if subtree::has_roles(tree) {
+        say!(
+            "once it serves, repeat later revocations: znode ensemble revoke DIR --again ('znode \
+             ensemble join --restore' needs no such step)"
+        );
     }
-    Ok(())
 }
 
 /// Restores into a running ensemble.
@@ -175,11 +218,19 @@ pub(super) fn create_target(path: &Path) -> Result<Location, ToolError> {
 }
 
 fn replica_id(id: Option<u8>, location: &Location) -> Result<u64, ToolError> {
+    let my_id = location.data_dir.join("myid");
+    let text = std::fs::read_to_string(&my_id);
+    let own = text.as_ref().ok().and_then(|text| text.trim().parse::<u8>().ok());
+    if let Some((id, own)) = id.zip(own).filter(|(id, own)| *id != 0 && id != own) {
+        return Err(ToolError::Usage(format!(
+            "{} contains {own}, so replica {id} could not start there: use --id {own}",
+            my_id.display()
+        )));
+    }
     if let Some(id) = id.map(u64::from).or(location.replica_id) {
         return Ok(id);
     }
-    let my_id = location.data_dir.join("myid");
-    match std::fs::read_to_string(&my_id) {
+    match text {
         Ok(text) => Err(ToolError::Usage(format!(
             "{} contains {}: add --id {} for a member of an ensemble, or --id 0 for a standalone replica",
             my_id.display(),

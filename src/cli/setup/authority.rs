@@ -16,8 +16,9 @@ use openssl::x509::extension::{
 };
 use openssl::x509::{X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
-use znodefs::tls::{groups_of, key_id, role_of, subject_of};
+use znodefs::tls::{groups_of, key_id, revocable, role_of, subject_of};
 use znodefs::wire::role::Role;
+use znodefs::wire::role::revocation::{Revocable, generation_uri};
 use znodefs::wire::role::rule::Group;
 
 use super::host_name::HostName;
@@ -42,6 +43,8 @@ pub struct Identity {
     pub groups: Vec<Group>,
     /// The name by which servers know a revoked key.
     pub key_id: String,
+    /// See [`znodefs::wire::role::revocation`].
+    pub generation: u64,
     pub validity: Range<i64>,
     pub pem: String,
 }
@@ -55,9 +58,23 @@ impl Identity {
             role: role_of(&der)?,
             groups: groups_of(&der),
             key_id: key_id(&der)?,
+            generation: revocable(&der)?.generation(),
             validity: seconds(certificate.not_before())?..seconds(certificate.not_after())?,
             pem,
         })
+    }
+
+    pub fn revocable(&self) -> Revocable {
+        Revocable::new(self.key_id.clone(), self.name.subject(), self.generation)
+    }
+
+    fn claims(&self) -> Claims<'_> {
+        Claims {
+            name: &self.name,
+            role: self.role,
+            groups: &self.groups,
+            generation: self.generation,
+        }
     }
 
     /// Returns the certificate without the key.
@@ -78,6 +95,14 @@ impl From<Identity> for String {
     fn from(identity: Identity) -> String {
         identity.pem
     }
+}
+
+/// What a certificate says about its host.
+pub struct Claims<'a> {
+    pub name: &'a HostName,
+    pub role: Role,
+    pub groups: &'a [Group],
+    pub generation: u64,
 }
 
 /// The certificate authority of one ensemble.
@@ -115,36 +140,32 @@ impl Authority {
     }
 
     /// Certifies a new key.
-    pub fn issue(
-        &self,
-        name: &HostName,
-        role: Role,
-        groups: &[Group],
-        validity: Range<i64>,
-    ) -> Result<Identity, Failure> {
-        self.certify(&new_key()?, name, role, groups, validity)
+    pub fn issue(&self, claims: Claims<'_>, validity: Range<i64>) -> Result<Identity, Failure> {
+        self.certify(&new_key()?, claims, validity)
     }
 
     /// Certifies the same key again, so that one revocation covers all certificates of a host.
-    pub fn renew(&self, old: &Identity, validity: Range<i64>) -> Result<Identity, Failure> {
-        let key = PKey::private_key_from_pem(old.pem.as_bytes())?;
-        self.certify(&key, &old.name, old.role, &old.groups, validity)
+    pub fn renew(&self, old: &Identity, mut validity: Range<i64>) -> Result<Identity, Failure> {
+        // `join` knows the newer certificate by its start, also of two from the same second.
+        if (validity.start..validity.start + BACKDATING).contains(&old.validity.start) {
+            validity.start = old.validity.start + 1;
+        }
+        self.certify(&PKey::private_key_from_pem(old.pem.as_bytes())?, old.claims(), validity)
     }
 
     /// Returns the certificate with which the mounts of a superuser are writers. It is for the same
     /// key, so that a revocation covers it, and is useless without that key's file.
     pub fn for_mounts(&self, host: &Identity) -> Result<Identity, Failure> {
-        let writer = Identity { role: Role::Writer, ..host.clone() };
-        let writer = self.renew(&writer, host.validity.clone())?;
+        let key = PKey::private_key_from_pem(host.pem.as_bytes())?;
+        let claims = Claims { role: Role::Writer, ..host.claims() };
+        let writer = self.certify(&key, claims, host.validity.clone())?;
         Identity::try_from(writer.certificate_pem()?).map_err(Failure::failed)
     }
 
     fn certify(
         &self,
         key: &PKey<Private>,
-        name: &HostName,
-        role: Role,
-        groups: &[Group],
+        Claims { name, role, groups, generation }: Claims<'_>,
         validity: Range<i64>,
     ) -> Result<Identity, Failure> {
         let mut usage = ExtendedKeyUsage::new();
@@ -153,6 +174,9 @@ impl Authority {
         names.uri(&role.uri());
         for group in groups {
             names.uri(&group.uri());
+        }
+        if generation > 0 {
+            names.uri(&generation_uri(generation));
         }
         if role == Role::Replica {
             usage.server_auth();

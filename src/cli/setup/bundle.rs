@@ -17,7 +17,7 @@ const FORMAT: u32 = 1;
 /// The format follows on the same line.
 const BEGIN: &str = "-----BEGIN ZNODEFS BUNDLE FORMAT";
 const DASHES: &str = "-----";
-const END: &str = "-----END ZNODEFS BUNDLE-----";
+pub const END: &str = "-----END ZNODEFS BUNDLE-----";
 const BYTES_PER_LINE: usize = 48;
 
 const DAMAGED: &str = "the bundle was edited or damaged (copy it again)";
@@ -35,6 +35,12 @@ pub struct Bundle {
     /// The certificate for the mounts of a superuser. Bundles of 0.3 lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_mounts: Option<Identity>,
+    /// For a replica: the entries that bar revoked hosts, also from a new or restored tree.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations: Option<Vec<String>>,
+    /// Grows with each change of the members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members_version: Option<i64>,
 }
 
 /// Stored as `server.N` lines.

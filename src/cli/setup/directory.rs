@@ -2,9 +2,13 @@
 //! `client.conf` follow from them, so the next command completes one that was interrupted.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::authority::Authority;
+use znodefs::wire::role::Role;
+use znodefs::wire::role::rule::Group;
+
+use super::authority::{Authority, Claims};
 use super::files::{self, PRIVATE, cannot};
 use super::host_name::HostName;
 use super::roster::Roster;
@@ -55,6 +59,18 @@ impl Directory {
         let authority = Authority::from_pem(&read(KEY_FILE)?, &read(AUTHORITY_FILE)?)
             .ok_or_else(|| invalid(KEY_FILE, "not the private key of ca.pem"))?;
         Ok(Directory { path: path.into(), authority, roster, _lock: lock })
+    }
+
+    /// Adds a host with a new key to the roster.
+    pub fn issue(
+        &mut self,
+        name: &HostName,
+        role: Role,
+        groups: &[Group],
+        validity: Range<i64>,
+    ) -> Result<(), Failure> {
+        let claims = Claims { name, role, groups, generation: self.roster.generation(name) };
+        self.roster.add(self.authority.issue(claims, validity)?)
     }
 
     /// Writes the roster first, so that no bundle has a key that cannot be revoked.

@@ -19,6 +19,11 @@ impl HostName {
         &self.0
     }
 
+    /// Returns the subject of the host's certificates.
+    pub fn subject(&self) -> String {
+        format!("CN={}", self.0)
+    }
+
     pub fn address(&self) -> Option<IpAddr> {
         self.0.parse().ok()
     }

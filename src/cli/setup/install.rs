@@ -1,36 +1,93 @@
 //! Writes the files of a bundle on its host, after checking that they replace nothing of another
 //! ensemble or host.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use nix::unistd::User;
-use znodefs::wire::role::Role;
+use znodefs::client::ConnectString;
+use znodefs::wire::role::{Role, revocation};
 
 use super::authority::Identity;
 use super::bundle::Bundle;
 use super::files::{self, PRIVATE, PUBLIC, cannot};
+use super::machine;
 use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE, REPLICA_FILE};
 use crate::cli::failure::Failure;
 
 const FOREIGN: &str = "belongs to another ensemble";
 
+/// The refusal of a bundle from before a change of the members.
+pub const OLD_MEMBERS: &str = "cannot join: the bundle has an older list of replicas than this host \
+    (use the newest bundle; 'znode ensemble revoke DIR --again' updates an older directory); nothing \
+    was changed";
+
+const ETC: &str = "etc/znodefs";
+
+/// What an earlier `join` has left on a host.
+pub struct Installed {
+    pub identity: Option<Identity>,
+    pub servers: Option<ConnectString>,
+    members_version: Option<i64>,
+}
+
+impl Installed {
+    pub fn read(root: &Path) -> Result<Installed, Failure> {
+        let read = |name| files::read(&root.join(ETC).join(name));
+        let client = read(CLIENT_FILE)?.unwrap_or_default();
+        Ok(Installed {
+            identity: read(IDENTITY_FILE)?.and_then(|pem| pem.try_into().ok()),
+            servers: settings::listed_servers(&client),
+            members_version: settings::members_version(&client),
+        })
+    }
+}
+
+/// Writes the files with which an identity connects into a new directory, and returns the path of
+/// their `client.conf`.
+pub fn write_for_trial(
+    directory: &Path,
+    authority: &str,
+    identity: &Identity,
+    servers: &ConnectString,
+) -> Result<PathBuf, Failure> {
+    files::create_directory(directory, 0o700)?;
+    let client = settings::client(None, servers);
+    for (name, text) in
+        [(AUTHORITY_FILE, authority), (IDENTITY_FILE, &identity.pem), (CLIENT_FILE, &client)]
+    {
+        files::write(&directory.join(name), text, PRIVATE, None)?;
+    }
+    Ok(directory.join(CLIENT_FILE))
+}
+
 /// A bundle that may be installed.
 pub struct Installation<'a> {
     bundle: &'a Bundle,
     pub etc: PathBuf,
-    data: PathBuf,
+    pub data: PathBuf,
+    installed: Installed,
 }
 
 impl Installation<'_> {
-    /// Checks the files below `root`, and changes none.
-    pub fn check<'a>(bundle: &'a Bundle, root: &Path) -> Result<Installation<'a>, Failure> {
-        let installation = Installation {
-            bundle,
-            etc: root.join("etc/znodefs"),
-            data: root.join("var/lib/znodefs"),
-        };
+    /// Checks the files below `root`, and changes none. A key that `is_revoked` gives way to any other.
+    pub fn check<'a>(
+        bundle: &'a Bundle,
+        root: &Path,
+        installed: Installed,
+        is_revoked: bool,
+    ) -> Result<Installation<'a>, Failure> {
+        let data = root.join("var/lib/znodefs");
+        let installation = Installation { bundle, etc: root.join(ETC), data, installed };
         let has_joined = installation.is_marked(&installation.etc)?;
-        installation.check_identity(has_joined)?;
+        installation.check_identity(has_joined, is_revoked)?;
+        let Installed { servers, members_version, .. } = &installation.installed;
+        let offered = bundle.members.servers(bundle.client_port).servers;
+        if *members_version > bundle.members_version
+            && servers.as_ref().is_some_and(|known| known.servers != offered)
+        {
+            return Err(Failure::failed(OLD_MEMBERS));
+        }
         if let Some(id) = bundle.server_id {
             installation.check_replica(id, has_joined)?;
         }
@@ -64,31 +121,32 @@ impl Installation<'_> {
         files::write(&directory.join(AUTHORITY_FILE), &self.bundle.authority, PUBLIC, owner)
     }
 
-    fn old_identity(&self) -> Result<Option<Identity>, Failure> {
-        Ok(files::read(&self.etc.join(IDENTITY_FILE))?.and_then(|pem| pem.try_into().ok()))
-    }
-
     fn old_replica_settings(&self) -> Result<Option<String>, Failure> {
         Ok(files::read(&self.replica_file())?.filter(|text| !settings::is_packaged(text)))
     }
 
-    fn check_identity(&self, has_joined: bool) -> Result<(), Failure> {
+    fn check_identity(&self, has_joined: bool, is_revoked: bool) -> Result<(), Failure> {
         let path = self.etc.join(IDENTITY_FILE);
         for file in [&path, &self.client_file()] {
             if !has_joined && file.exists() {
                 return Err(in_the_way(file, FOREIGN));
             }
         }
-        let Some(old) = self.old_identity()? else { return Ok(()) };
+        let Some(old) = &self.installed.identity else { return Ok(()) };
         let new = &self.bundle.identity;
         if old.name != new.name || (old.role == Role::Replica && new.role != old.role) {
             let reason = format!("belongs to the {} {}", old.role.name(), old.name);
             return Err(in_the_way(&path, &reason));
         }
-        if old.key_id != new.key_id && old.validity.start > new.validity.start {
-            return Err(in_the_way(&path, "has a newer key than this bundle"));
+        let age = |identity: &Identity| (identity.generation, identity.validity.start);
+        if age(old) <= age(new) || is_revoked {
+            return Ok(());
         }
-        Ok(())
+        match old.key_id == new.key_id {
+            true if old.validity.end < machine::now() => Ok(()),
+            true => Err(in_the_way(&path, "has a newer certificate than this bundle")),
+            false => Err(in_the_way(&path, "has a newer key than this bundle")),
+        }
     }
 
     fn check_replica(&self, id: u8, has_joined: bool) -> Result<(), Failure> {
@@ -121,8 +179,8 @@ impl Installation<'_> {
     /// reloaded: they follow a renewed certificate, but not other servers, roles or groups.
     pub fn write(&self, owner: Option<&User>) -> Result<bool, Failure> {
         let Bundle { identity, members, client_port, server_id, .. } = self.bundle;
-        let old = self.old_identity()?;
-        let changes_role = old.as_ref().is_some_and(|old| old.role != identity.role);
+        let old = self.installed.identity.as_ref();
+        let changes_role = old.is_some_and(|old| old.role != identity.role);
         let changes_groups = old.is_some_and(|old| old.groups != identity.groups);
         files::create_directory(&self.etc, 0o755)?;
         self.mark(&self.etc, None)?;
@@ -137,6 +195,7 @@ impl Installation<'_> {
         }
         let old = files::read(&self.client_file())?;
         let new = settings::client(old.as_deref(), &members.servers(*client_port));
+        let new = settings::with_members_version(new, self.bundle.members_version);
         files::write(&self.client_file(), &new, PUBLIC, None)?;
         if let Some(id) = server_id {
             self.write_replica(*id, owner)?;
@@ -152,9 +211,33 @@ impl Installation<'_> {
         }
         self.mark(&self.data, owner)?;
         files::write(&self.data.join("myid"), &format!("{id}\n"), PUBLIC, owner)?;
+        self.add_revocations(owner)?;
         let old = self.old_replica_settings()?;
         let new = settings::replica(old.as_deref(), self.bundle, &self.etc, &self.data);
         files::write(&self.replica_file(), &new, PUBLIC, None)
+    }
+
+    /// Keeps the entries of earlier bundles: this one may come from an older directory.
+    fn add_revocations(&self, owner: Option<&User>) -> Result<(), Failure> {
+        let path = self.data.join(revocation::FILE_NAME);
+        let old = files::read(&path)?.unwrap_or_default();
+        let new = self.bundle.revocations.iter().flatten().map(String::as_str);
+        let lines: BTreeSet<String> = old.lines().chain(new).map(|it| format!("{it}\n")).collect();
+        if lines.is_empty() {
+            return Ok(());
+        }
+        files::write(&path, &String::from_iter(lines), PUBLIC, owner)
+    }
+
+    /// Returns the running mounts that use the installed files and have no server.
+    pub fn disconnected_mounts(&self) -> Vec<String> {
+        let uses_files = |mountpoint: &String| {
+            let settings = files::read(&self.mount_file(&machine::unit_instance(mountpoint)));
+            settings.ok().flatten().is_some_and(|text| !text.lines().any(has_source))
+        };
+        let mut mounts = machine::mountpoints();
+        mounts.retain(|mountpoint| uses_files(mountpoint) && !machine::is_connected(mountpoint));
+        mounts
     }
 
     fn mount_file(&self, instance: &str) -> PathBuf {
@@ -164,7 +247,6 @@ impl Installation<'_> {
     /// Checks that an instance of `znode-mount@.service` would mount this ensemble.
     pub fn check_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
         let path = self.mount_file(instance);
-        let has_source = |line: &str| line.trim_start().starts_with("SOURCE=");
         let is_empty = || mountpoint.read_dir().is_ok_and(|mut entries| entries.next().is_none());
         match files::read(&path)? {
             Some(text) if text.lines().any(has_source) && !self.is_marked(&self.etc)? => {
@@ -215,6 +297,10 @@ impl Installation<'_> {
         };
         files::write(&self.mount_certificate(), &certificate, PUBLIC, None)
     }
+}
+
+fn has_source(line: &str) -> bool {
+    line.trim_start().starts_with("SOURCE=")
 }
 
 fn in_the_way(path: &Path, reason: &str) -> Failure {

@@ -45,6 +45,21 @@ pub fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
     Err(Failure::failed(format!("'systemctl {}' failed: {reason}", arguments.join(" "))))
 }
 
+/// Returns where znodefs is mounted.
+pub fn mountpoints() -> Vec<String> {
+    let table = std::fs::read("/proc/self/mounts").unwrap_or_default();
+    let mountpoint = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        [_, path, "fuse.znodefs", ..] => Some(path.replace("\\040", " ").replace("\\134", "\\")),
+        _ => None,
+    };
+    String::from_utf8_lossy(&table).lines().filter_map(mountpoint).collect()
+}
+
+pub fn is_connected(mountpoint: &str) -> bool {
+    let state = std::fs::read(Path::new(mountpoint).join("@status/state"));
+    state.is_ok_and(|state| state == b"connected\n")
+}
+
 /// Returns the instance of a unit for a clean path, as `systemd-escape --path` does.
 pub fn unit_instance(path: &str) -> String {
     let escape = |(index, byte): (usize, u8)| match byte {

@@ -1,8 +1,11 @@
 //! The hosts of an ensemble, and the rules for adding and revoking them. No I/O.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use znodefs::wire::membership::{Member, MemberRole, ServerId};
 use znodefs::wire::role::Role;
+use znodefs::wire::role::revocation::{Revoked, subject_entry};
 
 use super::authority::{Authority, Identity};
 use super::bundle::{Bundle, Members};
@@ -45,6 +48,12 @@ pub struct Roster {
     pub members: Members,
     /// Oldest first. Of those with one name, all but the last are revoked.
     pub hosts: Vec<Host>,
+    /// Grows with each change of `members`. It is at least the time of that, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    members_version: Option<i64>,
+    /// By subject, the generation below which certificates are revoked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    generations: BTreeMap<String, u64>,
 }
 
 impl Roster {
@@ -55,8 +64,14 @@ impl Roster {
         if distinct.len() < 4 {
             return Err(Failure::usage("the three ports must differ, and must not be 0"));
         }
-        let mut roster =
-            Roster { format: FORMAT, ports, members: Members::default(), hosts: Vec::new() };
+        let mut roster = Roster {
+            format: FORMAT,
+            ports,
+            members: Members::default(),
+            hosts: Vec::new(),
+            members_version: None,
+            generations: BTreeMap::new(),
+        };
         identities.into_iter().try_for_each(|identity| roster.add(identity))?;
         roster.members.0 = roster.hosts.iter().filter_map(|host| roster.as_voter(host)).collect();
         Ok(roster)
@@ -86,15 +101,85 @@ impl Roster {
         })
     }
 
-    /// Returns the administrator whose certificate lasts longest.
+    /// Returns the administrator that the directory acts as: the first one, until it is revoked.
     pub fn administrator(&self) -> Result<&Host, Failure> {
-        let all = self.admitted().filter(|host| host.identity.role == Role::Admin);
-        all.max_by_key(|host| host.identity.validity.end).ok_or_else(|| {
+        self.admitted().find(|host| host.identity.role == Role::Admin).ok_or_else(|| {
             Failure::failed(
                 "the last administrator must stay (add another one with 'znode ensemble add \
                  --admin')",
             )
         })
+    }
+
+    /// Returns the generation of a host's next key.
+    pub fn generation(&self, name: &HostName) -> u64 {
+        self.generations.get(&name.subject()).copied().unwrap_or(0)
+    }
+
+    /// Revokes all keys of a name. The clock covers those that neither this roster nor the
+    /// ensemble's revocations remember, because both come from older backups.
+    pub fn revoke(&mut self, name: &HostName, now: i64) {
+        let mut generation = self.generation(name);
+        for host in self.hosts.iter_mut().filter(|host| host.identity.name == *name) {
+            host.revoked_at.get_or_insert(now);
+            generation = generation.max(host.identity.generation);
+        }
+        let next = generation.saturating_add(1).max(now.unsigned_abs().saturating_mul(1000));
+        self.generations.insert(name.subject(), next);
+    }
+
+    /// Adopts the revocations of the ensemble, which another copy of the directory may have made.
+    pub fn learn(&mut self, revoked: &Revoked, now: i64) {
+        for (subject, generation) in revoked.generations() {
+            let known = self.generations.entry(subject.into()).or_default();
+            *known = generation.max(*known);
+        }
+        for host in self.hosts.iter_mut().filter(|host| revoked.bars(&host.identity.revocable())) {
+            host.revoked_at.get_or_insert(now);
+        }
+    }
+
+    /// Returns the entries that bar the revoked hosts, each with the host's name.
+    pub fn revocations(&self) -> impl Iterator<Item = (String, &str)> {
+        let revoked = self.hosts.iter().filter(|host| host.revoked_at.is_some());
+        let keys = revoked.map(|host| (host.identity.key_id.clone(), host.identity.name.as_str()));
+        keys.chain(self.generations.iter().map(|(subject, generation)| {
+            (subject_entry(subject, *generation), subject.trim_start_matches("CN="))
+        }))
+    }
+
+    pub fn set_members(&mut self, members: Members, now: i64) {
+        let servers = |members: &Members| members.servers(self.ports.client);
+        if servers(&members) != servers(&self.members) {
+            self.members_version = Some(now.max(self.members_version.unwrap_or(0) + 1));
+        }
+        self.members = members;
+    }
+
+    /// Makes these replicas the voters, and revokes all others.
+    pub fn replace_replicas(&mut self, names: &[HostName], now: i64) -> Result<(), Failure> {
+        let mut members = Vec::new();
+        let mut others = Vec::new();
+        for host in self.admitted() {
+            let Identity { name, role, .. } = &host.identity;
+            match (names.contains(name), self.as_voter(host)) {
+                (true, Some(member)) => members.push(member),
+                (true, None) => {
+                    let role = role.name();
+                    return Err(Failure::failed(format!(
+                        "{name} is a {role}: choose another name"
+                    )));
+                }
+                (false, Some(_)) => others.push(name.clone()),
+                (false, None) => {}
+            }
+        }
+        if members.len() != names.len() {
+            return Err(Failure::usage("a name is used twice"));
+        }
+        others.iter().for_each(|name| self.revoke(name, now));
+        self.set_members(Members(members), now);
+        Ok(())
     }
 
     pub fn add(&mut self, identity: Identity) -> Result<(), Failure> {
@@ -159,6 +244,10 @@ impl Roster {
             members,
             client_port: self.ports.client,
             for_mounts: host.for_mounts.clone(),
+            revocations: host
+                .server_id
+                .map(|_| self.revocations().map(|(entry, _)| entry).collect()),
+            members_version: self.members_version,
         }
     }
 }

@@ -13,6 +13,9 @@ pub const IDENTITY_FILE: &str = "host.pem";
 pub const CLIENT_FILE: &str = "client.conf";
 pub const REPLICA_FILE: &str = "zoo.cfg";
 
+/// A comment, since older versions reject keys that they do not know.
+const MEMBERS_VERSION: &str = "# version of the list of servers: ";
+
 /// The certificate that makes the mounts of a superuser writers.
 pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
 
@@ -31,11 +34,29 @@ pub fn client(old: Option<&str>, servers: &ConnectString) -> String {
          tls_cert={IDENTITY_FILE}\n"
     );
     let text = old.unwrap_or(&new);
-    let listed = settings(text).filter(|(key, _)| *key == "servers").last();
-    let chroot = listed.and_then(|(_, value)| {
-        value.trim_matches(['"', '\'']).parse::<ConnectString>().ok()?.chroot
-    });
+    let chroot = listed_servers(text).and_then(|listed| listed.chroot);
     with_lines(text, "servers", &format!("servers={servers}{}\n", chroot.unwrap_or_default()))
+}
+
+/// Returns the servers of a `client.conf`.
+pub fn listed_servers(text: &str) -> Option<ConnectString> {
+    let (_, value) = settings(text).filter(|(key, _)| *key == "servers").last()?;
+    value.trim_matches(['"', '\'']).parse().ok()
+}
+
+/// Returns the version of the members that a `client.conf` lists.
+pub fn members_version(text: &str) -> Option<i64> {
+    text.lines().find_map(|line| line.strip_prefix(MEMBERS_VERSION)?.trim().parse().ok())
+}
+
+/// Records that version, unless the file has a later one.
+pub fn with_members_version(text: String, version: Option<i64>) -> String {
+    match version.filter(|_| version > members_version(&text)) {
+        Some(version) => {
+            with_lines(&text, MEMBERS_VERSION, &format!("{MEMBERS_VERSION}{version}\n"))
+        }
+        None => text,
+    }
 }
 
 pub fn replica(old: Option<&str>, bundle: &Bundle, etc: &Path, data: &Path) -> String {

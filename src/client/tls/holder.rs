@@ -7,9 +7,10 @@ use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Decode, Encode, ErrorKind, Result, Tag, Tagged};
 use rustls::pki_types::CertificateDer;
 use znodefs_wire::role::Role;
+use znodefs_wire::role::revocation::{Revocable, generation_from_uri};
 use znodefs_wire::role::rule::{GROUPS_MAX, Group};
 
-use super::subject::elements;
+use super::subject::{elements, subject_of};
 
 const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
 /// The tag numbers of `extensions` and `uniformResourceIdentifier` in RFC 5280.
@@ -24,6 +25,13 @@ pub fn role_of(certificate: &CertificateDer<'_>) -> Option<Role> {
 /// Returns the groups that a certificate names, up to [`GROUPS_MAX`].
 pub fn groups_of(certificate: &CertificateDer<'_>) -> Vec<Group> {
     uris(certificate).filter_map(Group::from_uri).take(GROUPS_MAX).collect()
+}
+
+/// Returns what revocations know a certificate by; `None` if it is malformed.
+pub fn revocable(certificate: &CertificateDer<'_>) -> Option<Revocable> {
+    let generation = uris(certificate).find_map(generation_from_uri).unwrap_or(0);
+    let subject = subject_of(certificate).unwrap_or_default();
+    Some(Revocable::new(key_id(certificate)?, subject, generation))
 }
 
 fn uris(certificate: &[u8]) -> impl Iterator<Item = &str> {

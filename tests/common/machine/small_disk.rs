@@ -27,11 +27,19 @@ pub struct SmallDisk {
 impl SmallDisk {
     /// Mounts a tmpfs on a directory, which is created if missing.
     pub fn mount(path: &Path, megabytes: u64) -> SmallDisk {
+        SmallDisk::tmpfs(path, &format!("size={megabytes}m"))
+    }
+
+    /// Like [`SmallDisk::mount`], with enough space and few inodes.
+    pub fn with_inodes(path: &Path, inodes: u64) -> SmallDisk {
+        SmallDisk::tmpfs(path, &format!("size=200m,nr_inodes={inodes}"))
+    }
+
+    fn tmpfs(path: &Path, options: &str) -> SmallDisk {
         std::fs::create_dir_all(path).expect("a directory of the test's own");
         let reaper = Reaper::of(path);
-        let options = format!("size={megabytes}m");
         let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
-        mount(kind, path, kind, flags, Some(options.as_str())).expect("a tmpfs: tests run as root");
+        mount(kind, path, kind, flags, Some(options)).expect("a tmpfs: tests run as root");
         SmallDisk { path: path.to_path_buf(), _reaper: reaper }
     }
 

@@ -11,7 +11,7 @@ use znodefs_tests::binaries::source_directory;
 
 use super::machines::Machines;
 
-const HOSTS: [&str; 7] = ["zk1", "zk2", "zk3", "zk4", "web1", "web2", "db1"];
+const HOSTS: [&str; 10] = ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1"];
 
 struct Step<'a> {
     host: &'a str,
@@ -61,6 +61,9 @@ pub fn follow(machines: &Machines, page: &str) {
         if step.command.starts_with("export ") {
             exports.insert(step.host, step.command);
         }
+        if step.command.contains("znoded backup") && step.host == "admin" {
+            machines.sh("zk1", "znode -s zk1:2281 ls /").ok();
+        }
         if step.command.starts_with("znoded history") {
             // The replica catches up while a reader changes windows.
             machines.sh(step.host, "znode -s $HOSTNAME:2281 ls /").ok();
@@ -102,9 +105,13 @@ fn the_page_on_production_works_as_printed() {
     let Some(machines) = Machines::boot(&HOSTS) else { return };
     follow(&machines, &page);
     machines.sh("web2", "znode get /secrets/token").fails("not permitted");
-    machines.sh("zk3", "znode ls /").fails("revoked");
-    // The new replica is part of the quorum, and both mounts have lasted.
-    machines.sh("zk1", "systemctl stop znoded").ok();
+    for replica in ["zk3", "zk4"] {
+        let list = "ZNODE_CONFIG=/etc/znodefs/client.conf znode -s zk5:2281 ls /";
+        machines.sh(replica, list).fails("revoked");
+    }
+    // All new replicas are part of the quorum, and both mounts have lasted.
+    machines.until("zk7", "znode ensemble status --all");
+    machines.sh("zk5", "systemctl stop znoded").ok();
     machines.sh("web1", "echo last >> /mnt/zk/motd").ok();
     assert_eq!(machines.sh("web2", "sync /mnt/zk; cat /mnt/zk/motd").ok(), "hello\nagain\nlast\n");
 }

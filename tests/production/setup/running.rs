@@ -4,10 +4,10 @@ use znodefs_tests::binaries::python;
 
 use super::machines::Machines;
 
-const ADMIN: &str = "ZNODE_CONFIG=prod/client.conf znode";
+pub const ADMIN: &str = "ZNODE_CONFIG=prod/client.conf znode";
 
 /// Returns an ensemble of the first `voters` of zk1 to zk3, with the writers web1 and web2.
-fn joined(voters: usize) -> Option<Machines> {
+pub fn joined(voters: usize) -> Option<Machines> {
     let names = ["zk1", "zk2", "zk3", "web1", "web2"];
     let machines = Machines::boot(&names)?;
     let replicas = names[..voters].join(" ");

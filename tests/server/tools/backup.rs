@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use znodefs::CreateMode;
-use znodefs_tests::{Directory, Process, Server, WireClient, binary, free_port, wait_until};
+use znodefs_tests::{Directory, Process, Server, Shell, WireClient, binary, free_port, wait_until};
 
 use crate::damage::{VALUES, names, path};
 use crate::damage::{assert_values, damage_value, filled, filled_and_killed, log_file, znoded};
@@ -22,6 +22,21 @@ fn start(data: &std::path::Path, log: &std::path::Path) -> (Process, String) {
         WireClient::try_connect(&address).is_ok()
     });
     (process, address)
+}
+
+#[test]
+fn a_backup_goes_to_standard_output_or_fails() {
+    let server = filled();
+    let directory = Directory::new();
+    let shell = Shell::new(&directory)
+        .variable("ZNODED", binary("znoded").display())
+        .variable("DATA", server.data_directory().display())
+        .variable("TMPDIR", directory.display());
+    shell.sh("$ZNODED backup $DATA - > piped").says_only(0, &["as of transaction"]);
+    shell.sh("$ZNODED backup $DATA - > /dev/full").says_only(1, &["standard output"]);
+    assert_eq!(shell.sh("ls -A").ok(), "piped\n");
+    shell.sh("mkdir data; echo 2 > data/myid; $ZNODED restore --id 1 piped data").fails("--id 2");
+    shell.sh("$ZNODED restore --id 2 piped data").ok();
 }
 
 #[test]

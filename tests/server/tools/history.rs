@@ -258,6 +258,24 @@ fn history_is_the_first_thing_to_go_on_a_full_disk() {
 }
 
 #[test]
+fn the_history_leaves_inodes_to_the_replica() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let mut ensemble = Ensemble::configure(1, 0, MANY_SNAPSHOTS);
+    let data = ensemble.data_directory(1);
+    let _disk = SmallDisk::with_inodes(&data, 80);
+    ensemble.start_member(1);
+    ensemble.wait_until_serving(1);
+    let mut client = WireClient::connect(&ensemble.address(1));
+    client.create("/t", None);
+    // Far more snapshots and logs than the disk has inodes; each write must succeed.
+    (0..3000).for_each(|_| client.set("/t", None));
+    assert!((1..30).contains(&history_files(&data)));
+    assert!(ensemble.log_text(1).contains("few free inodes"));
+}
+
+#[test]
 fn a_small_disk_for_snapshots_costs_no_log() {
     if !Feature::Tmpfs.is_available() {
         return;

@@ -272,6 +272,13 @@ impl Attempt<'_> {
             Ok(Err(error)) => anyhow!(error).context("cannot resume the session"),
             Err(_) => anyhow!("cannot resume the session: no server answered in time"),
         };
-        if self.offer.is_outage_of(self.servers) { Ok(None) } else { Err(failure) }
+        // A closed ensemble may have been restored under other names. Its servers refuse a client of
+        // another tree.
+        let may_have_moved = !self.offer.is_connected && self.plan.has_role();
+        if may_have_moved || self.offer.is_outage_of(self.servers) {
+            Ok(None)
+        } else {
+            Err(failure)
+        }
     }
 }

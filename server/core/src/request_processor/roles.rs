@@ -1,8 +1,11 @@
 //! What the roles of hosts (`ssl.roles`) forbid whatever ACLs say, and the ACLs with which their
 //! tree begins. No I/O.
 
-use znodefs_wire::role::{REVOKED_PATH, Role, is_default, is_private, with_permissions_of};
-use znodefs_wire::{Acl, Permissions, Request, SessionId};
+use znodefs_wire::request::CreateRequest;
+use znodefs_wire::role::{
+    ORIGIN_PATH, REVOKED_PATH, Role, is_default, is_private, with_permissions_of,
+};
+use znodefs_wire::{Acl, CreateMode, Permissions, Request, SessionId, Zxid};
 
 use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
 use crate::tree::{DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
@@ -12,7 +15,9 @@ use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
 pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
     match identities.iter().find_map(Identity::role) {
         None => true,
-        Some(Role::Writer) => !path.starts_with(REVOKED_PATH) && !path.starts_with(QUOTA_PATH),
+        Some(Role::Writer) => {
+            ![ORIGIN_PATH, REVOKED_PATH, QUOTA_PATH].iter().any(|own| path.starts_with(own))
+        }
         Some(role) => role.is_superuser(),
     }
 }
@@ -43,7 +48,7 @@ pub(super) fn inherited_acl(
 
 impl RequestProcessor {
     /// Prepares a transaction that restricts the built-in znodes that are open, as those of a new
-    /// tree or of a backup without roles.
+    /// tree or of a backup without roles. A new tree also gets its [`ORIGIN_PATH`].
     pub fn prepare_role_acls(
         &mut self,
         tree: &DataTree,
@@ -62,6 +67,11 @@ impl RequestProcessor {
                 let acl = with_permissions_of(node.acl(), &closed);
                 requests.push(Request::SetAcl { path, acl, version: node.stat().aversion });
             }
+        }
+        if tree.last_applied() == Zxid::ZERO {
+            let origin =
+                CreateRequest::new(ORIGIN_PATH, None, vec![read()], CreateMode::Persistent, 0);
+            requests.push(Request::Create(origin));
         }
         if requests.is_empty() {
             return Ok(None);

@@ -288,6 +288,11 @@ impl Disk for FileDisk {
         Some(fs::metadata(&self.path).ok()?.dev())
     }
 
+    fn free_files(&self) -> Option<u64> {
+        let status = fstatvfs(&self.writable.as_ref()?.directory).ok()?;
+        (status.files() > 0).then(|| status.files_available())
+    }
+
     fn free_space(&self) -> Result<u64, DiskError> {
         // Read-only users need no space.
         let Some(writable) = &self.writable else { return Ok(0) };

@@ -14,6 +14,9 @@ use crate::persistence::snapshot::parse_snapshot_name;
 /// The maximum number of files, which bounds the work of [`trim`].
 const FILES_MAX: usize = 10_000;
 
+/// The inodes that the replica may need before the next [`trim`].
+const RESERVED_FILES: usize = 32;
+
 /// How much history to keep.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
@@ -48,6 +51,13 @@ impl<'a> Usage<'a> {
         let is_shared = self.disk.device() == other.disk.device();
         let of_other = if is_shared { other.bytes + other.reserve } else { 0 };
         Ok(self.count > 0 && self.bytes + self.reserve + of_other > self.disk.free_space()?)
+    }
+
+    /// Like [`Usage::lacks_space`], for inodes.
+    fn lacks_files(&self, other: &Usage<'_>) -> bool {
+        let of_other = if self.disk.device() == other.disk.device() { other.count } else { 0 };
+        let needed = (self.count + of_other + RESERVED_FILES) as u64;
+        self.count > 0 && self.disk.free_files().is_some_and(|free| needed > free)
     }
 
     fn remove(&mut self, file: &File) -> Result<(), DiskError> {
@@ -121,6 +131,9 @@ fn find_shortage(
         if usage.lacks_space(other)? {
             return Ok(Some(format!("little free space in {}", usage.disk.path().display())));
         }
+        if usage.lacks_files(other) {
+            return Ok(Some(format!("few free inodes in {}", usage.disk.path().display())));
+        }
     }
     if data.bytes + log.bytes > retention.bytes_max {
         return Ok(Some("history.sizeLimitInMb is reached".into()));
@@ -139,7 +152,7 @@ fn thin_out(
     let disk = data.disk;
     let generation = |file: &File| Some(header(disk, &file.name, FileKind::Snapshot)?.generation);
     for position in (0..data.count).rev() {
-        if !data.lacks_space(log)? {
+        if !data.lacks_space(log)? && !data.lacks_files(log) {
             break;
         }
         let earlier = match position.checked_sub(1) {

@@ -2,6 +2,7 @@
 //! moved into the history. Each snapshot from the leader ends a `span`, and leaves a gap. Reads only
 //! the files that a question needs, one record at a time, and works while the replica runs.
 
+mod cut;
 mod span;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -271,8 +271,7 @@ async fn check_members(connector: &Connector<'_>) -> Result<(), Failure> {
             return Err(refusal(replicas.describe_missing(id), fix));
         }
         for replica in replicas.serving.values() {
-            let known = replica.client.who_am_i().await.map_err(|error| replica.failure(&error))?;
-            if !known.iter().any(|it| it.scheme == rule::GROUP_SCHEME && it.user == rule::ALL) {
+            if !replica.knows_rules().await? {
                 return Err(refusal(replica.to_string(), "upgrade it, and set ssl.roles=true"));
             }
         }

@@ -6,6 +6,7 @@ mod administrator;
 mod hosts;
 mod init;
 mod join;
+mod rebuild;
 mod renew;
 pub mod replicas;
 mod revoke;
@@ -43,6 +44,7 @@ enum EnsembleSubcommand {
     Join(join::JoinCommand),
     Revoke(revoke::RevokeCommand),
     Renew(renew::RenewCommand),
+    Rebuild(rebuild::RebuildCommand),
     Hosts(hosts::HostsCommand),
     Status(StatusCommand),
     TransferLeader(transfer_leader::TransferLeaderCommand),
@@ -84,6 +86,7 @@ impl EnsembleCommand {
             EnsembleSubcommand::Join(command) => command.run(given).await,
             EnsembleSubcommand::Revoke(command) => command.run(given).await,
             EnsembleSubcommand::Renew(command) => command.run(),
+            EnsembleSubcommand::Rebuild(command) => command.run(given).await,
             EnsembleSubcommand::Hosts(command) => command.run(),
             EnsembleSubcommand::Status(options) => {
                 status(&given.load()?.connector(), &options).await

@@ -7,12 +7,14 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 
+use super::cut::Cut;
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::format::{RecordKind, RecordReader, Salt, may_follow};
 use crate::persistence::{Disks, EnsembleId, SnapshotInfo};
 use crate::tools::data_dir::moment::Moment;
 use crate::tools::data_dir::survey::load_snapshot;
 use crate::tools::error::ToolError;
+use crate::tools::report::timestamp;
 
 pub(crate) struct Span {
     disks: Disks,
@@ -157,17 +159,15 @@ impl Span {
         Ok(first)
     }
 
-    /// Returns the last transaction before the first one after `after` that `moment` excludes.
-    fn last_until(&self, after: Zxid, moment: Moment) -> Result<Zxid, ToolError> {
-        let mut last = after;
-        self.read(after, |txn| {
-            if !moment.includes(&txn) {
-                return Ok(ControlFlow::Break(()));
-            }
-            last = txn.zxid;
+    /// Finds the place of a time among the transactions after `after`.
+    fn cut(&self, after: Zxid, time_ms: i64) -> Result<Cut, ToolError> {
+        let mut cut = Cut::new(after, time_ms);
+        let read = self.read(after, |txn| {
+            cut.note(txn.zxid, txn.time_ms);
             Ok(ControlFlow::Continue(()))
-        })?;
-        Ok(last)
+        });
+        // Later damage does not concern the tree.
+        if cut.is_found() { Ok(cut) } else { read.map(|()| cut) }
     }
 
     /// Returns the zxid and the time of the oldest tree that the log continues.
@@ -215,9 +215,12 @@ impl Span {
                     self.first_after(*previous)
                         .is_ok_and(|txn| txn.is_some_and(|txn| moment.includes(&txn)))
                 };
-                let last = self.segments.iter().rfind(begins_in_time);
-                let after = last.map_or(oldest, |(previous, _)| oldest.max(*previous));
-                self.last_until(after, moment)?
+                let after_damage = |_| {
+                    let last = self.segments.iter().rfind(begins_in_time);
+                    self.cut(last.map_or(oldest, |(previous, _)| oldest.max(*previous)), time_ms)
+                };
+                let cut = self.cut(oldest, time_ms).or_else(after_damage)?;
+                cut.last(timestamp::now_ms()).map_err(ToolError::Failed)?
             }
             _ => return Ok(None),
         };

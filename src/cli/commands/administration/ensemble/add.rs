@@ -16,6 +16,7 @@ use crate::cli::ensemble_status::server_id;
 use crate::cli::failure::Failure;
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
+use crate::cli::setup::machine;
 use crate::cli::setup::roster::Host;
 
 /// Create the bundle of another host; without options, it may only read
@@ -116,9 +117,7 @@ impl AddCommand {
 
     fn issue(&self, directory: &mut Directory) -> Result<(), Failure> {
         let role = self.role();
-        let identity =
-            directory.authority.issue(&self.host, role, &self.groups, self.lifetime.validity())?;
-        directory.roster.add(identity)?;
+        directory.issue(&self.host, role, &self.groups, self.lifetime.validity())?;
         directory.save()?;
         let then = if self.replica { ", then repeat this command to give it a vote" } else { "" };
         say(format!("added the {} {}. Install its bundle{then}:", role.name(), self.host))?;
@@ -183,14 +182,14 @@ impl AddCommand {
         leaving: Option<u8>,
     ) -> Result<(), Failure> {
         let roster = &mut directory.roster;
-        roster.members = read_members(client).await?;
+        roster.set_members(read_members(client).await?, machine::now());
         let voter = roster.as_voter(host).filter(|voter| voter.server_id == server_id(client));
         let voter =
             voter.ok_or_else(|| Failure::failed("it runs with another myid than its bundle's"))?;
         match roster.members.find(host.server_id) {
             None => {
                 ReconfigCommand::adding(&voter, leaving, self.wait).send(connector, client).await?;
-                roster.members = read_members(client).await?;
+                roster.set_members(read_members(client).await?, machine::now());
                 Ok(())
             }
             Some(member) if *member == voter && roster.members.find(leaving).is_none() => Ok(()),

@@ -6,7 +6,7 @@ use znodefs::wire::role::Role;
 
 use super::administrator::{Lifetime, say, say_join};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::setup::authority::Authority;
+use crate::cli::setup::authority::{Authority, Claims};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
@@ -38,7 +38,10 @@ pub struct InitCommand {
 impl InitCommand {
     pub fn run(self) -> Result<(), Failure> {
         let authority = Authority::generate(machine::now())?;
-        let issue = |name, role| authority.issue(name, role, &[], self.lifetime.validity());
+        let issue = |name, role| {
+            authority
+                .issue(Claims { name, role, groups: &[], generation: 0 }, self.lifetime.validity())
+        };
         let administrator = "admin".parse().map_err(Failure::failed)?;
         let mut identities = vec![issue(&administrator, Role::Admin)?];
         for name in &self.replicas {

@@ -1,19 +1,26 @@
 //! `znode ensemble join`: installs a bundle on its host, and starts the replica or a mount.
 
-use std::io::{self, IsTerminal, Read};
+mod admission;
+mod restore;
+
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::unistd::User;
+use tempfile::NamedTempFile;
 
 use super::administrator::{format_time, say};
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Given;
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::output::shell_word;
-use crate::cli::setup::bundle::Bundle;
-use crate::cli::setup::install::Installation;
+use crate::cli::output::{print_lines, shell_word};
+use crate::cli::setup::bundle::{self, Bundle};
+use crate::cli::setup::install::{Installation, Installed};
 use crate::cli::setup::machine::{self, systemctl, unit_instance};
+use admission::Admission;
+use restore::Restore;
 
 /// In bytes; far more than the bundle of the largest ensemble.
 const INPUT_LENGTH_MAX: u64 = 1 << 20;
@@ -24,18 +31,24 @@ const INPUT_LENGTH_MAX: u64 = 1 << 20;
 /// /var/lib/znodefs/myid. Starts the units, or prints the commands on a host without systemd.
 ///
 /// Repeat it with a newer bundle: that replaces the certificate and the list of servers, keeps
-/// your other settings, and restarts nothing. It never replaces another ensemble's files or data.
+/// your other settings, and restarts nothing. It refuses an older or revoked bundle, and never
+/// replaces another ensemble's files or data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   ssh root@zk1 znode ensemble join - < prod/zk1.bundle
-  ssh root@web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle")]
+  ssh root@web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle
+  cat prod/zk1.bundle BACKUP | ssh root@zk1 znode ensemble join --restore - -")]
 pub struct JoinCommand {
     /// This host's bundle, or - to read standard input
     bundle: PathBuf,
     /// Mount the tree there for all users, now and at every boot
     #[arg(long, value_name = "DIR", value_parser = parse_mountpoint)]
     mount: Option<String>,
+    /// Start the replica from this backup, after all replicas have lost their data; - reads it from
+    /// standard input, after the bundle
+    #[arg(long, value_name = "BACKUP")]
+    restore: Option<PathBuf>,
     /// Put all files below this directory, and start nothing
     #[arg(long, value_name = "DIR", value_parser = parse_root)]
     root: Option<PathBuf>,
@@ -72,12 +85,25 @@ impl JoinCommand {
         check_clock(&bundle, machine::now())?;
         self.check_name(&bundle)?;
         let root = self.root.as_deref().unwrap_or(Path::new("/"));
-        let installation = Installation::check(&bundle, root)?;
+        let installed = Installed::read(root)?;
+        // New files below --root replace nothing, and may be for a machine in another network.
+        let admission = match self.root.is_none() || installed.identity.is_some() {
+            true => Admission::ask(&given, &bundle, &installed).await?,
+            false => Admission::default(),
+        };
+        let installation =
+            Installation::check(&bundle, root, installed, admission.replaces_revoked_key)?;
+        admission.objection.map_or(Ok(()), Err)?;
         let mount = self.mount.as_ref().map(|path| (unit_instance(path), root.join(&path[1..])));
         if let Some((instance, mountpoint)) = &mount {
             installation.check_mount(instance, mountpoint)?;
         }
+        let piped = self.read_piped_backup()?;
+        let backup = piped.as_ref().map(NamedTempFile::path).or(self.restore.as_deref());
+        let restore = backup.map(|backup| Restore::check(backup, &bundle, &installation.data));
+        let restore = restore.transpose()?;
 
+        let has_units = self.root.is_none() && machine::has_units();
         let owner = bundle.server_id.and_then(|_| machine::replica_user());
         let outdates_mounts = installation.write(owner.as_ref())?;
         let mut services = Vec::new();
@@ -95,20 +121,51 @@ impl JoinCommand {
         let identity = &bundle.identity;
         let etc = installation.etc.display();
         say(format!("installed the {} {} in {etc}", identity.role.name(), identity.name))?;
+        if let Some(restore) = restore {
+            if restore.is_needed && has_units {
+                // It may serve an empty tree.
+                systemctl(&["stop", "znoded.service"])?;
+            }
+            print_lines(&mut io::stdout(), &(restore.run()? + "\n"))?;
+            if bundle.revocations.is_none() {
+                print_message(
+                    "warning: this bundle of 0.3 has no revocations (run 'znode ensemble revoke DIR \
+                     --again' as soon as the ensemble serves)",
+                );
+            }
+        }
 
         if self.root.is_none()
             && let Err(failure) = check_servers(&bundle, &installation, &given).await
         {
             print_message(&format!("warning: {}", failure.message()));
         }
-        match self.root.is_none() && machine::has_units() {
-            true => {
-                let serves =
-                    async || bundle.server_id.is_none() || serves(&installation, &given).await;
-                start(&services, outdates_mounts, serves).await
-            }
-            false => print_commands(&services, outdates_mounts),
+        if !has_units {
+            return print_commands(&services, outdates_mounts);
         }
+        // Mounts without a server may have missed an earlier reload.
+        let disconnected = installation.disconnected_mounts();
+        let serves = async || serves(&installation, &given).await;
+        let may_serve = async || bundle.server_id.is_none() || serves().await;
+        start(&services, outdates_mounts || !disconnected.is_empty(), may_serve).await?;
+        match bundle.server_id.is_none() && !disconnected.is_empty() && serves().await {
+            true => wait_for_mounts(&installation, given.options.timeout).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Copies the backup of `--restore -` into a file that only this user can read.
+    fn read_piped_backup(&self) -> Result<Option<NamedTempFile>, Failure> {
+        if self.restore.as_deref() != Some(Path::new("-")) {
+            return Ok(None);
+        }
+        let copied = NamedTempFile::new()
+            .and_then(|mut file| io::copy(&mut io::stdin().lock(), &mut file).map(|_| Some(file)));
+        copied.map_err(|error| {
+            Failure::failed(format!(
+                "cannot copy the backup to a temporary file: {error} (set TMPDIR)"
+            ))
+        })
     }
 
     fn read_bundle(&self) -> Result<Bundle, Failure> {
@@ -120,7 +177,10 @@ impl JoinCommand {
                 print_message("paste the bundle, then press Enter and Ctrl-D");
             }
             name = "standard input".into();
-            read(&mut io::stdin())
+            match self.restore.as_deref() == Some(Path::new("-")) {
+                true => read(&mut first_bundle(io::stdin().lock()).as_slice()),
+                false => read(&mut io::stdin()),
+            }
         } else {
             std::fs::File::open(&self.bundle).and_then(|mut file| read(&mut file))
         };
@@ -160,6 +220,33 @@ impl Service {
             needs_quorum: true,
         }
     }
+}
+
+/// Reads up to the last line of a bundle. After an error, the bundle is cut off.
+fn first_bundle(input: impl BufRead) -> Vec<u8> {
+    let mut input = input.take(INPUT_LENGTH_MAX);
+    let mut bytes = Vec::new();
+    while !bytes.trim_ascii_end().ends_with(bundle::END.as_bytes())
+        && input.read_until(b'\n', &mut bytes).is_ok_and(|length| length > 0)
+    {}
+    bytes
+}
+
+/// Fails unless the mounts connect to an ensemble that serves.
+async fn wait_for_mounts(installation: &Installation<'_>, limit: Duration) -> Result<(), Failure> {
+    let started = tokio::time::Instant::now();
+    while let Some(mountpoint) = installation.disconnected_mounts().first() {
+        if started.elapsed() > limit {
+            return Err(Failure::failed(format!(
+                "the mount on {mountpoint} does not connect: see its log (if the servers have a new \
+                 tree, restore the backup with 'join --restore' on each replica, or accept that tree \
+                 with 'systemctl restart {}')",
+                shell_word(&format!("znode-mount@{}", unit_instance(mountpoint)))
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
 }
 
 fn word(path: &Path) -> String {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use znodefs::client::{Client, ConnectString, Delivery, Error};
+use znodefs::client::{Client, ConnectString, Delivery, Error, Operations};
 use znodefs::wire::membership::{Member, ServerId, parse_members};
+use znodefs::wire::role::rule;
 use znodefs::{ErrorCode, Zxid};
 
 use crate::cli::commands::administration::config;
@@ -105,6 +106,12 @@ async fn open_session(connector: &Connector<'_>, address: &str) -> Result<Client
 }
 
 impl Replica {
+    /// Returns whether it enforces rules and revoked names, as `znoded` after 0.3 does with roles.
+    pub async fn knows_rules(&self) -> Result<bool, Failure> {
+        let known = self.client.who_am_i().await.map_err(|error| self.failure(&error))?;
+        Ok(known.iter().any(|it| it.scheme == rule::GROUP_SCHEME && it.user == rule::ALL))
+    }
+
     /// Explains the failure of a request that only `znoded` has.
     pub fn failure(&self, error: &Error) -> Failure {
         Failure::failed(match error.code() {

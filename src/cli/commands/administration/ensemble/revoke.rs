@@ -1,4 +1,4 @@
-//! `znode ensemble revoke`: bars a host's key from the ensemble.
+//! `znode ensemble revoke`: bars a host from the ensemble.
 
 use std::path::PathBuf;
 
@@ -8,20 +8,22 @@ use znodefs::wire::role::REVOKED_PATH;
 use znodefs::{Acl, CreateMode, ErrorCode, Permissions, path};
 
 use super::administrator::{read_members, say};
-use crate::cli::connector::Given;
-use crate::cli::failure::Failure;
+use super::replicas::Replicas;
+use crate::cli::connector::{Connector, Given, without_chroot};
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
-use crate::cli::setup::roster::Roster;
+use crate::cli::setup::roster::{Host, Roster};
 
 /// Attempts to create a znode while the connection keeps failing.
 const ATTEMPTS: usize = 3;
 
 /// Cut a host off, end its sessions and free its locks
 ///
-/// Revokes the host's key for good; the name can be added again. Needs a quorum. Refuses a voting
-/// replica and the last administrator. Uses the identity of DIR, and its servers besides --servers.
+/// Revokes all keys that the name has had, also those that DIR does not list; the name can be added
+/// again. Needs a quorum. Refuses a voting replica and the last administrator. Connects as the
+/// administrator in DIR. --servers adds addresses to try.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  znode ensemble revoke prod web2")]
 pub struct RevokeCommand {
@@ -31,7 +33,8 @@ pub struct RevokeCommand {
     /// Host to revoke
     #[arg(required_unless_present = "again")]
     host: Option<HostName>,
-    /// Only repeat all earlier revocations, for an ensemble that was restored from an older backup
+    /// Only exchange all earlier revocations and update the members, after the ensemble or DIR was
+    /// restored from an older backup
     #[arg(long, conflicts_with = "host")]
     again: bool,
 }
@@ -42,7 +45,7 @@ impl RevokeCommand {
         if let Some(name) = &self.host {
             return revoke(&mut directory, &given, name).await;
         }
-        publish(&mut directory, &given).await?;
+        publish(&mut directory, &given, None).await?;
         say("the ensemble has all revocations")
     }
 }
@@ -52,40 +55,91 @@ pub async fn revoke(
     given: &Given,
     name: &HostName,
 ) -> Result<(), Failure> {
-    directory.roster.named(name)?.revoked_at.get_or_insert(machine::now());
-    let published = publish(directory, given).await;
-    published.map_err(|failure| {
-        Failure::failed(format!("cannot revoke {name}: {}", failure.message()))
-    })?;
+    let is_listed = directory.roster.named(name).is_ok();
+    let acted_as = directory.roster.administrator()?.identity.name.clone();
+    // Another administrator must revoke this one.
+    directory.roster.revoke(name, machine::now());
+    let failed = |reason: &str| Failure::failed(format!("cannot revoke {name}: {reason}"));
+    let outdated =
+        publish(directory, given, Some(name)).await.map_err(|it| failed(it.message()))?;
+    match outdated {
+        Some(member) if is_listed => print_message(&format!(
+            "warning: until it is upgraded, {member} bars only the keys that this directory lists"
+        )),
+        Some(member) => return Err(failed(&format!("{member} cannot bar a name (upgrade it)"))),
+        None if is_listed => {}
+        None => print_message(&format!(
+            "warning: the directory does not list {name}, so check the spelling; all keys of that \
+             name are barred"
+        )),
+    }
+    if acted_as == *name {
+        let next = &directory.roster.administrator()?.identity.name;
+        print_message(&format!("the directory now acts as {next}"));
+    }
     say(format!("revoked {name}"))
 }
 
 /// Saves the roster only after the ensemble has its revocations, so that it never lists a host as
-/// revoked that still has access.
-async fn publish(directory: &mut Directory, given: &Given) -> Result<(), Failure> {
+/// revoked that still has access. Returns a member that cannot bar names, if one answers.
+async fn publish(
+    directory: &mut Directory,
+    given: &Given,
+    name: Option<&HostName>,
+) -> Result<Option<String>, Failure> {
     let settings = given.only(&directory.save_client_config()?)?;
-    let send = async |client: &Client| send(client, &mut directory.roster).await;
+    let send = async |client: &Client| send(client, &mut directory.roster, name).await;
     settings.connector().with_root_session(send).await?;
-    directory.save()
+    directory.save()?;
+    let servers = without_chroot(settings.connector().servers);
+    let confirm = async |replicas: &Replicas| {
+        let mut outdated = None;
+        for replica in replicas.serving.values() {
+            // A member that is down gets the revocations before it serves again.
+            let _ = replica.client.sync("/").await;
+            if replica.knows_rules().await.is_ok_and(|knows| !knows) {
+                outdated = Some(replica.to_string());
+            }
+        }
+        Ok(outdated)
+    };
+    let connector = Connector { servers: &servers, ..settings.connector() };
+    Ok(Replicas::with(&connector, confirm).await.unwrap_or_default())
 }
 
-async fn send(client: &Client, roster: &mut Roster) -> Result<(), Failure> {
-    roster.members = read_members(client).await?;
-    let revoked = || roster.hosts.iter().filter(|host| host.revoked_at.is_some());
-    if let Some(voter) = revoked().find(|host| roster.votes(host)) {
-        return Err(Failure::failed(format!(
-            "{} is a voter (replace it with 'znode ensemble add --replica', or \
-             first run 'znode reconfig --remove {}')",
-            voter.identity.name,
-            voter.server_id.unwrap_or_default()
-        )));
-    }
+async fn send(
+    client: &Client,
+    roster: &mut Roster,
+    name: Option<&HostName>,
+) -> Result<(), Failure> {
+    let now = machine::now();
+    roster.set_members(read_members(client).await?, now);
+    check_voters(roster, name)?;
     create(client, REVOKED_PATH, None).await?;
     let listed = client.get_children(REVOKED_PATH, false).await;
     let (known, _) = listed.map_err(|error| Failure::operation(REVOKED_PATH, error, |_| None))?;
-    for host in revoked().filter(|host| !known.contains(&host.identity.key_id)) {
-        let name = host.identity.name.to_string();
-        create(client, &path::join(REVOKED_PATH, &host.identity.key_id), Some(name.into())).await?;
+    roster.learn(&known.iter().map(String::as_str).collect(), now);
+    // A key that this directory does not know may have a later generation.
+    name.into_iter().for_each(|name| roster.revoke(name, now));
+    for (entry, name) in roster.revocations().filter(|(entry, _)| !known.contains(entry)) {
+        create(client, &path::join(REVOKED_PATH, &entry), Some(name.to_owned().into())).await?;
+    }
+    Ok(())
+}
+
+fn check_voters(roster: &Roster, name: Option<&HostName>) -> Result<(), Failure> {
+    for member in roster.members.0.iter().filter(|member| member.votes()) {
+        let id = member.server_id.byte();
+        let Some((host, ..)) = member.addresses.first() else { continue };
+        let has_revoked_key = |one: &Host| one.server_id == Some(id) && one.revoked_at.is_some();
+        if name.is_some_and(|name| name.as_str() == host)
+            || roster.hosts.iter().any(has_revoked_key)
+        {
+            return Err(Failure::failed(format!(
+                "{host} is a voter (replace it with 'znode ensemble add --replica', or first run \
+                 'znode reconfig --remove {id}')"
+            )));
+        }
     }
     Ok(())
 }

@@ -1,0 +1,60 @@
+//! `znoded restore --displace`: decides whether the data in a directory may make way for a backup.
+
+use std::path::Path;
+
+use znodefs::{Zxid, path};
+use znodefs_core::tree::ZOOKEEPER_PATH;
+
+use crate::persistence::{EnsembleId, ReplicaIdentity};
+use crate::tools::backup::consistent_state;
+use crate::tools::data_dir::location::Location;
+use crate::tools::error::ToolError;
+
+/// The ensembles of a restore.
+pub(super) struct Succession {
+    /// The one that the backup is of, and its last transaction there.
+    pub source: EnsembleId,
+    pub last: Zxid,
+    /// The one that the restore creates.
+    pub target: EnsembleId,
+}
+
+/// What a directory has.
+pub(super) enum Occupant {
+    Nothing,
+    /// No tree, or one that owes nothing to the backup.
+    Unrelated(Location),
+    /// The result of the same restore.
+    Restored,
+}
+
+impl Succession {
+    /// Fails if the directory may have a later state of the backup's tree.
+    pub(super) fn occupant(&self, directory: &Path) -> Result<Occupant, ToolError> {
+        if !directory.exists() || !Location::named(directory)?.data_path().exists() {
+            return Ok(Occupant::Nothing);
+        }
+        let location = Location::find(directory, None)?;
+        let disks = location.read_only();
+        let is_unrelated = match ReplicaIdentity::read(&*disks.data)?.map(|it| it.ensemble_id) {
+            None => true,
+            Some(id) if id == self.target => return Ok(Occupant::Restored),
+            Some(id) if id == self.source => false,
+            Some(_) => consistent_state(&location, &disks)?.1.nodes().all(|node| {
+                let path = node.path();
+                node.stat().czxid > self.last
+                    || path == "/"
+                    || path::is_within(&path, ZOOKEEPER_PATH)
+            }),
+        };
+        if is_unrelated {
+            return Ok(Occupant::Unrelated(location));
+        }
+        Err(ToolError::DataDirectory(format!(
+            "{} has data that may be newer than the backup: to roll it back, stop all replicas, and \
+             move {} away on each",
+            location.data_dir.display(),
+            location.data_path().display()
+        )))
+    }
+}

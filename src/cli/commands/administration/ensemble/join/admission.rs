@@ -1,0 +1,110 @@
+//! Asks the replicas what they think of a bundle, before `join` changes a file. Replicas that do not
+//! answer have no objection.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use znodefs::client::{Client, ConnectString, four_letter_word};
+
+use super::super::administrator::read_members;
+use crate::cli::connector::{Given, Settings};
+use crate::cli::failure::Failure;
+use crate::cli::setup::authority::Identity;
+use crate::cli::setup::bundle::Bundle;
+use crate::cli::setup::install::{Installed, OLD_MEMBERS, write_for_trial};
+
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// What the replicas say to a certificate. One that has revoked it counts most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Unknown,
+    Accepted,
+    Revoked,
+}
+
+/// The replicas' objection to a bundle, and whether they would rather have it than the installed key.
+#[derive(Default)]
+pub(super) struct Admission {
+    pub objection: Option<Failure>,
+    pub replaces_revoked_key: bool,
+}
+
+impl Admission {
+    pub(super) async fn ask(
+        given: &Given,
+        bundle: &Bundle,
+        installed: &Installed,
+    ) -> Result<Admission, Failure> {
+        let offered = bundle.members.servers(bundle.client_port);
+        let mut servers = offered.clone();
+        let others = installed.servers.iter().flat_map(|known| &known.servers);
+        servers.servers.extend(others.filter(|one| !offered.servers.contains(one)).cloned());
+        let trial = tempfile::tempdir().map_err(|error| {
+            Failure::failed(format!("cannot create a temporary directory: {error}"))
+        })?;
+        let settings = |identity: &Identity, name: &str| {
+            let directory = trial.path().join(name);
+            given.only(&write_for_trial(&directory, &bundle.authority, identity, &servers)?)
+        };
+        let new = settings(&bundle.identity, "new")?;
+        let mut admission = Admission::default();
+        match verdict(&new).await {
+            Verdict::Unknown => {}
+            Verdict::Revoked => {
+                let name = &bundle.identity.name;
+                admission.objection = Some(Failure::failed(format!(
+                    "cannot join: the ensemble has revoked this bundle (for a new one, run 'znode \
+                     ensemble revoke DIR {name}', and add the host again); nothing was changed"
+                )));
+            }
+            Verdict::Accepted => {
+                let old = installed.identity.as_ref();
+                if let Some(old) = old.filter(|old| old.key_id != bundle.identity.key_id)
+                    && let Ok(old) = settings(old, "old")
+                {
+                    admission.replaces_revoked_key = verdict(&old).await == Verdict::Revoked;
+                }
+                if let Some(known) =
+                    installed.servers.as_ref().filter(|it| it.servers != offered.servers)
+                    && is_outdated(&new, bundle, known).await
+                {
+                    admission.objection = Some(Failure::failed(OLD_MEMBERS));
+                }
+            }
+        }
+        Ok(admission)
+    }
+}
+
+async fn verdict(settings: &Settings) -> Verdict {
+    let connector = settings.connector();
+    let mut answers = JoinSet::new();
+    for (host, port) in connector.servers.servers.clone() {
+        let tls = connector.tls.cloned();
+        answers.spawn(async move {
+            let answer = four_letter_word((&host, port), "srvr", tls.as_ref());
+            match tokio::time::timeout(LIMIT, answer).await {
+                Ok(Ok(text)) if !text.is_empty() => Verdict::Accepted,
+                Ok(Err(error)) if error.to_string().to_lowercase().contains("revoked") => {
+                    Verdict::Revoked
+                }
+                _ => Verdict::Unknown,
+            }
+        });
+    }
+    answers.join_all().await.into_iter().max().unwrap_or(Verdict::Unknown)
+}
+
+/// Returns whether the host's list of servers is the ensemble's, and that of the bundle is not.
+async fn is_outdated(settings: &Settings, bundle: &Bundle, known: &ConnectString) -> bool {
+    let read = async |client: &Client| read_members(client).await;
+    let Ok(present) = settings.connector().with_root_session(read).await else { return false };
+    let mut offered = bundle.members.clone();
+    // A new replica is in its own bundle before it is a member.
+    if present.find(bundle.server_id).is_none() {
+        offered.0.retain(|member| Some(member.server_id.byte()) != bundle.server_id);
+    }
+    let [present, offered] = [present, offered].map(|it| it.servers(bundle.client_port).servers);
+    present == known.servers && present != offered
+}

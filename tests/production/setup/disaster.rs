@@ -1,0 +1,110 @@
+//! The loss of all replicas, an administrator's directory from an older backup, and old bundles.
+
+use super::machines::Machines;
+use super::running::{ADMIN, joined};
+
+const CHECKSUMS: &str = "cksum /etc/znodefs/*";
+const BACK_UP: &str =
+    "ssh zk1 znode -s zk1:2281 ls /; ssh zk1 znoded backup /etc/znodefs/zoo.cfg - > backup";
+
+fn lose(machines: &Machines, replicas: &[&str]) {
+    for replica in replicas {
+        machines.sh(replica, "systemctl stop znoded; rm -r /etc/znodefs/* /var/lib/znodefs/*").ok();
+    }
+}
+
+#[test]
+fn mounts_refuse_a_new_tree_until_the_backup_is_restored_and_revocations_hold() {
+    let Some(machines) = joined(3) else { return };
+    machines.sh("web1", "echo kept > /mnt/zk/f").ok();
+    let watcher = machines.start("web1", "inotifywait -m -e delete,create /mnt/zk 2>&1");
+    watcher.wait_for("Watches established.");
+    machines.sh("admin", &format!("{BACK_UP}; znode ensemble revoke prod web2")).ok();
+    let restore = "for h in zk1 zk2 zk3; do
+        cat prod/$h.bundle backup | ssh $h znode ensemble join --restore - -; done";
+    machines.sh("admin", restore).fails("may be newer");
+
+    lose(&machines, &["zk1", "zk2", "zk3"]);
+    let join = "for h in zk1 zk2 zk3; do ssh $h znode ensemble join - < prod/$h.bundle; done";
+    machines.sh("admin", join).ok();
+    machines.until("web1", "znode ls / && grep -q 'join --restore' $MACHINES/web1.log");
+    machines.sh("web1", "! grep connected /mnt/zk/@status/state").ok();
+    machines.sh("web2", "znode create /thief").fails("revoked");
+
+    let cut =
+        "head -c 100 backup | cat prod/zk1.bundle - | ssh zk1 znode ensemble join --restore - -";
+    machines.sh("admin", cut).fails("cannot restore");
+    machines.sh("admin", restore).ok();
+    machines.until("web1", "grep connected /mnt/zk/@status/state");
+    assert_eq!(machines.sh("web1", "touch /mnt/zk/new; cat /mnt/zk/f").ok(), "kept\n");
+    machines.sh("web2", "znode create /thief").fails("revoked");
+    watcher.wait_for("/mnt/zk/ CREATE new");
+    assert!(!watcher.has_said("/mnt/zk/ DELETE f"));
+
+    assert!(machines.sh("admin", restore).ok().contains("already"));
+    machines.until("admin", &format!("{ADMIN} ensemble status --all && {ADMIN} stat /new"));
+}
+
+#[test]
+fn an_ensemble_is_rebuilt_under_other_names() {
+    let Some(machines) = joined(1) else { return };
+    machines.sh("web1", "echo kept > /mnt/zk/f").ok();
+    machines.sh("admin", &format!("{BACK_UP}; cp -r prod old")).ok();
+    machines.sh("admin", "znode ensemble rebuild prod zk2 zk3").fails("still has a leader");
+    machines.sh("zk1", "systemctl stop znoded").ok();
+    machines.sh("admin", "znode ensemble rebuild prod zk2 web1").fails("web1 is a writer");
+    let script = "znode ensemble rebuild prod zk2 zk3
+        for h in zk2 zk3; do
+            ssh $h 'cat > backup' < backup; ssh $h znode ensemble join --restore backup - < prod/$h.bundle
+        done
+        ssh web1 znode ensemble join - < prod/web1.bundle";
+    machines.sh("admin", script).ok();
+    assert_eq!(machines.sh("web1", "echo more >> /mnt/zk/f; cat /mnt/zk/f").ok(), "kept\nmore\n");
+    machines
+        .sh(
+            "zk1",
+            "znode -s zk2:2281 --tls-ca /etc/znodefs/ca.pem --tls-cert /etc/znodefs/host.pem ls /",
+        )
+        .fails("revoked");
+    is_refused(&machines, "old/web1.bundle", "older list of replicas");
+}
+
+#[track_caller]
+fn is_refused(machines: &Machines, bundle: &str, reason: &str) {
+    let before = machines.sh("web1", CHECKSUMS).ok();
+    machines.sh("admin", &format!("ssh web1 znode ensemble join - < {bundle}")).fails(reason);
+    assert_eq!(machines.sh("web1", CHECKSUMS).ok(), before);
+}
+
+#[test]
+fn an_older_directory_revokes_keys_and_hosts_that_it_does_not_know() {
+    let Some(machines) = joined(1) else { return };
+    let script = "cp -r prod old; znode ensemble revoke prod web1
+        faketime -f +10m znode ensemble add prod web1 --write; znode ensemble add prod zk2 --write
+        for h in web1 zk2; do ssh $h znode ensemble join - < prod/$h.bundle; ssh $h znode ls /; done
+        faketime -f +20m znode ensemble renew old web1";
+    machines.sh("admin", script).ok();
+    is_refused(&machines, "old/web1.bundle", "cannot join");
+
+    machines.sh("admin", "faketime -f -1m znode ensemble revoke old web1").ok();
+    machines.sh("admin", "znode ensemble revoke old zk2").ends_saying(0, &["does not list zk2"]);
+    for host in ["web1", "zk2"] {
+        machines.sh(host, "znode ls /").fails("revoked");
+    }
+    machines.sh("admin", "znode ensemble renew prod web1").ok();
+    is_refused(&machines, "prod/web1.bundle", "has revoked this bundle");
+    let again =
+        "znode ensemble add old web1 --write; ssh web1 znode ensemble join - < old/web1.bundle";
+    machines.sh("admin", again).ok();
+    machines.sh("web1", "echo x > /mnt/zk/f").ok();
+}
+
+#[test]
+fn an_older_certificate_is_refused_and_the_directory_keeps_its_identity() {
+    let Some(machines) = joined(1) else { return };
+    let script = "cp prod/web1.bundle first; znode ensemble renew prod web1
+        ssh web1 znode ensemble join - < prod/web1.bundle
+        znode ensemble add prod alice --admin --valid-for 20y; openssl x509 -subject -noout -in prod/host.pem";
+    assert!(machines.sh("admin", script).ok().ends_with("admin\n"));
+    is_refused(&machines, "first", "newer certificate");
+}
