@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod connection;
 pub(crate) mod core_event;
 pub(crate) mod database;
+pub(crate) mod deletions;
 pub(crate) mod fan_out;
 pub(crate) mod limits;
 pub(crate) mod listeners;

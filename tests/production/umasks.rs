@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use znodefs::ErrorCode;
 use znodefs::wire::{EventType, Request};
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::settle;
@@ -66,6 +67,29 @@ fn watchers_get_an_event_when_a_znode_becomes_readable() {
     settle(&production.address());
     assert_eq!(admin.events_so_far(), [] as [(EventType, String); 0], "it could always read");
     wait_until("the watch reports it", LIMIT, || watch.process().log_text().contains("created"));
+}
+
+#[test]
+fn a_watch_that_is_set_again_during_a_replacement_gets_the_new_file() {
+    let mut production = Production::start();
+    let web1 = production.host("web1").mount(&[]);
+    web1.sh("echo old > conf").ok();
+    settle(&production.address());
+    let mut reader = production.client_of("reader");
+    let get = Request::GetData { path: "/conf", watch: true };
+    let exists = Request::Exists { path: "/conf", watch: true };
+    reader.call(&get).unwrap();
+    // The steps of `install`, and in between those of kazoo's `DataWatch`.
+    web1.sh("rm conf; (umask 077; echo new > conf)").ok();
+    settle(&production.address());
+    assert_eq!(reader.call(&get).unwrap_err(), ErrorCode::NoNode);
+    assert_eq!(reader.call(&exists).unwrap_err(), ErrorCode::NoNode);
+    assert_eq!(reader.call(&exists).unwrap_err(), ErrorCode::NoAuth);
+    web1.sh("chmod 644 conf").ok();
+    settle(&production.address());
+    reader.call(&get).unwrap();
+    let expected = [EventType::NodeDeleted, EventType::NodeCreated].map(|it| (it, "/conf".into()));
+    assert_eq!(reader.events_so_far(), expected);
 }
 
 #[test]

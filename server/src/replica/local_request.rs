@@ -268,14 +268,18 @@ pub(crate) fn answer(
             let identities = &request.identities;
             let reader = Reader { session_id: outbox.session_id, identities, room };
             let mut watch = None;
-            outbox.try_reply(request.xid, zxid, |out| {
-                let outcome = read_request::answer(tree, reader, read, out);
+            let mut deletions = std::mem::take(&mut outbox.deletions);
+            let replied = outbox.try_reply(request.xid, zxid, |out| {
+                let mut outcome = read_request::answer(tree, reader, read, out);
+                deletions.hide_successor(read, &mut outcome);
                 watch = outcome.watch;
                 match outcome.needs_room {
                     Some(length) => Err(NeedsRoom(length)),
                     None => Ok(outcome.error.map_or(Ok(()), Err)),
                 }
-            })?;
+            });
+            outbox.deletions = deletions;
+            replied?;
             let Some(watches) = watches else { return Ok(()) };
             if let Some((path, kind)) = watch {
                 watches.add(path, watcher, kind);

@@ -78,6 +78,9 @@ impl Replica {
                     closed.push(watcher);
                 } else if readers.may_read(event.acl, &outbox.identities) {
                     outbox.put_event(&frame);
+                    if has_roles && event.event_type == EventType::NodeDeleted {
+                        outbox.deletions.note(event.path);
+                    }
                     audience.add(connection, &mut outbox, effects);
                 }
             });

@@ -24,6 +24,7 @@ use znodefs::{ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::session_tracker::LastHeard;
 use znodefs_core::txn::Identity;
 
+use crate::shared::deletions::Deletions;
 use crate::shared::limits::{AddressBuffers, BufferShare, FREE_BUFFER_BYTES, Limits};
 use crate::shared::metrics::{LatencyMeter, Metrics, SentPackets};
 
@@ -148,6 +149,8 @@ pub struct Outbox {
     pub uses_tls: bool,
     /// With `ssl.roles`, the ID of the client's key, until its session takes it.
     pub(crate) key: Option<znodefs::wire::role::revocation::Revocable>,
+    /// With `ssl.roles`, the last deletions that the client has heard of.
+    pub(crate) deletions: Deletions,
     pub identities: Identities,
     /// Whether the connection is being closed because the client reads too slowly.
     pub overflowed: bool,
@@ -216,6 +219,7 @@ impl Connection {
                 read_only: false,
                 uses_tls: false,
                 key: None,
+                deletions: Deletions::default(),
                 identities: Arc::new([]),
                 overflowed: false,
                 stats: ConnectionStats::default(),

@@ -16,7 +16,7 @@ use znodefs::Acl;
 use znodefs::wire::Request;
 
 use crate::shell::SERVICE_USER;
-use crate::{Directory, Ensemble, Mount, Server, WireClient, binary};
+use crate::{Directory, Ensemble, Mount, Server, WireClient, binary, free_port};
 use files::Files;
 use gateway::Gateway;
 pub use host::Host;
@@ -38,7 +38,7 @@ pub struct Production {
     pub ensemble: Ensemble,
     hosts: Vec<Host>,
     turn: AtomicUsize,
-    _gateways: Vec<Gateway>,
+    gateways: Vec<Gateway>,
     files: Files,
 }
 
@@ -63,7 +63,7 @@ impl Production {
         let names = WRITERS.into_iter().chain([ADMIN, READER]);
         let hosts = names.map(|name| Host::new(name, &files, ensemble.connect_string())).collect();
         let turn = AtomicUsize::new(0);
-        let mut production = Production { ensemble, hosts, turn, _gateways: gateways, files };
+        let mut production = Production { ensemble, hosts, turn, gateways, files };
         production.start_replicas();
         production.give_root_to_service_user();
         production
@@ -112,6 +112,14 @@ impl Production {
     /// Returns a client of the superuser.
     pub fn client(&self) -> WireClient {
         WireClient::connect(&self.address())
+    }
+
+    /// Returns a client with the identity of a host.
+    pub fn client_of(&mut self, host: &str) -> WireClient {
+        let address = format!("127.0.0.1:{}", free_port());
+        let identity = self.files.identity(host);
+        self.gateways.push(Gateway::start(&address, &self.files.address(1), &identity));
+        WireClient::connect(&address)
     }
 }
 
