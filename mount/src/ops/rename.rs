@@ -249,18 +249,7 @@ async fn try_rename(
         return Ok(false);
     }
     let saved = save_content(fs, to.dentry());
-    let renamer = renamer(fs);
-    let operations = match &target {
-        // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
-        Some((target, same))
-            if shape.is_leaf() && *same == shape && !fs.access.is_own_read_only(&target.acl) =>
-        {
-            replace_file(source, &to.path, &target.stat, renamer)
-        }
-        Some((target, _)) => move_subtree(&sources, &to.path, Some(&target.stat), renamer),
-        None => move_subtree(&sources, &to.path, None, renamer),
-    };
-    let operations = checked(operations, &sources)?;
+    let operations = operations_for(fs, (&sources, shape), &to.path, target.as_ref())?;
     // If the target's data is set, its znode remains the same.
     let mut replaced = target.as_ref().map(|(target, _)| Target::new(&*to.path, &target.stat));
     let mut kept =
@@ -300,6 +289,27 @@ async fn try_rename(
         store_moved(fs, to, source).await;
     }
     Ok(true)
+}
+
+/// Returns the operations that move the sources to a path, where `target` may exist.
+fn operations_for(
+    fs: &Filesystem,
+    (sources, shape): (&[MovedZnode], Shape),
+    to: &str,
+    target: Option<&(Znode, Shape)>,
+) -> Result<Vec<RenameOperation>> {
+    let renamer = renamer(fs);
+    let operations = match target {
+        // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
+        Some((target, same))
+            if shape.is_leaf() && *same == shape && !fs.access.is_own_read_only(&target.acl) =>
+        {
+            replace_file(&sources[0], to, &target.stat, renamer)
+        }
+        Some((target, _)) => move_subtree(sources, to, Some(&target.stat), renamer),
+        None => move_subtree(sources, to, None, renamer),
+    };
+    checked(operations, sources)
 }
 
 /// Returns the znodes that a rename rests on. It copies the ACLs of its sources.
