@@ -46,6 +46,7 @@ pub(crate) struct Cache {
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
     task_ready: Notify,
+    sweep_due: Notify,
     /// The directories that are being listed.
     turns: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -75,6 +76,7 @@ impl Drop for LockedView<'_> {
         for effect in self.guard.take().map(|mut view| view.take_effects()).unwrap_or_default() {
             match effect {
                 ViewEffect::Wake => self.cache.wake_replayer(),
+                ViewEffect::Sweep => self.cache.sweep_due.notify_one(),
                 ViewEffect::Forget(what) => drop(self.cache.forget(what)),
             }
         }
@@ -89,6 +91,7 @@ impl Cache {
             clock,
             kernel: OnceLock::new(),
             task_ready: Notify::new(),
+            sweep_due: Notify::new(),
             turns: Default::default(),
         }
     }
@@ -231,6 +234,11 @@ impl Cache {
 
     pub(crate) fn wake_replayer(&self) {
         self.task_ready.notify_one();
+    }
+
+    /// Waits until a [sweep](view::sweeps) is due.
+    pub(crate) async fn sweep_due(&self) {
+        self.sweep_due.notified().await;
     }
 
     /// Waits until [`KernelView::next_task`] may have a task.

@@ -124,6 +124,18 @@ impl Caller {
         Some(false)
     }
 
+    /// Returns whether the calling process has a descriptor of this inode at this offset.
+    pub(crate) fn is_at(&self, inode: u64, offset: u64) -> bool {
+        let descriptors = std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread));
+        descriptors.into_iter().flatten().flatten().any(|descriptor| {
+            let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
+            let position = text.lines().find_map(|line| line.strip_prefix("pos:"));
+            // Linux before 5.14 does not show the inode.
+            position.and_then(|it| it.trim().parse().ok()) == Some(offset)
+                && inode_of(&text).is_none_or(|found| found == inode)
+        })
+    }
+
     /// Returns whether no thread of this process has the inode open any more.
     pub(crate) fn has_closed(&self, inode: u64) -> bool {
         let has_closed = |thread| Caller::of_thread(thread).find_open(inode) == Some(false);

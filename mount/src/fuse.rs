@@ -1,7 +1,8 @@
 //! The boundary to the kernel and to the client's [`session`]. The [`adapter`] decodes a request
 //! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
-//! [`gate`] brings requests to rest, and [`succession`] continues in another process.
+//! [`gate`] brings requests to rest, and [`succession`] continues in another process. [`sweep`]
+//! makes all of them forget what no program uses.
 
 mod adapter;
 pub(crate) mod call;
@@ -14,6 +15,7 @@ pub(crate) mod route;
 pub(crate) mod session;
 mod status;
 pub(crate) mod succession;
+pub(crate) mod sweep;
 
 use std::fs::File;
 use std::io;
@@ -23,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use znodefs::client::Operations;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
@@ -134,15 +137,18 @@ impl Served {
         if options.cache {
             filesystem.cache.start_caching();
         }
-        let replaying = runtime.spawn(filesystem.replayer.clone().run());
-        let refreshing = runtime.spawn(filesystem.tree.clone().refresh_stale());
+        let tasks = [
+            runtime.spawn(filesystem.replayer.clone().run()),
+            runtime.spawn(filesystem.tree.clone().refresh_stale()),
+            runtime.spawn(sweep::run(filesystem.clone())),
+            runtime.spawn(sweep::schedule(filesystem.clone())),
+        ];
         std::thread::Builder::new().name("fuse".into()).spawn(move || {
             if let Err(error) = session.run() {
                 tracing::error!(%error, "FUSE connection failed");
             }
             is_disconnected.store(true, Ordering::Release);
-            replaying.abort();
-            refreshing.abort();
+            tasks.iter().for_each(JoinHandle::abort);
             // Commits changes from the last closes before the process may exit.
             runtime.block_on(filesystem.barriers.settle(None));
             finished.send_replace(true);

@@ -13,7 +13,7 @@ use znodefs::recipe::LockTicket;
 
 pub use crate::cache::inode_table::ROOT;
 pub use crate::cache::listing::DirectoryEntry;
-use crate::cache::{Moment, view::ViewInput};
+use crate::cache::{Moment, view::ViewInput, view::sweeps};
 pub use crate::caller::Caller;
 pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
@@ -35,7 +35,8 @@ pub use crate::tree::PendingReply;
 pub mod replayer {
     pub async fn run(filesystem: std::sync::Arc<super::Filesystem>) {
         let refreshing = filesystem.tree.clone().refresh_stale();
-        tokio::join!(biased; filesystem.replayer.clone().run(), refreshing);
+        let sweeping = crate::fuse::sweep::run(filesystem.clone());
+        tokio::join!(biased; filesystem.replayer.clone().run(), refreshing, sweeping);
     }
 }
 
@@ -79,6 +80,27 @@ pub mod take_over {
     ) -> Result<()> {
         errno(locking::lock(fs, caller, id, request).await)
     }
+}
+
+/// The sizes of a mount's tables.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Limits {
+    Default,
+    /// So small that the caches overflow.
+    Small,
+    /// The queue of events overflows too, after which renames count as deletions.
+    Tiny,
+}
+
+pub fn set_limits(fs: &Filesystem, limits: Limits) {
+    if limits != Limits::Default {
+        sweeps::set_small_limits(&mut fs.cache.lock(), limits == Limits::Tiny);
+    }
+}
+
+/// Makes the mount forget what is unused, as it does regularly.
+pub fn schedule_sweep(fs: &Filesystem) {
+    sweeps::schedule(&mut fs.cache.lock());
 }
 
 pub enum ReadNow {

@@ -37,6 +37,22 @@ pub trait Kernel: Send + Sync + 'static {
     /// Invalidates a name and everything below it. Waits like [`Kernel::expire_names`].
     fn drop_name(&self, directory: u64, name: &str) -> Waiting<()>;
 
+    /// Makes the kernel forget those of these inodes that no program uses, in this order. Returns
+    /// false if it cannot do that.
+    fn prune(&self, _inodes: Vec<u64>) -> Waiting<bool> {
+        Box::pin(async { false })
+    }
+
+    /// Frees what the kernel has kept of absent names. Waits like [`Kernel::expire_names`].
+    fn drop_absent_names(&self, _directory: u64, _names: Vec<String>) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
+    /// Returns the memory that this process has freed to the system.
+    fn return_memory(&self) -> Waiting<()> {
+        Box::pin(async {})
+    }
+
     /// Repeats a change on the mountpoint. Waits like [`Kernel::expire_names`].
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>>;
 }

@@ -65,6 +65,11 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the watch has lost its filter because it followed too many directories.
+    fn has_filter_overflowed(&self) -> bool {
+        false
+    }
+
     /// Returns the chroot, or an empty string.
     fn chroot(&self) -> &str;
 

@@ -179,8 +179,14 @@ impl SessionHandler<Completion> for DeliveryHandler {
     }
 
     fn note_filter(&mut self, news: FilterNews<'_>) {
-        if let FilterNews::IsFiltered(is_filtered) = news {
-            self.shared.status.is_filtered.store(is_filtered, Ordering::Relaxed);
+        let status = &self.shared.status;
+        match news {
+            FilterNews::IsFiltered(is_filtered) => {
+                status.is_filtered.store(is_filtered, Ordering::Relaxed);
+                status.has_overflowed.fetch_and(!is_filtered, Ordering::Relaxed);
+            }
+            FilterNews::Overflowed => status.has_overflowed.store(true, Ordering::Relaxed),
+            FilterNews::Detail(_) | FilterNews::Progress(_) => {}
         }
         self.sink.note_filter(news);
     }

@@ -33,6 +33,8 @@ pub enum FilterNews<'a> {
     Detail(&'a EventDetail),
     /// The last transaction that the server had applied when it answered a ping.
     Progress(Zxid),
+    /// The connection has exceeded a limit of the filter. `IsFiltered(false)` follows.
+    Overflowed,
 }
 
 impl<F: FnMut(Delivery<'_>) + Send + 'static> Sink for F {

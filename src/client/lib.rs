@@ -117,6 +117,7 @@ struct SessionStatus {
     password: Mutex<Option<bytes::Bytes>>,
     is_read_only: AtomicBool,
     is_filtered: AtomicBool,
+    has_overflowed: AtomicBool,
     server: Mutex<Option<SocketAddr>>,
     /// The last server that has accepted a connection, as written in the connect string.
     server_name: Mutex<String>,
@@ -213,6 +214,7 @@ impl Client {
             password: Mutex::new(None),
             is_read_only: AtomicBool::new(false),
             is_filtered: AtomicBool::new(false),
+            has_overflowed: AtomicBool::new(false),
             server: Mutex::new(None),
             server_name: Mutex::default(),
             attempts: connection::Attempts::default(),
@@ -297,6 +299,12 @@ impl Client {
     #[doc(hidden)]
     pub fn is_filtered(&self) -> bool {
         self.shared.status.is_filtered.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the watch has lost its filter; see [`FilterNews::Overflowed`].
+    #[doc(hidden)]
+    pub fn has_filter_overflowed(&self) -> bool {
+        self.shared.status.has_overflowed.load(Ordering::Relaxed)
     }
 
     /// Returns each server that the client has tried since it lost its connection, with the reason

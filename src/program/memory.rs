@@ -28,6 +28,15 @@ pub fn keep_returning() {
     }
 }
 
+/// Returns all unused memory now. It locks the heap for a time that grows with its size.
+pub fn return_all() {
+    // SAFETY: thread-safe, without preconditions.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0)
+    };
+}
+
 /// Returns unused memory if it exceeds `UNUSED_MAX` and a quarter of the memory in use.
 #[cfg(target_env = "gnu")]
 fn return_unused() {
@@ -40,8 +49,7 @@ fn return_unused() {
     let in_use = heap.uordblks + heap.hblkhd;
     let unused = resident().saturating_sub(in_use);
     if unused > UNUSED_MAX.max(in_use / 4) {
-        // SAFETY: thread-safe, without preconditions.
-        unsafe { libc::malloc_trim(0) };
+        return_all();
         let after = resident();
         tracing::debug!(unused, resident = after, "returned unused memory to the system");
     }

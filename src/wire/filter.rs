@@ -17,6 +17,10 @@
 //!   Other servers answer `NoWatcher`.
 //! - A deletion event for [`PATH`] tells that the connection has exceeded a limit, and has the
 //!   standard watch again.
+//! - `checkWatches` of [`renewal_path`]`(ROOT)` replaces the connection's filtered or standard watch
+//!   by a filtered one that follows nothing, but reports everything until `checkWatches` of
+//!   [`RENEWED_PATH`]. In between the client follows what it still needs, and so misses no change.
+//!   Other servers answer `NoWatcher`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -34,6 +38,12 @@ pub const PATH: &str = "/zookeeper/znodefs-filter";
 
 /// The path of the request for the events that ZooKeeper lacks.
 pub const ATTRIBUTES_PATH: &str = "/zookeeper/znodefs-filter-attributes";
+
+/// The path of the request that ends a renewal.
+pub const RENEWED_PATH: &str = "/zookeeper/znodefs-filter-renewed";
+
+/// The number of directories that one connection may follow.
+pub const FOLLOWED_MAX: usize = 1 << 15;
 
 /// The znode's ACL was set. The event has no [`EventDetail`] if the new ACL hides the znode.
 pub const ACL_CHANGED: EventType = EventType::Unknown(100);
@@ -56,10 +66,24 @@ pub fn request_path(znode: &str) -> String {
 
 /// Returns the znode of a [`request_path`].
 pub fn znode_of(request_path: &str) -> Option<&str> {
-    match request_path.strip_prefix(PATH)? {
+    as_znode(request_path.strip_prefix(PATH)?)
+}
+
+fn as_znode(end_of_path: &str) -> Option<&str> {
+    match end_of_path {
         "" => Some("/"),
         znode => znode.starts_with('/').then_some(znode),
     }
+}
+
+/// Returns the path of the request that begins to renew the filter of the watch on `root`.
+pub fn renewal_path(root: &str) -> String {
+    format!("{PATH}-renew{}", root.trim_end_matches('/'))
+}
+
+/// Returns the root in a [`renewal_path`].
+pub fn root_of(renewal_path: &str) -> Option<&str> {
+    as_znode(renewal_path.strip_prefix(PATH)?.strip_prefix("-renew")?)
 }
 
 /// Returns the path that stands for the children of a directory that have changed after `since`.

@@ -135,6 +135,24 @@ fn modes_mean_the_same_in_a_directory_that_another_client_has_left_open() {
 }
 
 #[test]
+fn another_host_learns_what_has_happened_to_a_file_while_it_was_private() {
+    let production = Production::start();
+    let [web1, reader] = ["web1", "reader"].map(|it| production.host(it).mount(&[]));
+    web1.sh("mkdir app; cd app; echo x | tee published removed secret; chmod 600 secret").ok();
+    let watch = "sync .; ls app; exec inotifywait -m -e close_write,delete --format '%e %f' app";
+    let watcher = Background::in_shell(&reader.shell(), watch);
+    watcher.wait_for("Watches established.");
+    for name in ["published", "new", "secret"] {
+        let publish = format!("t=$(mktemp -p .); echo y > $t; mv $t {name}; chmod 644 {name}");
+        web1.sh(&format!("cd app; {publish}")).ok();
+        watcher.wait_for(&format!("CLOSE_WRITE,CLOSE {name}"));
+        assert_eq!(reader.shell().sh(&format!("cat app/{name}")).ok(), "y\n");
+    }
+    web1.sh("cd app; chmod 600 removed; rm removed").ok();
+    watcher.wait_for("DELETE removed");
+}
+
+#[test]
 fn another_host_learns_of_files_that_began_as_private() {
     let production = Production::start();
     let [web1, reader] = ["web1", "reader"].map(|it| production.host(it).mount(&[]));

@@ -22,8 +22,9 @@ mod shared_random;
 mod stale;
 mod watches;
 
+use std::cell::Cell;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,6 +33,7 @@ use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, SessionId};
 use znodefs_mount::MountOptions;
+use znodefs_mount::harness::{Limits, set_limits};
 
 use crate::replica::invariants::Violation;
 use crate::replica::log::{Detail, Log};
@@ -110,6 +112,7 @@ pub struct World {
     is_stale: bool,
     filtering: Filtering,
     settings: Settings,
+    limits: Mutex<Limits>,
 }
 
 /// What runs on the mounts.
@@ -153,10 +156,28 @@ pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) 
         .build()
         .expect("an executor");
     let settings = Settings { seed, mutation, detail, is_fresh: level == Level::Fresh };
-    match level {
+    // Nothing waits for the background tasks of a mount, so their panics would go unnoticed.
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            PANIC.set(Some(panic.to_string()));
+            report(panic);
+        }));
+    });
+    PANIC.take();
+    let mut outcome = match level {
         Level::Mount => runtime.block_on(simulate(settings, idle)),
         Level::Oracle | Level::Fresh => runtime.block_on(oracle::simulate(settings, idle)),
-    }
+    };
+    let panic = PANIC.take().map(|detail| Violation { invariant: "no panic", detail });
+    outcome.violation = panic.or(outcome.violation);
+    outcome
+}
+
+thread_local! {
+    /// The last panic in the run of this thread.
+    static PANIC: Cell<Option<String>> = const { Cell::new(None) };
 }
 
 /// The longest run, in simulated time.
@@ -186,7 +207,10 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     let set_busy = |is_busy| mounts.iter().for_each(|mount| mount.session.set_busy(is_busy));
     set_busy(is_busy);
     // Locks delay other requests, so half of the runs have none.
+    world.change_limits(Limits::Tiny);
     run_watched_programs(&world, &idle, &mounts, seed % 2 == 1).await;
+    fleet::watchers::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
+    world.change_limits(Limits::Small);
     run_scripts(&world, &idle, &mounts, mutation).await;
     // A job tells by its own requests that its mount has noticed a broken lock.
     set_busy(false);
@@ -390,6 +414,8 @@ impl World {
             is_stale,
             filtering,
             settings,
+            // The other choices depend on the seed modulo 2, 3 and 5.
+            limits: Mutex::new(if seed % 7 < 3 { Limits::Small } else { Limits::Default }),
         })
     }
 
@@ -403,6 +429,14 @@ impl World {
             mounts.push(starting.await.expect("a mount"));
         }
         mounts
+    }
+
+    /// Changes the limits of all mounts, unless the run has the default ones.
+    fn change_limits(&self, limits: Limits) {
+        if *self.limits.lock() != Limits::Default {
+            *self.limits.lock() = limits;
+            self.machines.lock().iter().for_each(|it| set_limits(&it.filesystem(), limits));
+        }
     }
 
     /// Ends the run.

@@ -2,8 +2,8 @@
 //!
 //! A change gets the time of its event. A change that the mount did not see gets the latest
 //! possible time, such as the start of the mount. Times therefore never decrease, and a program
-//! that removes old directories never removes one that has changed recently. With a
-//! filtered watch that is the time at which a server was first seen to have applied the change.
+//! that removes old directories never removes one that has changed recently. That is
+//! at most the time at which a server was first seen to have applied the change.
 
 use std::time::Duration;
 
@@ -65,7 +65,7 @@ impl DirectoryTimes {
         last.reported = zxid;
     }
 
-    /// Records that a server which does not report every change has applied a transaction.
+    /// Records that a server has applied a transaction.
     pub(crate) fn note_progress(&mut self, zxid: Zxid, now: Duration) {
         if self
             .samples
@@ -87,12 +87,10 @@ impl DirectoryTimes {
         self.samples.push((zxid, now));
     }
 
-    /// Returns the latest possible time of a transaction that a filtered watch may not have
-    /// reported.
-    fn applied_by(&self, zxid: Zxid, now: Duration) -> Duration {
+    /// Returns the earliest time at which a transaction is known to have been applied.
+    fn applied_by(&self, zxid: Zxid) -> Option<Duration> {
         let first = self.samples.partition_point(|(sampled, _)| *sampled < zxid);
-        let unsampled = if self.samples.is_empty() { Duration::ZERO } else { now };
-        self.samples.get(first).map_or(unsampled, |(_, at)| *at)
+        self.samples.get(first).map(|(_, at)| *at)
     }
 
     /// Records that events may have been lost until now.
@@ -114,13 +112,16 @@ impl DirectoryTimes {
             return stat;
         }
         let complete_since = self.complete_since;
-        let applied_by = self.applied_by(stat.pzxid, now);
+        let applied_by = self.applied_by(stat.pzxid);
+        let unsampled = if self.samples.is_empty() { Duration::ZERO } else { now };
         let last = self.last_change(directory);
         if last.pzxid < Some(stat.pzxid) {
-            let is_unreported = !std::mem::take(&mut last.is_pending) && last.pzxid.is_some();
-            last.at = if is_unreported { now } else { last.at.max(complete_since) };
-            if last.reported < Some(stat.pzxid) {
-                last.at = last.at.max(applied_by);
+            let has_event = std::mem::take(&mut last.is_pending);
+            let latest = if !has_event && last.pzxid.is_some() { now } else { complete_since };
+            last.at = last.at.max(latest.min(applied_by.unwrap_or(latest)));
+            // Only servers that report every change send events without a zxid.
+            if !has_event || last.reported.is_some_and(|reported| reported < stat.pzxid) {
+                last.at = last.at.max(applied_by.unwrap_or(unsampled));
             }
             let counted = Duration::from_micros((stat.cversion as u32).into());
             let time = wall.saturating_sub(now.saturating_sub(last.at) + counted);
@@ -203,6 +204,16 @@ mod tests {
             let latest = changed + 30 + (MONTH - changed) / 16;
             assert!((changed..=latest).contains(&found), "{changed}: {found}");
         }
+    }
+
+    #[test]
+    fn an_outage_does_not_make_an_old_directory_young() {
+        let mut times = DirectoryTimes::new();
+        times.note_progress(Zxid(7), Duration::from_secs(1));
+        times.missed(Duration::from_secs(500));
+        times.note_progress(Zxid(9), Duration::from_secs(501));
+        assert_eq!(time(&mut times, 3, 600), 1);
+        assert_eq!(time(&mut times, 8, 700), 501, "changed during the outage");
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod moves;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use znodefs::{Acl, Stat, Zxid};
 
@@ -88,6 +89,12 @@ pub(crate) struct Inode {
     may_go_back: bool,
     /// The number of lookups that the kernel has not forgotten.
     lookups: u64,
+    /// When the kernel has last got its attributes; `None` if that was before a take-over.
+    #[serde(skip)]
+    pub(super) shown_at: Option<Duration>,
+    /// Whether an event has shown that its znode was deleted, and certainly not renamed.
+    #[serde(skip)]
+    pub is_removed: bool,
 }
 
 impl Inode {
@@ -107,6 +114,8 @@ impl Inode {
             is_displaced: false,
             may_go_back: false,
             lookups: 0,
+            shown_at: None,
+            is_removed: false,
             znode,
         }
     }
@@ -262,6 +271,49 @@ impl InodeTable {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Inode> {
         self.inodes.values()
+    }
+
+    /// Returns the inodes at the `count` paths before `cursor`, entries before their directories,
+    /// and moves the cursor. It is `None` at the start and after the end.
+    pub(crate) fn slice(&self, cursor: &mut Option<Arc<str>>, count: usize) -> Vec<u64> {
+        let end = cursor.take();
+        let range = (Bound::Unbounded, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+        let paths: Vec<_> = self.sorted_paths.range::<str, _>(range).rev().take(count).collect();
+        *cursor = paths.get(count - 1).map(|last| Arc::clone(last));
+        // `@data` has the path of its directory, and comes after it.
+        let inodes = paths.into_iter().filter_map(|path| self.paths.get(path));
+        inodes.flat_map(|numbers| numbers.iter().rev().copied()).collect()
+    }
+
+    /// Returns whether the kernel holds an inode at a path, even one of a deleted znode.
+    pub(super) fn has_path(&self, path: &str) -> bool {
+        self.paths.contains_key(path)
+    }
+
+    /// Records that a transaction has deleted the znode at a path, and has written no other.
+    pub(super) fn note_removed(&mut self, path: &str) {
+        for number in self.paths.get(path).into_iter().flatten() {
+            if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
+                inode.is_removed = true;
+            }
+        }
+    }
+
+    /// Records that the kernel gets the attributes of an inode.
+    pub(super) fn note_shown(&mut self, number: u64, now: Duration) {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.shown_at = Some(now);
+        }
+    }
+
+    /// Frees the space of forgotten inodes if they were most.
+    pub(super) fn shrink(&mut self) {
+        if self.inodes.len() < self.inodes.capacity() / 4 {
+            self.inodes.shrink_to_fit();
+            self.names.shrink_to_fit();
+            self.names.values_mut().for_each(FastMap::shrink_to_fit);
+            self.paths.shrink_to_fit();
+        }
     }
 
     /// Returns the path by which the replay helper reaches an inode, without slashes at its ends.

@@ -30,13 +30,20 @@ enum Kind {
 }
 
 /// The latest changes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Journal {
+    pub(super) length_max: usize,
     /// The number of changes so far.
     clock: u64,
     latest: VecDeque<Touched>,
     /// Whether answers may be old, so that everything counts as changed.
     is_stale: bool,
+}
+
+impl Default for Journal {
+    fn default() -> Journal {
+        Journal { length_max: LENGTH_MAX, clock: 0, latest: VecDeque::new(), is_stale: false }
+    }
 }
 
 pub(super) fn hash(path: &str) -> u64 {
@@ -67,7 +74,7 @@ impl Journal {
     fn push(&mut self, znode: &str, kind: Kind) {
         let parent = path::parent(znode).unwrap_or(znode);
         let above = path::parent(parent).unwrap_or(parent);
-        if self.latest.len() == LENGTH_MAX {
+        if self.latest.len() >= self.length_max {
             self.latest.pop_front();
         }
         let paths = if kind == Kind::Acl { [znode; 3] } else { [znode, parent, above] };

@@ -23,8 +23,8 @@ use crate::tree::{Content, Znode};
 /// How long an ACL counts as current if no event reports its changes.
 pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
 
-/// The maximum number of names in all directories.
-const ENTRIES_MAX: usize = 1 << 18;
+/// The default for the maximum number of names in all directories.
+pub(super) const ENTRIES_MAX: usize = 1 << 17;
 
 /// The memory of a directory, as a number of names.
 const DIRECTORY_COST: usize = 4;
@@ -50,11 +50,14 @@ struct Directory {
     entries: Entries,
     /// The cversion at which these are all names. A missed change leaves it too low for good.
     listed: Option<i32>,
+    /// Whether no request has needed it since the last [`Mirror::trim`].
+    is_unused: bool,
 }
 
 pub(crate) struct Mirror {
     directories: LruCache<Box<str>, Directory>,
     entries: usize,
+    pub(super) entries_max: usize,
     /// What was known before a restart. New entries free it piece by piece, since freeing all at
     /// once would delay the reconnection.
     discarded: Vec<Directory>,
@@ -75,6 +78,7 @@ impl Mirror {
         Mirror {
             directories: LruCache::unbounded(),
             entries: 0,
+            entries_max: ENTRIES_MAX,
             discarded: Vec::new(),
             replies: 0,
             has_all_events: false,
@@ -85,8 +89,43 @@ impl Mirror {
     /// Forgets everything.
     pub(super) fn restart(&mut self) {
         let old = std::mem::replace(self, Mirror::new());
+        self.entries_max = old.entries_max;
         self.discarded = old.discarded;
         self.discarded.extend(old.directories.into_iter().map(|(_, directory)| directory));
+    }
+
+    /// Forgets the directories that were not used since the last call, or are no longer followed.
+    pub(super) fn trim(&mut self, is_followed: impl Fn(&str) -> bool) {
+        let mut old = std::mem::replace(&mut self.directories, LruCache::unbounded());
+        while let Some((path, mut directory)) = old.pop_lru() {
+            if directory.is_unused || !(path.is_empty() || is_followed(&path)) {
+                self.entries -= directory.entries.len();
+                self.discarded.push(directory);
+                continue;
+            }
+            for (name, entry) in directory.entries.iter_mut().filter(|_| !path.is_empty()) {
+                if let Some(entry) = entry.as_mut().filter(|entry| entry.is_followed) {
+                    entry.is_followed = is_followed(&path::join(&path, name));
+                }
+            }
+            self.directories.put(path, Directory { is_unused: true, ..directory });
+        }
+    }
+
+    /// Frees up to `count` discarded names. Returns whether more remain.
+    pub(super) fn free(&mut self, count: usize) -> bool {
+        for _ in 0..count {
+            self.discarded.pop_if(|directory| directory.entries.pop_last().is_none());
+        }
+        if self.discarded.is_empty() {
+            self.discarded = Vec::new();
+        }
+        !self.discarded.is_empty()
+    }
+
+    /// Returns the number of names.
+    pub(super) fn len(&self) -> usize {
+        self.entries
     }
 
     /// Returns what is known of a znode, however old.
@@ -115,7 +154,7 @@ impl Mirror {
 
     /// Returns the present state of a znode.
     pub(super) fn state(&mut self, znode: &str, now: Duration) -> Option<&Znode> {
-        self.directories.promote(place(znode).0);
+        self.directories.get_mut(place(znode).0)?.is_unused = false;
         let entry = self.confirmed(znode)?;
         self.is_current(entry, now).then_some(&entry.znode)
     }
@@ -146,7 +185,8 @@ impl Mirror {
         if stat.num_children == 0 && self.entry(directory)?.is_followed {
             return Some((const { &Entries::new() }, stat));
         }
-        let known = self.directories.get(directory)?;
+        let known = self.directories.get_mut(directory)?;
+        known.is_unused = false;
         let is_complete = known.listed == Some(stat.cversion)
             && known.entries.len() == stat.num_children as usize;
         is_complete.then_some((&known.entries, stat))
@@ -210,12 +250,12 @@ impl Mirror {
     /// Records the children that a followed directory had at a cversion.
     pub(super) fn keep_names(&mut self, directory: &str, names: &[String], cversion: i32) {
         let mut old = self.remove_directory(directory).entries;
-        if names.len() > ENTRIES_MAX - DIRECTORY_COST {
+        if names.len() + DIRECTORY_COST > self.entries_max {
             return;
         }
         let entry = |name: &String| (name.as_str().into(), old.remove(name.as_str()).flatten());
-        let listed =
-            Directory { entries: names.iter().map(entry).collect(), listed: Some(cversion) };
+        let entries = names.iter().map(entry).collect();
+        let listed = Directory { entries, listed: Some(cversion), is_unused: false };
         let added = listed.entries.len();
         self.directories.put(directory.into(), listed);
         self.make_room(added);
@@ -241,10 +281,8 @@ impl Mirror {
     /// Counts the names that were added to a directory, which may be new too.
     fn make_room(&mut self, added: usize) {
         self.entries += added;
-        for _ in 0..added + DIRECTORY_COST {
-            self.discarded.pop_if(|directory| directory.entries.pop_last().is_none());
-        }
-        while self.entries + self.directories.len() * DIRECTORY_COST > ENTRIES_MAX
+        self.free(added + DIRECTORY_COST);
+        while self.entries + self.directories.len() * DIRECTORY_COST > self.entries_max
             && let Some((_, oldest)) = self.directories.pop_lru()
         {
             self.entries -= oldest.entries.len();

@@ -63,6 +63,11 @@ impl Prefetcher {
         self.walks.lock().open(thread, directory, self.reader.tree.now());
     }
 
+    /// Records that the watch no longer follows the directories that were only read ahead.
+    pub(crate) fn note_unfollowed(&self) {
+        self.walks.lock().note_unfollowed();
+    }
+
     /// Records that a program reads a directory.
     pub(crate) fn note_listing(&self, directory: &str) {
         self.walks.lock().list(directory);

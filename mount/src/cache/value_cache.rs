@@ -96,6 +96,17 @@ impl<K: Hash + Eq + ?Sized> ValueCache<K> {
         self.values.iter_mut().for_each(|(_, kept)| kept.is_current = false);
     }
 
+    /// Keeps only some values, and frees the space of the others.
+    pub(crate) fn retain(&mut self, mut stays: impl FnMut(&K) -> bool) {
+        let mut old = std::mem::replace(&mut self.values, LruCache::unbounded());
+        while let Some((key, kept)) = old.pop_lru() {
+            match stays(&key) {
+                true => drop(self.values.put(key, kept)),
+                false => self.size -= cost(&kept.value),
+            }
+        }
+    }
+
     /// Removes a value and returns it.
     pub(crate) fn remove(&mut self, key: &K) -> Option<Content> {
         let kept = self.values.pop(key)?;

@@ -10,11 +10,12 @@
 mod agreement;
 pub(crate) mod attributes;
 pub(super) mod calls;
-mod invalidation;
+pub(crate) mod invalidation;
 mod lookups;
 pub(crate) mod moved;
-pub(super) mod replays;
+pub(crate) mod replays;
 pub(crate) mod saved;
+pub(crate) mod sweeps;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,8 @@ pub(crate) enum ViewEffect {
     Forget(Forget),
     /// Wake the task that calls [`KernelView::next_task`].
     Wake,
+    /// Wake the task that makes [`sweeps`].
+    Sweep,
 }
 
 /// The settings of a [`KernelView`].
@@ -94,11 +97,15 @@ pub(crate) struct KernelView {
     attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
     expiring: Expiring,
+    outdated: invalidation::Outdated,
+    sweeps: sweeps::Sweeps,
     /// The inodes of files that remote renames have just given another value.
     replaced: Vec<u64>,
     /// The inodes that the kernel has forgotten since the connection was lost, by directory and
     /// name.
     forgotten: HashMap<(u64, Arc<str>), Inode>,
+    /// The last transaction that has created or set a znode. A rename does that before it deletes.
+    last_written: Option<Zxid>,
     /// The directories above watched inodes that a predecessor has lost.
     unreachable: BTreeSet<String>,
     options: ViewOptions,
@@ -136,8 +143,11 @@ impl KernelView {
             attributes: Default::default(),
             directory_times: DirectoryTimes::new(),
             expiring: Expiring::default(),
+            outdated: Default::default(),
+            sweeps: Default::default(),
             replaced: Vec::new(),
             forgotten: HashMap::new(),
+            last_written: None,
             unreachable: BTreeSet::new(),
             options,
             effects: Vec::new(),
@@ -306,7 +316,7 @@ impl KernelView {
         self.described.get(znode).filter(|_| self.announced().missed_of(znode).is_none())
     }
 
-    /// Records that a filtered watch has reported everything up to a transaction.
+    /// Records that the watch has reported everything up to a transaction.
     pub(crate) fn note_progress(&mut self, zxid: Zxid) {
         self.directory_times.note_progress(zxid, self.answers.now);
     }
@@ -317,11 +327,12 @@ impl KernelView {
     }
 
     /// Returns the sizes of the tables, for `@status/stats`.
-    pub(crate) fn sizes(&self) -> [(&'static str, usize); 3] {
+    pub(crate) fn sizes(&self) -> [(&'static str, usize); 4] {
         [
             ("cached_value_bytes", self.answers.values.size()),
             ("removed_value_bytes", self.answers.removed.size()),
             ("announced_names", self.announced().len()),
+            ("cached_names", self.answers.mirror.len()),
         ]
     }
 
@@ -334,12 +345,14 @@ impl KernelView {
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
                 self.announcer.announced.release(&inode.path);
+                self.attributes.release(&inode.path);
             }
             let is_remembered = inode.is_live() && !is_connected;
             if is_remembered && self.forgotten.len() < FORGOTTEN_MAX {
                 self.forgotten.insert((inode.parent, inode.name.clone()), inode);
             }
         }
+        sweeps::check(self);
     }
 
     /// Returns the last known inode of a name, even if the kernel has forgotten it during an

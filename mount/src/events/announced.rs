@@ -1,7 +1,10 @@
 //! The state known to programs: for every directory that they have accessed, its znodes with the
 //! transactions that created and last set them. A later comparison with the servers finds changes
 //! that were not reported, and a deleted znode is reported with its former type. A state machine
-//! without I/O and with bounded memory.
+//! without I/O. It has no limit of its own: any of its directories may have a watcher, and an unused
+//! one leaves it when the kernel forgets it.
+
+mod survey;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -10,9 +13,11 @@ use std::time::Duration;
 use znodefs::{Stat, Zxid, path};
 
 use crate::tree::Shape;
+use survey::Survey;
+pub(crate) use survey::Ticket;
 
-/// The maximum number of znodes to remember in all directories.
-pub(crate) const NAMES_MAX: usize = 1 << 18;
+/// The maximum number of znodes to remember in [`Announced::seen`].
+const SEEN_MAX: usize = 1 << 18;
 
 /// The maximum number of names in a directory whose types are remembered without a lookup.
 pub(crate) const KINDS_MAX: usize = 1 << 12;
@@ -86,11 +91,13 @@ struct AnnouncedDirectory {
     is_complete: bool,
     /// Whether the directory was deleted since. Another one at its path has other children.
     is_outdated: bool,
-    /// The number of failed attempts to list the children.
+    /// Only a part of the take-over's format.
     attempts: u32,
     /// Whether the last entry that was created in one step was a file.
     gets_files: bool,
     first_listing: FirstListing,
+    #[serde(skip)]
+    survey: Survey,
 }
 
 /// The first time that a program lists a directory, with when that began or ended.
@@ -108,17 +115,18 @@ const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long it may take from closing the directory to watching it.
 const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// The maximum number of attempts to list a directory that keeps changing.
-const ATTEMPTS_MAX: u32 = 5;
-
 /// The state reported to local programs.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
+    /// The limit of `seen`.
     names_max: usize,
     /// Directories to be listed.
     unsurveyed: VecDeque<Arc<str>>,
+    /// The number of surveys that were begun.
+    #[serde(skip)]
+    surveys: u64,
     /// After missed changes: the transaction up to which all changes were reported.
     reported_up_to: Option<Zxid>,
     /// The number of times that changes were missed.
@@ -144,18 +152,12 @@ pub(crate) struct Missed {
 
 impl Default for Announced {
     fn default() -> Announced {
-        Announced::new(NAMES_MAX)
-    }
-}
-
-impl Announced {
-    /// Creates an empty state that remembers at most `names_max` znodes.
-    pub(crate) fn new(names_max: usize) -> Announced {
         Announced {
             directories: BTreeMap::new(),
             names: 0,
-            names_max,
+            names_max: SEEN_MAX,
             unsurveyed: VecDeque::new(),
+            surveys: 0,
             reported_up_to: None,
             misses: 0,
             may_be_restored: false,
@@ -163,7 +165,9 @@ impl Announced {
             seen: HashSet::new(),
         }
     }
+}
 
+impl Announced {
     /// Records that the kernel holds a directory. Returns whether that is new.
     pub(crate) fn hold(&mut self, directory: &Arc<str>) -> bool {
         if self.directories.contains_key(directory) {
@@ -179,7 +183,7 @@ impl Announced {
     pub(crate) fn hold_anew(&mut self, directory: &Arc<str>) {
         let known = self.directories.entry(directory.clone()).or_default();
         known.is_complete = false;
-        known.attempts = 0;
+        known.survey = Survey::default();
         self.unsurveyed.push_back(directory.clone());
     }
 
@@ -200,56 +204,19 @@ impl Announced {
         self.release(directory);
     }
 
-    /// Returns the next directory to list. Pass the result to [`Announced::surveyed`].
-    pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
-        while let Some(directory) = self.unsurveyed.pop_front() {
-            if self.directories.get(&directory).is_some_and(|known| !known.is_complete) {
-                return Some(directory);
-            }
-        }
-        None
-    }
-
-    /// Records that a directory could not be listed. It is tried again a few times.
-    pub(crate) fn survey_failed(&mut self, directory: &Arc<str>) {
-        let Some(known) = self.directories.get_mut(directory) else { return };
-        known.attempts += 1;
-        if known.attempts < ATTEMPTS_MAX {
-            self.unsurveyed.push_back(directory.clone());
-        }
-    }
-
-    /// Records all children of a directory if there is space. Those already known keep their
-    /// reported state.
-    pub(crate) fn surveyed(&mut self, directory: &str, mut children: Vec<(String, Child)>) {
-        let Some(known) = self.directories.get_mut(directory) else { return };
-        if known.is_complete || self.reported_up_to.is_some() {
-            return;
-        }
-        let due = &self.due;
-        children.retain(|(name, _)| {
-            !known.children.contains_key(name.as_str())
-                && (due.is_empty() || !due.contains_key(path::join(directory, name).as_str()))
-        });
-        let new = children.len();
-        if self.names + new > self.names_max {
-            return;
-        }
-        for (name, child) in children {
-            known.children.insert(name.into(), child);
-        }
-        known.is_complete = true;
-        self.names += new;
-    }
-
     /// Records that a program has seen a znode. If all children of its directory are known, a new
     /// znode is still to be reported.
-    pub(crate) fn observe(&mut self, znode: &str, child: Child) {
+    pub(crate) fn observe(&mut self, znode: &str, mut child: Child) {
+        // The comparison must still find a value that was set during an outage.
+        if self.missed_of(znode).is_some_and(|reported| child.mzxid > reported) {
+            child.mzxid = Zxid::ZERO;
+        }
         let is_announced = self.reported_up_to.is_none_or(|reported| child.czxid <= reported)
             && !self.due.contains_key(znode);
         let may_go_unreported = self.missed_of(znode).is_some() && self.seen.len() < self.names_max;
         let Some((directory, name)) = self.place(znode) else { return };
         match directory.children.get_mut(name) {
+            Some(known) if *known == Child::default() && is_announced => *known = child,
             Some(known) if known.czxid != child.czxid => {}
             // A directory with data becomes a file without an event when its last child goes.
             Some(known)
@@ -288,34 +255,32 @@ impl Announced {
 
     /// Records that a znode was reported in this state.
     pub(crate) fn note(&mut self, znode: &str, child: Child) {
-        let has_room = self.names < self.names_max;
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(known) = directory.children.get_mut(name) {
             let kind = if child.kind == AnnouncedKind::Unknown { known.kind } else { child.kind };
             *known = Child { kind, ..child };
-        } else if has_room {
+        } else {
             directory.children.insert(name.into(), child);
             self.names += 1;
-        } else {
-            directory.is_complete = false;
         }
     }
 
     /// Records that a change of a znode's data was reported.
     pub(super) fn note_set(&mut self, znode: &str, mzxid: Zxid) {
-        if let Some((directory, name)) = self.place(znode)
-            && let Some(child) = directory.children.get_mut(name)
-        {
+        let Some((directory, name)) = self.place(znode) else { return };
+        if let Some(child) = directory.children.get_mut(name) {
             (child.mzxid, child.has_data) = (mzxid, false);
+        } else if !directory.is_complete {
+            self.note(znode, Child { mzxid, ..Child::default() });
         }
     }
 
     /// Records that the deletion of a znode was reported, but not yet its successor.
     pub(super) fn note_replaced(&mut self, znode: &str) {
         self.seen.remove(znode);
-        if let Some((directory, name)) = self.place(znode)
-            && directory.children.remove(name).is_some()
-        {
+        let Some((directory, name)) = self.place(znode) else { return };
+        directory.survey.note_removed(name);
+        if directory.children.remove(name).is_some() {
             self.names -= 1;
         }
     }
@@ -463,14 +428,6 @@ impl Announced {
     pub(crate) fn len(&self) -> usize {
         self.names
     }
-
-    /// Schedules the listing of every directory whose children are not all known. One that keeps
-    /// changing would be listed by a whole fleet at once.
-    pub(super) fn survey_again(&mut self) {
-        let is_due = |it: &AnnouncedDirectory| !it.is_complete && it.attempts < ATTEMPTS_MAX;
-        let incomplete = self.directories.iter().filter(|(_, known)| is_due(known));
-        self.unsurveyed.extend(incomplete.map(|(directory, _)| directory.clone()));
-    }
 }
 
 #[cfg(test)]
@@ -593,32 +550,41 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded() {
-        let mut announced = Announced::new(3);
-        announced.hold(&"/d".into());
-        announced.hold(&"/e".into());
-        let many = |count: usize| (0..count).map(|n| (n.to_string(), Child::default())).collect();
-        announced.surveyed("/d", many(4));
-        assert_eq!((announced.names("/d"), announced.is_complete("/d")), (vec![], Some(false)));
-        announced.surveyed("/d", many(3));
-        assert!(announced.is_complete("/d").unwrap());
-        announced.note("/d/3", Child::default());
-        assert!(!announced.is_complete("/d").unwrap(), "one of them is not remembered");
-        announced.note("/e/1", Child::default());
-        assert_eq!(announced.len(), 3);
-        announced.release("/d");
-        announced.note("/e/1", Child::default());
-        assert_eq!(announced.len(), 1);
+    fn changes_during_a_survey_are_merged_into_it() {
+        let mut announced = holding("/d");
+        let ticket = announced.begin_survey("/d").unwrap();
+        announced.note_deleted("/d/deleted");
+        announced.note_set("/d/set", Zxid(9));
+        announced.note("/d/new", child(10, AnnouncedKind::File));
+        let listed = ["deleted", "same", "set"].map(String::from);
+        announced.listed("/d", ticket, &listed);
+        let kinds = listed.map(|name| (name, child(5, AnnouncedKind::File)));
+        announced.classified("/d", kinds.to_vec());
+        assert_eq!(announced.names("/d"), ["new", "same", "set"]);
+        assert_eq!(announced.child("/d/same"), Some(child(5, AnnouncedKind::File)));
+        let set = announced.child("/d/set").unwrap();
+        assert_eq!((set.mzxid, set.kind), (Zxid(9), AnnouncedKind::File));
+        assert_eq!(announced.is_complete("/d"), Some(true));
     }
 
     #[test]
-    fn a_directory_that_keeps_changing_is_surveyed_a_few_times() {
+    fn a_listing_from_before_an_outage_is_repeated() {
         let mut announced = holding("/d");
-        let mut count = 0;
-        while let Some(directory) = announced.next_unsurveyed() {
-            announced.survey_failed(&directory);
-            count += 1;
-        }
-        assert_eq!(count, ATTEMPTS_MAX);
+        announced.next_unsurveyed();
+        let ticket = announced.begin_survey("/d").unwrap();
+        announced.miss(Zxid(10));
+        announced.caught_up(announced.missed().unwrap());
+        announced.listed("/d", ticket, &["old".into()]);
+        assert_eq!(announced.is_complete("/d"), Some(false));
+        assert_eq!(announced.next_unsurveyed().as_deref(), Some("/d"));
+    }
+
+    #[test]
+    fn a_value_that_a_program_sees_before_the_comparison_still_differs() {
+        let mut announced = holding("/d");
+        announced.miss(Zxid(10));
+        let now = Stat { czxid: Zxid(5), mzxid: Zxid(11), ..Stat::default() };
+        announced.observe("/d/a", Child::new(&now, AnnouncedKind::File));
+        assert!(announced.child("/d/a").unwrap().was_set(&now, Zxid(10)));
     }
 }

@@ -6,7 +6,7 @@ use znodefs::{Zxid, path};
 
 use super::announced::{Announced, AnnouncedKind, Child};
 use super::echo::{ZnodeChange, ZnodeChangeKind};
-use super::remote_changes::{PendingChange, RemoteChanges};
+use super::remote_changes::{LocalChange, PendingChange, RemoteChanges};
 use crate::tree::{Shape, Znode};
 
 /// The state that was reported to programs, and the changes that are still to be reported.
@@ -76,12 +76,23 @@ impl Announcer {
         let zxid = change.zxid.unwrap_or(Zxid::ZERO);
         match change.kind {
             ZnodeChangeKind::Created => {
-                self.changes.note_own_name(znode);
+                self.changes.note_local(znode, LocalChange::Created);
                 let kind = held.map_or(AnnouncedKind::Unknown, AnnouncedKind::of);
                 self.note_existing(znode, Child::created(zxid, kind));
             }
             ZnodeChangeKind::Changed => self.announced.note_set(znode, zxid),
-            ZnodeChangeKind::Deleted => self.announced.note_deleted(znode),
+            ZnodeChangeKind::Deleted => {
+                self.changes.note_local(znode, LocalChange::Removed);
+                self.announced.note_deleted(znode);
+            }
+        }
+    }
+
+    /// Records that programs know of a rename that has set the data of its target.
+    pub(crate) fn note_replaced_value(&mut self, znode: &str, zxid: Zxid) {
+        let is_newer = self.announced.child(znode).is_some_and(|known| known.mzxid < zxid);
+        if is_newer && !self.changes.is_overtaken(znode) {
+            self.announced.note_set(znode, zxid);
         }
     }
 
@@ -93,6 +104,9 @@ impl Announcer {
         now: Option<&Znode>,
         replayed: Replayed,
     ) {
+        if self.changes.is_overtaken(znode) {
+            return;
+        }
         let before = self.announced.child(znode);
         let created = now.map_or(remote.zxid.unwrap_or(remote.after), |now| now.stat.czxid);
         let same = before.filter(|before| before.czxid == created);

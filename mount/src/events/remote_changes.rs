@@ -18,6 +18,19 @@ pub(crate) const ZNODES_MAX: usize = 1 << 16;
 /// renames count as their operations, so that a mount that lags catches up.
 const EXACT_MAX: usize = 1 << 11;
 
+/// The limits of the queue: [`ZNODES_MAX`] and [`EXACT_MAX`], except in simulations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    pub all: usize,
+    pub exact: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { all: ZNODES_MAX, exact: EXACT_MAX }
+    }
+}
+
 /// Consecutive changes of a znode, of which only the first and last state matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct PendingChange {
@@ -99,6 +112,8 @@ pub(crate) struct Sequel {
     /// The target, if that deletion is a rename.
     pub renamed_to: Option<Arc<str>>,
     pub is_recreated: bool,
+    /// Whether a znode that was created here with a suffix is reported later.
+    pub is_suffixed: bool,
     /// The mzxid of the value that the replay of an earlier change has already reported.
     pub replayed: Option<Zxid>,
 }
@@ -110,6 +125,17 @@ pub(crate) enum Role {
     /// It is the last change of a rename, and stands for all of them.
     Rename(Rename),
     PartOfRename,
+}
+
+/// What a program here has done with a name. The kernel reports that at once, so it overtakes the
+/// queued changes of the name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum LocalChange {
+    Created,
+    /// A rename has given the name to a file.
+    #[default]
+    Replaced,
+    Removed,
 }
 
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -124,8 +150,10 @@ struct ChangeQueue {
 struct History {
     numbers: VecDeque<u64>,
     replayed: Option<Zxid>,
-    /// The changes below this number precede a local creation of the name, or a rename to it.
+    /// The changes below this number precede a local change of the name, of which this is the last.
     overtaken_below: u64,
+    #[serde(skip)]
+    overtaken_by: LocalChange,
 }
 
 /// All changes to replay. They stay here until they are finished.
@@ -136,9 +164,14 @@ pub(crate) struct RemoteChanges {
     znodes: HashMap<Arc<str>, History>,
     /// By the number of their last change.
     renames: BTreeMap<u64, Rename>,
+    /// The last local change of their targets, whose own changes are finished first.
+    #[serde(skip)]
+    overtaken_targets: HashMap<u64, LocalChange>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
     next_number: u64,
+    #[serde(skip)]
+    pub limits: Limits,
 }
 
 fn directory_of(znode: &str) -> &str {
@@ -193,12 +226,13 @@ impl RemoteChanges {
 
     /// Returns whether the queue is so short that it keeps each change of a name.
     pub(crate) fn is_exact(&self) -> bool {
-        self.changes.len() < EXACT_MAX
+        self.changes.len() < self.limits.exact
     }
 
     /// Records the deletion that completes a rename. Returns false if there is no space.
     pub(crate) fn note_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
-        let has_room = self.changes.len() < ZNODES_MAX && self.renames.len() < EXACT_MAX;
+        let Limits { all, exact } = self.limits;
+        let has_room = self.changes.len() < all && self.renames.len() < exact;
         if has_room {
             // No change is merged into one before a rename.
             self.renames.insert(self.next_number, rename.clone());
@@ -224,28 +258,41 @@ impl RemoteChanges {
     /// Records that a transaction only looked like a rename.
     pub(crate) fn cancel_rename(&mut self, zxid: Option<Zxid>) {
         if let Some(last) = self.renames.last_entry().filter(|it| Some(it.get().zxid) == zxid) {
-            last.remove();
+            self.overtaken_targets.remove(&last.remove_entry().0);
         }
     }
 
-    /// Records that this mount has created a name or renamed a file to it, which the kernel has
-    /// reported at once.
-    pub(crate) fn note_own_name(&mut self, znode: &str) {
+    /// Records a local change of a name.
+    pub(crate) fn note_local(&mut self, znode: &str, local: LocalChange) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.overtaken_below = self.next_number;
+            history.overtaken_by = local;
         }
+        let arriving = self.renames.iter().filter(|(_, rename)| *rename.to == *znode);
+        self.overtaken_targets.extend(arriving.map(|(number, _)| (*number, local)));
     }
 
-    /// Returns whether such a local change is newer than the znode's next change to replay.
+    /// Returns the last local change of a name if it is newer than the next change to replay.
+    pub(crate) fn overtaken_by(&self, znode: &str) -> Option<LocalChange> {
+        let history = self.znodes.get(znode).filter(|it| it.numbers[0] < it.overtaken_below);
+        history.map(|history| history.overtaken_by).or_else(|| {
+            let first = self.changes.keys().next()?;
+            self.renames.get(first).filter(|rename| *rename.to == *znode)?;
+            self.overtaken_targets.get(first).copied()
+        })
+    }
+
     pub(crate) fn is_overtaken(&self, znode: &str) -> bool {
-        self.znodes.get(znode).is_some_and(|history| history.numbers[0] < history.overtaken_below)
+        self.overtaken_by(znode).is_some()
     }
 
     fn put(&mut self, znode: &str, remote: PendingChange) -> bool {
         let directory = directory_of(znode);
         let taken = self.directories.get(directory).and_then(|queue| queue.taken);
         let fixed = taken.max(self.renames.keys().next_back().copied());
-        let last = self.znodes.get(znode).and_then(|history| history.numbers.back().copied());
+        let last = self.znodes.get(znode).and_then(|history| {
+            history.numbers.back().copied().filter(|last| *last >= history.overtaken_below)
+        });
         let merges = last > fixed && (remote.last.is_none() || !self.is_exact());
         if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it))
             && !remote.would_hide(known)
@@ -253,7 +300,7 @@ impl RemoteChanges {
             known.merge(remote);
             return true;
         }
-        if self.changes.len() >= ZNODES_MAX {
+        if self.changes.len() >= self.limits.all {
             return false;
         }
         let queue = self.directories.entry(directory.into()).or_insert_with_key(|directory| {
@@ -327,6 +374,7 @@ impl RemoteChanges {
         let mut sequel = Sequel { replayed: history.replayed, ..Sequel::default() };
         for later in history.numbers.iter().filter(|later| **later > number) {
             let (_, remote) = &self.changes[later];
+            sequel.is_suffixed |= remote.suffixed.is_some();
             match remote.last {
                 None => sequel.is_set |= remote.is_changed && !sequel.is_deleted,
                 Some(ZnodeChangeKind::Created) => {
@@ -360,6 +408,7 @@ impl RemoteChanges {
     pub(super) fn finish(&mut self, number: u64) {
         let Some((znode, _)) = self.changes.remove(&number) else { return };
         self.renames.remove(&number);
+        self.overtaken_targets.remove(&number);
         if let Some(queue) = self.directories.get_mut(directory_of(&znode)) {
             queue.numbers.pop_front();
         }

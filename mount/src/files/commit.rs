@@ -1,6 +1,7 @@
 //! Commits the open files that the [`policy`](super::policy) selects, each with one `setData`.
 
 mod interim;
+mod logs;
 mod marks;
 mod moved;
 pub(crate) mod times;
@@ -80,6 +81,7 @@ pub(crate) struct Committer {
     renaming: RwLock<()>,
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
+    rewrites: Mutex<logs::Rewrites>,
 }
 
 impl Committer {
@@ -103,6 +105,7 @@ impl Committer {
             renaming: RwLock::default(),
             changes: AtomicU64::new(0),
             commits: AtomicU64::new(0),
+            rewrites: Mutex::default(),
         }
     }
 
@@ -218,6 +221,11 @@ impl Committer {
                     self.commit_removed(file, &inode, pending);
                     return Ok(());
                 }
+                Ok(inode) if file.outlives(&inode) => {
+                    logs::warn_removed(file, &inode, &pending);
+                    self.commit_removed(file, &inode, pending);
+                    return Ok(());
+                }
                 Ok(inode) => break gone(&inode.path),
                 Err(failure) => break failure,
             };
@@ -252,7 +260,9 @@ impl Committer {
                         now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
                     }) {
                         view.note(Outcome::Found(file.inode, None));
-                        break gone(&inode.path);
+                        if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
+                            break gone(&inode.path);
+                        }
                     }
                 }
                 Err(failure) => break failure,
@@ -407,6 +417,7 @@ impl Committer {
         }
         let data = Some(Bytes::from(changes.apply(&base.data)));
         let appended_at = changes.is_append().then_some(base.data.len());
+        appended_at.inspect(|length| self.note_append(&target.path, *length));
         self.tree.update_data(target, data, base.version, appended_at).await
     }
 

@@ -182,6 +182,9 @@ pub(crate) struct OpenFile {
     /// Whether a rename has put another file in the place of the one that a program reads.
     #[serde(skip)]
     is_superseded: bool,
+    /// Whether a rename has replaced the value before the first read.
+    #[serde(skip)]
+    is_replaced_unread: bool,
     #[serde(skip)]
     pub stream: Stream,
     #[serde(skip)]
@@ -241,6 +244,7 @@ impl OpenFile {
     /// Records that a remote rename has replaced the value.
     pub(crate) fn note_replaced(&mut self) {
         self.is_replaced = !self.mode.write && self.progress == Progress::All;
+        self.is_replaced_unread = !self.mode.write && !self.has_read();
         self.is_superseded = !self.mode.write && self.has_read();
     }
 
@@ -489,6 +493,20 @@ impl OpenFile {
     pub(crate) fn length_held(&self) -> Option<usize> {
         let value = self.value.as_ref().filter(|_| self.mode.read && !self.mode.write)?;
         (self.progress != Progress::All && !self.take_anew).then_some(value.data.len())
+    }
+
+    /// Returns the length of a reader's value if it has read none of it, and the znode has another.
+    pub(crate) fn unread_length(&self, version: i32) -> Option<usize> {
+        let is_outdated = self.value.as_ref().is_some_and(|value| value.version != version);
+        self.length_held().filter(|length| *length > 0 && is_outdated && !self.has_read())
+    }
+
+    /// Records that the program is at the end of its value without having read it.
+    pub(crate) fn note_skipped(&mut self) {
+        self.progress = Progress::All;
+        if std::mem::take(&mut self.is_replaced_unread) {
+            self.note_replaced();
+        }
     }
 
     pub(crate) fn is_written_through(&self) -> bool {

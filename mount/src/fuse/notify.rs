@@ -10,6 +10,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use tokio::task::spawn_blocking;
+use znodefs::program::memory;
+
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::{Forget, Kernel, ReplayCommand, ReplayError, Waiting};
 
@@ -19,6 +22,8 @@ const INVALIDATE_INODE: i32 = 2;
 const INVALIDATE_ENTRY: i32 = 3;
 /// `FUSE_NOTIFY_STORE`.
 const STORE: i32 = 4;
+/// `FUSE_NOTIFY_PRUNE`, since Linux 6.18.
+const PRUNE: i32 = 9;
 /// `FUSE_EXPIRE_ONLY`, a flag of `FUSE_NOTIFY_INVAL_ENTRY`, ignored before Linux 6.2.
 const EXPIRE_ONLY: u32 = 1;
 
@@ -89,6 +94,22 @@ impl Kernel for MountedKernel {
             kernel.send_entry(directory, &name, 0);
             let _ = kernel.forget(Forget::Listing(directory));
         })
+    }
+
+    fn prune(&self, inodes: Vec<u64>) -> Waiting<bool> {
+        let count = (inodes.len() as u32).to_ne_bytes();
+        let numbers: Vec<u8> = inodes.into_iter().flat_map(u64::to_ne_bytes).collect();
+        let kernel = self.clone();
+        let pruned = spawn_blocking(move || kernel.send(PRUNE, &[&count, &[0; 12], &numbers]));
+        Box::pin(async { pruned.await.is_ok_and(|sent| sent.is_ok()) })
+    }
+
+    fn drop_absent_names(&self, directory: u64, names: Vec<String>) -> Waiting<()> {
+        self.wait(move |kernel| names.iter().for_each(|name| kernel.send_entry(directory, name, 0)))
+    }
+
+    fn return_memory(&self) -> Waiting<()> {
+        self.wait(|_| memory::return_all())
     }
 
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {

@@ -1,4 +1,5 @@
-//! What keeps the mount from its servers, or soon will: for `@status/problems` and the log.
+//! What is degraded, and what keeps the mount from its servers or soon will: for
+//! `@status/problems` and the log.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -9,13 +10,26 @@ use znodefs::client::{Client, SessionState};
 use znodefs::escape;
 use znodefs::tls::certificate;
 
+use crate::cache::view::sweeps;
+use crate::ops::Filesystem;
+
 /// How long before its expiry a certificate is reported, as by replicas.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Shorter outages, such as elections, are not logged.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns one line for each problem.
+/// Returns one line for each problem of the caches and the watch.
+pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
+    let overflow = fs.tree.service().has_filter_overflowed().then(|| {
+        "the server sends every change: the mount follows too many directories (keep updatedb, du \
+         and find out of it; the filter returns when programs use fewer)"
+            .to_string()
+    });
+    overflow.into_iter().chain(sweeps::problems(&fs.cache.lock())).collect()
+}
+
+/// Returns one line for each problem of the connection.
 pub(super) fn of(client: &Client) -> Vec<String> {
     expiry(client).into_iter().chain(failures(client)).collect()
 }

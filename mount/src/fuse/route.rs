@@ -11,6 +11,7 @@ use super::gate::Gate;
 use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
+use crate::cache::view::sweeps;
 use crate::caller::signals::killed;
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::Result;
@@ -69,6 +70,9 @@ impl Router {
                 return Box::pin(undo(fs, answer.await)).await;
             }
         };
+        if let Some(name) = absent_name(&call, &answer) {
+            sweeps::note_absent(&mut fs.cache.lock(), inode, name);
+        }
         match answer {
             Ok(Answer::Listed(Some(outdated))) => {
                 reply.send(Answer::Done);
@@ -110,6 +114,15 @@ impl Router {
                 answer_program(fs, caller, inode, call).await
             }
         }
+    }
+}
+
+/// Returns the name that an answer shows to be absent from now on.
+fn absent_name<'a>(call: &'a Call, answer: &Result<Answer>) -> Option<&'a str> {
+    match (call, answer) {
+        (Call::Lookup(name), Ok(Answer::Entry(LookupOutcome::Absent)) | Err(_))
+        | (Call::Unlink(name) | Call::Rmdir(name), Ok(_)) => name.to_str(),
+        _ => None,
     }
 }
 

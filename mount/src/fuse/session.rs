@@ -12,7 +12,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::{ViewInput, attributes, moved};
+use crate::cache::view::{ViewInput, attributes, moved, sweeps};
 use crate::events::echo::EchoFilter;
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
@@ -85,6 +85,10 @@ impl Service for ClientService {
 
     fn is_filtered(&self) -> bool {
         self.client.is_filtered()
+    }
+
+    fn has_filter_overflowed(&self) -> bool {
+        self.client.has_filter_overflowed()
     }
 
     fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
@@ -230,6 +234,7 @@ impl EventStream {
                 attributes::note_detail(&mut filesystem.cache.lock(), detail, state);
             }
             FilterNews::IsFiltered(false) => filesystem.cache.note_unfiltered(),
+            FilterNews::Overflowed => sweeps::hurry(&mut filesystem.cache.lock()),
             FilterNews::Progress(zxid) => note_progress(&filesystem, zxid),
             _ => {}
         }
@@ -306,9 +311,7 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
 }
 
 fn note_progress(filesystem: &Filesystem, zxid: Zxid) {
-    if filesystem.tree.service().is_filtered() {
-        filesystem.cache.lock().note_progress(zxid);
-    }
+    filesystem.cache.lock().note_progress(zxid);
 }
 
 /// The view is locked first, so that it caches no old answer.

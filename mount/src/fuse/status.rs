@@ -140,7 +140,13 @@ impl Status {
             Some("server") => service.server().map_or_else(String::new, |server| {
                 format!("{}\n", format_address(&server.ip().to_string(), server.port()))
             }),
-            Some("problems") => service.problems().into_iter().map(|line| line + "\n").collect(),
+            Some("problems") => {
+                let defect = self.helper.as_ref().and_then(|helper| helper.defect());
+                let events = defect.map(|it| format!("inotify events for remote changes: {it}"));
+                let problems = service.problems().into_iter().chain(events);
+                let problems = problems.chain(super::problems::of_cache(fs));
+                problems.chain(fs.committer.problems()).map(|line| line + "\n").collect()
+            }
             Some("stale") => staleness.map_or_else(String::new, describe_staleness),
             Some("watch") => String::from(match service.state() {
                 SessionState::Connected if service.is_filtered() => "filtered\n",

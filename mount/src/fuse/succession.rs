@@ -35,7 +35,19 @@ pub(crate) struct SavedMount {
     status_files: SavedHandles<Bytes>,
 }
 
+/// The number of inodes from which pruning takes less time than handing them over.
+const PRUNED_MIN: usize = 4096;
+
 impl Served {
+    /// Forgets what no program uses if that is much. Returns the number of inodes that remain.
+    pub(crate) async fn lighten(&self) -> usize {
+        let count = || self.filesystem.cache.inodes().len();
+        if count() >= PRUNED_MIN {
+            super::sweep::prune(&self.filesystem).await;
+        }
+        count()
+    }
+
     /// Waits until no remote change is partly replayed. None is until the result is dropped.
     pub(crate) async fn pause_replay(&self) -> impl Send + use<> {
         self.filesystem.replayer.pause().await

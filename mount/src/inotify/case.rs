@@ -187,7 +187,7 @@ fn difference(child: Option<Child>, inode: Option<&Inode>, now: &Znode, up_to: Z
     let is_shown = inode.is_some_and(|inode| inode.shape == shape);
     let fitting = [AnnouncedKind::Unknown, AnnouncedKind::of(shape)];
     match child {
-        None if now.stat.czxid > up_to || !is_shown => Difference::New,
+        None if now.stat.czxid > up_to || inode.is_some() && !is_shown => Difference::New,
         Some(child) if child.was_replaced(&now.stat, up_to) => Difference::Replaced,
         Some(child) if !fitting.contains(&child.kind) => Difference::Type,
         _ if child.unwrap_or_default().was_set(&now.stat, up_to) => Difference::Value,

@@ -9,15 +9,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fuser::Errno;
 use futures_util::future::OptionFuture;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
-use crate::cache::{KernelView, Moment, Progress};
+use crate::cache::view::{attributes, replays, sweeps};
+use crate::cache::{KernelView, Progress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
-use crate::failure::{Result, Unless};
+use crate::failure::{Result, Unless, require};
 use crate::tree::filter::{follow_and_probe, probe_all};
 
 /// The number of directories to list concurrently.
@@ -40,9 +42,6 @@ const WINDOW: usize = 128;
 /// The number of znodes that a server with a filtered watch is asked to describe at once.
 const DESCRIBED_WINDOW: usize = 1024;
 
-/// The maximum number of children of a directory that is listed only to remember their names.
-const SURVEY_NAMES_MAX: i32 = 1 << 16;
-
 /// How long to wait when the replay queue is full.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
 
@@ -62,8 +61,7 @@ impl Replayer {
             self.tree.sleep(DELAY_MAX.min((self.tree.now() - begun) * DELAY_FACTOR)).await;
         }
         // If these were deleted meanwhile, neither a listing nor the reported state names them.
-        let unreported = self.cache.lock().unreported();
-        for znode in unreported {
+        for znode in self.unreported().await {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
         let directories = self.cache.lock().announced().directories();
@@ -72,6 +70,18 @@ impl Replayer {
         }
         tracing::info!(directories = directories.len(), "searched for missed changes");
         Ok(self.cache.lock().note_compared(missed))
+    }
+
+    /// Returns the znodes that programs may have seen although they do not count as reported.
+    async fn unreported(&self) -> BTreeSet<Arc<str>> {
+        let (mut znodes, mut cursor) = (BTreeSet::new(), None);
+        loop {
+            znodes.extend(self.cache.lock().unreported(&mut cursor));
+            if cursor.is_none() {
+                return znodes;
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     async fn compare_directories(
@@ -105,27 +115,36 @@ impl Replayer {
         stat: Stat,
         reported_up_to: Zxid,
     ) -> impl Future<Output = Result<Vec<(String, bool)>>> {
-        let reported = || self.cache.lock().announced().names(directory);
+        let reported = move || self.cache.lock().announced().names(directory);
         let is_complete = self.cache.lock().announced().is_complete(directory);
         let may_be_restored = self.cache.lock().announced().may_be_restored();
         let may_differ = stat.pzxid > reported_up_to || may_be_restored;
-        let listing = may_differ.then(|| (reported(), self.tree.get_children(directory, false)));
+        let list = move || (reported(), self.tree.get_children(directory, false));
+        let listing = may_differ.then(list);
         let changed = (stat.num_children >= LARGE && !may_be_restored)
             .then(|| self.tree.changed_children(directory, reported_up_to));
         async move {
             let Some(is_complete) = is_complete else { return Ok(Vec::new()) };
+            let changed = OptionFuture::from(changed).await.flatten();
+            // The names that no survey has found may have changed too.
+            let listing = listing.or_else(|| (!is_complete && changed.is_none()).then(list));
             let mut listed = None;
             if let Some((reported, listing)) = listing {
-                let Some(listing) = listing.await.unless(NoAuth).unless(NoNode)? else {
-                    return Ok(Vec::new());
-                };
-                // An unreadable directory has no names that a local program has seen.
-                let names = listed.insert(BTreeSet::from_iter(listing.unwrap_or_default().0));
-                for name in reported.iter().filter(|name| !names.contains(*name)) {
-                    self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
+                match listing.await.unless(NoAuth).unless(NoNode) {
+                    Ok(None) => return Ok(Vec::new()),
+                    Ok(Some(listing)) => {
+                        // An unreadable directory has no names that a local program has seen.
+                        let names = BTreeSet::from_iter(listing.unwrap_or_default().0);
+                        for name in reported.iter().filter(|name| !names.contains(*name)) {
+                            self.hand_to_replay(&path::join(directory, name), reported_up_to).await;
+                        }
+                        listed = Some(names);
+                    }
+                    // The reply would be too large at every further attempt.
+                    Err(failure) if failure.errno() == Errno::EFBIG => {}
+                    Err(failure) => return Err(failure),
                 }
             }
-            let changed = OptionFuture::from(changed).await.flatten();
             let names = suspects(&self.cache.lock(), directory, listed, changed);
             Ok(names.iter().map(|name| (path::join(directory, name), is_complete)).collect())
         }
@@ -167,50 +186,61 @@ impl Replayer {
     }
 
     /// Lists the children of a directory that the kernel holds, so that later deletions can be
-    /// detected with their types. Returns false if they changed meanwhile.
-    pub(crate) async fn survey(&self, directory: &str) -> bool {
-        let begun = self.cache.moment();
-        let Ok(children) = self.children_to_remember(directory, begun).await else { return true };
-        let mut view = self.cache.lock();
-        let is_unchanged = !view.answers().has_changed(begun, directory);
-        if let Some(children) = children.filter(|_| is_unchanged) {
-            view.advance(Progress::Surveyed(directory, children));
+    /// detected with their types. After an outage it is repeated.
+    pub(crate) async fn survey(&self, directory: &str) {
+        let Some(ticket) = replays::begin_survey(&mut self.cache.lock(), directory) else { return };
+        let names = match self.names_to_remember(directory).await {
+            Ok(names) => names,
+            Err(failure) => {
+                let is_too_large = failure.errno() == Errno::EFBIG;
+                let failed = Progress::SurveyFailed { directory, ticket, is_too_large };
+                return self.cache.lock().advance(failed);
+            }
+        };
+        let is_current = replays::note_surveyed(&mut self.cache.lock(), directory, ticket, &names);
+        if is_current
+            && names.len() <= KINDS_MAX
+            && let Ok(children) = self.classify(directory, names).await
+        {
+            self.cache.lock().advance(Progress::Classified(directory, children));
         }
-        is_unchanged
     }
 
-    /// Lists a directory for a survey. Returns `None` if it does not exist, has too many children,
-    /// or changes while their types are being requested.
-    async fn children_to_remember(
-        &self,
-        directory: &str,
-        begun: Moment,
-    ) -> Result<Option<Vec<(String, Child)>>> {
-        let found = self.reader.fetch(directory, None).await?;
-        if found.is_none_or(|found| found.stat.num_children > SURVEY_NAMES_MAX) {
-            return Ok(None);
-        }
-        let (names, _) = self.reader.names(directory).await?;
-        let asks_kinds = names.len() <= KINDS_MAX;
-        let mut children: Vec<_> = names.into_iter().map(|name| (name, Child::default())).collect();
-        for window in children.chunks_mut(self.window()).filter(|_| asks_kinds) {
-            if self.cache.lock().answers().has_changed(begun, directory) {
-                return Ok(None);
-            }
-            let znodes: Vec<_> =
-                window.iter().map(|(name, _)| path::join(directory, name)).collect();
-            for ((_, child), znode) in
-                window.iter_mut().zip(self.reader.kinds(directory, &znodes).await?)
-            {
+    async fn names_to_remember(&self, directory: &str) -> Result<Vec<String>> {
+        let found = self.reader.fetch(directory, None).await?.ok_or(Errno::ENOENT)?;
+        let names = found.stat.num_children.max(0) as usize;
+        require(sweeps::may_survey(&mut self.cache.lock(), directory, names), Errno::EFBIG)?;
+        Ok(self.reader.names(directory).await?.0)
+    }
+
+    async fn classify(&self, directory: &str, names: Vec<String>) -> Result<Vec<(String, Child)>> {
+        let mut children = Vec::with_capacity(names.len());
+        for window in names.chunks(self.window()) {
+            let paths: Vec<_> = window.iter().map(|name| path::join(directory, name)).collect();
+            let found = self.reader.kinds(directory, &paths).await?;
+            for ((name, path), znode) in window.iter().zip(&paths).zip(found) {
                 let Some(znode) = znode else { continue };
-                let kind = AnnouncedKind::of(znode.shape(None));
-                *child = Child::new(
-                    &znode.stat,
-                    if znode.is_ambiguous() { AnnouncedKind::Unknown } else { kind },
-                );
+                if znode.acl.is_empty() {
+                    let as_of = self.tree.service().last_zxid();
+                    attributes::note_unreadable(&mut self.cache.lock(), path, as_of);
+                }
+                let kind = match znode.is_ambiguous() {
+                    true => AnnouncedKind::Unknown,
+                    false => AnnouncedKind::of(znode.shape(None)),
+                };
+                children.push((name.clone(), Child::new(&znode.stat, kind)));
             }
         }
-        Ok(Some(children))
+        Ok(children)
+    }
+
+    /// Finds the deleted ones among the znodes that ACLs have hidden in a directory. After a
+    /// failure, the comparison does.
+    pub(super) async fn find_concealed(&self, directory: &str) {
+        if let Ok((names, stat)) = self.tree.get_children(directory, false).await {
+            let view = &mut self.cache.lock();
+            attributes::note_remaining(view, directory, &names, stat.pzxid);
+        }
     }
 }
 
@@ -226,9 +256,10 @@ fn suspects(
         return listed.map_or_else(|| view.announced().names(directory), Vec::from_iter);
     };
     names.extend(view.changes().names_in(directory).map(String::from));
+    let is_complete = view.announced().is_complete(directory) == Some(true);
     names.retain(|name| match &listed {
         Some(listed) => listed.contains(name),
-        None => view.announced().child(&path::join(directory, name)).is_some(),
+        None => !is_complete || view.announced().child(&path::join(directory, name)).is_some(),
     });
     names.into_iter().collect()
 }

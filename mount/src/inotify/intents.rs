@@ -9,6 +9,7 @@ use znodefs::Zxid;
 
 use crate::cache::view::moved;
 use crate::cache::{Dentry, Inode, KernelView, Outcome, Progress, ROOT};
+use crate::events::remote_changes::LocalChange;
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::tree::{Shape, Znode};
@@ -37,6 +38,8 @@ pub(crate) enum Intent {
     Inode(u64),
     /// The directory is looked up for the programs whose files move into it.
     Reveal { path: Box<str>, znode: Znode },
+    /// The intent of a step that makes up for a removal which a local creation has overtaken.
+    Late(Box<Intent>),
 }
 
 /// What a name that disappears stands for.
@@ -54,9 +57,26 @@ pub(crate) struct Vanishing {
 }
 
 impl Intent {
-    /// Returns whether a local program has created a successor, whose event must remain the last.
-    fn is_overtaken(&self, view: &KernelView) -> bool {
-        matches!(self, Intent::Ghost { path, .. } if view.changes().is_overtaken(path))
+    /// Returns the path of the znode whose name it concerns.
+    fn znode(&self) -> Option<&str> {
+        match self {
+            Intent::Appear { shape, path, .. }
+            | Intent::Modify { shape, path, .. }
+            | Intent::Ghost { shape, path, .. }
+            | Intent::Vanish(Vanishing { shape, path, .. }) => shape.is_name().then_some(path),
+            Intent::Arrive(rename) => Some(&rename.to),
+            Intent::Late(intent) => intent.znode(),
+            Intent::Inode(_) | Intent::Reveal { .. } => None,
+        }
+    }
+
+    /// Returns `None` if a local program has changed the name, whose event must remain the last.
+    fn unless_overtaken(self, view: &KernelView) -> Option<Intent> {
+        let local = self.znode().and_then(|znode| view.changes().overtaken_by(znode));
+        match self {
+            Intent::Late(intent) => (local == Some(LocalChange::Created)).then_some(*intent),
+            intent => local.is_none().then_some(intent),
+        }
     }
 }
 
@@ -72,6 +92,12 @@ pub(crate) struct ReplayStep {
 }
 
 impl ReplayStep {
+    /// Returns whether it removes a znode's own name.
+    pub(super) fn removes_name(&self) -> bool {
+        matches!(self.command.action, ReplayAction::Unlink | ReplayAction::RemoveDirectory)
+            && self.intent.znode().is_some()
+    }
+
     /// Returns the names that the command concerns, with their intents.
     pub(super) fn intents(&self) -> impl Iterator<Item = (Dentry<'_>, &Intent)> {
         let source = match (&self.command.action, &self.source) {
@@ -108,22 +134,21 @@ impl Intents {
         }
     }
 
-    fn get(&self, Dentry { parent, name }: Dentry) -> Option<Intent> {
-        self.0.get(&(parent, name.into())).cloned()
+    fn get(&self, view: &KernelView, Dentry { parent, name }: Dentry) -> Option<Intent> {
+        self.0.get(&(parent, name.into()))?.clone().unless_overtaken(view)
     }
 
     /// `LOOKUP`: `None` for a name that is about to be created or that the kernel does not know.
     pub(crate) fn lookup(&mut self, view: &mut KernelView, dentry: Dentry) -> Option<Inode> {
-        let mut intent = self.get(as_intended(view, dentry));
+        let intent = self.get(view, as_intended(view, dentry));
         if dentry == Dentry::new(ROOT, OUTSIDE_NAME) {
             return Some(view.add_ghost(dentry, Shape::Directory, "/"));
         }
-        intent.take_if(|intent| intent.is_overtaken(view));
         let former = view.inodes().find_former(dentry).map(|inode| Intent::Inode(inode.number));
         Some(match (intent.or(former), view.inodes().find(dentry.parent, dentry.name).cloned()) {
             (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
             | (Some(Intent::Ghost { appears: true, .. }), _)
-            | (None, None) => return None,
+            | (None | Some(Intent::Late(_)), None) => return None,
             (Some(Intent::Reveal { path, znode }), _) => {
                 view.add_lookup(dentry, Shape::Directory, &path, znode)
             }
@@ -159,7 +184,7 @@ impl Intents {
         dentry: Dentry,
         kind: FileType,
     ) -> Option<Inode> {
-        let (shape, path, znode) = match self.get(dentry).filter(|it| !it.is_overtaken(view))? {
+        let (shape, path, znode) = match self.get(view, dentry)? {
             Intent::Appear { shape, path, znode } => (shape, path, znode),
             Intent::Ghost { shape, path, appears: true } if shape.file_type() == kind => {
                 return Some(view.add_ghost(dentry, shape, &path));
@@ -178,7 +203,7 @@ impl Intents {
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub(crate) fn remove(&self, view: &mut KernelView, dentry: Dentry) -> Result<(), Errno> {
         let dentry = as_intended(view, dentry);
-        let meant = match self.get(dentry).filter(|it| !it.is_overtaken(view)) {
+        let meant = match self.get(view, dentry) {
             Some(Intent::Vanish(meant)) => meant,
             Some(Intent::Ghost { .. } | Intent::Inode(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
@@ -204,9 +229,9 @@ impl Intents {
     ) -> Result<(), Errno> {
         let from = as_intended(view, from);
         let to = as_intended(view, to);
-        let Some(Intent::Arrive(rename)) = self.get(to) else { return Err(Errno::EBUSY) };
+        let Some(Intent::Arrive(rename)) = self.get(view, to) else { return Err(Errno::EBUSY) };
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
-        match (self.get(from).filter(|it| !it.is_overtaken(view)), source) {
+        match (self.get(view, from), source) {
             (Some(Intent::Ghost { .. }), _) => {}
             // After a local change of the name, the kernel would move the entry that it has cached.
             (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
@@ -224,7 +249,8 @@ impl Intents {
     /// reply, so it must be that of the reported value.
     pub(crate) fn attributes(&self, view: &mut KernelView, number: u64) -> Option<Inode> {
         let inode = view.inodes().get(number)?;
-        if let Some(Intent::Modify { znode, .. }) = self.get(Dentry::new(inode.parent, &inode.name))
+        if let Some(Intent::Modify { znode, .. }) =
+            self.get(view, Dentry::new(inode.parent, &inode.name))
             && inode.czxid() == znode.stat.czxid
             && inode.znode.stat.mzxid < znode.stat.mzxid
         {

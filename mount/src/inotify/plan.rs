@@ -10,6 +10,7 @@ use super::policy::{Course, State, Step, Target, decide};
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::AnnouncedKind;
 use crate::events::echo::ZnodeChangeKind;
+use crate::events::remote_changes::LocalChange;
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::naming;
@@ -149,7 +150,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
         steps.push(alias.remove(case, Shape::AsDirectory, held, Step::Remove));
     }
     let held = view.inodes().find(place.parent, &place.name);
-    if held.is_some_and(|held| case.predates(held)) {
+    if held.is_some_and(|held| case.predates(held)) || view.changes().is_overtaken(znode) {
         return steps;
     }
     let shape = |now: &Znode| now.shape(held.and_then(Inode::held_directory));
@@ -168,7 +169,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
                     Intent::Ghost { shape, path: znode.into(), appears: false },
                 ))
             }
-            Step::Move => None,
+            Step::Move | Step::Refresh => None,
             Step::Remove | Step::Hide => {
                 Some(place.remove(case, old_shape(view, znode, held), held, step))
             }
@@ -180,6 +181,9 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
 /// Returns the steps for a change of a znode that is gone, which repeat its events as they came.
 fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
     let Case { znode, remote, ref sequel, .. } = *case;
+    if view.changes().is_overtaken(znode) {
+        return Vec::new();
+    }
     let held = view.inodes().find(place.parent, &place.name);
     let moved = view.inodes().find_former(Dentry::new(place.parent, &place.name));
     let moved = moved
@@ -218,6 +222,31 @@ fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     steps
 }
 
+/// Returns the steps that report a removal after a program here has created the name again. The
+/// kernel has reported that creation first, so it is repeated to end with the right state.
+pub(super) fn late_removal(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+    let is_due = view.changes().overtaken_by(case.znode) == Some(LocalChange::Created);
+    let mut steps = Vec::new();
+    for place in places(view, case.znode).into_iter().filter(|_| is_due) {
+        let held = view.inodes().find(place.parent, &place.name);
+        let shape = old_shape(view, case.znode, held);
+        let ghost = |appears| Intent::Ghost { shape, path: case.znode.into(), appears };
+        steps.push(place.step(removal(shape), Intent::Late(ghost(false).into())));
+        let action =
+            if shape == Shape::File { ReplayAction::BeginFile } else { creation(shape, true) };
+        let intent = held.map_or(ghost(true), |held| Intent::Appear {
+            shape,
+            path: case.znode.into(),
+            znode: held.znode.clone(),
+        });
+        // The kernel has reported a name with a suffix under that name only.
+        if !case.sequel.is_suffixed {
+            steps.push(place.step(action, Intent::Late(intent.into())));
+        }
+    }
+    steps
+}
+
 /// Returns the type under which programs know a name.
 fn old_shape(view: &KernelView, znode: &str, held: Option<&Inode>) -> Shape {
     let announced = view.announced().child(znode).unwrap_or_default();
@@ -233,7 +262,12 @@ pub(super) struct RenamePlan {
     pub look_up_source: ReplayStep,
 }
 
-pub(super) fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>) -> RenamePlan {
+pub(super) fn rename(
+    view: &KernelView,
+    rename: &Rename,
+    target: &Case<'_>,
+    closes: bool,
+) -> RenamePlan {
     let mut sources = places(view, &rename.from);
     let mut targets = places(view, &rename.to);
     // A rename has one source and one target, but `NAME@dir` may show a directory twice.
@@ -292,7 +326,24 @@ pub(super) fn rename(view: &KernelView, rename: &Rename, target: &Case<'_>) -> R
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };
     let mut step = to.step(action, Intent::Arrive(rename.clone()));
     step.source = Some((from.parent, leaving));
-    RenamePlan { state: State::Renamed { course, target }, shape, step, look_up_source }
+    RenamePlan { state: State::Renamed { course, target, closes }, shape, step, look_up_source }
+}
+
+/// Returns the steps of [`Step::Refresh`], for the files at a rename's target other than its source.
+pub(super) fn refresh(view: &KernelView, rename: &Rename, source: Option<u64>) -> Vec<ReplayStep> {
+    let is_replaced = |it: &&Inode| {
+        it.is_accessed
+            && it.shape.is_leaf()
+            && it.czxid() < rename.zxid
+            && Some(it.number) != source
+    };
+    view.inodes().at_path(&rename.to).filter(is_replaced).map(modify_unnamed).collect()
+}
+
+/// Returns the step that reports a new value to the watchers of a file, but not of its directory.
+fn modify_unnamed(file: &Inode) -> ReplayStep {
+    let place = Place::outside(file.number.to_string());
+    place.step(modification(file.shape), Intent::Inode(file.number))
 }
 
 /// Returns whether an inode has moved into a directory that no program has accessed.
@@ -319,10 +370,8 @@ pub(super) fn look_up(view: &KernelView, path: &str, znode: Znode) -> Option<Rep
 pub(super) fn modify_strays(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
     let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_stray(it);
-    let modify = |it: &Inode| {
-        Place::outside(it.number.to_string()).step(modification(it.shape), Intent::Inode(it.number))
-    };
-    as_reported(view, case, view.inodes().at_path(case.znode).filter(is_due).map(modify).collect())
+    let strays = view.inodes().at_path(case.znode).filter(is_due);
+    as_reported(view, case, strays.map(modify_unnamed).collect())
 }
 
 /// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name

@@ -12,15 +12,17 @@ pub(super) enum State {
     Compared { held: Holds, difference: Difference },
     /// The file `@data` of a directory.
     Data { was_shown: bool, data: Data },
-    /// The name is the source of a rename.
-    Renamed { course: Course, target: Target },
+    /// The name is the source of a rename. With `closes`, a moved file is reported as written too.
+    Renamed { course: Course, target: Target, closes: bool },
 }
 
 impl State {
     /// Returns the state after the kernel has refused [`Step::Move`].
     pub(super) fn refused(self) -> State {
         match self {
-            State::Renamed { target, .. } => State::Renamed { course: Course::Blocked, target },
+            State::Renamed { target, closes, .. } => {
+                State::Renamed { course: Course::Blocked, target, closes }
+            }
             other => other,
         }
     }
@@ -129,10 +131,12 @@ pub(super) enum Step {
     Retire,
     /// Renames. The other steps of a rename remove its source, and create or modify its target.
     Move,
+    /// Reports a new value only to the watchers of the file that a rename has replaced.
+    Refresh,
 }
 
 pub(super) fn decide(state: State) -> &'static [Step] {
-    use Step::{Create, Hide, Modify, Move, Remove, Retire};
+    use Step::{Create, Hide, Modify, Move, Refresh, Remove, Retire};
     match state {
         State::Absent { known, deletion } => match (known, deletion) {
             (Known::Yes, _)
@@ -166,10 +170,10 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (false, Data::Set) => &[Create],
             (false, Data::Null) | (_, Data::Same) => &[],
         },
-        State::Renamed { course, target } => match (course, target) {
-            (Course::Clear, Target::NewDirectory) => &[Move],
-            // Programs that wait for the new value of a file need not know about renames.
-            (Course::Clear, Target::NewFile | Target::Kept) => &[Move, Modify],
+        State::Renamed { course, target, closes } => match (course, target) {
+            (Course::Clear, Target::NewFile | Target::Kept) if closes => &[Move, Modify],
+            (Course::Clear, Target::NewDirectory | Target::NewFile) => &[Move],
+            (Course::Clear, Target::Kept) => &[Move, Refresh],
             (Course::Overtaken | Course::Blocked, Target::Kept) => &[Remove, Modify],
             (Course::Overtaken | Course::Blocked, _) => &[Remove, Create],
         },
@@ -202,8 +206,13 @@ mod tests {
             states.extend([false, true].map(|was_shown| State::Data { was_shown, data }));
         }
         for course in [Course::Clear, Course::Overtaken, Course::Blocked] {
-            let targets = [Target::NewFile, Target::NewDirectory, Target::Kept];
-            states.extend(targets.map(|target| State::Renamed { course, target }));
+            for target in [Target::NewFile, Target::NewDirectory, Target::Kept] {
+                states.extend([false, true].map(|closes| State::Renamed {
+                    course,
+                    target,
+                    closes,
+                }));
+            }
         }
         states
     }

@@ -4,6 +4,7 @@
 mod renames;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -14,11 +15,12 @@ use znodefs::{ErrorCode, Zxid, path};
 
 use super::WORKERS;
 use super::case::Case;
-use super::intents::{Intent, Intents, ReplayStep};
+use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
 use crate::cache::view::attributes;
 use crate::cache::view::attributes::take_unannounced;
+use crate::cache::view::invalidation::invalidate_more;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView, Progress};
 use crate::events::announcer::Replayed;
@@ -38,8 +40,8 @@ const SURVEYS_MAX: usize = 4;
 /// The time between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The time to wait if a directory changes while it is being listed.
-const SURVEY_PAUSE: Duration = Duration::from_millis(100);
+/// The time for other tasks between two parts of a long one.
+const SLICE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The maximum number of attempts if the kernel rejects a change.
 const ATTEMPTS_MAX: u32 = 20;
@@ -63,6 +65,8 @@ pub(crate) struct Replayer {
     comparing: tokio::sync::Mutex<()>,
     /// Shared by the changes whose commands are being executed.
     replaying: Arc<RwLock<()>>,
+    /// `-o close_after_rename`.
+    pub(crate) closes_after_rename: AtomicBool,
 }
 
 impl Replayer {
@@ -75,6 +79,7 @@ impl Replayer {
             intents: Mutex::default(),
             comparing: Default::default(),
             replaying: Arc::default(),
+            closes_after_rename: AtomicBool::default(),
         }
     }
 
@@ -147,6 +152,11 @@ impl Replayer {
                     self.cache.wake_replayer();
                 }
             }
+            Task::Invalidate => {
+                while invalidate_more(&mut self.cache.lock()) {
+                    self.tree.sleep(SLICE_PAUSE).await;
+                }
+            }
             Task::ExpireNames(directory) => loop {
                 let Some(names) = self.cache.lock().take_expiring(directory) else { return };
                 kernel.expire_names(directory, names).await;
@@ -158,15 +168,11 @@ impl Replayer {
                 }
             }
             Task::Survey(directory) => {
-                let is_done = Box::pin(self.survey(&directory)).await;
+                Box::pin(self.survey(&directory)).await;
                 drop(slot);
                 self.cache.wake_replayer();
-                if !is_done {
-                    self.tree.sleep(SURVEY_PAUSE).await;
-                    self.cache.lock().advance(Progress::SurveyFailed(&directory));
-                    self.cache.wake_replayer();
-                }
             }
+            Task::FindConcealed(directory) => Box::pin(self.find_concealed(&directory)).await,
         }
     }
 
@@ -274,6 +280,10 @@ impl Replayer {
         self.intents().begin(step);
         let result = kernel.replay(step.command.clone()).await;
         self.intents().end(step);
+        // While the kernel keeps this further name of a file, it withholds IN_DELETE_SELF.
+        if let (OUTSIDE, Intent::Inode(number), None) = (step.parent, &step.intent, &step.source) {
+            kernel.prune(vec![*number]).await;
+        }
         result
     }
 
@@ -281,6 +291,7 @@ impl Replayer {
     async fn replay_one(&self, kernel: &dyn Kernel, case: &Case<'_>) -> bool {
         let Case { znode, remote, .. } = case;
         let steps = plan::change(&self.cache.lock(), case);
+        let mut lacks_removal = remote.was_there;
         for step in &steps {
             let is_ghost = matches!(step.intent, Intent::Ghost { .. });
             let creates = matches!(
@@ -301,9 +312,10 @@ impl Replayer {
                 result = self.execute(kernel, step).await;
             }
             match result {
-                Ok(()) => {}
+                Ok(()) => lacks_removal &= !step.removes_name(),
                 Err(ReplayError::Stopped) => return true,
                 Err(ReplayError::Lost) => return false,
+                Err(_) if self.cache.lock().changes().is_overtaken(znode) => {}
                 // The kernel already has a newer state, or nothing to remove.
                 Err(ReplayError::Refused(_)) if is_ghost => {}
                 // A program has found the successor since the plan, which changes the state.
@@ -323,8 +335,29 @@ impl Replayer {
                 }
             }
         }
-        let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
         note_replayed(&mut self.cache.lock(), case, &steps);
+        if lacks_removal {
+            self.remove_late(kernel, case).await;
+        }
+        self.replay_unnamed(kernel, case).await;
+        true
+    }
+
+    /// Reports a removal if a local creation has overtaken it.
+    async fn remove_late(&self, kernel: &dyn Kernel, case: &Case<'_>) {
+        let steps = plan::late_removal(&self.cache.lock(), case);
+        for step in &steps {
+            kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
+            if self.execute(kernel, step).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Replays a change for the inodes that the znode's name does not lead to.
+    async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
+        let Case { znode, remote, .. } = case;
+        let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
         let strays = plan::modify_strays(&self.cache.lock(), case);
         for step in &strays {
             // The kernel forgets most of these inodes meanwhile.
@@ -339,7 +372,6 @@ impl Replayer {
         } else {
             self.remove_displaced(kernel, znode).await;
         }
-        true
     }
 
     /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.

@@ -299,12 +299,20 @@ async fn is_replacement(fs: &Filesystem, file: &FileHandle, offset: u64, new: &C
     is_renamed
 }
 
-/// Shows appends in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
+/// Shows changes in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
 pub(super) async fn follow_appends_of(fs: &Filesystem, caller: Caller, inode: u64) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
         let held = file.state().length_held();
         if let Some(length) = held {
             follow_appends(fs, file, length as u64).await;
+        }
+        // It may have gone to the end with lseek(2), and then has no use for an outdated value.
+        let version = fs.cache.inodes().get(inode).map(|inode| inode.znode.stat.version);
+        let outdated = version.and_then(|version| file.state().unread_length(version));
+        if let Some(length) = outdated
+            && caller.inspect(move |caller| caller.is_at(inode, length as u64)).await
+        {
+            file.state().note_skipped();
         }
     }
 }
@@ -394,8 +402,9 @@ fn change(
     empties: bool,
     apply: impl FnOnce(&mut OpenFile, usize) -> Result<(), TooLarge>,
 ) -> Result<()> {
-    let Inode { path, presence, .. } = fs.cache.inode(file.inode)?;
-    require(presence != Presence::Gone, Errno::ESTALE)?;
+    let inode = fs.cache.inode(file.inode)?;
+    require(inode.presence != Presence::Gone || file.outlives(&inode), Errno::ESTALE)?;
+    let path = inode.path;
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
     applied.map(|()| fs.committer.note_change(file, empties)).map_err(|TooLarge| {
         if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }
@@ -409,6 +418,9 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
     commit(fs, trigger, 0, file.inode, Some(&file)).await?;
     let inode = fs.cache.inode(file.inode)?;
+    // Writes to a removed log succeed, but nothing may confirm that they are stored.
+    let is_lost = inode.presence == Presence::Gone && file.outlives(&inode);
+    require(!(is_lost && file.last_change() != 0), Errno::ESTALE)?;
     if inode.is_live() {
         fs.tree.sync(&inode.path).await?;
         file.state().synced();

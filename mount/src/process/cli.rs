@@ -89,6 +89,7 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   seal, noseal             as root, leave the directory below the mount immutable (noseal)
   sync                     commit every write immediately instead of at close
   nostream                 commit appends and locked files at close, not within a second
+  close_after_rename       report a file that another host renames as written and closed too
   nofence                  let processes that have lost a lock change the tree
   noflags                  O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes
   nometadata               add no modes, owners, times or extended attributes to ACLs
@@ -99,6 +100,8 @@ Mount options (-o, comma-separated, defaults in parentheses; - and _ are equival
   nocache                  disable caching: every access asks the servers
   jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)
   cache_size=BYTES         memory for file contents, such as 512K or 1G (64M)
+  cache_names=NUMBER       how many names to keep that no program holds open or watches (131072)
+  cache_time=TIME          forget what is unused for this long, at the latest after twice that (4m)
   noexec                   do not run programs from the mount
   fsname=NAME              source shown in /proc/mounts (the server list)
   subtype=NAME             type shown there: fuse.NAME (znodefs)

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
@@ -15,6 +16,7 @@ use znodefs::tls::ClientTls;
 use znodefs::wire::role;
 
 use super::cli::{Access, Invocation, MountSource};
+use crate::cache::view::sweeps;
 use crate::caller::mounts::MountEntry;
 use crate::naming::flags::OpenFlags;
 use crate::ops::Filesystem;
@@ -134,8 +136,12 @@ impl MountPlan {
 
     /// Applies the options that [`MountOptions`] lacks, for a start and for a take-over.
     pub(crate) fn configure(&self, filesystem: &Filesystem) {
-        filesystem.committer.timer.set_disabled(self.invocation.options.no_stream);
-        if self.invocation.options.fresh {
+        let options = &self.invocation.options;
+        filesystem.committer.timer.set_disabled(options.no_stream);
+        sweeps::set_budget(&mut filesystem.cache.lock(), options.budget);
+        let closes = &filesystem.replayer.closes_after_rename;
+        closes.store(options.close_after_rename, Ordering::Relaxed);
+        if options.fresh {
             filesystem.make_fresh();
         }
     }

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 
 use znodefs::client::{Operations, Reply};
-use znodefs::wire::filter::{ATTRIBUTES_PATH, Description, changes_path, request_path};
+use znodefs::wire::filter::{
+    ATTRIBUTES_PATH, Description, RENEWED_PATH, changes_path, renewal_path, request_path,
+};
 use znodefs::wire::{MultiResult, Request, Response, WatcherType};
 use znodefs::{Stat, Zxid, path};
 
@@ -42,12 +44,10 @@ impl Tree {
     /// Asks a filtered watch to report changes of ACLs and of hidden children too. The reply is an
     /// error if it will not.
     pub(crate) fn request_attribute_events(&self) -> Option<PendingReply> {
-        let watcher_type = WatcherType::Any.code();
-        let request = Request::CheckWatches { path: ATTRIBUTES_PATH, watcher_type };
         // Markers and the statistics of quotas change without events.
         let is_possible =
             self.service.is_filtered() && !path::is_within(&self.absolute("/"), "/zookeeper");
-        is_possible.then(|| self.at_real_root().submit(&request))
+        is_possible.then(|| change_filter(self, ATTRIBUTES_PATH))
     }
 
     /// Returns the children that may have changed after a transaction, if the server tells. The
@@ -78,6 +78,22 @@ impl Tree {
             _ => None,
         }
     }
+}
+
+/// Makes the watch follow nothing, but report everything until [`end_renewal`]. That also
+/// restores a filter that has overflowed. The reply is an error if the server cannot do it.
+pub(crate) fn begin_renewal(tree: &Tree) -> PendingReply {
+    change_filter(tree, &renewal_path(&tree.absolute("/")))
+}
+
+/// Limits the watch to what it has followed since [`begin_renewal`].
+pub(crate) fn end_renewal(tree: &Tree) -> PendingReply {
+    change_filter(tree, RENEWED_PATH)
+}
+
+fn change_filter(tree: &Tree, path: &str) -> PendingReply {
+    let request = Request::CheckWatches { path, watcher_type: WatcherType::Any.code() };
+    tree.at_real_root().submit(&request)
 }
 
 fn is_remembered(tree: &Tree) -> bool {

@@ -187,7 +187,7 @@ impl Tree {
                 };
                 level.extend(names.iter().map(|name| path::join(&source.path, name)));
                 length += source.stat.data_length.max(0) as usize + source.path.len();
-                require(length <= LENGTH_MAX, Errno::EXDEV)?;
+                require(length <= LENGTH_MAX || sources.is_empty(), Errno::EXDEV)?;
                 sources.push(source);
             }
         }

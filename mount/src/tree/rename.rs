@@ -13,8 +13,8 @@ use crate::tree::Znode;
 /// The maximum number of znodes to move.
 pub(crate) const ZNODES_MAX: usize = 1000;
 
-/// The maximum length of the operations in bytes, whatever the servers accept. The rest of the
-/// frame is for headers and the chroot.
+/// The maximum length of the operations that move several znodes in bytes, whatever the servers
+/// accept. The rest of the frame is for headers and the chroot. One file may fill a whole request.
 pub(crate) const LENGTH_MAX: usize = FRAME_LENGTH_MAX_DEFAULT - 4096;
 
 /// A znode to be moved.
@@ -179,7 +179,7 @@ pub(crate) fn move_subtree(
         let (path, version) = (source.path.clone(), source.stat.version);
         operations.push(RenameOperation::Delete { path, version });
     }
-    fits(operations)
+    if sources.len() == 1 { Ok(operations) } else { fits(operations) }
 }
 
 /// Replaces a file. The target remains the same znode with its ACL and gets the source's data,
@@ -194,7 +194,7 @@ pub(crate) fn replace_file(
         return move_subtree(std::slice::from_ref(source), to, Some(target), renamer);
     }
     is_ephemeral(&source.stat, renamer.session)?;
-    fits(vec![
+    Ok(vec![
         RenameOperation::Set { path: to.to_string(), data: source.data.clone(), version: -1 },
         RenameOperation::Delete { path: source.path.clone(), version: source.stat.version },
     ])
@@ -348,7 +348,12 @@ mod tests {
     fn moves_too_large_for_one_multi_are_rejected() {
         let mut large = source("/a", 1);
         large.data = Some(Bytes::from(vec![0; LENGTH_MAX]));
-        assert_eq!(move_subtree(&[large], "/b", None, US), Err(NotAtomic::TooLarge));
+        assert!(
+            move_subtree(std::slice::from_ref(&large), "/b", None, US).is_ok(),
+            "the servers decide"
+        );
+        let with_child = [large, source("/a/b", 1)];
+        assert_eq!(move_subtree(&with_child, "/b", None, US), Err(NotAtomic::TooLarge));
         let many = vec![source("/a", 1); ZNODES_MAX + 1];
         assert_eq!(move_subtree(&many, "/b", None, US), Err(NotAtomic::TooLarge));
     }

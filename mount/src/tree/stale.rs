@@ -2,8 +2,10 @@
 //! a read-only server. All other requests wait or fail as in any outage. [`last_known`] decides
 //! what may be answered; this module connects it with the session.
 
+mod downloads;
 mod last_known;
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -18,6 +20,7 @@ use znodefs::{ErrorCode, OpCode};
 use super::{PendingReply, Service, Tree};
 use crate::kernel::Timer;
 use crate::metadata::permission::ProvedIdentities;
+use downloads::Downloads;
 #[cfg(test)]
 pub(crate) use last_known::Found;
 use last_known::LastKnown;
@@ -151,6 +154,11 @@ impl Stale {
         [("stale_bytes", known.size()), ("stale_refreshes", known.due() + known.in_flight())]
     }
 
+    /// Returns the directories whose changes keep the memory up to date.
+    pub(crate) fn directories(&self) -> BTreeSet<Arc<str>> {
+        self.state.lock().known.directories()
+    }
+
     /// Answers from memory if no server is connected.
     fn recall(&self, read: Read, path: &str) -> Option<Result<Reply, Error>> {
         let state = self.state.lock();
@@ -271,16 +279,33 @@ impl Tree {
     /// Keeps the memory of `-o stale` up to date until it is dropped.
     pub(crate) async fn refresh_stale(self) {
         let Some(stale) = self.stale() else { return };
+        let mut downloads = Downloads::default();
         loop {
-            let due = stale.state.lock().known.take_due(WINDOW);
+            let now = self.now();
+            let (is_idle, due) = {
+                let known = &mut stale.state.lock().known;
+                downloads.take_postponed(now).iter().for_each(|path| known.complete(path));
+                let mut due = known.take_due(WINDOW);
+                let is_idle = due.is_empty();
+                due.retain(|(read, path)| {
+                    *read != Read::Data || downloads.allow(path, known.length(path), now)
+                });
+                (is_idle, due)
+            };
             let sent: Vec<_> =
                 due.iter().map(|(read, path)| self.send(&read.request(path))).collect();
             // The replies are recorded when they are delivered.
             for reply in sent {
                 let _ = reply.await;
             }
-            if due.is_empty() {
-                stale.refresh_due.notified().await;
+            match downloads.next_time() {
+                _ if !is_idle => {}
+                None => stale.refresh_due.notified().await,
+                Some(time) => tokio::select! {
+                    biased;
+                    () = stale.refresh_due.notified() => {}
+                    () = self.clock.sleep(time.saturating_sub(now)) => {}
+                },
             }
         }
     }

@@ -395,11 +395,8 @@ fn change_watches(
         }
         Request::CheckWatches { path, watcher_type: code } => {
             let watcher_type = watcher_type(code)?;
-            found(match filter::znode_of(path) {
-                Some(root) => watches.start_filter(root, watcher),
-                None if path == filter::ATTRIBUTES_PATH => watches.report_attributes(watcher),
-                None => watches.check(path, watcher, watcher_type),
-            })
+            let changed = watches.change_filter(path, watcher);
+            found(changed.unwrap_or_else(|| watches.check(path, watcher, watcher_type)))
         }
         Request::RemoveWatches { path, watcher_type: code } => {
             found(watches.remove(path, watcher, watcher_type(code)?))

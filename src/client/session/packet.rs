@@ -82,6 +82,7 @@ impl<T> ClientSession<T> {
         let mut event = WatchedEvent::decode(header.zxid, decoder)
             .map_err(|error| format!("malformed event: {error}"))?;
         if self.watches.filter.is_some() && event.path == filter::PATH && event.zxid.is_none() {
+            handler.note_filter(FilterNews::Overflowed);
             handler.note_filter(FilterNews::IsFiltered(false));
             return Ok(());
         }
@@ -166,6 +167,11 @@ impl<T> ClientSession<T> {
         {
             self.watches.filter = Some(path);
             handler.note_filter(FilterNews::IsFiltered(result.is_ok()));
+        } else if request.op_code == OpCode::CheckWatches
+            && result.is_ok()
+            && request.with_server_path(|path| filter::root_of(path).map(drop)).is_some()
+        {
+            handler.note_filter(FilterNews::IsFiltered(true));
         }
         let (request_id, op_code, zxid) = (request.request_id, request.op_code, header.zxid);
         let delivered = result.as_ref().map_err(|code| *code);

@@ -2,6 +2,7 @@
 //! seen, and is not used without a connection, except with `-o stale`.
 
 mod coherence;
+mod forgetting;
 mod lagging;
 mod local_disk;
 mod older;

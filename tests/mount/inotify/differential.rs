@@ -19,7 +19,7 @@ const CALLS: usize = 50;
 type Rewrite = fn(&Facts, &mut Vec<String>);
 
 /// Each difference with its reason, and how it changes the events of tmpfs.
-const ACCEPTED: [(&str, Rewrite); 4] = [
+const ACCEPTED: [(&str, Rewrite); 3] = [
     ("a commit is one change, however many calls have made it", |_, events| events.dedup()),
     (
         "a rename onto another type deletes the target, since a znode keeps its type",
@@ -29,21 +29,15 @@ const ACCEPTED: [(&str, Rewrite); 4] = [
             }
         },
     ),
-    (
-        "the target of a rename is also modified, for programs that wait for that",
-        |facts, events| {
-            let Some((_, to)) = &facts.renamed else { return };
-            let added: &[&str] = match facts.kind {
-                Kind::File => &["MODIFY", "CLOSE_WRITE"],
-                Kind::Link => &["MODIFY"],
-                Kind::Directory => &[],
-            };
-            events.extend(added.iter().map(|event| format!("{event} {to}")));
-        },
-    ),
     ("before ZooKeeper 3.9, a rename is its operations, in any order", |facts, events| {
         let Some((from, to)) = facts.renamed.as_ref().filter(|_| !facts.has_zxids) else { return };
         events.retain(|event| !event.starts_with("MOVED"));
+        let written: &[&str] = match facts.kind {
+            Kind::File => &["MODIFY", "CLOSE_WRITE"],
+            Kind::Link => &["MODIFY"],
+            Kind::Directory => &[],
+        };
+        events.extend(written.iter().map(|event| format!("{event} {to}")));
         events.push(format!("DELETE {from}"));
         if !facts.has_target || facts.replaces_other_type {
             events.retain(|event| !event.starts_with("MODIFY") || facts.has_file_data);

@@ -303,7 +303,7 @@ fn bursts_of_renames_and_creations_cost_no_requests() {
     let renames: Vec<_> = renames.collect();
     let mut client = WireClient::connect(&server.address());
     client.try_call_all(&renames).unwrap().into_iter().for_each(|answer| drop(answer.unwrap()));
-    watching.wait_for("CLOSE_WRITE 999.done");
+    watching.wait_for("MOVED_TO 999.done");
     assert_eq!(watching.names_of("MOVED_TO").len(), 1000);
     // A replay that begins between the events of one transaction asks about one batch.
     let sent = requests(&here) - before;

@@ -1,8 +1,12 @@
 //! Local changes are reported once, as on other file systems.
 
-use znodefs_tests::on_znoded;
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::fixture::{Inotifywait, TwoMounts};
+use znodefs_tests::{Mount, Proxy, Server, Znoded, on_znoded, wait_until};
+
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
 
 fn own_changes_are_reported_once(mounts: &mut TwoMounts) {
     let watching = Inotifywait::of(&mounts.here);
@@ -62,3 +66,82 @@ on_znoded![|server| &mut super::TwoMounts::on(server);
     a_file_created_with_a_suffix_is_reported_by_its_real_name,
     concurrent_writers_on_two_mounts_converge,
 ];
+
+/// Returns the names that a directory has after these events.
+fn copy_of(events: &[String]) -> Vec<&str> {
+    let mut names = BTreeSet::new();
+    for (kind, name) in events.iter().filter_map(|event| event.split_once(' ')) {
+        match kind.trim_end_matches(",ISDIR") {
+            "CREATE" | "MOVED_TO" => names.insert(name),
+            "DELETE" | "MOVED_FROM" => names.remove(name),
+            _ => continue,
+        };
+    }
+    Vec::from_iter(names)
+}
+
+#[test]
+fn a_file_that_is_removed_before_its_event_does_not_come_back() {
+    const FILES: usize = 150;
+    let server = Znoded::start();
+    let proxy = Proxy::of(&server.address());
+    let (here, there) = (Mount::of(proxy.address(), &[]), Mount::of(&server.address(), &[]));
+    there.sh("mkdir in staging").ok();
+    let watching = Inotifywait::without_subdirectories(&here.join("in"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for number in 0..FILES {
+                let name = there.join(format!("in/{number}"));
+                let written = if number % 2 == 0 { there.join("staging/t") } else { name.clone() };
+                std::os::unix::fs::symlink("job", &written).unwrap();
+                let _ = fs::rename(written, name);
+            }
+        });
+        for number in 0..FILES {
+            let deadline = znodefs_tests::deadline::Deadline::after(LIMIT);
+            while fs::remove_file(here.join(format!("in/{number}"))).is_err() {
+                assert!(!deadline.has_passed(), "file {number} did not arrive");
+            }
+        }
+    });
+    there.sh("mkdir in/before").ok();
+    watching.wait_for("CREATE,ISDIR before");
+    proxy.cut();
+    there.sh("mkdir in/missed").ok();
+    proxy.mend();
+    let events = watching.wait_for("CREATE,ISDIR missed");
+    assert_eq!(copy_of(&events), ["before", "missed"], "{events:#?}");
+    assert_eq!(watching.names_of("DELETE").len(), FILES, "{events:#?}");
+}
+
+#[test]
+fn each_removal_of_a_directory_that_is_created_again_at_once_is_reported() {
+    const ROUNDS: usize = 50;
+    let server = Znoded::start();
+    let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
+    here.sh("mkdir -p top/d away").ok();
+    let watching = Inotifywait::without_subdirectories(&here.join("top"));
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let deadline = znodefs_tests::deadline::Deadline::after(3 * LIMIT);
+            while !is_over.load(Ordering::Relaxed) && !deadline.has_passed() {
+                let _ = fs::create_dir(here.join("top/d"));
+            }
+        });
+        let directory = there.join("top/d");
+        for round in 0..ROUNDS {
+            wait_until("it is removed", LIMIT, || match round % 2 {
+                0 => fs::remove_dir(&directory).is_ok(),
+                _ => fs::rename(&directory, there.join(format!("away/{round}"))).is_ok(),
+            });
+        }
+        wait_until("it is back", LIMIT, || directory.exists());
+        is_over.store(true, Ordering::Relaxed);
+    });
+    there.sh("mkdir top/end").ok();
+    let events = watching.wait_for("CREATE,ISDIR end");
+    let removals = ["DELETE,ISDIR", "MOVED_FROM,ISDIR"].map(|kind| watching.names_of(kind).len());
+    assert_eq!(removals[0] + removals[1], ROUNDS, "{events:#?}");
+    assert_eq!(copy_of(&events), ["d", "end"], "{events:#?}");
+}

@@ -114,6 +114,31 @@ fn changes_in_a_large_directory_are_reported() {
     changes_during_an_outage_are_reported_afterwards(&mounts, || {});
 }
 
+fn a_watch_that_began_in_a_busy_directory_learns_of_missed_changes(mounts: &CutOff) {
+    mounts.there.sh("mkdir d; for f in busy changed removed; do echo 1 > d/$f; done").ok();
+    mounts.proxy.delay(Duration::from_millis(20));
+    let busy = "while :; do echo x > d/busy; echo x > d/brief; rm d/brief; done";
+    let writer = Background::start(&mounts.there, busy);
+    let watching = Inotifywait::without_subdirectories(&mounts.here.join("d"));
+    // The root has `d`, and on some servers `zookeeper`.
+    let names = |mount: &Mount| mount.sh("ls | wc -l").ok().trim().parse::<usize>().unwrap();
+    let listed = names(&mounts.there) + 3;
+    let is_surveyed = || crate::forgetting::count(&mounts.here, "announced_names") > listed;
+    wait_until("the directory is known while it changes", LIMIT, is_surveyed);
+    drop(writer);
+    mounts.cut();
+    mounts.there.sh("echo 2 > d/changed; rm d/removed").ok();
+    mounts.mend();
+    watching.wait_for("CLOSE_WRITE changed");
+    watching.wait_for("DELETE removed");
+}
+
+#[test]
+fn a_busy_directory_is_compared_after_an_outage() {
+    let mounts = CutOff::new(Znoded::start(), "20s");
+    a_watch_that_began_in_a_busy_directory_learns_of_missed_changes(&mounts);
+}
+
 #[test]
 fn changes_during_a_short_outage_are_reported_zookeeper() {
     let mounts = CutOff::new(DebianZooKeeper::start(), "20s");

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use znodefs_tests::{DebianZooKeeper, Directory, Process, wait_until};
+use znodefs_tests::{Background, DebianZooKeeper, Directory, Process, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_steady_znoded};
 
@@ -14,7 +14,7 @@ fn a_published_file_is_moved_and_its_watch_survives(mounts: &mut TwoMounts) {
         mounts.there.sh(&format!("echo {round} > d/t; mv d/t d/config")).ok();
         let ends = || directory.events().split(|event| event == "MOVED_TO config").count();
         wait_until("the rename", LIMIT, || ends() > round);
-        let is_closed = || directory.events().ends_with(&["CLOSE_WRITE config".into()]);
+        let is_closed = || file.names_of("CLOSE_WRITE").len() >= round;
         wait_until("the new value", LIMIT, is_closed);
         assert_eq!(mounts.here.sh("cat d/config; ls d").ok(), format!("{round}\nconfig\n"));
     }
@@ -22,14 +22,43 @@ fn a_published_file_is_moved_and_its_watch_survives(mounts: &mut TwoMounts) {
     assert_eq!(directory.names_of("DELETE"), [""; 0]);
     mounts.there.sh("rm d/config").ok();
     file.wait_for("DELETE_SELF .");
-    assert!(file.names_of("CLOSE_WRITE").len() >= 5, "{:#?}", file.events());
+    assert_eq!(file.names_of("CLOSE_WRITE").len(), 5, "{:#?}", file.events());
+    directory.wait_for("DELETE config");
+    assert_eq!(directory.names_of("CLOSE_WRITE"), ["t"; 5]);
+}
+
+fn with_an_option_a_renamed_file_is_closed_too(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir d; echo 1 > d/a; echo 2 > d/b").ok();
+    let mount = mounts.server.mount(&["-o", "close_after_rename"]);
+    let watching = Inotifywait::of(&mount.join("d"));
+    let mut expected = Vec::new();
+    for moved_from in ["MOVED_FROM a", "MOVED_FROM b"] {
+        mounts.there.sh(&format!("mv d/{} d/f", &moved_from[11..])).ok();
+        expected.extend([moved_from, "MOVED_TO f", "MODIFY f", "CLOSE_WRITE f"]);
+        watching.expect(&expected);
+    }
+}
+
+fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir jobs").ok();
+    let worker = "cd jobs; inotifywait -m -e close_write --format %f . |
+        while read -r f; do mv $f $f.done || true; done";
+    mounts.here.sh("sync .").ok();
+    let workers = [&mounts.here, &mounts.there].map(|mount| Background::start(mount, worker));
+    workers.iter().for_each(|worker| worker.wait_for("Watches established."));
+    for job in ["a", "b", "c"] {
+        mounts.znode(&["create", &format!("/jobs/{job}"), "work"]).ok();
+        let done = mounts.here.join(format!("jobs/{job}.done"));
+        wait_until("the job is done", LIMIT, || done.exists());
+    }
+    assert_eq!(mounts.here.sh("sync jobs; ls jobs").ok(), "a.done\nb.done\nc.done\n");
 }
 
 fn a_replaced_link_is_reported_like_a_file(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d; ln -s v1 d/current").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
     mounts.there.sh("ln -s v2 d/t; mv -T d/t d/current").ok();
-    watching.expect(&["CREATE t", "MOVED_FROM t", "MOVED_TO current", "MODIFY current"]);
+    watching.expect(&["CREATE t", "MOVED_FROM t", "MOVED_TO current"]);
     assert_eq!(mounts.here.sh("readlink d/current").ok(), "v2\n");
 }
 
@@ -37,7 +66,7 @@ fn one_end_of_a_rename_may_be_unknown_here(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p other/staging new").ok();
     let watching = Inotifywait::of(&mounts.here.join("new"));
     mounts.there.sh("echo mail > other/staging/m; mv other/staging/m new").ok();
-    let mut expected = vec!["MOVED_TO m", "MODIFY m", "CLOSE_WRITE m"];
+    let mut expected = vec!["MOVED_TO m"];
     watching.expect(&expected);
     mounts.there.sh("mv new/m other/staging").ok();
     expected.push("MOVED_FROM m");
@@ -92,4 +121,6 @@ on_steady_znoded![
     one_end_of_a_rename_may_be_unknown_here,
     watches_follow_a_moved_directory,
     tail_prints_each_published_value,
+    with_an_option_a_renamed_file_is_closed_too,
+    a_job_that_two_hosts_claim_by_renaming_runs_once,
 ];

@@ -390,8 +390,8 @@ impl Ensemble {
                 None => Ok(decode(op_code, out.freeze())),
                 Some(code) => Err(code),
             };
-            if op_code == OpCode::CheckWatches {
-                let is_granted = watches.report_attributes(number);
+            if let Request::CheckWatches { path, .. } = request {
+                let is_granted = watches.change_filter(number, path);
                 result =
                     is_granted.then(|| decode(op_code, Bytes::new())).ok_or(ErrorCode::NoWatcher);
             }

@@ -4,6 +4,7 @@
 
 pub mod modes;
 mod rotation;
+pub mod watchers;
 
 use std::sync::Arc;
 

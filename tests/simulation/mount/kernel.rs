@@ -31,7 +31,7 @@ use super::clock::VirtualClock;
 use super::mutations::Mutation;
 use super::shared_random::SharedRandom;
 
-pub use file_events::FileEvent;
+pub use file_events::{EntryEvent, FileEvent};
 pub use files::{OpenFile, ReadFile};
 use notified::Notified;
 pub use process::Process;
@@ -70,6 +70,8 @@ struct Caches {
     inodes: BTreeMap<u64, Inode>,
     locks: BTreeMap<u64, Arc<RwLock<()>>>,
     watchers: BTreeMap<u64, Vec<mpsc::UnboundedSender<String>>>,
+    /// The events of the directories that [`Machine::record`] watches.
+    recorded: BTreeMap<u64, Vec<(EntryEvent, String)>>,
     file_watchers: BTreeMap<(u64, FileEvent), mpsc::UnboundedSender<()>>,
 }
 
@@ -367,8 +369,8 @@ impl Machine {
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let (sender, receiver) = mpsc::unbounded_channel();
         self.caches.lock().watchers.entry(inode).or_default().push(sender);
-        // The watch keeps the inode.
-        held.inodes.clear();
+        // The watch keeps its inode, but not the directories above it.
+        held.inodes.pop();
         Ok(receiver)
     }
 
@@ -487,8 +489,27 @@ impl Machine {
         }
     }
 
-    /// Simulates memory pressure: evicts names and unreferenced inodes.
+    /// `FUSE_NOTIFY_PRUNE`: evicts the names of an inode without entries, and the inode unless it is
+    /// in use. A watch keeps no name.
+    fn prune(&self, number: u64) {
+        let forgotten = {
+            let Caches { names, inodes, .. } = &mut *self.caches.lock();
+            if names.keys().any(|(parent, _)| *parent == number) {
+                return;
+            }
+            names.retain(|_, name| name.inode != Some(number));
+            inodes.extract_if(number..=number, |_, inode| inode.users == 0).next()
+        };
+        if let Some((_, inode)) = forgotten {
+            self.filesystem().forget(number, inode.lookups);
+        }
+    }
+
+    /// Simulates memory pressure, which evicts names and unreferenced inodes, or the time for a sweep.
     pub fn shrink(&self) {
+        if self.random.one_in(2) {
+            return znodefs_mount::harness::schedule_sweep(&self.filesystem());
+        }
         let mut forgotten = Vec::new();
         {
             let caches = &mut *self.caches.lock();

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use znodefs::client::{Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs::recipe::EventHub;
-use znodefs::wire::Request;
+use znodefs::wire::{Request, filter};
 use znodefs::{OpCode, SessionId, Zxid};
 use znodefs_mount::harness::PendingReply;
 use znodefs_mount::{EventStream, Service};
@@ -255,6 +255,9 @@ impl Session {
                 let asked = asked.filter(|asked| asked.id == id).expect("replies come in order");
                 if self.mutation == Some(Mutation::HideOwner) && asked.path == stale::ALIVE {
                     result.iter_mut().for_each(stale::hide_owner);
+                }
+                if result.is_ok() && filter::root_of(&asked.path).is_some() {
+                    self.line.lock().is_filtered = true;
                 }
                 let outcome = result.as_ref().map_err(|code| *code);
                 let delivery = Delivery::Reply { request_id: id, op_code, zxid, result: outcome };

@@ -65,9 +65,10 @@ impl Watches {
         self.filters && self.table.start_filter("/", watcher(connection))
     }
 
-    /// Returns whether the connection gets events about attributes from now on.
-    pub fn report_attributes(&mut self, connection: u64) -> bool {
-        !is_older(self.is_mixed, connection) && self.table.report_attributes(watcher(connection))
+    /// Executes a request about the filter, and returns whether it is granted.
+    pub fn change_filter(&mut self, connection: u64, path: &str) -> bool {
+        let knows_it = self.filters && !is_older(self.is_mixed, connection);
+        knows_it && self.table.change_filter(path, watcher(connection)) == Some(true)
     }
 
     pub fn disconnect(&mut self, connection: u64) {

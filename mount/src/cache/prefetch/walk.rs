@@ -12,6 +12,7 @@ use znodefs::subtree::ancestry;
 
 use super::plan::{Need, Scope, missing};
 use crate::cache::answers::Answers;
+use crate::cache::mirror::Entry;
 
 /// The number of znodes in one round.
 const WINDOW: usize = 256;
@@ -84,12 +85,25 @@ pub(super) struct Walks {
     walks: Vec<Walk>,
     last_id: u64,
     unentered: HashSet<String>,
+    /// When these are next searched for the ones that are no longer followed.
+    review_at: Duration,
 }
 
 impl Walks {
     pub(super) fn new() -> Walks {
         let opened = LruCache::unbounded();
-        Walks { opened, walks: Vec::new(), last_id: 0, unentered: HashSet::new() }
+        Walks {
+            opened,
+            walks: Vec::new(),
+            last_id: 0,
+            unentered: HashSet::new(),
+            review_at: Duration::ZERO,
+        }
+    }
+
+    /// Records that the mount follows only the directories that programs have accessed.
+    pub(super) fn note_unfollowed(&mut self) {
+        self.unentered.clear();
     }
 
     /// Records that a thread opens a directory. If it has opened the parent too, a third
@@ -212,16 +226,25 @@ impl Walks {
         let walk = self.walks.iter_mut().find(|walk| walk.id == id)?;
         let is_due = std::mem::take(&mut walk.has_waited) || walk.ahead.len() < WINDOW;
         let unentered = &mut self.unentered;
-        if unentered.len() >= UNENTERED_MAX {
+        if unentered.len() >= UNENTERED_MAX && answers.now >= self.review_at {
+            self.review_at = answers.now + PAUSE_MAX;
             // A deletion and a new connection end the following.
             unentered.retain(|directory| answers.mirror.entry(directory).is_some());
         }
         let mut may_follow = |znode: &String| {
-            answers.mirror.entry(znode).is_some_and(|it| it.is_followed || !it.is_directory)
-                || unentered.len() < UNENTERED_MAX && unentered.insert(znode.clone())
+            let is_new = |it: &Entry| it.is_directory && !it.is_followed;
+            if answers.mirror.entry(znode).is_some_and(|it| !is_new(it)) {
+                return true;
+            }
+            let has_room = unentered.len() < UNENTERED_MAX;
+            unentered.extend(has_room.then(|| znode.clone()));
+            has_room
         };
+        // At the limit the search ends, or each access of a program with another order would scan
+        // the whole directory in vain.
         let round: Vec<_> = missing(answers, walk.need, &walk.scope, &walk.last)
-            .filter(|znode| !walk.ahead.contains(znode) && may_follow(znode))
+            .filter(|znode| !walk.ahead.contains(znode))
+            .take_while(|znode| may_follow(znode))
             .take(if is_due { walk.allowed } else { 0 })
             .collect();
         walk.allowed -= round.len();

@@ -1,9 +1,9 @@
 //! The events about ACLs and hidden children, which only `znoded` sends, on request.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use znodefs::wire::filter::EventDetail;
-use znodefs::{Acl, Zxid};
+use znodefs::{Acl, Stat, Zxid, path};
 
 use super::{KernelView, ViewEffect};
 use crate::cache::answers::Answers;
@@ -28,12 +28,42 @@ pub(super) struct AttributeEvents {
     unannounced: HashSet<Box<str>>,
     /// The last transactions that have created or deleted a znode that the mount may not read.
     hidden: BTreeSet<Zxid>,
+    /// By directory and name, the znodes that programs know although the mount may not read them.
+    concealed: BTreeMap<Box<str>, BTreeMap<Box<str>, Concealed>>,
+    /// The directories in which one of these may have been deleted.
+    pub(super) doubtful: BTreeSet<Box<str>>,
+}
+
+#[derive(Clone, Copy)]
+struct Concealed {
+    /// Its changes after this transaction are not reported.
+    since: Zxid,
+    /// Whether it was readable before. The others are not worth a listing for each hidden change.
+    was_readable: bool,
 }
 
 impl AttributeEvents {
+    fn conceal(&mut self, znode: &str, concealed: Concealed) {
+        let Some(directory) = path::parent(znode) else { return };
+        let names = self.concealed.entry(directory.into()).or_default();
+        names.entry(path::name(znode).into()).or_insert(concealed);
+    }
+
+    fn take_concealed(&mut self, znode: &str) -> Option<Concealed> {
+        self.concealed.get_mut(path::parent(znode)?)?.remove(path::name(znode))
+    }
+
+    /// Forgets the hidden znodes of a directory that no program can watch.
+    pub(super) fn release(&mut self, directory: &str) {
+        self.concealed.remove(directory);
+    }
+
     /// Passes an event to the mirror.
     pub(super) fn mirror_change(&mut self, change: &ZnodeChange, answers: &mut Answers) {
         let state = self.described.take();
+        if change.is_of_names() {
+            self.take_concealed(&change.path);
+        }
         answers.mirror.reported(change, state, answers.now);
     }
 
@@ -88,8 +118,8 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
     view.effects.extend(inodes.map(|it| ViewEffect::Forget(Forget::Attributes(it.number))));
 }
 
-/// Queues `IN_ATTRIB` if another client has changed something that programs see, and the
-/// creation of a znode that its first ACL has hidden: `install` and `cp -a` set the mode last.
+/// Queues `IN_ATTRIB` if another client has changed something that programs see, and the changes
+/// that the former ACL has hidden: `install`, `cp -a` and users of `mktemp` set the mode last.
 fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
     let is_own = view.attributes.own.iter().any(|(_, own)| own == znode);
     let held = view.inodes.at_path(znode).next().map(|inode| &inode.znode);
@@ -99,24 +129,85 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
         // The replay of a hidden znode needs its last state.
         None => held.is_some(),
     };
-    let created = view.attributes.described.as_ref().map(|state| state.stat.czxid);
-    let is_revealed = created.is_some_and(|czxid| view.attributes.hidden.remove(&czxid));
-    if !view.is_announcing || is_own || !view.concerns(znode) {
+    let described = view.attributes.described.as_ref().map(|state| state.stat);
+    let missed = described.map(|now| hidden_changes(view, znode, &now)).unwrap_or_default();
+    if !view.is_announcing || !view.concerns(znode) {
+        return;
+    }
+    if described.is_none() && view.announced().child(znode).is_some() {
+        view.attributes.conceal(znode, Concealed { since: *after, was_readable: true });
+    }
+    if is_own {
         return;
     }
     let changes = &mut view.announcer.changes;
-    let is_queued = match is_revealed {
-        true => changes.note(znode, ZnodeChangeKind::Created, *zxid, *after),
-        false => is_visible && changes.note_shape(znode, *after),
+    let is_queued = match missed {
+        [] if !is_visible => return,
+        [] => changes.note_shape(znode, *after),
+        kinds => kinds.iter().all(|kind| changes.note(znode, *kind, *zxid, *after)),
     };
     if is_queued {
         view.attributes.unannounced.insert(znode.as_str().into());
+    } else {
+        view.announcer.miss(*after);
+    }
+    view.effects.push(ViewEffect::Wake);
+}
+
+/// Returns what has happened to a readable znode while the mount could not read it.
+fn hidden_changes(view: &mut KernelView, znode: &str, now: &Stat) -> &'static [ZnodeChangeKind] {
+    use ZnodeChangeKind::{Changed, Created, Deleted};
+    let is_new = view.attributes.hidden.remove(&now.czxid);
+    match view.attributes.take_concealed(znode) {
+        Some(Concealed { since, .. }) if now.czxid > since => &[Deleted, Created],
+        _ if is_new => &[Created],
+        Some(Concealed { since, .. }) if now.mzxid > since => &[Changed],
+        _ => &[],
+    }
+}
+
+/// Records that a survey has found a znode that the mount may not read.
+pub(crate) fn note_unreadable(view: &mut KernelView, znode: &str, as_of: Zxid) {
+    if view.announced().child(znode).is_some() {
+        view.attributes.conceal(znode, Concealed { since: as_of, was_readable: false });
+    }
+}
+
+/// Queues the deletion of the hidden znodes that a listing lacks. `changed` is the last
+/// transaction that has changed it.
+pub(crate) fn note_remaining(
+    view: &mut KernelView,
+    directory: &str,
+    names: &[String],
+    changed: Zxid,
+) {
+    let Some(concealed) = view.attributes.concealed.get_mut(directory) else { return };
+    let names: HashSet<_> = names.iter().map(String::as_str).collect();
+    let is_gone = |name: &str, since| since < changed && !names.contains(name);
+    let gone: Vec<_> = concealed.extract_if(.., |name, it| is_gone(name, it.since)).collect();
+    for (name, Concealed { since, .. }) in gone {
+        let (path, kind) = (path::join(directory, &name), ZnodeChangeKind::Deleted);
+        if view.announced().child(&path).is_none() {
+            continue;
+        }
+        let change = ZnodeChange { path, kind, zxid: Some(changed), after: since };
+        view.invalidate_names(&change);
+        if !view.announcer.changes.note(&change.path, kind, change.zxid, change.after) {
+            view.announcer.miss(change.after);
+        }
         view.effects.push(ViewEffect::Wake);
     }
 }
 
 /// Processes the event for the creation or deletion of a child that the mount may not read.
 pub(crate) fn hidden_child_changed(view: &mut KernelView, directory: &str, zxid: Option<Zxid>) {
+    let concealed = view.attributes.concealed.get(directory);
+    if concealed.is_some_and(|names| names.values().any(|it| it.was_readable)) {
+        view.attributes.doubtful.insert(directory.into());
+        view.effects.push(ViewEffect::Wake);
+    }
+    // It may be the target of a rename.
+    view.last_written = zxid;
     view.attributes.hidden.extend(zxid);
     if view.attributes.hidden.len() > HIDDEN_MAX {
         view.attributes.hidden.pop_first();

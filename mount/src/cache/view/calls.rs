@@ -8,6 +8,7 @@ use znodefs::{Acl, Stat};
 
 use super::KernelView;
 use crate::cache::{Dentry, Inode, Moment};
+use crate::events::remote_changes::LocalChange;
 use crate::tree::{Content, Shape, Znode};
 
 /// The outcome of a request. A [`Moment`] is the one before the request was sent.
@@ -34,7 +35,10 @@ impl KernelView {
     pub(crate) fn note(&mut self, outcome: Outcome<'_>) {
         let KernelView { inodes, answers, announcer, .. } = self;
         match outcome {
-            Outcome::Found(number, znode) => inodes.update(number, znode),
+            Outcome::Found(number, znode) => {
+                inodes.update(number, znode);
+                inodes.note_shown(number, answers.now);
+            }
             Outcome::Shown(number, value) => inodes.note_content(number, value),
             Outcome::Read(asked, inode, value) => {
                 answers.keep_value(asked, inode.path.clone(), value)
@@ -44,7 +48,7 @@ impl KernelView {
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
-            Outcome::NameTaken(path) => announcer.changes.note_own_name(path),
+            Outcome::NameTaken(path) => announcer.changes.note_local(path, LocalChange::Replaced),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }

@@ -1,13 +1,31 @@
 //! Invalidates what the kernel and this process have cached when a change is reported: attributes
 //! and listings at once, names as soon as no request blocks their directory.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use znodefs::{SessionId, Zxid, path};
 
-use super::{KernelView, ViewEffect};
+use super::{KernelView, ViewEffect, sweeps};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
+use crate::cache::mirror::ACL_VALIDITY;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::naming;
+
+/// For how long the kernel may use the attributes of an inode: their validity, and a margin.
+const SHOWN_TIME_MAX: Duration = ACL_VALIDITY.saturating_mul(3);
+
+/// What a lost connection leaves to do in a large table, which would delay the reconnection.
+#[derive(Default)]
+pub(super) struct Outdated {
+    /// The inodes whose names are still to be expired.
+    pub inodes: Vec<u64>,
+    /// Whether a task works on them.
+    pub has_task: bool,
+    /// How often each directory is open. Otherwise the next open discards the kernel's listing.
+    pub open_directories: HashMap<u64, usize>,
+}
 
 impl KernelView {
     /// Invalidates the value and attributes of a changed znode, and replies to earlier requests
@@ -18,6 +36,7 @@ impl KernelView {
             _ => self.answers.journal.note(&change.path),
         }
         self.answers.values.outdate(&*change.path);
+        note_removal(self, change);
         self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);
@@ -139,21 +158,68 @@ impl KernelView {
         self.answers.restart_mirror();
         self.described.interrupt();
         self.answers.values.outdate_all();
+        let is_small = self.inodes.len() <= 4 * sweeps::budget(self).slice();
+        let is_urgent = |inode: &&Inode| {
+            is_small
+                || inode.shown_at.is_none_or(|at| self.answers.now < at + SHOWN_TIME_MAX)
+                || self.outdated.open_directories.contains_key(&inode.number)
+        };
         // The kernel caches no answer to the replay helper.
-        if self.answers.is_caching {
-            let expiring =
-                self.inodes.iter().filter(|it| it.is_accessed && !keeps_name_in_outage(it));
-            let mut names: Vec<_> = expiring.map(|it| (it.parent, it.name.to_string())).collect();
-            // The order of the table differs between runs.
-            names.sort_unstable();
-            self.expire(names);
-        }
         let accessed = self.inodes.iter().filter(|inode| inode.is_accessed);
-        self.effects.extend(accessed.map(|inode| match inode.shape.is_directory() {
-            true => ViewEffect::Forget(Forget::Listing(inode.number)),
-            false => ViewEffect::Forget(Forget::Attributes(inode.number)),
-        }));
+        let (urgent, later): (Vec<_>, Vec<_>) = accessed.partition(is_urgent);
+        let [urgent, later] = [urgent, later].map(|inodes| {
+            let mut numbers: Vec<_> = inodes.into_iter().map(|inode| inode.number).collect();
+            // The order of the table differs between runs.
+            numbers.sort_unstable();
+            numbers
+        });
+        self.outdated.inodes = later;
+        invalidate_inodes(self, &urgent);
     }
+}
+
+/// Marks the inodes of a znode whose deletion is no part of a rename. After a gap in the events,
+/// or another deletion, they may be those of a predecessor.
+fn note_removal(view: &mut KernelView, change: &ZnodeChange) {
+    if change.kind != ZnodeChangeKind::Deleted {
+        view.last_written = change.zxid;
+    } else if change.zxid > view.last_written
+        && view.announced().missed_of(&change.path).is_none()
+        && view.changes().deletions(&change.path).next().is_none()
+    {
+        view.inodes.note_removed(&change.path);
+    }
+}
+
+/// Continues [`KernelView::invalidate_all`]. Returns false at its end.
+pub(crate) fn invalidate_more(view: &mut KernelView) -> bool {
+    let rest = view.outdated.inodes.len().saturating_sub(sweeps::budget(view).slice());
+    let inodes = view.outdated.inodes.split_off(rest);
+    invalidate_inodes(view, &inodes);
+    if rest == 0 {
+        view.outdated.inodes = Vec::new();
+        view.outdated.has_task = false;
+        view.effects.push(ViewEffect::Wake);
+    }
+    rest > 0
+}
+
+fn invalidate_inodes(view: &mut KernelView, numbers: &[u64]) {
+    let mut names = Vec::new();
+    for &number in numbers {
+        let Some(inode) = view.inodes.get(number) else { continue };
+        if view.answers.is_caching && !keeps_name_in_outage(inode) {
+            names.push((inode.parent, inode.name.to_string()));
+        }
+        view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
+            true => Forget::Listing(number),
+            false => Forget::Attributes(number),
+        }));
+        if inode.shown_at.is_none() {
+            view.inodes.note_shown(number, Duration::ZERO);
+        }
+    }
+    view.expire(names);
 }
 
 /// A directory keeps its name until the comparison finds it deleted. Before Linux 6.2 expiring it,

@@ -1,7 +1,7 @@
 //! Counts the kernel's lookups, and records which directories programs have accessed. Only these
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
-use super::{KernelView, ViewEffect};
+use super::{KernelView, ViewEffect, sweeps};
 use crate::cache::inode_table::{Dentry, Inode};
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::tree::{Shape, Znode};
@@ -35,7 +35,10 @@ impl KernelView {
         if self.is_announcing && note_shown(&mut self.announcer.announced, inode) {
             self.effects.push(ViewEffect::Wake);
         }
-        inode.clone()
+        let inode = inode.clone();
+        self.inodes.note_shown(inode.number, self.answers.now);
+        sweeps::check(self);
+        inode
     }
 
     /// Counts the lookup of a name that has no znode.

@@ -1,11 +1,9 @@
 //! Records what the replayer has done with its [tasks](super::tasks).
 
-use std::sync::Arc;
-
 use znodefs::Zxid;
 
 use super::KernelView;
-use crate::events::announced::{Child, Missed};
+use crate::events::announced::{Child, Missed, Ticket};
 use crate::events::announcer::Replayed;
 use crate::events::remote_changes::PendingChange;
 use crate::tree::{Shape, Znode};
@@ -28,8 +26,15 @@ pub(crate) enum Progress<'a> {
     ChangeDone(&'a str, u64),
     ChangeFailed(u64),
     BatchDone(&'a str),
-    Surveyed(&'a str, Vec<(String, Child)>),
-    SurveyFailed(&'a Arc<str>),
+    /// A rename has given its target another value, and programs were notified of that.
+    Replaced(&'a str, Zxid),
+    /// A survey has found the types in a directory.
+    Classified(&'a str, Vec<(String, Child)>),
+    SurveyFailed {
+        directory: &'a str,
+        ticket: Ticket,
+        is_too_large: bool,
+    },
     ComparisonFailed,
 }
 
@@ -47,8 +52,11 @@ impl KernelView {
             Progress::ChangeDone(path, number) => announcer.finish(path, number),
             Progress::ChangeFailed(number) => announcer.changes.note_attempt(number),
             Progress::BatchDone(directory) => announcer.changes.done(directory),
-            Progress::Surveyed(path, found) => announcer.announced.surveyed(path, found),
-            Progress::SurveyFailed(path) => announcer.announced.survey_failed(path),
+            Progress::Replaced(path, zxid) => announcer.note_replaced_value(path, zxid),
+            Progress::Classified(path, found) => announcer.announced.classified(path, found),
+            Progress::SurveyFailed { directory, ticket, is_too_large } => {
+                announcer.announced.survey_failed(directory, ticket, is_too_large)
+            }
             Progress::ComparisonFailed => announcer.compare_again(),
         }
     }
@@ -69,4 +77,21 @@ impl KernelView {
     pub(crate) fn take_displaced(&mut self, znode: &str) -> Vec<(u64, Shape)> {
         self.inodes.take_displaced(znode)
     }
+}
+
+/// Returns the ticket for a listing, unless the kernel has forgotten the directory.
+pub(crate) fn begin_survey(view: &mut KernelView, directory: &str) -> Option<Ticket> {
+    view.announcer.announced.begin_survey(directory)
+}
+
+/// Records the names that a survey has found. Returns false if they are outdated.
+pub(crate) fn note_surveyed(
+    view: &mut KernelView,
+    path: &str,
+    ticket: Ticket,
+    names: &[String],
+) -> bool {
+    let is_current = view.announcer.announced.listed(path, ticket, names);
+    super::sweeps::check(view);
+    is_current
 }

@@ -1,12 +1,11 @@
 //! Schedules the work for remote changes that takes too long for a reply to the kernel. The
 //! replayer requests one task at a time.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::{KernelView, StatusWatch};
+use super::{KernelView, StatusWatch, sweeps};
 use crate::events::remote_changes::ReplayBatch;
 
 /// A task of the replayer.
@@ -22,12 +21,16 @@ pub(crate) enum Task {
     Compare,
     /// List the children of this directory.
     Survey(Arc<str>),
+    /// Call [`invalidate_more`](super::invalidation::invalidate_more) until it is done.
+    Invalidate,
     /// Expire names in this directory.
     ExpireNames(u64),
     /// Follow the directory into which a transaction has moved a file.
     Locate(String, Zxid),
     /// Look up this directory and those above it.
     Reveal(String),
+    /// Find out whether the znodes that ACLs have hidden in this directory still exist.
+    FindConcealed(Box<str>),
 }
 
 /// The kinds of tasks that can be started.
@@ -55,11 +58,19 @@ impl KernelView {
         if let Some(directory) = self.unreachable.pop_first() {
             return Some(Task::Reveal(directory));
         }
+        if let Some(directory) = self.attributes.doubtful.pop_first() {
+            return Some(Task::FindConcealed(directory));
+        }
         if self.status == StatusWatch::Due {
             self.status = StatusWatch::Current;
             return Some(Task::Status);
         }
-        if self.announcer.take_comparison() {
+        let is_invalidating = !self.outdated.inodes.is_empty();
+        if is_invalidating && !std::mem::replace(&mut self.outdated.has_task, true) {
+            return Some(Task::Invalidate);
+        }
+        // With an old name in its cache, the kernel would send no lookup for the helper.
+        if !is_invalidating && self.announcer.take_comparison() {
             return Some(Task::Compare);
         }
         if capacity.replays
@@ -90,15 +101,27 @@ impl KernelView {
 
     /// Returns the znodes that programs may have seen although they do not count as reported: their
     /// events are still to be replayed, or were lost with the connection.
-    pub(crate) fn unreported(&self) -> BTreeSet<Arc<str>> {
-        let held = self.inodes.iter().filter(|it| it.is_accessed && it.is_live() && !it.is_root());
-        let seen = held.map(|inode| inode.path.clone()).chain(self.changes().within("/"));
-        let seen = seen.chain(self.announced().seen().iter().cloned());
-        seen.filter(|znode| self.announced().child(znode).is_none()).collect()
+    /// Call it until the cursor is `None` again.
+    pub(crate) fn unreported(&self, cursor: &mut Option<Arc<str>>) -> Vec<Arc<str>> {
+        let slice = self.inodes.slice(cursor, 4 * sweeps::budget(self).slice());
+        let held = slice.into_iter().filter_map(|number| self.inodes.get(number));
+        let held = held.filter(|it| it.is_accessed && it.is_live() && !it.is_root());
+        let mut seen: Vec<_> = held.map(|inode| inode.path.clone()).collect();
+        if cursor.is_none() {
+            seen.extend(self.changes().within("/"));
+            seen.extend(self.announced().seen().iter().cloned());
+        }
+        seen.retain(|znode| self.announced().child(znode).is_none());
+        seen
     }
 
     /// Records that a program has opened or closed a directory.
     pub(crate) fn note_listing(&mut self, directory: u64, is_open: bool) {
+        let open = self.outdated.open_directories.entry(directory).or_default();
+        *open = if is_open { *open + 1 } else { open.saturating_sub(1) };
+        if *open == 0 {
+            self.outdated.open_directories.remove(&directory);
+        }
         if let Some(inode) = self.inodes.get(directory) {
             self.announcer.announced.note_listing(&inode.path, is_open, self.answers.now);
         }

@@ -150,7 +150,7 @@ impl OpenFile {
     }
 
     /// Returns whether writes add to a value, as opposed to being parts of a new one.
-    pub(super) fn is_log(&self) -> bool {
+    pub(crate) fn is_log(&self) -> bool {
         self.mode.append && (self.stream.is_log || !(self.starts_empty || self.is_truncating()))
     }
 

@@ -1,13 +1,15 @@
 //! Replays a rename, after showing the kernel the way to its target.
 
+use std::sync::atomic::Ordering;
+
 use nix::errno::Errno;
 use znodefs::client::Operations;
 use znodefs::subtree::ancestry;
 use znodefs::{ErrorCode, Zxid, path};
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
-use crate::cache::Progress;
 use crate::cache::view::moved;
+use crate::cache::{Inode, Outcome, Progress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::PendingChange;
 use crate::events::rename_detector::Rename;
@@ -39,7 +41,9 @@ impl Replayer {
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
         target.sequel.replayed = None;
-        let plan = plan::rename(&self.cache.lock(), rename, &target);
+        let closes = self.closes_after_rename.load(Ordering::Relaxed);
+        let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
+        let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
         let mut steps = decide(plan.state);
         if steps.contains(&Step::Move) && !self.rename(kernel, rename, &source, &plan).await {
             steps = decide(plan.state.refused());
@@ -50,7 +54,9 @@ impl Replayer {
         moved::finish_rename(&mut self.cache.lock(), rename);
         self.remove_displaced_within(kernel, &rename.from).await;
         target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
-        if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
+        if steps.contains(&Step::Refresh) {
+            self.refresh(kernel, rename, moved, &target).await;
+        } else if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
             return false;
         }
         let strays = self.cache.lock().transit().stray_directories(&rename.to);
@@ -59,6 +65,30 @@ impl Replayer {
             let _ = self.reveal(kernel, &directory).await;
         }
         true
+    }
+
+    /// Executes [`Step::Refresh`]. `moved` is the inode of the rename's source.
+    async fn refresh(
+        &self,
+        kernel: &dyn Kernel,
+        rename: &Rename,
+        moved: Option<u64>,
+        target: &Case<'_>,
+    ) {
+        let steps = {
+            let view = &mut self.cache.lock();
+            view.advance(Progress::Replaced(&rename.to, rename.zxid));
+            // The kernel takes the length from the reply to the helper.
+            let is_older = |it: &&Inode| target.now.is_some_and(|now| it.czxid() == now.stat.czxid);
+            let older = view.inodes().at_path(&rename.to).filter(is_older);
+            for number in older.map(|inode| inode.number).collect::<Vec<_>>() {
+                view.note(Outcome::Found(number, target.now.cloned()));
+            }
+            plan::refresh(view, rename, moved)
+        };
+        for step in &steps {
+            self.execute_patiently(kernel, step).await;
+        }
     }
 
     /// Executes [`Step::Move`], and returns whether the kernel has reported it.

@@ -215,7 +215,7 @@ async fn replay_all(filesystem: &Filesystem) -> Vec<(String, ReplayAction)> {
 async fn a_directory_that_was_replaced_during_an_outage_hides_no_later_entry() {
     let (mount, filesystem) = announcing().await;
     let old = mount.inode("/d/directory").await;
-    assert!(filesystem.replayer.survey("/d/directory").await);
+    filesystem.replayer.survey("/d/directory").await;
     miss(&mount, &filesystem);
     mount.tree.delete("/d/directory");
     mount.tree.create("/d/directory", None);
@@ -423,7 +423,7 @@ async fn a_queued_creation_that_a_survey_or_a_program_has_seen_survives_a_compar
         mount.tree.create("/d/new", Some("1"));
         change_elsewhere(&mount, filesystem, "/d/new", EventType::NodeCreated);
         match is_surveyed {
-            true => assert!(filesystem.replayer.survey("/d").await),
+            true => filesystem.replayer.survey("/d").await,
             false => assert!(mount.walk("/d/new").await.is_ok()),
         }
         miss(&mount, filesystem);
@@ -535,7 +535,7 @@ async fn a_file_that_was_listed_before_the_survey_is_reported_when_it_gets_a_chi
     assert_eq!(mount.list("/d").await, [("file".into(), FileType::RegularFile)]);
     mount.tree.create("/d/file/child", None);
     change_elsewhere(&mount, filesystem, "/d/file/child", EventType::NodeCreated);
-    assert!(filesystem.replayer.survey("/d").await);
+    filesystem.replayer.survey("/d").await;
     let reported = replay(filesystem, &next_batch(filesystem).expect("a change")).await;
     let expected = [ReplayAction::Unlink, ReplayAction::CreateDirectory];
     assert_eq!(reported, expected.map(|action| ("file".to_string(), action)));

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use znodefs::connection::IdentityFiles;
 
+use crate::cache::view::sweeps::Budget;
 use crate::options::MountOptions;
 
 /// The default of `timeout` and `connect_timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest timeout, one day. Longer ones are probably milliseconds given as seconds.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The longest time for `stale`, one year.
+/// The least value of `cache_names`. With less, a long path alone would exceed it.
+const NAMES_MIN: usize = 100;
+/// The longest time for `stale` and `cache_time`, one year.
 const STALE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The users who may access the mount.
@@ -41,6 +44,8 @@ pub(crate) struct Options {
     pub no_flags: bool,
     pub no_stream: bool,
     pub fresh: bool,
+    pub close_after_rename: bool,
+    pub budget: Budget,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
@@ -104,7 +109,8 @@ const KNOWN: &str = "\
     timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
     tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client.key \
     tls_password_file=/etc/znodefs/password \
-    log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M empty=dir";
+    log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M empty=dir \
+    close_after_rename cache_names=100000 cache_time=10m";
 
 /// Options of mount(8), fstab, systemd and libfuse that have no effect: they concern other
 /// programs, describe what the mount does anyway (`nosuid`, `nodev`, `direct_io`), or tune caches
@@ -203,6 +209,7 @@ impl Options {
             "noflags" => self.no_flags = true,
             "nostream" => self.no_stream = true,
             "fresh" => self.fresh = true,
+            "close_after_rename" => self.close_after_rename = true,
             "nometadata" => mount.metadata = false,
             "strict_chmod" => mount.strict_chmod = true,
             "noexec" => self.no_exec = true,
@@ -234,6 +241,15 @@ impl Options {
             }
             "log" => self.log_file = path,
             "cache_size" => mount.cached_bytes_max = bytes(value)?,
+            "cache_names" => {
+                let names = value.parse().ok().filter(|names| *names >= NAMES_MIN);
+                self.budget.names = names.ok_or("expected a number of at least 100")?;
+            }
+            "cache_time" => {
+                let time = znodefs::duration::parse(value, STALE_MAX);
+                self.budget.time =
+                    time.ok_or("expected a time from 1ms to 365d, such as 10m or 1d")?;
+            }
             "jute_maxbuffer" => match bytes(value)? {
                 length @ 1024..=0x7fff_ffff => self.request_length_max = Some(length),
                 _ => return Err("expected 1K to 2047M, as in the servers' zoo.cfg"),

@@ -25,6 +25,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(3);
 /// The time between attempts, in which calls are served.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(25);
 const POLL_PAUSE: Duration = Duration::from_micros(200);
+/// The time for which a take-over stops the mount for each inode, on a slow machine.
+const INODE_TIME: Duration = Duration::from_micros(20);
 /// How long the successor may take to announce itself to a service manager.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -153,6 +155,12 @@ async fn come_to_rest(
 ) -> Result<impl Send + use<>> {
     let Incumbent { served, client, .. } = mount;
     let started = Instant::now();
+    let inodes = served.lighten().await;
+    ensure!(
+        INODE_TIME * u32::try_from(inodes).unwrap_or(u32::MAX) <= silence_max(client),
+        "the kernel holds {inodes} of its inodes, too many to hand over within the session timeout \
+         (mount -i -o remount MOUNTPOINT frees the unused ones)"
+    );
     if mount.is_connected() {
         // The mount must receive the events from before the successor has set its own watch.
         let _ = timeout(PATIENCE_MAX, async {
@@ -187,16 +195,28 @@ async fn come_to_rest(
     Err(restless())
 }
 
+/// Returns how long the session can do without pings.
+fn silence_max(client: &Client) -> Duration {
+    client.negotiated_timeout() / 2
+}
+
 fn transfer(channel: &Channel, mount: &Incumbent) -> io::Result<()> {
-    // No ping is sent meanwhile.
-    channel.set_limit(Some(mount.client.negotiated_timeout() / 2))?;
+    // No ping is sent meanwhile, so all steps share one deadline.
+    let deadline = Instant::now() + silence_max(&mount.client);
+    let limit_next = || {
+        let left = deadline.saturating_duration_since(Instant::now());
+        channel.set_limit(Some(left.max(POLL_PAUSE)))
+    };
+    limit_next()?;
     let ticket = mount.client.ticket();
     let reported = mount.events.as_ref().map(|events| events.position()).unwrap_or_default();
     let position = reported.max(EventPosition::end_of(ticket.last_zxid()));
     channel.send(Ok::<_, String>(()))?;
     channel.send_device(mount.served.device())?;
     let (mount, additions) = mount.served.save();
+    limit_next()?;
     channel.send((Handover { ticket, position, mount }, additions))?;
+    limit_next()?;
     channel.receive::<()>()?;
     channel.send(())
 }

@@ -119,6 +119,14 @@ impl LastKnown {
         self.sent.len()
     }
 
+    /// Returns the directories of all entries, and the entries that may be directories.
+    pub(super) fn directories(&self) -> BTreeSet<Arc<str>> {
+        let parents: BTreeSet<_> =
+            self.entries.iter().flat_map(|(it, _)| path::parent(it)).collect();
+        let own = self.entries.iter().filter(|(_, entry)| entry.may_be_directory());
+        own.map(|(znode, _)| znode.clone()).chain(parents.into_iter().map(Arc::from)).collect()
+    }
+
     /// Records a new connection or its loss. No event reports the changes between two connections.
     pub(super) fn set_connected(&mut self, is_connected: bool) {
         self.is_connected = is_connected;
@@ -195,10 +203,8 @@ impl LastKnown {
         }
         match (self.entries.peek(znode).map(|entry| entry.wanted), parent) {
             (Some(wanted), _) => {
-                self.request(
-                    znode,
-                    Parts { acl: true, children: wanted.children && is_new, ..wanted },
-                );
+                let data = wanted.data && !matches!(kind, ACL_CHANGED | HIDDEN_CHILD);
+                self.request(znode, Parts { acl: true, data, children: wanted.children && is_new });
             }
             (None, Some((parent, _))) => self.request(parent, Parts::of(Read::Acl)),
             (None, None) => return,
@@ -289,6 +295,16 @@ impl LastKnown {
             requests.extend(missing.union(forced).reads().map(|read| (read, znode.clone())));
         }
         requests
+    }
+
+    /// Schedules the requests for the parts that a remembered znode lacks.
+    pub(super) fn complete(&mut self, znode: &str) {
+        self.request(znode, Parts::default());
+    }
+
+    /// Returns the last known length of a znode's value.
+    pub(super) fn length(&self, znode: &str) -> usize {
+        self.entries.peek(znode).map_or(0, Entry::length)
     }
 
     /// Schedules the requests for these parts of a remembered znode, and for those that it lacks.

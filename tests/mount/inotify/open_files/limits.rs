@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
 
-use znodefs_tests::Mount;
+use znodefs_tests::{Mount, Server, Znoded};
 
 use super::{events_of, everywhere, wait_for_value};
 use crate::fixture::{Inotifywait, TwoMounts};
@@ -86,7 +86,30 @@ fn a_full_log_goes_on_after_a_truncation(mounts: &mut TwoMounts) {
     wait_for_value(&mounts.there, "log", "more\n");
 }
 
+fn a_full_log_can_be_renamed(mounts: &mut TwoMounts) {
+    mounts.here.sh("mkdir -p var/log/application; umask 027; : > var/log/application/old").ok();
+    let path = |name| mounts.here.join("var/log/application").join(name);
+    let mut log = File::options().create(true).append(true).open(path("error.log")).unwrap();
+    let length = fill(&mut log);
+    log.set_modified(std::time::UNIX_EPOCH).unwrap();
+    drop(log);
+    std::fs::rename(path("error.log"), path("error.log.1")).unwrap();
+    std::fs::rename(path("error.log.1"), path("old")).unwrap();
+    assert_eq!(std::fs::read(path("old")).unwrap().len(), length);
+}
+
+#[test]
+fn with_a_raised_limit_a_larger_log_can_be_renamed() {
+    let server = Znoded::configured("jute.maxbuffer=2097152", "");
+    let mount = Mount::of(&server.address(), &["-o", "jute_maxbuffer=2M"]);
+    let mut log = File::options().create(true).append(true).open(mount.join("log")).unwrap();
+    let length = fill(&mut log);
+    std::fs::rename(mount.join("log"), mount.join("log.1")).unwrap();
+    assert!(length > 2_000_000 && std::fs::read(mount.join("log.1")).unwrap().len() == length);
+}
+
 everywhere![
+    a_full_log_can_be_renamed,
     a_value_that_is_too_large_leaves_the_old_one,
     sendfile_copies_the_old_value_during_and_after_an_uncommitted_truncation,
     what_write_accepts_at_a_long_path_is_committed,

@@ -135,7 +135,26 @@ fn logrotate_with_create_works_on_another_machine(mounts: &mut TwoMounts) {
     wait_for_value(&mounts.there, "log", "reopened\n");
 }
 
+fn tail_from_the_end_notices_that_the_log_starts_again(mounts: &mut TwoMounts) {
+    for (name, restart) in [("emptied", ": > emptied"), ("replaced", ": > t; mv t replaced")] {
+        mounts.there.sh(&format!("seq 1000 > {name}")).ok();
+        let script = format!("sync .; exec tail -n0 -F --sleep-interval=0.1 {name}");
+        let mut tail = Background::start(&mounts.here, &script);
+        let pid = tail.process().pid();
+        wait_until("tail is at the end", LIMIT, || {
+            let files = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).unwrap().flatten();
+            files
+                .flat_map(|it| std::fs::read_to_string(it.path()))
+                .any(|it| it.contains("\t3893\n"))
+        });
+        mounts.there.sh(&format!("{restart}; echo first >> {name}; echo second >> {name}")).ok();
+        tail.wait_for("first");
+        tail.wait_for("second");
+    }
+}
+
 everywhere![
+    tail_from_the_end_notices_that_the_log_starts_again,
     tail_follows_a_log_whose_close_is_reported_once,
     a_reader_that_stops_at_the_length_finds_the_next_line_after_its_event,
     a_killed_mount_leaves_the_log_and_conceals_no_later_close,
@@ -174,4 +193,52 @@ fn with_nostream_appends_wait_for_the_close() {
     assert_eq!(mount.sh("cat log").ok(), "");
     daemon.end();
     assert_eq!(mount.sh("cat log").ok(), "line\n");
+}
+
+#[test]
+fn a_log_that_another_host_compresses_fails_no_call_of_its_writer() {
+    let server = Znoded::start();
+    // No line is committed while gzip reads the file.
+    let [mut here, there] = [&["-o", "nostream"][..], &[]].map(|options| server.mount(options));
+    let script = format!(
+        "import logging, logging.handlers, os, subprocess
+logging.raiseExceptions = True
+handler = logging.handlers.WatchedFileHandler('log')
+logging.basicConfig(handlers=[handler], format='%(message)s')
+daemon = os.open('log', os.O_WRONLY | os.O_APPEND)
+for round in range(3):
+    logging.error('before')
+    os.fsync(handler.stream.fileno())
+    logging.error('buffered')
+    subprocess.run('sync .; mv log log.1; gzip -f log.1', shell=True, check=True, cwd='{}')
+    subprocess.run(['sync', '.'], check=True)
+    logging.error('after')
+    os.write(daemon, b'nowhere')
+os.close(daemon)",
+        there.display()
+    );
+    let ran = here.shell().variable("SCRIPT", script).sh("python3 -c \"$SCRIPT\" 2>&1; cat log");
+    assert_eq!(ran.ok(), "after\n");
+    assert!(there.sh("zcat log.1.gz").ok().starts_with("after\nbefore\n"));
+    assert!(here.process().log_text().contains("has removed an open log"));
+}
+
+#[test]
+fn a_large_and_busy_log_is_a_problem_and_not_downloaded_for_each_line() {
+    let server = Znoded::start();
+    let mut writer = server.mount(&[]);
+    let reader = server.mount(&["-o", "stale=1h"]);
+    writer.sh("head -c 500000 /dev/zero > log").ok();
+    reader.sh("sync .; cat log > /dev/null").ok();
+    assert_eq!(writer.sh("cat @status/problems").ok(), "");
+    for _ in 0..6 {
+        writer.sh("echo line >> log").ok();
+        reader.sh("sync .").ok();
+        wait_until("it is refreshed", LIMIT, || counter(&reader, "stale_refreshes") == 0);
+    }
+    let problem = "appends to /log are expensive";
+    assert!(writer.sh("cat @status/problems").ok().contains(problem));
+    assert_eq!(writer.process().log_text().matches(problem).count(), 1);
+    assert!(counter(&reader, "stale_bytes") < 100_000, "it has fetched the last value");
+    assert_eq!(reader.sh("tail -c 5 log; wc -c < log").ok(), "line\n500030\n");
 }

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use fuser::{Errno, FileType, TimeOrNow};
 use znodefs_mount::harness::{AttributeChange, Caller, LookupOutcome, ROOT, RenameKind};
 
-use super::{Machine, NEVER, Name, OpenFile, Origin, split};
+use super::{EntryEvent, Machine, NEVER, Name, OpenFile, Origin, split};
 
 impl Machine {
     /// mkdir(2).
@@ -29,6 +29,7 @@ impl Machine {
         let inode = self.add_inode(entry, validity.attributes, version);
         self.keep_name(parent, name, Some(inode), validity.name);
         self.directory_changed(parent);
+        self.notify_entry(parent, EntryEvent::Create, name);
         self.announce(parent, name);
         Ok(())
     }
@@ -112,6 +113,7 @@ impl Machine {
         removed?;
         self.drop_cached_name(parent, name);
         self.directory_changed(parent);
+        self.notify_entry(parent, EntryEvent::Delete, name);
         self.announce(parent, name);
         Ok(())
     }
@@ -181,6 +183,8 @@ impl Machine {
                 known.renamed = Some((new_parent, new_name.to_string()));
             }
         }
+        self.notify_entry(parent, EntryEvent::MovedFrom, name);
+        self.notify_entry(new_parent, EntryEvent::MovedTo, new_name);
         for (directory, name) in [(parent, name), (new_parent, new_name)] {
             self.directory_changed(directory);
             self.announce(directory, name);

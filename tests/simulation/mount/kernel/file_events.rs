@@ -1,4 +1,4 @@
-//! Watches on files, and the calls that notify them at the same moments as in Linux.
+//! Watches on files and on the entries of directories, and the calls that notify them at the same moments as in Linux.
 
 use fuser::Errno;
 use tokio::sync::mpsc;
@@ -12,7 +12,38 @@ pub enum FileEvent {
     CloseWrite,
 }
 
+/// What the watcher of a directory learns about a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryEvent {
+    Create,
+    Delete,
+    MovedFrom,
+    MovedTo,
+    /// Only for the replay helper's closes.
+    CloseWrite,
+}
+
 impl Machine {
+    /// Watches a directory, and returns the inode for [`Machine::take_recorded`].
+    pub async fn record(&self, caller: Caller, path: &str) -> Result<u64, Errno> {
+        let mut held = self.held();
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
+        self.caches.lock().recorded.insert(inode, Vec::new());
+        // The watch keeps its inode, but not the directories above it.
+        held.inodes.pop();
+        Ok(inode)
+    }
+
+    pub fn take_recorded(&self, directory: u64) -> Vec<(EntryEvent, String)> {
+        self.caches.lock().recorded.get_mut(&directory).map(std::mem::take).unwrap_or_default()
+    }
+
+    pub(super) fn notify_entry(&self, directory: u64, event: EntryEvent, name: &str) {
+        if let Some(recorded) = self.caches.lock().recorded.get_mut(&directory) {
+            recorded.push((event, name.into()));
+        }
+    }
+
     /// inotify_add_watch(2) for one kind of event.
     pub async fn watch_file(
         &self,
@@ -24,8 +55,8 @@ impl Machine {
         let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
         let (sender, receiver) = mpsc::unbounded_channel();
         self.caches.lock().file_watchers.insert((inode, event), sender);
-        // The watch keeps the inode.
-        held.inodes.clear();
+        // The watch keeps its inode, but not the directories above it.
+        held.inodes.pop();
         Ok(receiver)
     }
 

@@ -7,7 +7,7 @@ use fuser::{Errno, FileAttr, FileType};
 use znodefs::recipe::LockMode;
 use znodefs_mount::harness::{Caller, LockKey, LockRequest, Processes, take_over};
 
-use super::{FileEvent, Held, Machine, Origin, split};
+use super::{EntryEvent, FileEvent, Held, Machine, Origin, split};
 use crate::mount::mutations::Mutation;
 
 /// The result of reading a file through one descriptor.
@@ -250,6 +250,7 @@ impl Machine {
         let inode = self.add_inode(entry, kept, version);
         self.keep_name(parent, name, Some(inode), kept);
         self.directory_changed(parent);
+        self.notify_entry(parent, EntryEvent::Create, name);
         self.announce(parent, name);
         Ok((opened.handle, inode))
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use fuser::{Errno, FileType};
 use znodefs_mount::harness::{Forget, Kernel, ReplayAction, ReplayCommand, ReplayError, Waiting};
 
-use super::{FileEvent, Machine, NEVER, Origin};
+use super::{EntryEvent, FileEvent, Machine, NEVER, Origin};
 use crate::mount::mutations::Mutation;
 
 impl Machine {
@@ -42,6 +42,9 @@ impl Machine {
             if !is_write {
                 self.notify(inode, FileEvent::CloseWrite);
             }
+            if matches!(command.action, ReplayAction::Modify | ReplayAction::Close) {
+                self.notify_entry(parent, EntryEvent::CloseWrite, name);
+            }
             return Ok(());
         }
         let lock = self.lock_of(parent);
@@ -56,6 +59,7 @@ impl Machine {
                 fs.replayed_removal(parent, os_name)?;
                 self.drop_cached_name(parent, name);
                 self.directory_changed(parent);
+                self.notify_entry(parent, EntryEvent::Delete, name);
                 self.announce(parent, name);
                 return Ok(());
             }
@@ -69,6 +73,10 @@ impl Machine {
         self.keep_name(parent, name, Some(inode), Duration::ZERO);
         self.directory_changed(parent);
         self.announce(parent, name);
+        self.notify_entry(parent, EntryEvent::Create, name);
+        if let ReplayAction::CreateFile { .. } = command.action {
+            self.notify_entry(parent, EntryEvent::CloseWrite, name);
+        }
         match command.action {
             ReplayAction::CreateFile { is_empty: false } => self.resize(inode, parent, name),
             _ => Ok(()),
@@ -86,9 +94,10 @@ impl Machine {
         let inode = self.look_up(by, from.0, from.1, true, false).await?.ok_or(Errno::ENOENT)?;
         held.add(inode);
         // Linux never takes the target of a rename from its cache.
-        assert_eq!(self.look_up(by, to.0, to.1, true, true).await?, None, "the target survives");
+        let target = self.look_up(by, to.0, to.1, true, true).await?;
         self.filesystem()
             .replayed_rename((from.0, OsStr::new(from.1)), (to.0, OsStr::new(to.1)))?;
+        assert_eq!(target, None, "the target survives");
         self.move_name(inode, from, to);
         Ok(())
     }
@@ -150,6 +159,15 @@ impl Kernel for Notified {
             let _alone = lock.write().await;
             machine.drop_cached_name(directory, &name);
             machine.directory_changed(directory);
+        })
+    }
+
+    fn prune(&self, inodes: Vec<u64>) -> Waiting<bool> {
+        let machine = self.0.clone();
+        Box::pin(async move {
+            machine.clock.sleep_us(machine.random.around(100)).await;
+            inodes.into_iter().for_each(|inode| machine.prune(inode));
+            true
         })
     }
 

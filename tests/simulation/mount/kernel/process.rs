@@ -12,8 +12,8 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::Request;
 use znodefs::{SessionId, Zxid};
 use znodefs_mount::harness::{
-    CacheableRequests, Filesystem, Forget, Kernel, PendingReply, ReplayCommand, ReplayError, Timer,
-    Waiting, replayer, take_over,
+    self, CacheableRequests, Filesystem, Forget, Kernel, PendingReply, ReplayCommand, ReplayError,
+    Timer, Waiting, replayer, take_over,
 };
 use znodefs_mount::{EventStream, MountOptions, Service};
 
@@ -65,6 +65,7 @@ impl Process {
         if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
             filesystem.make_fresh();
         }
+        harness::set_limits(&filesystem, *world.limits.lock());
         filesystem.attach(surroundings.clone());
         let cacheable = CacheableRequests::new(filesystem.clone());
         Process { filesystem, cacheable, events: Arc::default(), surroundings, options }
@@ -129,6 +130,7 @@ impl World {
         session.forget_unsent();
         let new = Process::new(self, machine, session, old.options.clone());
         take_over::load(&new, &saved, has_gap.then(|| old.surroundings.last_zxid()));
+        harness::set_limits(&new, *self.limits.lock());
         new.listen();
         new.serve();
         machine.replace(new);
@@ -189,6 +191,10 @@ impl Kernel for Surroundings {
         self.while_alive(|| self.kernel.drop_name(directory, name))
     }
 
+    fn prune(&self, inodes: Vec<u64>) -> Waiting<bool> {
+        self.while_alive(|| self.kernel.prune(inodes))
+    }
+
     fn replay(&self, command: ReplayCommand) -> Waiting<Result<(), ReplayError>> {
         self.while_alive(|| self.kernel.replay(command))
     }
@@ -213,6 +219,10 @@ impl Service for Surroundings {
 
     fn is_filtered(&self) -> bool {
         self.client.is_filtered()
+    }
+
+    fn has_filter_overflowed(&self) -> bool {
+        !self.is_filtered()
     }
 
     fn chroot(&self) -> &str {

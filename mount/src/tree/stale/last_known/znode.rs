@@ -115,6 +115,22 @@ impl Entry {
         matches!(self.found, Found::Absent)
     }
 
+    pub(super) fn length(&self) -> usize {
+        let Found::Present(known) = &self.found else { return 0 };
+        known.stat.data_length.max(0) as usize
+    }
+
+    pub(super) fn may_be_directory(&self) -> bool {
+        match &self.found {
+            Found::Present(known) if !self.wanted.children => {
+                let has_data = known.stat.data_length > 0;
+                !is_ephemeral(&known.stat) && (known.stat.num_children > 0 || !has_data)
+            }
+            Found::Absent => false,
+            _ => true,
+        }
+    }
+
     pub(super) fn cost(&self, path: &str) -> usize {
         let Found::Present(present) = &self.found else { return ENTRY_OVERHEAD + path.len() };
         let acl = present.acl.iter().flatten();

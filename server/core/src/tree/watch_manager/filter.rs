@@ -5,7 +5,8 @@
 //! or creates it, so no change falls in between.
 
 use hashbrown::HashMap;
-use znodefs_wire::filter::{request_path, znode_of};
+pub use znodefs_wire::filter::FOLLOWED_MAX;
+use znodefs_wire::filter::{ATTRIBUTES_PATH, RENEWED_PATH, request_path, root_of, znode_of};
 use znodefs_wire::{Request, WatcherType, path};
 
 use super::interests::{Interests, Key};
@@ -14,10 +15,10 @@ use super::slab::Slab;
 use super::{WatchKind, WatchManager, WatcherId};
 use crate::tree::{DataTree, NodeRef};
 
-/// The number of directories that one connection may follow.
-pub const FOLLOWED_MAX: usize = 1 << 15;
+/// Stands for all directories while a filter is being renewed. It is no valid path.
+pub(super) const EVERYTHING: &str = "";
 
-/// The number for all connections together, which need about 60 bytes each.
+/// The number of directories that all connections may follow, which need about 60 bytes each.
 const FOLLOWED_TOTAL_MAX: usize = 1 << 22;
 
 /// The filtered watch of a connection.
@@ -65,6 +66,35 @@ fn may_be_directory(node: NodeRef<'_>) -> bool {
 }
 
 impl WatchManager {
+    /// Executes a `checkWatches` request if it belongs to filtered watches, and returns whether it
+    /// has succeeded.
+    pub fn change_filter(&mut self, path: &str, watcher: WatcherId) -> Option<bool> {
+        match path {
+            ATTRIBUTES_PATH => Some(self.report_attributes(watcher)),
+            RENEWED_PATH => Some(self.end_renewal(watcher)),
+            _ => match root_of(path) {
+                Some(root) => Some(self.begin_renewal(root, watcher)),
+                None => znode_of(path).map(|root| self.start_filter(root, watcher)),
+            },
+        }
+    }
+
+    fn begin_renewal(&mut self, root: &str, watcher: WatcherId) -> bool {
+        let is_started = self.start_filter(root, watcher);
+        let Some(filter) = self.filter_of(watcher).filter(|_| is_started) else { return false };
+        self.remove_interests(filter);
+        for directory in [root, EVERYTHING] {
+            self.add_interest(filter, self.filters.interests.key(directory));
+        }
+        true
+    }
+
+    fn end_renewal(&mut self, watcher: WatcherId) -> bool {
+        let Some(filter) = self.filter_of(watcher) else { return false };
+        self.remove_interest(filter, self.filters.interests.key(EVERYTHING));
+        true
+    }
+
     /// Turns a connection's recursive watch into a filtered one. Returns false if it has no such
     /// watch, or already has a filter for another znode.
     pub fn start_filter(&mut self, root: &str, watcher: WatcherId) -> bool {
@@ -149,12 +179,18 @@ impl WatchManager {
         }
     }
 
-    /// Removes an interest, which must exist.
     pub(super) fn remove_interest(&mut self, number: u32, key: Key) {
-        self.filters.interests.remove(number, key);
-        let filter = &mut self.filters.all[number];
-        filter.followed -= 1;
-        self.by_address[filter.watcher.address as usize] -= 1;
+        if self.filters.interests.remove(number, key) {
+            let filter = &mut self.filters.all[number];
+            filter.followed -= 1;
+            self.by_address[filter.watcher.address as usize] -= 1;
+        }
+    }
+
+    fn remove_interests(&mut self, number: u32) {
+        for key in self.filters.interests.of(number).collect::<Vec<_>>() {
+            self.remove_interest(number, key);
+        }
     }
 
     /// Replaces a filter that has grown too much by the standard watch. Filters leave half of an
@@ -174,9 +210,7 @@ impl WatchManager {
 
     /// Removes a filter with its interests, and returns its root.
     pub(super) fn end_filter(&mut self, number: u32) -> Box<str> {
-        for key in self.filters.interests.of(number).collect::<Vec<_>>() {
-            self.remove_interest(number, key);
-        }
+        self.remove_interests(number);
         let Filter { watcher, root, .. } = self.filters.all.remove(number);
         self.filters.by_connection.remove(&watcher.connection);
         self.remove(&request_path(&root), watcher, WatcherType::PersistentRecursive);

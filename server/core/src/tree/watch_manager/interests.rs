@@ -35,9 +35,9 @@ impl Interests {
         self.by_filter.insert((filter, key)) && self.by_directory.insert((key, filter))
     }
 
-    pub(super) fn remove(&mut self, filter: u32, key: Key) {
-        self.by_filter.remove(&(filter, key));
-        self.by_directory.remove(&(key, filter));
+    /// Returns whether the interest has existed.
+    pub(super) fn remove(&mut self, filter: u32, key: Key) -> bool {
+        self.by_filter.remove(&(filter, key)) && self.by_directory.remove(&(key, filter))
     }
 
     /// Returns the filters that follow a directory, in ascending order.

@@ -15,7 +15,7 @@ use znodefs_wire::{
     Acl, Encode, EventType, KeeperState, Permissions, ReplyHeader, Zxid, path, put_frame, xid,
 };
 
-use super::filter::{Filter, Unfiltered};
+use super::filter::{EVERYTHING, Filter, Unfiltered};
 use super::interests::Key;
 use super::renames::is_rename;
 use super::{WatchManager, WatcherId};
@@ -285,7 +285,7 @@ impl WatchManager {
     fn concerned_directories(&self, tree: &DataTree, events: &[Raised]) -> Vec<Key> {
         let is_creation = |event: &&Raised| event.event_type == EventType::NodeCreated;
         let creations = events.iter().filter(is_creation).count();
-        let mut keys = Vec::new();
+        let mut keys = vec![self.filters.interests.key(EVERYTHING)];
         for event in events {
             let parent = path::parent(&event.path);
             let changes_type = event.is_of_names()

@@ -1,0 +1,143 @@
+//! Surveys: listings that complete what is known of a directory, first its names and then their
+//! types. The changes that are reported meanwhile are merged into them, so a busy directory needs
+//! no second attempt.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use znodefs::path;
+
+use super::{Announced, AnnouncedDirectory, AnnouncedKind, Child};
+
+/// Identifies one listing of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticket {
+    number: u64,
+    misses: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Survey {
+    /// The listing that is on its way, with the names whose deletion was reported since.
+    listing: Option<(Ticket, HashSet<Box<str>>)>,
+    lacks_kinds: bool,
+    /// Whether it has too many names to be listed now.
+    is_too_large: bool,
+    /// Whether the kernel was asked to forget it, which it does unless a program uses it.
+    was_pruned: bool,
+}
+
+impl Survey {
+    pub(super) fn note_removed(&mut self, name: &str) {
+        if let Some((_, removed)) = &mut self.listing {
+            removed.insert(name.into());
+        }
+    }
+}
+
+impl AnnouncedDirectory {
+    fn needs_survey(&self) -> bool {
+        !self.is_complete || self.survey.lacks_kinds
+    }
+}
+
+impl Announced {
+    /// Returns the next directory to survey.
+    pub(crate) fn next_unsurveyed(&mut self) -> Option<Arc<str>> {
+        let mut queued = std::iter::from_fn(|| self.unsurveyed.pop_front());
+        queued.find(|it| self.directories.get(it).is_some_and(AnnouncedDirectory::needs_survey))
+    }
+
+    /// Schedules the survey of every directory that is not completely known.
+    pub(crate) fn survey_again(&mut self) {
+        let incomplete = self.directories.iter().filter(|(_, known)| known.needs_survey());
+        self.unsurveyed = incomplete.map(|(directory, _)| directory.clone()).collect();
+    }
+
+    /// Records that the names of a directory are about to be requested.
+    pub(crate) fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
+        self.surveys += 1;
+        let ticket = Ticket { number: self.surveys, misses: self.misses };
+        self.directories.get_mut(directory)?.survey.listing = Some((ticket, HashSet::new()));
+        Some(ticket)
+    }
+
+    /// Ends a listing, and returns the names that were removed meanwhile unless it is outdated.
+    fn end_listing(&mut self, directory: &str, ticket: Ticket) -> Option<HashSet<Box<str>>> {
+        let survey = &mut self.directories.get_mut(directory)?.survey;
+        let (_, removed) = survey.listing.take_if(|(begun, _)| *begun == ticket)?;
+        (ticket.misses == self.misses && self.reported_up_to.is_none()).then_some(removed)
+    }
+
+    /// Records the names that a survey has found. Returns false if they are outdated; another survey
+    /// is then due.
+    pub(crate) fn listed(&mut self, directory: &str, ticket: Ticket, names: &[String]) -> bool {
+        let Some(removed) = self.end_listing(directory, ticket) else { return false };
+        let remaining = names.iter().filter(|name| !removed.contains(name.as_str()));
+        self.surveyed(directory, remaining.map(|name| (name.clone(), Child::default())).collect());
+        if let Some(known) = self.directories.get_mut(directory) {
+            known.survey.lacks_kinds = (1..=super::KINDS_MAX).contains(&names.len());
+        }
+        true
+    }
+
+    /// Records that a directory was not listed.
+    pub(crate) fn survey_failed(&mut self, directory: &str, ticket: Ticket, is_too_large: bool) {
+        if self.end_listing(directory, ticket).is_some()
+            && let Some(known) = self.directories.get_mut(directory)
+        {
+            known.survey.is_too_large = is_too_large;
+        }
+    }
+
+    /// Records all children of a directory. Those already known keep their reported state.
+    pub(crate) fn surveyed(&mut self, directory: &str, children: Vec<(String, Child)>) {
+        let Some(known) = self.directories.get_mut(directory) else { return };
+        if known.is_complete || self.reported_up_to.is_some() {
+            return;
+        }
+        let (before, due) = (known.children.len(), &self.due);
+        for (name, child) in children {
+            if due.is_empty() || !due.contains_key(path::join(directory, &name).as_str()) {
+                known.children.entry(name.into()).or_insert(child);
+            }
+        }
+        known.is_complete = true;
+        self.names += known.children.len() - before;
+    }
+
+    /// Completes the children of which a listing has given only the names.
+    pub(crate) fn classified(&mut self, directory: &str, children: Vec<(String, Child)>) {
+        let is_connected = self.reported_up_to.is_none();
+        let Some(known) = self.directories.get_mut(directory).filter(|_| is_connected) else {
+            return;
+        };
+        known.survey.lacks_kinds = false;
+        for (name, found) in children {
+            let is_due =
+                !self.due.is_empty() && self.due.contains_key(&*path::join(directory, &name));
+            let Some(child) = known.children.get_mut(&*name).filter(|_| !is_due) else { continue };
+            if child.czxid == Child::default().czxid {
+                let kind = Some(child.kind).filter(|kind| *kind != AnnouncedKind::Unknown);
+                let mzxid = child.mzxid.max(found.mzxid);
+                *child = Child { mzxid, kind: kind.unwrap_or(found.kind), ..found };
+            }
+        }
+    }
+
+    /// Records that the kernel is asked to forget every directory.
+    pub(crate) fn expect_pruning(&mut self) {
+        self.directories.values_mut().for_each(|known| known.survey.was_pruned = true);
+    }
+
+    /// Returns whether the kernel has kept a directory since then.
+    pub(crate) fn has_survived(&self, directory: &str) -> bool {
+        self.directories.get(directory).is_some_and(|known| known.survey.was_pruned)
+    }
+
+    /// Returns the directories that were too large to be listed.
+    pub(crate) fn too_large(&self) -> impl Iterator<Item = &str> {
+        let unlisted = self.directories.iter().filter(|(_, known)| !known.is_complete);
+        unlisted.filter(|(_, known)| known.survey.is_too_large).map(|(path, _)| &**path)
+    }
+}

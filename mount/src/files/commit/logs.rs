@@ -1,0 +1,118 @@
+//! What commits mean for logs: each append sends the whole value, and a rotation on another machine
+//! may remove a file that a daemon still has open.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use znodefs::{SessionId, escape};
+
+use super::Committer;
+use crate::cache::Inode;
+use crate::files::FileHandle;
+use crate::files::open_file::Commit;
+
+/// How many bytes a second the appends to one file may write again without a warning.
+const RATE_MAX: u64 = 64 << 10;
+
+/// For how many seconds they may be ahead of that rate. The warning ends as long after the appends.
+const BURST: Duration = Duration::from_secs(16);
+
+/// The files whose appends have written their old bytes again lately. No I/O; time is an input.
+#[derive(Default)]
+pub(super) struct Rewrites(HashMap<Arc<str>, Debt>);
+
+struct Debt {
+    /// When these bytes would have been written at the tolerated rate.
+    paid_at: Duration,
+    is_excessive: bool,
+}
+
+impl Rewrites {
+    /// Records an append to a value of this length. Returns whether the excess begins with it.
+    fn note(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
+        self.0.retain(|_, debt| debt.paid_at > now);
+        let debt = self.0.entry(path.clone()).or_insert(Debt { paid_at: now, is_excessive: false });
+        // One append to a large value is no habit.
+        let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE_MAX).min(BURST / 2);
+        let begins = debt.paid_at + cost > now + BURST && !debt.is_excessive;
+        debt.paid_at = (debt.paid_at + cost).min(now + BURST);
+        debt.is_excessive |= begins;
+        begins
+    }
+
+    fn excessive(&self, now: Duration) -> Vec<&str> {
+        let debts = self.0.iter().filter(|(_, debt)| debt.is_excessive && debt.paid_at > now);
+        let mut paths: Vec<_> = debts.map(|(path, _)| &**path).collect();
+        paths.sort_unstable();
+        paths
+    }
+}
+
+fn describe(path: &str) -> String {
+    format!(
+        "appends to {} are expensive: each one makes every server write the whole file again \
+         (rotate it at a few KiB, or keep the log on a local disk)",
+        escape::whole(path)
+    )
+}
+
+impl Committer {
+    /// Records that an append sends a value of this length again.
+    pub(super) fn note_append(&self, path: &Arc<str>, length: usize) {
+        if self.rewrites.lock().note(path, length, self.tree.now()) {
+            tracing::warn!("{}", describe(path));
+        }
+    }
+
+    /// Describes the logs that burden the servers, for `@status/problems`.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        self.rewrites.lock().excessive(self.tree.now()).into_iter().map(describe).collect()
+    }
+}
+
+impl FileHandle {
+    /// Returns whether it stays writable although another client has deleted its znode, as a log
+    /// does after `mv log log.1; gzip log.1`. If that may have been a rename, its writer must learn
+    /// that its lines are lost.
+    pub(crate) fn outlives(&self, inode: &Inode) -> bool {
+        let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
+        inode.is_removed && is_persistent && self.state().is_log()
+    }
+}
+
+/// Logs once that the lines of a removed log go nowhere.
+pub(super) fn warn_removed(file: &FileHandle, inode: &Inode, commit: &Commit) {
+    let has_data = commit.clone().into_changes().has_data();
+    if has_data && !std::mem::replace(&mut file.state().stream.is_logged, true) {
+        tracing::warn!(
+            path = %inode.path,
+            "another client has removed an open log; further lines are not stored"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Appends for a minute, and returns the number of warnings.
+    fn warnings(rewrites: &mut Rewrites, length: usize, pause_ms: usize) -> usize {
+        let times = (0..60_000).step_by(pause_ms).map(Duration::from_millis);
+        times.filter(|now| rewrites.note(&"/log".into(), length, *now)).count()
+    }
+
+    #[test]
+    fn a_large_and_busy_log_is_reported_once_and_until_it_rests() {
+        let mut rewrites = Rewrites::default();
+        assert_eq!(warnings(&mut rewrites, 500_000, 500), 1);
+        assert_eq!(rewrites.excessive(Duration::from_secs(60)), ["/log"]);
+        assert!(rewrites.excessive(Duration::from_secs(60) + BURST).is_empty());
+    }
+
+    #[test]
+    fn a_small_or_a_quiet_log_is_no_problem() {
+        assert_eq!(warnings(&mut Rewrites::default(), 20_000, 500), 0);
+        assert_eq!(warnings(&mut Rewrites::default(), 4_000_000, 30_000), 0);
+    }
+}

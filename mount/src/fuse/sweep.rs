@@ -1,0 +1,139 @@
+//! Makes the [sweeps](crate::cache::view::sweeps) in which what no program uses leaves the server's
+//! filter, the cached answers and the kernel, in this order. So each of them keeps what programs
+//! have used since the last sweep.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::yield_now;
+use znodefs::client::Operations;
+use znodefs::wire::filter::FOLLOWED_MAX;
+
+use crate::cache::view::{attributes, sweeps};
+use crate::ops::Filesystem;
+use crate::tree::filter::{begin_renewal, end_renewal};
+
+/// The least time between two sweeps, and the time between two looks at the kernel's progress.
+const PAUSE: Duration = Duration::from_millis(100);
+const LOOK_PAUSE: Duration = Duration::from_millis(20);
+
+/// How often a renewal waits for the directories that it follows.
+const ROUNDS: usize = 3;
+
+type Directories = BTreeSet<Arc<str>>;
+
+/// What the filter has followed after its last renewal, and the number of requests by then.
+#[derive(Default, PartialEq)]
+struct Renewal(Directories, u64);
+
+/// Requests the regular sweeps until it is dropped.
+pub(crate) async fn schedule(fs: Arc<Filesystem>) {
+    loop {
+        let time = sweeps::budget(&fs.cache.lock()).time;
+        fs.tree.sleep(time).await;
+        sweeps::schedule(&mut fs.cache.lock());
+    }
+}
+
+/// Makes the requested sweeps until it is dropped.
+pub(crate) async fn run(fs: Arc<Filesystem>) {
+    let (mut last, mut logged) = (Renewal::default(), Vec::new());
+    loop {
+        fs.cache.sweep_due().await;
+        sweeps::begin(&mut fs.cache.lock());
+        let problems = super::problems::of_cache(&fs);
+        for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
+            tracing::warn!("{problem}");
+        }
+        logged = problems;
+        // During an outage, the inodes answer stat(2).
+        if fs.tree.is_connected() && !fs.tree.service().is_read_only() {
+            sweep(&fs, &mut last).await;
+        }
+        fs.tree.sleep(PAUSE).await;
+    }
+}
+
+async fn sweep(fs: &Filesystem, last: &mut Renewal) {
+    match renew_filter(fs, last).await {
+        Some(followed) => *last = Renewal(followed, fs.tree.requests_sent()),
+        None => sweeps::trim(&mut fs.cache.lock(), None),
+    }
+    while sweeps::free(&mut fs.cache.lock()) {
+        yield_now().await;
+    }
+    prune(fs).await;
+}
+
+/// Returns the znodes that the filter must follow.
+fn needed(fs: &Filesystem) -> Directories {
+    let mut held = sweeps::held_directories(&fs.cache.lock());
+    held.extend(fs.locks.registry().held_paths().map(Arc::from));
+    held.extend(fs.tree.stale().into_iter().flat_map(|stale| stale.directories()));
+    held
+}
+
+/// Makes the filter follow only what is needed, and trims the cached answers to that. Returns
+/// `None` if the filter stays as it is.
+async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
+    let has_overflowed = fs.tree.service().has_filter_overflowed();
+    let is_possible = has_overflowed || fs.tree.service().is_filtered();
+    let wanted = is_possible.then(|| needed(fs)).filter(|wanted| wanted.len() < FOLLOWED_MAX)?;
+    if !has_overflowed && Renewal(wanted, fs.tree.requests_sent()) == *last {
+        return None;
+    }
+    begin_renewal(&fs.tree).await.ok()?;
+    let mut followed = Directories::new();
+    let follow = |followed: &mut Directories, wanted: Directories| {
+        let new: Vec<_> = wanted.difference(followed).cloned().collect();
+        followed.extend(new.iter().cloned());
+        fs.tree.follow(&new)
+    };
+    // A rename can overtake such a request. Its event then precedes the reply, and the next round
+    // follows the new path. Programs go on adding directories, so the last round does not wait.
+    for _ in 0..ROUNDS {
+        follow(&mut followed, needed(fs)).await;
+    }
+    let ended = {
+        let view = &mut fs.cache.lock();
+        drop(follow(&mut followed, sweeps::held_directories(view)));
+        sweeps::trim(view, Some(&followed));
+        end_renewal(&fs.tree)
+    };
+    fs.prefetcher.note_unfollowed();
+    if ended.await.is_ok() && has_overflowed {
+        attributes::want_attribute_events(&mut fs.cache.lock());
+    }
+    Some(followed)
+}
+
+/// Makes the kernel forget every inode that no program uses, if it can.
+pub(super) async fn prune(fs: &Filesystem) {
+    let Some(kernel) = fs.cache.kernel() else { return };
+    let gone = sweeps::begin_pruning(&mut fs.cache.lock());
+    let mut first = 0;
+    loop {
+        let Some((directory, names)) = sweeps::take_absent(&mut fs.cache.lock(), first) else {
+            break;
+        };
+        kernel.drop_absent_names(directory, names).await;
+        first = directory;
+    }
+    let can_prune = kernel.prune(gone).await;
+    let mut cursor = None;
+    let mut has_more = can_prune;
+    while has_more {
+        let inodes = sweeps::prunable(&mut fs.cache.lock(), &mut cursor);
+        has_more = kernel.prune(inodes).await && cursor.is_some();
+    }
+    // The kernel sends its forgets as requests.
+    let count = || fs.cache.inodes().len();
+    let mut before = usize::MAX;
+    while count() < before {
+        before = count();
+        fs.tree.sleep(LOOK_PAUSE).await;
+    }
+    sweeps::end_pruning(&mut fs.cache.lock(), can_prune);
+    kernel.return_memory().await;
+}
