@@ -8,6 +8,7 @@ mod chart;
 pub mod memory_fs;
 mod round_trips;
 mod take_over;
+mod walk;
 mod workloads;
 
 use std::fmt::Write;
@@ -24,6 +25,8 @@ const USAGE: &str = "usage: scripts/bench mount [OPTION...] [ZNODE-MOUNT...]
                 grow show
   --reads       only grep -r and listings
   --take-over   only the pause of a take-over
+  --walk        only a walk over a large tree, and what it leaves behind. With
+                --znodes=100000,1000000 --cache-time=24 (seconds; a mount's default is 240)
   --round-trips only the round trips of commands, and their times with distant servers. With
                 --servers=plain,production (or zookeeper) --delays=1,20 (ms) --rounds=3 --rows=TEXT
   ZNODE-MOUNT   other builds of znode-mount to compare";
@@ -80,13 +83,17 @@ pub fn run() -> Result<()> {
     let (flags, others): (Vec<_>, Vec<_>) =
         arguments.iter().map(String::as_str).partition(|argument| argument.starts_with('-'));
     let mut trips = round_trips::Options::default();
-    let is_mode = |flag| ["--full", "--reads", "--take-over", "--round-trips"].contains(flag);
-    if flags.iter().any(|flag| !is_mode(flag) && trips.set(flag).is_none()) {
+    let mut walk = walk::Options::default();
+    let modes = ["--full", "--reads", "--take-over", "--round-trips", "--walk"];
+    if flags.iter().any(|it| !modes.contains(it) && trips.set(it).or(walk.set(it)).is_none()) {
         eprintln!("{USAGE}");
         std::process::exit(2);
     }
     if flags.contains(&"--take-over") {
         return take_over::measure();
+    }
+    if flags.contains(&"--walk") {
+        return walk::measure(&walk);
     }
     let sizes = if flags.contains(&"--full") {
         Sizes { rounds: 3, files: 50_000, searched: 100_000, levels: 3000 }
@@ -125,6 +132,7 @@ pub fn run() -> Result<()> {
         return Ok(());
     }
     take_over::measure()?;
+    walk::measure(&walk)?;
     round_trips::measure(&programs, &trips)
 }
 

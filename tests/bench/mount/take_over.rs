@@ -43,7 +43,7 @@ pub fn measure() -> Result<()> {
 }
 
 /// Reads a file again and again during `work`.
-fn longest_call(file: &Path, work: impl FnOnce()) -> Result<Duration> {
+pub fn longest_call(file: &Path, work: impl FnOnce()) -> Result<Duration> {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
