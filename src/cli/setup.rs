@@ -13,3 +13,4 @@ pub mod install;
 pub mod machine;
 pub mod roster;
 mod settings;
+pub mod updatedb;

@@ -19,6 +19,7 @@ use crate::cli::output::{print_lines, shell_word};
 use crate::cli::setup::bundle::{self, Bundle};
 use crate::cli::setup::install::{Installation, Installed};
 use crate::cli::setup::machine::{self, systemctl, unit_instance};
+use crate::cli::setup::updatedb;
 use admission::Admission;
 use restore::Restore;
 
@@ -110,6 +111,7 @@ impl JoinCommand {
         services.extend(bundle.server_id.map(|_| Service::replica(&installation, owner)));
         if let Some((instance, mountpoint)) = &mount {
             installation.write_mount(instance, mountpoint)?;
+            updatedb::advice(root).inspect(|advice| print_message(advice));
             services.push(Service::mount(&installation, instance, mountpoint));
             if bundle.identity.role.is_superuser() && bundle.for_mounts.is_none() {
                 print_message(
