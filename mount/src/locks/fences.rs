@@ -19,6 +19,8 @@ use crate::tree::{Condition, Target};
 /// Up to this number, a change has all locks of the mount as conditions. That takes less time than
 /// finding out which of them the caller holds.
 const UNINSPECTED_MAX: usize = 8;
+/// The same for the locks that only a look at the caller's descriptors could exclude.
+const RELATED_MAX: usize = 128;
 
 /// Returns all open files of these inodes. Locks were taken through those in `locked`.
 fn open_files(
@@ -68,7 +70,7 @@ impl Locks {
         self.registry().settle(findings)
     }
 
-    /// Returns at least the locks that a thread holds, without a look at its descriptors.
+    /// Returns at least the locks that a thread holds.
     async fn possibly_held_by(&self, thread: u32) -> Vec<LockId> {
         let kept = ids(self.registry().fenced().filter(|lock| !lock.is_lost()));
         if kept.len() <= UNINSPECTED_MAX {
@@ -81,7 +83,11 @@ impl Locks {
             let kept = kept.into_iter().filter_map(|id| registry.get(id));
             ids(kept.filter(|lock| !lock.holder.is_foreign(false, processes, &lineage)))
         });
-        related.await
+        let related = related.await;
+        if related.len() <= RELATED_MAX {
+            return related;
+        }
+        self.held_by(thread, |_| related).await.iter().map(|fence| fence.id).collect()
     }
 
     /// Returns the fences of the locks under which a thread writes.
