@@ -339,8 +339,12 @@ fn prepare(ensemble: &Ensemble, mutation: Option<Mutation>) {
 /// Runs programs until all have ended, and checks the tables of the mounts after each step.
 async fn finish(world: &World, idle: &Idle, programs: Vec<Program>) {
     let tasks: Vec<_> = programs.into_iter().map(tokio::spawn).collect();
+    // That takes half of the time, and a mutation must be caught by what programs see.
+    let is_checked = world.settings.mutation.is_none();
     let have_ended = || {
-        if let Some(detail) = world.machines.lock().iter().find_map(|it| it.disagreement()) {
+        if is_checked
+            && let Some(detail) = world.machines.lock().iter().find_map(|it| it.disagreement())
+        {
             world.violate("what a mount knows agrees", detail);
         }
         tasks.iter().all(|task| task.is_finished())
