@@ -38,6 +38,7 @@ fn waiting_ends_when_the_condition_becomes_true(service: &mut Service) {
         ("/a --children 1", "znode create /a/b x"),
         ("/a --childless", "znode rm /a/b"),
         ("/a --gone", "znode rm /a"),
+        ("/line --value done", "znode create /line $'done\\n\\n'; znode set /line $'done\\n'"),
         ("/b --value x", "znode create /b y; znode set /b x"),
         ("/c --children 2", "znode create /c x; znode create /c/1 x; znode create /c/2 x"),
     ] {

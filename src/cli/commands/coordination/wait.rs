@@ -48,7 +48,7 @@ struct Condition {
     /// Wait until the znode does not exist
     #[arg(long)]
     gone: bool,
-    /// Wait until the znode exists with exactly this data
+    /// Wait until the znode exists with this data, with or without a final line break
     #[arg(long, value_name = "V")]
     value: Option<OsString>,
     /// Wait until the znode exists with at least N children
@@ -111,7 +111,8 @@ impl WaitCommand {
             let exists = stat.await?.is_some();
             return Ok(exists
                 && if_exists(data.await)?.is_some_and(|(data, _)| {
-                    data.as_deref().unwrap_or_default() == value.as_bytes()
+                    let rest = data.as_deref().unwrap_or_default().strip_prefix(value.as_bytes());
+                    matches!(rest, Some(b"" | b"\n"))
                 }));
         }
         if condition.children.is_some() || condition.childless {
