@@ -1,15 +1,18 @@
 //! Converts Unix times in milliseconds to dates in UTC. Accepts any number, since times come from
 //! servers and files. No I/O.
 
-use std::time::{Duration, UNIX_EPOCH};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::Offset;
 
 /// The period of the Gregorian calendar.
 const MS_IN_400_YEARS: i64 = 146_097 * 86_400_000;
 
 /// Formats a Unix time, such as `2026-01-31T12:00:00.250Z`.
 pub fn format_time(time_ms: i64) -> String {
-    let (year, rest) = split_year(time_ms);
-    format!("{year:04}{rest}")
+    let (year, month, day) = date(time_ms);
+    let (hour, minute, second, millisecond) = time_of_day(time_ms);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
 }
 
 /// Converts a Unix time to hour, minute, second and millisecond.
@@ -20,21 +23,11 @@ pub fn time_of_day(time_ms: i64) -> (i64, i64, i64, i64) {
 
 /// Converts a Unix time to year, month and day in the Gregorian calendar.
 pub fn date(time_ms: i64) -> (i64, i64, i64) {
-    let (year, rest) = split_year(time_ms);
-    (year, number(&rest[1..3]), number(&rest[4..6]))
-}
-
-/// Returns the year and the rest of the text of RFC 3339. `humantime` knows only the years from
-/// 1970 to 9999, so it gets the same day in the period that begins in 1970.
-fn split_year(time_ms: i64) -> (i64, String) {
-    let in_period = Duration::from_millis(time_ms.rem_euclid(MS_IN_400_YEARS).unsigned_abs());
-    let mut year = humantime::format_rfc3339_millis(UNIX_EPOCH + in_period).to_string();
-    let rest = year.split_off(4);
-    (number(&year) + 400 * time_ms.div_euclid(MS_IN_400_YEARS), rest)
-}
-
-fn number(digits: &str) -> i64 {
-    digits.parse().expect("a field of RFC 3339")
+    // jiff ends with the year 9999, so it gets the same day in the period that begins in 1970.
+    let in_period = Timestamp::from_millisecond(time_ms.rem_euclid(MS_IN_400_YEARS));
+    let date: Date = Offset::UTC.to_datetime(in_period.expect("a time before 2370")).date();
+    let year = i64::from(date.year()) + 400 * time_ms.div_euclid(MS_IN_400_YEARS);
+    (year, date.month().into(), date.day().into())
 }
 
 #[cfg(test)]

@@ -184,6 +184,13 @@ mod tests {
         assert_eq!(journal.after_own(before, "/b"), None);
     }
 
+    /// Other values would make changed directories look old after a take-over.
+    #[test]
+    fn hashes_are_those_that_earlier_releases_have_saved() {
+        let hashes = ["/a", "/a/path/of/more/than/sixteen/bytes"].map(hash);
+        assert_eq!(hashes, [0x9da4_f8cd_94d8_6bed, 0xa32e_183c_d485_cf1b]);
+    }
+
     #[test]
     fn forgotten_changes_count_as_changes() {
         let mut journal = Journal::default();
