@@ -1,7 +1,9 @@
 # shellcheck shell=bash
 # Sourced after install.sh. Builds earlier releases from the git history, into target/releases.
 
-last_release=2826e7d7
+# The commits of all releases, oldest first: 0.1.0 (two of them), 0.2.0 and 0.3.0.
+releases=(7fa2ee2 daf1925 ea76859 2826e7d7)
+last_release=${releases[-1]}
 
 # has_commit COMMIT
 has_commit() { git cat-file -e "$1^{commit}" 2>/dev/null; }
@@ -40,8 +42,8 @@ build_release() {
 
 # Exports ZNODEFS_TEST_LAST_RELEASE, the directory with the last release's programs, unless the history lacks it.
 find_last_release() {
-    if [ -z "${ZNODEFS_TEST_LAST_RELEASE:-}" ] && has_commit $last_release; then
-        build_release $last_release dev znode znoded znode-mount
+    if [ -z "${ZNODEFS_TEST_LAST_RELEASE:-}" ] && has_commit "$last_release"; then
+        build_release "$last_release" dev znode znoded znode-mount
         export ZNODEFS_TEST_LAST_RELEASE=$release_programs
     fi
 }
