@@ -4,10 +4,12 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{assert_prints, examples};
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 10] = [
     "docs/creating.md",
     "docs/file-locks.md",
     "docs/files.md",
+    "docs/guarantees.md",
+    "docs/how-to.md",
     "docs/lagging.md",
     "docs/locks.md",
     "docs/metadata.md",
