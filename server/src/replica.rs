@@ -12,6 +12,7 @@
 mod audit_trail;
 mod delivery;
 mod forwarded_request;
+mod held_clients;
 pub(crate) mod local_request;
 mod local_sessions;
 mod notification;
@@ -52,6 +53,7 @@ use crate::shared::metrics::Metrics;
 use audit_trail::AuditTrail;
 #[cfg(test)]
 pub(crate) use forwarded_request::ForwardedRequest;
+use held_clients::HeldClients;
 use local_sessions::LocalSessions;
 use operator_requests::Digests;
 use revocation::Revocation;
@@ -159,6 +161,7 @@ pub struct Replica {
     write_times: WriteTimes,
     save_write_times_at_ms: u64,
     role_state: RoleState,
+    held: HeldClients,
     audit: Option<AuditTrail>,
     digests: Digests,
     now: Now,
@@ -204,6 +207,7 @@ impl Replica {
             write_times,
             save_write_times_at_ms: now.monotonic_ms + container_check_ms,
             role_state: RoleState::default(),
+            held: HeldClients::default(),
             audit: parts.audit.map(AuditTrail::new),
             digests: Digests::default(),
             database: parts.database,
@@ -258,6 +262,9 @@ impl Replica {
     pub fn tick(&mut self, now: Now, effects: &mut Effects) {
         self.set_now(now);
         self.digests.advance(&self.database, now.monotonic_ms);
+        if self.held.next_due_ms() <= now.monotonic_ms {
+            self.disconnect_overdue_clients();
+        }
         self.end_revoked_sessions(effects);
         self.expire_local_sessions(effects);
         if self.makes_transactions() {
@@ -291,6 +298,7 @@ impl Replica {
     pub fn next_due_ms(&self) -> u64 {
         let local = self.local_sessions().and_then(SessionTracker::next_due_ms);
         let local = local.unwrap_or(u64::MAX).min(self.digests.next_due_ms());
+        let local = local.min(self.held.next_due_ms());
         if !self.makes_transactions() {
             return local;
         }

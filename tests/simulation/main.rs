@@ -5,6 +5,7 @@
 
 mod agenda;
 mod crash_point;
+mod kept_clients;
 mod listed;
 mod mount;
 mod network;
@@ -46,7 +47,7 @@ fn invariants_hold_for_a_few_seeds() {
 
 #[test]
 fn invariants_hold_for_a_fixed_set_of_seeds() {
-    let total = total_of(FEW_SEEDS..24, SHORT);
+    let total = total_of(FEW_SEEDS..34, SHORT);
     // Check that all kinds of faults occurred.
     let tried = [
         total.writes,
@@ -55,6 +56,8 @@ fn invariants_hold_for_a_fixed_set_of_seeds() {
         total.events_heard,
         total.watches_restored,
         total.sessions_moved,
+        total.clients_kept,
+        total.clients_given_up,
         total.sessions_expired,
         total.crashes,
         total.wipes,
@@ -103,13 +106,14 @@ fn one_seed_is_one_run() {
 }
 
 /// The mutations of replicas that a few short runs detect.
-const EARLY: [Mutation; 8] = [
+const EARLY: [Mutation; 9] = [
     Mutation::Core(CoreMutation::AckBeforeFsync),
     Mutation::Core(CoreMutation::CommitOnMinority),
     Mutation::Core(CoreMutation::ReuseEpoch),
     Mutation::Core(CoreMutation::StaleUpToDate),
     Mutation::Core(CoreMutation::WatchFiresTwice),
     Mutation::Core(CoreMutation::ClosingSessionStillWrites),
+    Mutation::Core(CoreMutation::PatienceFromElection),
     Mutation::ReadOvertakesWrite,
     Mutation::ReadOnlyAcknowledgesWrites,
 ];

@@ -87,6 +87,20 @@ mutations! {
     ExpiryIgnoresTouches,
     /// A leader without a quorum keeps its clients and their requests (ZOOKEEPER-4712).
     StepDownKeepsRequests,
+    /// A learner without a leader answers its clients.
+    AnswerWithoutLeader,
+    /// A replica does not recognize its own writes while it catches up, and sends them again.
+    ResendAppliedWrites,
+    /// A replica sends its writes again without waiting for those that its leader has proposed.
+    ResumeWithoutConfirmation,
+    /// A replica keeps a connection whose session has moved.
+    KeepMovedSessions,
+    /// A replica keeps its clients although a leader in between may not have logged moves.
+    KeepClientsWithoutLoggedMoves,
+    /// A replica keeps its clients although a snapshot has hidden their events and replies.
+    KeepClientsAfterSnapshot,
+    /// Clients wait as if the replica had had a quorum until the election began.
+    PatienceFromElection,
     /// Sessions whose clients are gone are not closed.
     ExpiredSessionsStay,
     /// Closing a session does not delete its ephemerals.

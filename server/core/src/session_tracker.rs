@@ -38,6 +38,8 @@ struct Session {
     timeout_ms: u64,
     last_heard: LastHeard,
     closing: bool,
+    /// Whether the timeout is known to be that of its current connection.
+    is_attached: bool,
     /// The tick of its current bucket. Earlier buckets may still contain the session, but do not
     /// count.
     bucket: u64,
@@ -71,7 +73,8 @@ impl SessionTracker {
             return;
         }
         let last_heard = LastHeard::at(now_ms);
-        let session = Session { timeout_ms, last_heard, closing: false, bucket: 0 };
+        let session =
+            Session { timeout_ms, last_heard, closing: false, is_attached: false, bucket: 0 };
         self.sessions.insert(session_id, session);
         self.put_in_bucket(session_id, now_ms + timeout_ms);
     }
@@ -91,6 +94,7 @@ impl SessionTracker {
         let due_ms = last_heard.get() + timeout_ms;
         session.last_heard = last_heard;
         session.timeout_ms = timeout_ms;
+        session.is_attached = true;
         if due_ms.div_ceil(self.tick_ms) < session.bucket {
             self.put_in_bucket(session_id, due_ms);
         }
@@ -102,6 +106,22 @@ impl SessionTracker {
         if let Some(session) = self.sessions.get(&session_id) {
             session.last_heard.set(now_ms.max(session.last_heard.get()));
         }
+    }
+
+    /// Like [`touch`](Self::touch), and takes the timeout of a connection that an earlier leader has
+    /// attached. The tree has only the timeout with which the session began.
+    pub fn touch_with_timeout(&mut self, session_id: SessionId, timeout_ms: u64, now_ms: u64) {
+        match self.sessions.get(&session_id) {
+            Some(session) if !session.is_attached => {
+                self.attach(session_id, LastHeard::at(now_ms), timeout_ms);
+            }
+            _ => self.touch(session_id, now_ms),
+        }
+    }
+
+    /// Returns whether a session exists and is not closing.
+    pub fn is_open(&self, session_id: SessionId) -> bool {
+        self.sessions.get(&session_id).is_some_and(|session| !session.closing)
     }
 
     /// Returns whether the tracker contains a session, including closing ones.
@@ -268,6 +288,17 @@ mod tests {
         assert!(tracker.attach(SESSION, LastHeard::at(0), 250));
         assert_eq!(expired(&mut tracker, 300), [SESSION]);
         assert_eq!(expired(&mut tracker, 20_000), []);
+    }
+
+    #[test]
+    fn a_new_leader_takes_the_timeout_of_a_kept_connection_but_not_of_a_former_one() {
+        let mut tracker = SessionTracker::new(100);
+        tracker.add(SESSION, 250, 0);
+        tracker.touch_with_timeout(SESSION, 900, 100);
+        assert_eq!(expired(&mut tracker, 999), []);
+        assert!(tracker.attach(SESSION, LastHeard::at(999), 500));
+        tracker.touch_with_timeout(SESSION, 900, 1_000);
+        assert_eq!(expired(&mut tracker, 1_500), [SESSION]);
     }
 
     #[test]

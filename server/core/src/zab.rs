@@ -573,6 +573,7 @@ impl Zab {
 
     /// Stops serving clients and closes the connections of the current role.
     fn leave_role(&mut self) {
+        self.note_last_contact();
         self.state.stop_serving();
         match std::mem::replace(&mut self.role, Role::Looking) {
             Role::Leading(_) => {
@@ -592,6 +593,7 @@ impl Zab {
 
     fn retire(&mut self) -> Next {
         self.leave_role();
+        self.state.continuity.interrupt();
         self.role = Role::Retired;
         let (role, reason) = (RoleKind::Retired, "shutdown");
         self.state.effects.push(Effect::ChangeRole { role, reason });

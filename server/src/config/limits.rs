@@ -17,6 +17,9 @@ pub struct LimitSettings {
     pub connections: Rate,
     /// Backups by the admin server (`admin.rateLimiterIntervalInMS`).
     pub backups: Rate,
+    /// Milliseconds that clients wait for a new leader (`quorum.holdClients`); 0 disconnects them
+    /// at once.
+    pub hold_ms: u64,
 }
 
 /// The settings of a token bucket.
@@ -40,6 +43,7 @@ impl Default for LimitSettings {
             tls_handshakes: 0,
             connections: Rate { tokens: 0, fill_count: 1, fill_ms: 1 },
             backups: Rate { tokens: 1, fill_count: 1, fill_ms: 0 },
+            hold_ms: 2_000,
         }
     }
 }

@@ -112,7 +112,10 @@ pub(super) struct DriverParts {
 }
 
 impl Driver {
-    pub(super) fn new(parts: DriverParts) -> Driver {
+    pub(super) fn new(mut parts: DriverParts) -> Driver {
+        if parts.shared.config.is_member() && parts.shared.config.limits.hold_ms > 0 {
+            parts.zab.enable_keeping_clients();
+        }
         Driver {
             shared: parts.shared,
             environment: parts.environment,
@@ -205,6 +208,7 @@ impl Driver {
             info!(pause_ms, "replica was paused or busy: extended all timeouts");
             self.replica.extend_sessions(pause_ms, monotonic_ms);
         }
+        self.replica.set_now(self.now);
     }
 
     /// Returns the monotonic time in milliseconds at which to call [`turn`](Self::turn) even
@@ -232,6 +236,7 @@ impl Driver {
     /// Starts read-only mode if it is due.
     fn check_read_only_mode(&mut self) {
         if self.read_only.start_if_due(self.zab.role(), self.now.monotonic_ms) {
+            self.replica.disconnect_held_clients("no quorum");
             warn!("no quorum: serving reads to clients that accept read-only mode");
             self.replica.start_serving_read_only();
         }
@@ -266,6 +271,20 @@ impl Driver {
         self.replica.stop_serving(&mut self.effects);
         for connection in self.shared.connections.all() {
             connection.close();
+        }
+    }
+
+    /// Stops serving clients until there is a leader again, and keeps them if the protocol allows it.
+    pub(super) fn pause_serving(&mut self) {
+        if !self.zab.keeps_clients() || self.stop_by_ms.is_some() {
+            return self.stop_serving();
+        }
+        let last_contact_ms = self.running.arrival_ms(self.zab.last_contact_ms());
+        self.replica.pause_serving(last_contact_ms, &mut self.effects);
+        for connection in self.shared.connections.all() {
+            if !connection.outbox().is_held() {
+                connection.close();
+            }
         }
     }
 
@@ -528,6 +547,9 @@ impl Driver {
             self.execute(effect)?;
         }
         self.zab_effects = effects;
+        if !self.zab.keeps_clients() {
+            self.replica.disconnect_held_clients("needs a snapshot, or has left the ensemble");
+        }
         self.leave_if_disk_is_full()
     }
 

@@ -3,6 +3,11 @@
 //!
 //! A member takes turns at least at a fixed interval. Any longer time between two turns is a pause.
 
+use std::collections::VecDeque;
+
+/// The number of pauses that are remembered. Each late timer is one.
+const PAUSES_MAX: usize = 64;
+
 /// Converts between the monotonic clock and the protocol's, in milliseconds.
 #[derive(Debug)]
 pub(super) struct RunningTime {
@@ -11,6 +16,8 @@ pub(super) struct RunningTime {
     /// The monotonic time of the last turn.
     last_turn_ms: u64,
     paused_ms: u64,
+    /// For the last pauses, the protocol's time in the turn after each, and `paused_ms` before it.
+    pauses: VecDeque<(u64, u64)>,
 }
 
 /// Returns the longest time between two turns. Pings cause more frequent ones.
@@ -20,7 +27,12 @@ pub(super) fn turn_interval_ms(ping_interval_ms: u64) -> u64 {
 
 impl RunningTime {
     pub(super) fn new(turn_interval_ms: u64, monotonic_ms: u64) -> RunningTime {
-        RunningTime { turn_interval_ms, last_turn_ms: monotonic_ms, paused_ms: 0 }
+        RunningTime {
+            turn_interval_ms,
+            last_turn_ms: monotonic_ms,
+            paused_ms: 0,
+            pauses: VecDeque::new(),
+        }
     }
 
     /// Begins a turn. Returns the length of the pause before it, unless that is negligible.
@@ -29,7 +41,18 @@ impl RunningTime {
         let pause_ms = elapsed_ms.saturating_sub(self.turn_interval_ms);
         self.last_turn_ms += elapsed_ms;
         self.paused_ms += pause_ms;
+        if pause_ms > 0 {
+            self.pauses.truncate(PAUSES_MAX - 1);
+            self.pauses.push_front((self.now_ms(), self.paused_ms - pause_ms));
+        }
         (pause_ms > self.turn_interval_ms).then_some(pause_ms)
+    }
+
+    /// Returns the monotonic time of a message that was received at the protocol's time `at_ms`.
+    /// One that was received right after a pause may have waited since before it.
+    pub(super) fn arrival_ms(&self, at_ms: u64) -> u64 {
+        let since = self.pauses.iter().take_while(|(resumed_ms, _)| at_ms <= *resumed_ms);
+        at_ms + since.last().map_or(self.paused_ms, |(_, paused_ms)| *paused_ms)
     }
 
     /// Returns the protocol's time in this turn.
@@ -56,6 +79,7 @@ mod tests {
         assert_eq!(time.advance(6_500), Some(5_000));
         assert_eq!(time.now_ms(), 1_500);
         assert_eq!(time.next_turn_ms(Some(1_600)), 6_600);
+        assert_eq!([1_200, 1_500, 1_501].map(|at| time.arrival_ms(at)), [1_200, 1_500, 6_501]);
     }
 
     #[test]

@@ -130,11 +130,17 @@ impl AuditTrail {
         }
     }
 
-    /// Records that the outcome of all pending requests is unknown.
-    pub(crate) fn abandon(&mut self) {
-        let mut pending: Vec<_> = self.pending.drain().collect();
-        pending.sort_unstable_by_key(|(connection, _)| *connection);
-        for pending in pending.into_iter().flat_map(|(_, queue)| queue) {
+    /// Records that the outcome of all pending requests is unknown, except for kept connections.
+    pub(crate) fn abandon(&mut self, is_kept: impl Fn(ConnectionId) -> bool) {
+        let mut connections: Vec<_> = self.pending.keys().copied().collect();
+        connections.retain(|connection| !is_kept(*connection));
+        connections.sort_unstable();
+        connections.into_iter().for_each(|connection| self.abandon_connection(connection));
+    }
+
+    /// Records that the outcome of a connection's pending requests is unknown.
+    pub(crate) fn abandon_connection(&mut self, connection: ConnectionId) {
+        for pending in self.pending.remove(&connection).unwrap_or_default() {
             pending.write_first(&self.log, AuditResult::Unknown, None, None);
         }
     }

@@ -12,10 +12,10 @@ use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 
 use super::notification::Audience;
 use super::role_state::ServingRole;
-use super::submitted::{Origin, Turn, WaitingClient};
+use super::submitted::{NewClient, Origin, Turn, WaitingClient};
 use super::{Effects, Replica};
 use crate::replica::local_request::{self, Pace};
-use crate::shared::connection::{Connection, ConnectionId, Phase};
+use crate::shared::connection::{Connection, ConnectionId, Phase, RawRequest};
 
 /// The largest number of changes applied under one lock of the tree, so that readers are not
 /// delayed.
@@ -84,6 +84,7 @@ impl Replica {
             self.metrics.propagation.add(age_ms * 1000, 1);
         }
         self.audit(txn, &applied);
+        self.apply_move(txn);
         let view = &mut LockedDatabase { tree, watches };
         match waiting {
             // ZOOKEEPER-710
@@ -95,7 +96,13 @@ impl Replica {
             Some(WaitingClient::ForTxn(origin)) => {
                 self.answer(view, &origin, txn.zxid, effects, |out| put_reply(txn, &applied, out));
             }
-            Some(WaitingClient::ForSession { connection, timeout_ms, read_only }) => {
+            Some(WaitingClient::ForMove(client)) => self.answer_move(tree, txn, client, effects),
+            Some(WaitingClient::ForSession(NewClient {
+                connection,
+                timeout_ms,
+                read_only,
+                ..
+            })) => {
                 connection.last_heard.set(self.now.monotonic_ms);
                 self.track_session(txn.session_id, timeout_ms, &connection);
                 self.establish(&connection, txn.session_id, timeout_ms, read_only, effects);
@@ -129,11 +136,11 @@ impl Replica {
     fn audit(&mut self, txn: &Txn, applied: &Applied) {
         let is_own = txn.origin.server == self.config.server_id.byte();
         let leads = self.makes_transactions();
+        let is_awaited = self.role_state.role != ServingRole::NotServing
+            || self.held.contains(ConnectionId(txn.origin.connection));
         match &mut self.audit {
             Some(audit) if txn.origin == TxnOrigin::default() && leads => audit.applied_own(txn),
-            Some(audit) if is_own && self.role_state.role != ServingRole::NotServing => {
-                audit.applied(txn, applied);
-            }
+            Some(audit) if is_own && is_awaited => audit.applied(txn, applied),
             _ => {}
         }
     }
@@ -144,7 +151,7 @@ impl Replica {
             return None;
         }
         let connection = ConnectionId(txn.origin.connection);
-        self.role_state.submitted.take_write(connection, txn.xid)
+        self.role_state.submitted.take_write(connection, txn.session_id, txn.xid)
     }
 
     /// Answers the next requests of a connection that do not wait for a transaction.
@@ -181,11 +188,12 @@ impl Replica {
     ) {
         self.answer_reads_before(view, &origin.connection);
         let now_ms = self.now.monotonic_ms;
-        let latency_us = self.now.monotonic_us.saturating_sub(origin.received_us);
+        let RawRequest { xid, op_code, received_us, .. } = origin.request.request;
+        let latency_us = self.now.monotonic_us.saturating_sub(received_us);
         let latency_ms = latency_us / 1000;
         self.metrics.add_outstanding(-1);
         self.metrics.add_latency(latency_ms, 1);
-        let reads_only = origin.op_code == OpCode::Sync as i32;
+        let reads_only = op_code == OpCode::Sync as i32;
         let times = if reads_only { &self.metrics.reads } else { &self.metrics.updates };
         times.add(latency_us, 1);
         let connection = &origin.connection;
@@ -194,9 +202,11 @@ impl Replica {
             return;
         }
         outbox.pop_core();
-        outbox.put_reply(origin.xid, zxid, write);
-        outbox.note_answered(origin.xid, origin.op_code, zxid, latency_ms, now_ms);
-        if origin.op_code == OpCode::CloseSession as i32 {
+        outbox.put_reply(xid, zxid, write);
+        outbox.note_answered(xid, op_code, zxid, latency_ms, now_ms);
+        if op_code == OpCode::CloseSession as i32 {
+            // The client cannot believe in its session after this reply.
+            outbox.release();
             outbox.close();
         }
         if outbox.front_is_local() {

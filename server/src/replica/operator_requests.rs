@@ -76,6 +76,10 @@ impl Digests {
         self.requested.remove(&connection);
     }
 
+    pub(super) fn retain(&mut self, is_kept: impl Fn(ConnectionId) -> bool) {
+        self.requested.retain(|connection, _| is_kept(*connection));
+    }
+
     fn answer(
         &mut self,
         connection: ConnectionId,

@@ -3,9 +3,10 @@
 //!
 //! Each write is queued for its connection and sent to the request processor of the leader, which
 //! may be this replica. It is answered when its transaction is delivered here. Only the leader
-//! prepares transactions and expires sessions. A leader that steps down discards all pending
-//! requests.
+//! prepares transactions and expires sessions. A replica that loses its leader discards all
+//! pending requests, except those of [held clients](super::held_clients).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,12 +16,14 @@ use znodefs::wire::{ConnectRequest, Decoder, Request, WireError};
 use znodefs::{Epoch, ErrorCode, OpCode, SessionId, Zxid};
 use znodefs_core::request_processor::{EnsembleView, PendingRequest, SessionOwner};
 use znodefs_core::session_id::PasswordKey;
-use znodefs_core::session_tracker::{LastHeard, SessionTracker};
+use znodefs_core::session_tracker::SessionTracker;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 use znodefs_core::{codec, zab};
 
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
+use super::sessions::NO_SESSION;
+use super::sessions::moves::MOVE;
 use super::submitted::{Origin, Submission, SubmittedRequests, Turn, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
@@ -56,6 +59,10 @@ struct Reattaching {
 #[derive(Debug, Default)]
 pub(super) struct RoleState {
     pub role: ServingRole,
+    /// Whether sessions [move by transactions](super::sessions::moves) under this leader.
+    pub logs_moves: bool,
+    /// Leader: the questions of learners about sessions, until these moves are applied.
+    revalidations: VecDeque<(Zxid, Revalidation)>,
     pub submitted: SubmittedRequests,
     /// Leader: the identities of clients connected to learners.
     pub identities: ForwardedIdentities,
@@ -69,6 +76,21 @@ pub(super) struct RoleState {
     touches_sent_ms: u64,
 }
 
+/// The question of a learner whether a session is open.
+#[derive(Debug)]
+struct Revalidation {
+    connection: zab::PeerConnectionId,
+    session_id: SessionId,
+    timeout_ms: i32,
+}
+
+impl Revalidation {
+    fn answer(self, valid: bool) -> zab::Event {
+        let Revalidation { connection, session_id, timeout_ms } = self;
+        zab::Event::SessionRevalidated { connection, session_id, timeout_ms, valid }
+    }
+}
+
 /// A client whose session is probably invalid.
 #[derive(Debug)]
 struct Rejecting {
@@ -76,9 +98,6 @@ struct Rejecting {
     session_id: SessionId,
     read_only: Option<bool>,
 }
-
-/// The reason for rejecting a session with a valid password.
-const NO_SESSION: &str = "session expired or unknown";
 
 /// The connection of a request that a replica makes itself. Those of clients begin at 1.
 const NO_CONNECTION: u64 = 0;
@@ -126,13 +145,18 @@ impl Replica {
         self.processor.reset();
         self.processor.set_last_zxid(Zxid::new(epoch, 0));
         self.proposed.clear();
-        // A single voter may have kept its clients while its disk was full.
+        // Clients may have waited for an election, or for space on the disk of a single voter.
         for (session_id, connection) in &self.by_session {
             let timeout_ms = connection.outbox().timeout_ms;
             self.sessions.attach(*session_id, connection.last_heard.clone(), timeout_ms);
         }
         let interval_ms = self.config.container_check_interval.as_millis() as u64;
         self.next_container_check_ms = now_ms + interval_ms;
+    }
+
+    /// Sets whether the leader logs the moves of sessions, until the service ends.
+    pub(crate) fn set_logs_moves(&mut self, logs_moves: bool) {
+        self.role_state.logs_moves = logs_moves;
     }
 
     /// Updates the state of the ensemble, which a leader needs for reconfigurations.
@@ -152,20 +176,29 @@ impl Replica {
     /// Stops serving clients. Discards all pending requests, whose outcome is unknown. The caller
     /// closes the connections.
     pub fn stop_serving(&mut self, effects: &mut Effects) {
+        self.disconnect_held_clients("stopped serving clients");
+        self.leave_role(effects);
+    }
+
+    /// Forgets the leader, and all clients but the held ones.
+    pub(super) fn leave_role(&mut self, effects: &mut Effects) {
+        let is_kept = |connection| self.held.contains(connection);
         let role_state = &mut self.role_state;
         role_state.role = ServingRole::NotServing;
-        let dropped = role_state.submitted.clear();
+        role_state.logs_moves = false;
+        let dropped = role_state.submitted.leave_leader(is_kept);
         if let Some(audit) = &mut self.audit {
-            audit.abandon();
+            audit.abandon(is_kept);
         }
         role_state.identities.clear();
+        role_state.revalidations.clear();
         role_state.reattaching.clear();
         role_state.rejecting.clear();
         role_state.released.clear();
         self.metrics.add_outstanding(-(dropped as i64));
-        self.by_session.clear();
-        self.by_connection.clear();
-        self.digests = Default::default();
+        self.by_session.retain(|_, connection| is_kept(connection.id));
+        self.by_connection.retain(|connection, _| is_kept(*connection));
+        self.digests.retain(is_kept);
         self.sessions = SessionTracker::new(self.config.tick.as_millis() as u64);
         self.discard_prepared(effects);
     }
@@ -187,9 +220,11 @@ impl Replica {
     /// disk is full and no other replica can take over.
     pub fn refuse_writes(&mut self, effects: &mut Effects) {
         self.role_state.role = ServingRole::DiskFull;
+        self.role_state.logs_moves = false;
+        self.role_state.revalidations.clear();
         self.discard_prepared(effects);
         if let Some(audit) = &mut self.audit {
-            audit.abandon();
+            audit.abandon(|_| false);
         }
         self.local.resume(&self.database.tree.read(), self.now.monotonic_ms);
         // The end of a session is a transaction too.
@@ -240,6 +275,12 @@ impl Replica {
             delivered.push(txn);
         }
         self.apply_delivered(delivered, effects);
+        let applied = entries.last().map_or(Zxid::ZERO, |entry| entry.zxid);
+        let waiting = &mut self.role_state.revalidations;
+        while let Some((_, asked)) = waiting.pop_front_if(|(zxid, _)| *zxid <= applied) {
+            let valid = self.sessions.is_open(asked.session_id);
+            effects.zab.push(asked.answer(valid));
+        }
         self.end_revoked_sessions(effects);
         self.process_held(effects);
     }
@@ -267,11 +308,12 @@ impl Replica {
             return;
         }
         let session_id = connection.outbox().session_id;
+        let awaits_leader = self.held.contains(connection.id);
         let database = Arc::clone(&self.database);
         let tree = database.tree.read();
         for request in requests {
             let role_state = &mut self.role_state;
-            if role_state.submitted.is_held(connection.id) {
+            if awaits_leader || role_state.submitted.is_held(connection.id) {
                 role_state.submitted.push(connection.id, Submission::Held(request));
             } else if request.op_code == OpCode::CloseSession
                 && self.local.open.contains(session_id)
@@ -335,8 +377,21 @@ impl Replica {
             audit.add(connection, session_id, request);
         }
         let waiting = WaitingClient::ForTxn(Origin::of(connection, request));
+        self.role_state.submitted.push(connection.id, Submission::Write(waiting));
+        self.send_write(tree, connection, session_id, is_local, request, effects);
+    }
+
+    /// Sends a write that is already queued for its connection to the leader.
+    pub(super) fn send_write(
+        &mut self,
+        tree: &DataTree,
+        connection: &Connection,
+        session_id: SessionId,
+        is_local: bool,
+        request: &WriteRequest,
+        effects: &mut Effects,
+    ) {
         let role_state = &mut self.role_state;
-        role_state.submitted.push(connection.id, Submission::Write(waiting));
         let known = &request.request.identities;
         let identities = match role_state.role {
             ServingRole::Leading => Some(Arc::clone(known)),
@@ -357,7 +412,12 @@ impl Replica {
     }
 
     /// Sends the request of a local client to the leader.
-    fn submit(&mut self, tree: &DataTree, request: &ForwardedRequest, effects: &mut Effects) {
+    pub(super) fn submit(
+        &mut self,
+        tree: &DataTree,
+        request: &ForwardedRequest,
+        effects: &mut Effects,
+    ) {
         if self.makes_transactions() {
             let identities = request.identities.clone().unwrap_or_default();
             let server = self.config.server_id.byte();
@@ -403,6 +463,9 @@ impl Replica {
         identities: &Identities,
         effects: &mut Effects,
     ) {
+        if request.op_code == MOVE {
+            return self.prepare_requested_move(tree, server, request, effects);
+        }
         let Some(op_code) = OpCode::from_code(request.op_code) else {
             warn!(
                 peer = server,
@@ -487,6 +550,17 @@ impl Replica {
         self.submit(tree, &request, effects);
     }
 
+    /// Closes the connection of a session before the leader is asked to attach another one. The
+    /// leader would otherwise accept its late requests as soon as the session belongs to this replica.
+    pub(super) fn close_former_connection(&mut self, session_id: SessionId, effects: &mut Effects) {
+        if let Some(former) = self.by_session.remove(&session_id) {
+            info!(client = %former.peer, session = %session_id, "closed connection: session moved to another connection");
+            touch(session_id, &former, effects);
+            self.by_connection.remove(&former.id);
+            former.close();
+        }
+    }
+
     /// Learner: asks the leader whether an existing session is open.
     pub(super) fn ask_to_reattach(
         &mut self,
@@ -496,14 +570,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let session_id = request.session_id;
-        // Otherwise the leader would accept late requests of the old connection as soon as the
-        // session belongs to this replica.
-        if let Some(former) = self.by_session.remove(&session_id) {
-            info!(client = %former.peer, session = %session_id, "closed connection: session moved to another connection");
-            touch(session_id, &former, effects);
-            self.by_connection.remove(&former.id);
-            former.close();
-        }
+        self.close_former_connection(session_id, effects);
         let role_state = &mut self.role_state;
         let asking = Reattaching { connection, timeout_ms, read_only: request.read_only };
         role_state.reattaching.entry(session_id).or_default().push(asking);
@@ -562,26 +629,28 @@ impl Replica {
         timeout_ms: i32,
         effects: &mut Effects,
     ) {
-        let owner = SessionOwner(u64::from(from.0));
-        let last_heard = LastHeard::at(self.now.monotonic_ms);
-        let valid = {
-            let tree = self.database.tree.read();
-            self.processor.set_session_owner(&tree, session_id, owner)
-                && self.sessions.attach(session_id, last_heard, timeout_ms.max(0) as u64)
-        };
+        let asked = Revalidation { connection, session_id, timeout_ms };
+        let (database, server) = (Arc::clone(&self.database), from.byte());
+        let valid = self.assign_session(&database.tree.read(), session_id, server, timeout_ms);
+        if valid && self.role_state.logs_moves {
+            // This learner keeps no clients, but others do.
+            let origin = TxnOrigin { server, connection: NO_CONNECTION };
+            let zxid = self.propose_move(session_id, origin, true, effects);
+            return self.role_state.revalidations.extend(zxid.map(|zxid| (zxid, asked)));
+        }
         if valid && let Some(former) = self.by_session.remove(&session_id) {
             info!(client = %former.peer, session = %session_id, to = %from, "closed connection: session moved to another replica");
             self.by_connection.remove(&former.id);
             former.close();
         }
-        let answer = zab::Event::SessionRevalidated { connection, session_id, timeout_ms, valid };
-        effects.zab.push(answer);
+        effects.zab.push(asked.answer(valid));
     }
 
     /// Leader: renews sessions that are active on a learner.
     pub fn sessions_touched(&mut self, touched: &[(SessionId, i32)]) {
-        for (session_id, _) in touched {
-            self.sessions.touch(*session_id, self.now.monotonic_ms);
+        for &(session_id, timeout_ms) in touched {
+            let timeout_ms = timeout_ms.max(0) as u64;
+            self.sessions.touch_with_timeout(session_id, timeout_ms, self.now.monotonic_ms);
         }
     }
 
@@ -623,7 +692,9 @@ impl Replica {
     /// Handles a completed `sync`.
     pub fn sync_done(&mut self, token: u64, effects: &mut Effects) {
         let role_state = &mut self.role_state;
-        if let Some(rejecting) = role_state.rejecting.remove(&token) {
+        if self.held.confirmation == Some(token) {
+            self.release_held_clients(effects);
+        } else if let Some(rejecting) = role_state.rejecting.remove(&token) {
             let Rejecting { connection, session_id, read_only } = rejecting;
             self.reject_session(connection, session_id, read_only, NO_SESSION, effects);
         } else if let Some(connection) = role_state.submitted.confirm(token) {
@@ -653,7 +724,8 @@ impl Replica {
     }
 }
 
-fn touch(session_id: SessionId, connection: &Connection, effects: &mut Effects) {
+/// Reports to the leader that a session is active.
+pub(super) fn touch(session_id: SessionId, connection: &Connection, effects: &mut Effects) {
     let timeout_ms = connection.outbox().timeout_ms as i32;
     effects.zab.push(zab::Event::SessionTouched { session_id, timeout_ms });
 }

@@ -1,5 +1,7 @@
 //! Creating, resuming, expiring and closing sessions.
 
+pub(super) mod moves;
+
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
@@ -10,7 +12,7 @@ use znodefs_core::session_id::{ImportedSessions, zookeeper_password};
 use znodefs_core::session_tracker::SessionTracker;
 
 use super::role_state::ServingRole;
-use super::submitted::WaitingClient;
+use super::submitted::{NewClient, WaitingClient};
 use super::{Effects, Replica};
 use crate::shared::connection::{Connection, Outbox, Phase};
 use crate::shared::metrics::Limit;
@@ -22,6 +24,9 @@ const STALL_TICKS: u64 = 1;
 /// Limits the expired sessions closed in one turn of the core, by the total length of their lists
 /// of ephemeral znodes (about ten thousand znodes). A session is never split across turns.
 const DELETED_AT_ONCE_MAX: usize = 1 << 20;
+
+/// The reason for rejecting a session with a valid password.
+pub(super) const NO_SESSION: &str = "session expired or unknown";
 
 impl Replica {
     /// Handles a ConnectRequest. The old connection of a session is closed only after all other
@@ -41,7 +46,7 @@ impl Replica {
             connection.close();
             return;
         }
-        if !self.config.leader_serves && self.config.is_member() && self.makes_transactions() {
+        if self.leads_without_clients() {
             info!(client = %connection.peer, "closed connection: the leader serves no clients (leaderServes=no)");
             connection.close();
             return;
@@ -86,6 +91,11 @@ impl Replica {
         } else {
             self.reattach(connection, timeout_ms, request, effects);
         }
+    }
+
+    /// Returns whether this replica is a leader that accepts no clients (`leaderServes=no`).
+    pub(super) fn leads_without_clients(&self) -> bool {
+        !self.config.leader_serves && self.config.is_member() && self.makes_transactions()
     }
 
     /// Returns whether a client that has seen transaction `seen` can be served without going back
@@ -143,7 +153,8 @@ impl Replica {
         let session_id = self.new_session_id();
         self.session_addresses.add(session_id, address);
         let (database, id) = (Arc::clone(&self.database), connection.id);
-        let waiting = WaitingClient::ForSession { connection, timeout_ms, read_only };
+        let waiting =
+            WaitingClient::ForSession(NewClient { connection, session_id, timeout_ms, read_only });
         self.submit_session(&database.tree.read(), id, session_id, timeout_ms, waiting, effects);
     }
 
@@ -185,6 +196,10 @@ impl Replica {
             && self.attach_local_session(&connection, session_id, timeout_ms, read_only, effects)
         {
             return;
+        }
+        if known && self.role_state.logs_moves {
+            let client = NewClient { connection, session_id, timeout_ms, read_only };
+            return self.request_move(client, effects);
         }
         if known && !self.tracks_sessions() {
             self.ask_to_reattach(connection, timeout_ms, request, effects);

@@ -9,30 +9,33 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use znodefs::ErrorCode;
+use znodefs::{ErrorCode, SessionId};
 
 use crate::shared::connection::{Connection, ConnectionId, Identities};
 use crate::shared::core_event::WriteRequest;
 
-/// Identifies a request of a connection.
+/// A request with its connection.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
     pub connection: Arc<Connection>,
-    pub xid: i32,
-    pub op_code: i32,
-    /// Microseconds of the monotonic clock.
-    pub received_us: u64,
+    /// Complete, since the next leader may need it.
+    pub request: WriteRequest,
 }
 
 impl Origin {
     pub(crate) fn of(connection: &Arc<Connection>, request: &WriteRequest) -> Origin {
-        Origin {
-            connection: Arc::clone(connection),
-            xid: request.request.xid,
-            op_code: request.request.op_code,
-            received_us: request.request.received_us,
-        }
+        Origin { connection: Arc::clone(connection), request: request.clone() }
     }
+}
+
+/// A client whose connect request is not answered yet.
+#[derive(Debug)]
+pub(super) struct NewClient {
+    pub connection: Arc<Connection>,
+    pub session_id: SessionId,
+    pub timeout_ms: u64,
+    /// The read-only flag of its connect request, if the request had one.
+    pub read_only: Option<bool>,
 }
 
 /// A client that waits for a transaction.
@@ -41,12 +44,9 @@ pub(super) enum WaitingClient {
     /// The transaction of its request.
     ForTxn(Origin),
     /// The transaction that opens its session.
-    ForSession {
-        connection: Arc<Connection>,
-        timeout_ms: u64,
-        /// The read-only flag of its connect request, if the request had one.
-        read_only: Option<bool>,
-    },
+    ForSession(NewClient),
+    /// The transaction that moves its session to this connection.
+    ForMove(NewClient),
     /// The transaction that makes its local session one of the ensemble. The client gets no reply.
     Upgrade(Arc<Connection>),
 }
@@ -67,7 +67,7 @@ pub(super) enum Submission {
     Refused(Origin, ErrorCode),
     /// The end of a local session.
     CloseLocal(Origin),
-    /// A request that waits for an earlier `sync`.
+    /// A request that waits for an earlier `sync`, or for a leader.
     Held(WriteRequest),
 }
 
@@ -164,11 +164,16 @@ impl SubmittedRequests {
     pub(crate) fn take_write(
         &mut self,
         connection: ConnectionId,
+        session_id: SessionId,
         xid: i32,
     ) -> Option<WaitingClient> {
         let queue = self.queues.get_mut(&connection)?;
         let submission = queue.submissions.pop_front_if(|submission| match submission {
-            Submission::Write(WaitingClient::ForTxn(origin)) => origin.xid == xid,
+            Submission::Write(WaitingClient::ForTxn(origin)) => origin.request.request.xid == xid,
+            // The number of the connection may be from before a restart of this replica.
+            Submission::Write(WaitingClient::ForSession(new) | WaitingClient::ForMove(new)) => {
+                new.session_id == session_id
+            }
             Submission::Write(_) => true,
             _ => false,
         });
@@ -224,8 +229,10 @@ impl SubmittedRequests {
                     Submission::Write(WaitingClient::ForTxn(origin)) => {
                         Some(Submission::Refused(origin, ErrorCode::SystemError))
                     }
-                    Submission::Write(WaitingClient::ForSession { connection, .. }) => {
-                        without_session.push(connection);
+                    Submission::Write(
+                        WaitingClient::ForSession(new) | WaitingClient::ForMove(new),
+                    ) => {
+                        without_session.push(new.connection);
                         None
                     }
                     Submission::Write(WaitingClient::Upgrade(_)) => None,
@@ -247,10 +254,49 @@ impl SubmittedRequests {
         self.queues.remove(&connection).map_or(0, |queue| queue.requests())
     }
 
-    /// Removes all connections and returns the number of pending requests.
-    pub(crate) fn clear(&mut self) -> usize {
+    /// Forgets what the leader knew, and removes the connections that are not kept. Returns the
+    /// number of their pending requests.
+    pub(crate) fn leave_leader(&mut self, is_kept: impl Fn(ConnectionId) -> bool) -> usize {
         self.syncs.clear();
-        self.queues.drain().map(|(_, queue)| queue.requests()).sum()
+        let removed = self.queues.extract_if(|connection, _| !is_kept(*connection));
+        let count = removed.map(|(_, queue)| queue.requests()).sum();
+        self.queues.values_mut().for_each(|queue| queue.identities_sent = None);
+        count
+    }
+
+    /// Returns whether the requests of a connection can continue under another leader. They cannot
+    /// while its local session is upgraded or closed, which has already changed this replica.
+    pub(crate) fn can_continue(&self, connection: ConnectionId) -> bool {
+        let queue = self.queues.get(&connection);
+        !queue.into_iter().flat_map(|queue| &queue.submissions).any(|submission| {
+            matches!(
+                submission,
+                Submission::Write(WaitingClient::Upgrade(_)) | Submission::CloseLocal(_)
+            )
+        })
+    }
+
+    /// Continues a connection after a `sync` of this replica, which also completes the connection's
+    /// own. Returns the writes that still have no transaction, and takes the requests that were
+    /// never sent.
+    pub(crate) fn continue_after_sync(
+        &mut self,
+        connection: ConnectionId,
+    ) -> (Vec<WriteRequest>, Vec<WriteRequest>) {
+        let (mut lost, mut unsent) = (Vec::new(), Vec::new());
+        let Some(queue) = self.queues.get_mut(&connection) else { return (lost, unsent) };
+        queue.submissions.retain_mut(|submission| {
+            match submission {
+                Submission::Write(WaitingClient::ForTxn(origin)) => {
+                    lost.push(origin.request.clone())
+                }
+                Submission::Sync { confirmed, .. } => *confirmed = true,
+                Submission::Held(request) => unsent.push(request.clone()),
+                _ => {}
+            }
+            !matches!(submission, Submission::Held(_))
+        });
+        (lost, unsent)
     }
 }
 
@@ -272,18 +318,23 @@ mod tests {
     use crate::shared::connection::{Connection, RawRequest};
 
     const CONNECTION: ConnectionId = ConnectionId(1);
+    const SESSION: SessionId = SessionId(7);
 
     fn origin(xid: i32) -> Origin {
         let peer = "127.0.0.1:1".parse().unwrap();
         let connection = Arc::new(Connection::new(CONNECTION, peer, 0, 0, Arc::default()));
-        Origin { connection, xid, op_code: 1, received_us: 0 }
+        Origin { connection, request: request(xid) }
     }
 
     fn held(xid: i32) -> Submission {
+        Submission::Held(request(xid))
+    }
+
+    fn request(xid: i32) -> WriteRequest {
         let body = Bytes::new();
         let request =
             RawRequest { xid, op_code: 1, body, identities: Arc::new([]), received_us: 0 };
-        Submission::Held(WriteRequest { op_code: OpCode::Create, request })
+        WriteRequest { op_code: OpCode::Create, request }
     }
 
     #[test]
@@ -296,8 +347,11 @@ mod tests {
         assert_eq!(submitted.confirm(token), Some(CONNECTION));
         assert!(submitted.take_turn(CONNECTION).is_none(), "the write comes first");
         assert!(submitted.take_held(CONNECTION).is_empty());
-        assert!(submitted.take_write(CONNECTION, 7).is_none(), "another request's transaction");
-        assert!(submitted.take_write(CONNECTION, 1).is_some());
+        assert!(
+            submitted.take_write(CONNECTION, SESSION, 7).is_none(),
+            "another request's transaction"
+        );
+        assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
         assert!(matches!(submitted.take_turn(CONNECTION), Some(Turn::Synced(..))));
         assert_eq!(submitted.take_held(CONNECTION).len(), 1);
         assert!(!submitted.is_held(CONNECTION));
@@ -318,6 +372,27 @@ mod tests {
     }
 
     #[test]
+    fn a_kept_connection_sends_its_identities_and_only_its_lost_writes_again() {
+        let mut submitted = SubmittedRequests::default();
+        let identities: Identities = Arc::new([]);
+        submitted.identities_to_send(CONNECTION, &identities);
+        for xid in [1, 2] {
+            submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(xid))));
+        }
+        submitted.push_sync(CONNECTION, origin(3), Bytes::new());
+        submitted.push(CONNECTION, held(4));
+        submitted.push(ConnectionId(2), held(1));
+        assert_eq!(submitted.leave_leader(|connection| connection == CONNECTION), 1);
+        assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
+        let (lost, unsent) = submitted.continue_after_sync(CONNECTION);
+        let xids = |all: &[WriteRequest]| Vec::from_iter(all.iter().map(|one| one.request.xid));
+        assert_eq!([xids(&lost), xids(&unsent)], [[2], [4]]);
+        assert!(submitted.identities_to_send(CONNECTION, &identities).is_some());
+        assert!(submitted.take_write(CONNECTION, SESSION, 2).is_some());
+        assert!(matches!(submitted.take_turn(CONNECTION), Some(Turn::Synced(..))));
+    }
+
+    #[test]
     fn removing_a_connection_discards_its_pending_requests() {
         let mut submitted = SubmittedRequests::default();
         submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(1))));
@@ -325,6 +400,6 @@ mod tests {
         submitted.push(CONNECTION, held(3));
         assert_eq!(submitted.remove(CONNECTION), 3);
         assert_eq!(submitted.confirm(token), None);
-        assert!(submitted.take_write(CONNECTION, 1).is_none());
+        assert!(submitted.take_write(CONNECTION, SESSION, 1).is_none());
     }
 }

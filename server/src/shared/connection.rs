@@ -157,6 +157,8 @@ pub struct Outbox {
     pub stats: ConnectionStats,
     /// Sent packets that are not included in the replica's counters yet.
     uncounted: SentPackets,
+    /// While the connection is held, the length of the output from before, which may still be sent.
+    held_after: Option<usize>,
     wake_queued: bool,
     /// Whether the connection waits in the queue of [`super::fan_out`].
     pub(crate) is_in_fan_out: bool,
@@ -224,6 +226,7 @@ impl Connection {
                 overflowed: false,
                 stats: ConnectionStats::default(),
                 uncounted: SentPackets::default(),
+                held_after: None,
                 wake_queued: false,
                 is_in_fan_out: false,
                 socket: None,
@@ -560,6 +563,7 @@ impl Outbox {
     /// Returns whether further requests may be read.
     pub fn takes_requests(&self) -> bool {
         self.phase == Phase::Established
+            && !self.is_held()
             && self.has_room()
             && self.pending.len() < PENDING_COUNT_LIMIT
             && self.pending_bytes < PENDING_BYTES_LIMIT
@@ -572,8 +576,27 @@ impl Outbox {
         matches!(self.phase, Phase::Connecting | Phase::Established)
     }
 
-    /// Closes the connection after sending the current output.
+    /// Takes no requests and sends no new output until [`release`](Self::release). Any byte would
+    /// let the client believe that its session is safe.
+    pub(crate) fn hold(&mut self) {
+        self.held_after.get_or_insert(self.buffer.len());
+    }
+
+    /// Ends [`hold`](Self::hold). The connection's task must be woken.
+    pub(crate) fn release(&mut self) {
+        self.held_after = None;
+    }
+
+    /// Returns whether the connection waits for a leader.
+    pub fn is_held(&self) -> bool {
+        self.held_after.is_some()
+    }
+
+    /// Closes the connection after sending the current output, except what is held back.
     pub fn close(&mut self) {
+        if let Some(length) = self.held_after.take() {
+            self.buffer.truncate(length);
+        }
         if self.phase != Phase::Closed {
             self.phase = Phase::Closing;
             // Wakes the task again, because it may be waiting for a full socket.
@@ -595,7 +618,7 @@ impl Outbox {
     /// has other work, or the socket does not accept everything.
     fn send_if_idle(&mut self) -> Option<SentPackets> {
         let is_idle = self.is_idle && self.sending_bytes == 0 && !self.front_is_local();
-        if !is_idle || self.phase != Phase::Established {
+        if !is_idle || self.is_held() || self.phase != Phase::Established {
             return None;
         }
         // The task will see an error too.
@@ -608,9 +631,14 @@ impl Outbox {
     /// replica's counters.
     pub fn take_output(&mut self, sent: &mut BytesMut) -> SentPackets {
         self.wake_queued = false;
-        std::mem::swap(&mut self.buffer, sent);
+        match &mut self.held_after {
+            Some(length) => *sent = self.buffer.split_to(std::mem::take(length)),
+            None => {
+                std::mem::swap(&mut self.buffer, sent);
+                self.event_bytes = 0;
+            }
+        }
         self.sending_bytes = sent.len();
-        self.event_bytes = 0;
         self.return_unused_memory();
         std::mem::take(&mut self.uncounted)
     }
@@ -688,6 +716,27 @@ mod tests {
         let outbox = connection.outbox();
         assert!(outbox.overflowed && outbox.phase == Phase::Closing);
         assert!(outbox.buffer.capacity() < 2 << 20);
+    }
+
+    #[test]
+    fn a_held_connection_sends_later_output_only_if_it_is_released() {
+        for (end, later) in [(Outbox::release as fn(&mut Outbox), "held"), (Outbox::close, "")] {
+            let connection = connection();
+            let mut outbox = connection.outbox();
+            let take = |outbox: &mut Outbox| {
+                let mut sent = BytesMut::new();
+                outbox.take_output(&mut sent);
+                sent
+            };
+            outbox.phase = Phase::Established;
+            outbox.put_event(b"before");
+            outbox.hold();
+            outbox.put_event(b"held");
+            assert!(!outbox.takes_requests());
+            assert_eq!([take(&mut outbox), take(&mut outbox)], ["before", ""]);
+            end(&mut outbox);
+            assert_eq!(take(&mut outbox), later);
+        }
     }
 
     #[test]

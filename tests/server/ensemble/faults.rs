@@ -5,6 +5,7 @@ mod failover;
 mod frozen_disk;
 mod full_disk;
 mod garbled_peers;
+mod kept_clients;
 mod known_failures;
 mod lost_write;
 mod no_quorum;

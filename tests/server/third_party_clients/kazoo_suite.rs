@@ -19,6 +19,15 @@ const PORTS: u16 = 30;
 
 #[test]
 fn kazoos_own_tests_pass() {
+    run_suite(EVERYDAY, false);
+}
+
+#[test]
+fn kazoos_own_tests_pass_with_tls() {
+    run_suite(&["test_watchers"], true);
+}
+
+fn run_suite(everyday: &[&str], uses_tls: bool) {
     let all = std::env::var("ZNODEFS_KAZOO").is_ok_and(|value| value == "all");
     let files = source_directory().join("tests/server/third_party_clients/kazoo_suite");
     let path = format!("{}:{}", files.display(), std::env::var("PATH").unwrap_or_default());
@@ -28,12 +37,13 @@ fn kazoos_own_tests_pass() {
     command.args(["no:cacheprovider", "--quiet", "--disable-warnings", "-rfEs", "--pyargs"]);
     match all {
         true => command.arg("kazoo.tests"),
-        false => command.args(EVERYDAY.iter().map(|file| format!("kazoo.tests.{file}"))),
+        false => command.args(everyday.iter().map(|file| format!("kazoo.tests.{file}"))),
     };
     command.env_remove("CI").env("PATH", path).env("PYTHONPATH", files);
     command.env("TMPDIR", &*directory).env("ZNODED", binary("znoded"));
     command.env("ZOOKEEPER_CLASSPATH", "unused").env("ZOOKEEPER_VERSION", "3.9.3");
     command.env("ZOOKEEPER_PORT_OFFSET", ports::free_range(PORTS).to_string());
+    command.env("ZNODEFS_KAZOO_TLS", if uses_tls { "1" } else { "" });
     #[cfg(feature = "kerberos")]
     let _realm = {
         let realm = crate::kerberos::Realm::start();

@@ -3,6 +3,7 @@
 
 mod certificates;
 mod chains;
+mod elections;
 mod jaas;
 mod kazoo;
 mod kazoo_suite;

@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Continues the session on another connection without closing this one.
-    fn move_on(&mut self, client: usize) {
+    pub fn move_on(&mut self, client: usize) {
         let participant = self.participant(client);
         if let Some(former) = self.clients[client].former.take() {
             self.close(participant, former.number);

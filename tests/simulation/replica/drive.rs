@@ -296,7 +296,11 @@ impl World {
         let mut planned = Vec::new();
         for (connection, served) in &mut process.clients {
             let outbox = served.client.connection().outbox();
-            let waits = outbox.buffer.is_empty() && outbox.takes_output();
+            let has_waited = std::mem::replace(&mut served.has_waited, outbox.is_held());
+            let wakes = has_waited && !outbox.is_held();
+            let waits = outbox.buffer.is_empty() && outbox.takes_output() && !wakes;
+            self.counts.clients_kept += u64::from(wakes && outbox.takes_output());
+            self.counts.clients_given_up += u64::from(wakes && !outbox.takes_output());
             drop(outbox);
             if !waits && !served.planned {
                 served.planned = true;

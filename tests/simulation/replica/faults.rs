@@ -2,6 +2,7 @@
 //! and clock jumps.
 
 pub mod damage;
+pub mod elections;
 pub mod episodes;
 pub mod healing;
 pub mod operator;
@@ -32,6 +33,9 @@ impl World {
         }
         let delay = self.fault_random.around(self.plan.fault_mean_us);
         self.agenda.schedule_in(delay, Happening::Fault);
+        if self.fault_random.percent(self.plan.surprise_percent) {
+            return self.surprise_clients();
+        }
         if self.plan.may_change() && self.fault_random.percent(self.plan.reconfiguration_percent) {
             return self.reconfigure();
         }

@@ -9,6 +9,7 @@ pub mod recovered;
 pub mod requests;
 pub mod sessions;
 pub mod states;
+pub mod waiting;
 pub mod watches;
 
 use znodefs::wire::membership::Member;

@@ -27,6 +27,17 @@ pub struct Served {
     pub planned: bool,
     /// Requests that a mutation holds back.
     pub held: Vec<u8>,
+    /// Whether the connection waited for a leader after the last turn.
+    pub has_waited: bool,
+    /// While the member does not serve, the number of bytes that it had produced until then.
+    pub sendable: Option<u64>,
+}
+
+impl Served {
+    pub fn new(client: ClientConnection) -> Served {
+        let held = Vec::new();
+        Served { client, is_new: true, planned: false, held, has_waited: false, sendable: None }
+    }
 }
 
 /// A snapshot that is being sent to a learner, with the messages after it.
@@ -54,6 +65,8 @@ pub struct Process {
     pub turn_at: u64,
     pub serving: bool,
     pub leads: bool,
+    /// When it last heard from another member while it served, in microseconds.
+    pub contact_us: u64,
     /// The zxid of the state that it serves without a quorum.
     pub shows_alone: Option<Zxid>,
     /// From this zxid on, equal zxids mean equal states. Before, a fuzzy snapshot may have an
@@ -225,6 +238,7 @@ impl Node {
             turn_at: u64::MAX,
             serving: false,
             leads: false,
+            contact_us: 0,
             shows_alone: None,
             exact_from: Zxid(i64::MAX),
             compared: Zxid::ZERO,

@@ -84,6 +84,11 @@ pub struct Plan {
     /// `quorum.peerTimeout` of the nodes in a bit set.
     pub peer_timeout_ms: u64,
     pub peer_timeout_nodes: u64,
+    /// `quorum.holdClients` of the nodes in a bit set. The others behave like version 0.3.
+    pub hold_ms: u64,
+    pub holding_nodes: u64,
+    /// The percentage of faults that are those of [`elections`](super::faults::elections).
+    pub surprise_percent: u64,
     /// The latency of the network without faults.
     pub latency: Latency,
     /// The percentage of lost notifications.
@@ -128,6 +133,7 @@ impl Plan {
             false => (0, 0),
         };
         let (has_silent_faults, mut silent) = (seed % 3 == 2, Random::new(seed ^ 0x7369_6c65_6e74));
+        let mut holding = Random::new(seed ^ 0x686f_6c64);
         let plan = Plan {
             seed,
             voters: random.pick(&[3, 3, 3, 3, 5, 5, 2, 1]),
@@ -150,6 +156,16 @@ impl Plan {
             } else {
                 0
             },
+            hold_ms: holding.pick(&[2_000, 2_000, 300, 10_000]),
+            holding_nodes: holding.pick(&[
+                u64::MAX,
+                u64::MAX,
+                u64::MAX,
+                0b1_1011_1101,
+                0b1_0110_1011,
+                0,
+            ]),
+            surprise_percent: holding.pick(&[0, 10, 30, 80]),
             latency,
             loss_percent: random.pick(&[0, 0, 1, 10]),
             fault_mean_us: random.pick(&[500_000, 1_000_000, 2_000_000, 5_000_000]),
@@ -206,6 +222,11 @@ impl Plan {
     /// Returns whether the ensemble may be reconfigured.
     pub fn may_change(&self) -> bool {
         self.reconfiguration_percent > 0
+    }
+
+    /// Returns whether each move of a session is a transaction.
+    pub fn logs_all_moves(&self) -> bool {
+        self.holding_nodes == u64::MAX && (self.nodes() > 1 || self.may_change())
     }
 
     /// Returns whether any member serves reads without a quorum.
@@ -291,6 +312,7 @@ impl Plan {
         config.sync_limit = self.sync_limit;
         let has_peer_timeout = self.peer_timeout_nodes >> node & 1 == 1;
         config.peer_timeout = has_peer_timeout.then(|| Duration::from_millis(self.peer_timeout_ms));
+        config.limits.hold_ms = self.hold_ms * (self.holding_nodes >> node & 1);
         config.session_timeout_min = tick * 2;
         config.session_timeout_max = tick * 20;
         config.snapshot_txns = self.snapshot_txns;

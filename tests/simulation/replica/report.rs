@@ -50,6 +50,8 @@ counts!(
     watches_restored,
     moved_writes,
     sessions_moved,
+    clients_kept,
+    clients_given_up,
     sessions_lost,
     sessions_expired,
     expiries_judged,

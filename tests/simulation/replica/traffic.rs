@@ -111,9 +111,7 @@ impl World {
         let peer = ([127, 0, 0, 1], 40_000 + client as u16).into();
         let admitted = process.service.connections.admit(peer, wall_ms, now_ms).ok()?;
         let client = ClientConnection::new(process.service.clone(), admitted);
-        process
-            .clients
-            .insert(connection, Served { client, is_new: true, planned: false, held: Vec::new() });
+        process.clients.insert(connection, Served::new(client));
         Some(connection)
     }
 
@@ -148,6 +146,8 @@ impl World {
             Ok(WaitReason::For { .. } | WaitReason::Turn) => {}
             Err(_) => over = true,
         }
+        self.check_silence(node, connection);
+        let Some(process) = self.process(node, life) else { return };
         if over && let Some(served) = process.clients.remove(&connection) {
             client_connection::forget(&process.service, served.client.connection());
         }

@@ -115,6 +115,16 @@ pub enum Happening {
     Interrupt {
         node: usize,
     },
+    /// The leader appoints a successor.
+    HandOver,
+    /// A client sends many writes.
+    Burst {
+        client: usize,
+    },
+    /// All nodes but this one restart.
+    RestartOthers {
+        node: usize,
+    },
     /// A disk has space again.
     Room {
         node: usize,
@@ -319,6 +329,9 @@ impl World {
             Happening::Start { node } => self.start(node),
             Happening::Fault => self.fault(),
             Happening::Interrupt { node } => self.interrupt(node),
+            Happening::HandOver => self.hand_over(),
+            Happening::Burst { client } => self.write_burst(client),
+            Happening::RestartOthers { node } => self.restart_others(node),
             Happening::Room { node } => self.make_room(node),
             Happening::Heal => self.heal(),
             Happening::Inspect => self.inspect(),
@@ -344,11 +357,14 @@ impl World {
         process.turn_at = u64::MAX;
         let mut events = std::mem::take(&mut self.events);
         process.service.mailbox.take(&mut events);
+        self.note_contact(node, &events);
+        let Some(process) = &mut self.nodes[node].process else { return };
         let result = process.driver.turn(&mut events);
         events.clear();
         self.events = events;
         self.counts.turns += 1;
         self.after_turn(node, result);
+        self.look_at_waiting_clients(node);
     }
 
     /// Schedules a turn if events are waiting.

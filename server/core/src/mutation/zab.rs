@@ -6,10 +6,11 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use smallvec::smallvec;
-use znodefs_wire::{Epoch, Zxid};
+use znodefs_wire::{Epoch, ErrorCode, Zxid};
 
 use super::{Mutation, chosen};
 use crate::codec;
+use crate::txn::{Txn, TxnBody, TxnOrigin};
 use crate::zab::{
     self, Ack, AckEpoch, Effect, Ensemble, Event, LogEntry, Packet, PeerConnectionId,
     ReadConfiguration, Recovered, RoleKind, ServerId, ZabIdentity, ZabSettings,
@@ -18,6 +19,7 @@ use crate::zab::{
 /// [`zab::Zab`] with the bug that is chosen, if any.
 pub struct Zab {
     zab: zab::Zab,
+    id: ServerId,
     role: RoleKind,
     /// The learners of this replica, and those that have received UPTODATE.
     learners: BTreeMap<PeerConnectionId, ServerId>,
@@ -30,6 +32,13 @@ pub struct Zab {
     history: Option<Vec<Event>>,
     /// The log entries to deliver at the start.
     uncommitted: Option<(Zxid, Zxid)>,
+    /// Whether the driver serves clients, and when it last stopped.
+    serves: bool,
+    stopped_at: u64,
+    /// Whether it has installed a snapshot since then.
+    was_replaced: bool,
+    /// Whether it has asked for no sync since it began to serve.
+    is_unconfirmed: bool,
 }
 
 impl Deref for Zab {
@@ -68,6 +77,7 @@ impl Zab {
             _ => {}
         }
         Zab {
+            id: identity.id,
             zab: zab::Zab::new(identity, settings, &recovered),
             role: RoleKind::Looking,
             learners: BTreeMap::new(),
@@ -76,6 +86,10 @@ impl Zab {
             forged: Zxid::ZERO,
             history: None,
             uncommitted,
+            serves: false,
+            stopped_at: 0,
+            was_replaced: false,
+            is_unconfirmed: false,
         }
     }
 
@@ -106,6 +120,49 @@ impl Zab {
         }
     }
 
+    /// See [`zab::Zab::enable_keeping_clients`].
+    pub fn enable_keeping_clients(&mut self) {
+        self.zab.enable_keeping_clients();
+    }
+
+    /// See [`zab::Zab::keeps_clients`].
+    pub fn keeps_clients(&self) -> bool {
+        self.zab.keeps_clients() || (!self.serves && self.overlooks_gap())
+    }
+
+    /// See [`zab::Zab::continues_service`].
+    pub fn continues_service(&self) -> bool {
+        self.zab.continues_service() || self.overlooks_gap()
+    }
+
+    fn overlooks_gap(&self) -> bool {
+        match chosen() {
+            Some(Mutation::KeepClientsAfterSnapshot) => self.was_replaced,
+            Some(Mutation::KeepClientsWithoutLoggedMoves) => !self.was_replaced,
+            _ => false,
+        }
+    }
+
+    /// See [`zab::Zab::last_contact_ms`].
+    pub fn last_contact_ms(&self) -> u64 {
+        match chosen() {
+            Some(Mutation::PatienceFromElection) => self.stopped_at,
+            _ => self.zab.last_contact_ms(),
+        }
+    }
+
+    /// Follows the service of the driver.
+    fn observe(&mut self, now_ms: u64, effect: &Effect) {
+        match effect {
+            Effect::StartServing { .. } => (self.serves, self.is_unconfirmed) = (true, true),
+            Effect::StopServing => {
+                (self.serves, self.stopped_at, self.was_replaced) = (false, now_ms, false);
+            }
+            Effect::InstallSnapshot { .. } => self.was_replaced = true,
+            _ => {}
+        }
+    }
+
     /// See [`zab::Zab::step`].
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         let Some(mutation) = chosen() else { return self.zab.step(now_ms, event, effects) };
@@ -124,6 +181,7 @@ impl Zab {
                 if asks_for_sync && mutation == Mutation::SyncWithoutQuorum {
                     events.extend(forged_pongs(&effect));
                 }
+                self.observe(now_ms, &effect);
                 if let Some(effect) = self.change_effect(mutation, effect, &mut events) {
                     effects.push(effect);
                 }
@@ -151,6 +209,13 @@ impl Zab {
             {
                 let (session_id, timeout_ms) = (*session_id, *timeout_ms);
                 effects.push(Effect::SessionRevalidated { session_id, timeout_ms, valid: true });
+                return VecDeque::new();
+            }
+            Event::Sync { token }
+                if mutation == Mutation::ResumeWithoutConfirmation
+                    && std::mem::take(&mut self.is_unconfirmed) =>
+            {
+                effects.push(Effect::SyncDone { token: *token });
                 return VecDeque::new();
             }
             Event::Packet { connection, packet } => {
@@ -244,6 +309,18 @@ impl Zab {
             }
             (Mutation::ExpiryIgnoresTouches, Effect::SessionsTouched { .. }) => return None,
             (Mutation::StepDownKeepsRequests, Effect::StopServing) if leads => return None,
+            (Mutation::AnswerWithoutLeader, Effect::StopServing) if !leads => return None,
+            (Mutation::ResendAppliedWrites, Effect::Deliver(entries)) if !self.serves => {
+                change_txns(entries, |txn| txn.origin = TxnOrigin::default());
+            }
+            (Mutation::KeepMovedSessions, Effect::Deliver(entries)) => {
+                change_txns(entries, |txn| {
+                    let has_moved = txn.body == TxnBody::Error(ErrorCode::SessionMoved.code());
+                    if has_moved && txn.origin.server != self.id.byte() {
+                        txn.xid = 0;
+                    }
+                })
+            }
             (_, Effect::Send { to, packet }) => match (mutation, packet) {
                 (Mutation::AcceptLowerEpoch, Packet::FollowerInfo(info)) => {
                     info.accepted_epoch = self.zab.current_epoch();
@@ -301,6 +378,16 @@ impl Zab {
         let packet = Packet::Ack(Ack::forged(last));
         let forged = |connection| Event::Packet { connection, packet: packet.clone() };
         chosen.into_iter().map(forged).collect()
+    }
+}
+
+fn change_txns(entries: &mut [LogEntry], change: impl Fn(&mut Txn)) {
+    for entry in entries {
+        let mut txn = codec::decode(&entry.payload).expect("entries are transactions");
+        change(&mut txn);
+        let mut payload = Vec::new();
+        codec::encode_into(&txn, &mut payload).expect("it was encoded before");
+        entry.payload = payload.into();
     }
 }
 

@@ -7,7 +7,9 @@ use std::collections::VecDeque;
 use hashbrown::HashMap;
 use znodefs_wire::{ErrorCode, SessionId, Zxid};
 
+use super::{EpochUsedUp, RequestProcessor};
 use crate::tree::DataTree;
+use crate::txn::{Txn, TxnBody, TxnOrigin};
 
 /// Identifies the replica, and its connection to the leader, through which a client is connected.
 /// The runtime assigns the numbers. A session that moves gets a new owner.
@@ -102,5 +104,19 @@ impl Sessions {
     pub(crate) fn clear(&mut self) {
         self.open.clear();
         self.closing.clear();
+    }
+}
+
+impl RequestProcessor {
+    /// Prepares a transaction that changes nothing, and tells all replicas about a session.
+    pub fn prepare_notice(
+        &mut self,
+        session_id: SessionId,
+        xid: i32,
+        notice: ErrorCode,
+        time_ms: i64,
+    ) -> Result<Txn, EpochUsedUp> {
+        let (zxid, body) = (self.next_zxid()?, TxnBody::Error(notice.code()));
+        Ok(Txn { zxid, session_id, xid, origin: TxnOrigin::default(), time_ms, body })
     }
 }

@@ -204,7 +204,7 @@ impl Follower {
         state.commit(self.committed);
         state.deliver();
         if !state.serving && state.delivered >= self.serve_from {
-            state.start_serving(self.leader, self.epoch);
+            state.start_serving(self.leader, self.epoch, self.predecessor);
         }
     }
 }

@@ -51,6 +51,7 @@ impl Zab {
 
     fn leave_ensemble(&mut self, role: Role, reason: &'static str) -> Next {
         self.leave_role();
+        self.state.continuity.interrupt();
         self.role = role;
         self.early.clear();
         for connection in std::mem::take(&mut self.learners).into_keys() {

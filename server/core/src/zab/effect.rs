@@ -133,7 +133,8 @@ pub enum Effect {
         epoch: Epoch,
     },
     /// Stop serving clients and close their connections. Discard all pending requests, whose
-    /// outcome is unknown.
+    /// outcome is unknown. The driver may instead let both wait while
+    /// [`Zab::keeps_clients`](super::Zab::keeps_clients).
     StopServing,
     /// Reject all pending and new writes until the next [`Effect::StartServing`], because the disk
     /// of the only voter is full. Continue to serve reads.

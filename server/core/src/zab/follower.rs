@@ -8,6 +8,7 @@ use super::event::PeerConnectionId;
 use super::leader::Next;
 use super::packet::Packet;
 use super::quorum::ServerId;
+use super::sessions::NO_SESSION;
 use super::state::ZabState;
 use super::state::disk_queue::DiskTicket;
 
@@ -44,6 +45,8 @@ pub(super) struct Follower {
     pub(super) phase: FollowerPhase,
     /// The leader's epoch, from LEADERINFO.
     pub(super) epoch: Epoch,
+    /// The epoch that the leader continues, if it logs the moves of sessions.
+    pub(super) predecessor: Option<Epoch>,
     /// The last zxid that the leader reported as committed. Applied after UPTODATE.
     pub(super) committed: Zxid,
     /// The zxid that must be delivered before serving clients.
@@ -77,6 +80,7 @@ impl Follower {
             connection: None,
             phase: FollowerPhase::Connecting,
             epoch: Epoch(0),
+            predecessor: None,
             committed: Zxid::ZERO,
             serve_from: Zxid::ZERO,
             acked: Zxid::ZERO,
@@ -128,6 +132,10 @@ impl Follower {
             Packet::Commit { zxid } => self.on_commit(state, zxid),
             Packet::Inform { entries } => self.on_inform(state, entries),
             Packet::Ping { sequence, touched } => self.on_ping(state, sequence, &touched),
+            Packet::Revalidate { session_id: NO_SESSION, timeout_ms, valid: Some(true) } => {
+                self.predecessor = Some(Epoch(timeout_ms.cast_unsigned()));
+                Next::Stay
+            }
             Packet::Revalidate { session_id, timeout_ms, valid: Some(valid) } => {
                 let revalidated = Effect::SessionRevalidated { session_id, timeout_ms, valid };
                 state.effects.push(revalidated);

@@ -57,6 +57,8 @@ pub(super) struct Leader {
     pub(super) phase: LeaderPhase,
     pub(super) elected_at: u64,
     pub(super) epoch: Epoch,
+    /// The epoch that it continues; see [`continuity`](super::state::continuity).
+    pub(super) predecessor: Epoch,
     /// Whether this is a new ensemble, in which no voter has data.
     pub(super) genesis: bool,
     pub(super) infos: BTreeMap<ServerId, LearnerInfo>,
@@ -182,6 +184,7 @@ impl Leader {
             phase: LeaderPhase::Discovery,
             elected_at: state.now,
             epoch: Epoch(0),
+            predecessor: state.current_epoch,
             genesis: false,
             infos: BTreeMap::new(),
             promises: BTreeSet::new(),

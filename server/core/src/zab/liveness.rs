@@ -131,6 +131,7 @@ impl Leader {
         state: &mut ZabState,
         connection: PeerConnectionId,
     ) -> Next {
+        self.note_contact(state);
         let Some(gone) = self.learners.remove(&connection) else { return Next::Stay };
         self.syncs.retain(|sync| sync.learner != Some(connection));
         if self.phase == LeaderPhase::Discovery {

@@ -16,8 +16,8 @@ use super::packet::Packet;
 use super::settings::PINGS_PER_TIMEOUT;
 use super::state::ZabState;
 
-/// Marks the entry of a leader's ping that announces its `quorum.peerTimeout`.
-const NO_SESSION: SessionId = SessionId(0);
+/// Marks what a leader announces in the place of a session, such as its `quorum.peerTimeout`.
+pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// The number of a learner's ping that answers none. The leader counts from 1.
 const UNASKED: u64 = 0;
@@ -141,9 +141,12 @@ impl Leader {
 }
 
 impl Follower {
-    /// Requests a sync for a local client.
+    /// Requests a sync for a local client. The leader renews the touched sessions before it answers.
     pub(super) fn sync(&mut self, state: &mut ZabState, token: u64) {
         if state.serving {
+            if !state.touched.is_empty() {
+                self.report(state, UNASKED);
+            }
             self.send(state, Packet::Sync { token });
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! The folder has its parts that keep invariants of their own.
 
+pub(super) mod continuity;
 pub(super) mod disk_queue;
 pub(super) mod log_window;
 
@@ -17,6 +18,7 @@ use super::event::{OnDisk, PeerConnectionId};
 use super::packet::{DataState, LearnerInfo, LogEntry, Packet, Vote};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::settings::{Recovered, ZabIdentity, ZabSettings};
+use continuity::Continuity;
 use disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
 use log_window::LogWindow;
 
@@ -45,6 +47,7 @@ pub(super) struct ZabState {
     /// The last zxid delivered to the tree.
     pub(super) delivered: Zxid,
     pub(super) serving: bool,
+    pub(super) continuity: Continuity,
     /// Elections since this replica last served clients, except those that others have reopened.
     pub(super) elections: u32,
     /// Whether too few voters connected to it as their leader since it last served clients.
@@ -84,6 +87,7 @@ impl ZabState {
             committed: recovered.delivered,
             delivered: recovered.delivered,
             serving: false,
+            continuity: Continuity::default(),
             elections: 0,
             was_not_reached: false,
             touched: BTreeMap::new(),
@@ -234,6 +238,7 @@ impl ZabState {
     ) {
         let ticket = self.disk.submit(QueuedOperation::Snapshot(zxid));
         self.window = LogWindow::new(zxid);
+        self.continuity.interrupt();
         self.configure(|quorum| quorum.truncated_to(Zxid::ZERO));
         self.learn_configuration(configuration);
         self.delivered = zxid;
@@ -279,8 +284,14 @@ impl ZabState {
         self.deliver();
     }
 
-    pub(super) fn start_serving(&mut self, leader: ServerId, epoch: Epoch) {
+    pub(super) fn start_serving(
+        &mut self,
+        leader: ServerId,
+        epoch: Epoch,
+        predecessor: Option<Epoch>,
+    ) {
         self.serving = true;
+        self.continuity.begin(epoch, predecessor);
         self.elections = 0;
         self.was_not_reached = false;
         self.effects.push(Effect::StartServing { leader, epoch });

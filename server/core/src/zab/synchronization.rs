@@ -211,6 +211,7 @@ impl Leader {
         if state.settings.peer_timeout_ms.is_some() {
             self.ping_at = state.now;
         }
+        self.announce_predecessor(state, connection);
         state.send(connection, Packet::UpToDate { committed: state.committed });
     }
 
@@ -231,11 +232,12 @@ impl Leader {
         self.deadline = u64::MAX;
         state.commit(state.window.last());
         state.deliver();
+        self.check_predecessor(state);
         self.plan_handover(state);
         for connection in self.connections(|handler| handler.phase == HandlerPhase::Synced) {
             self.send_up_to_date(state, connection);
         }
-        state.start_serving(state.id, self.epoch);
+        state.start_serving(state.id, self.epoch, Some(self.predecessor));
         for connection in self.connections(|handler| handler.phase == HandlerPhase::Waiting) {
             let next = self.start_sync_if_due(state, connection);
             if next != Next::Stay {

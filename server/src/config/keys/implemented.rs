@@ -132,6 +132,12 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         |d, time| d.peer_timeout = Some(Duration::from_millis(time as u64)),
         "Milliseconds after which leader and followers that do not hear each other part, if that is earlier than syncLimit. Default: 1000 unless syncLimit is set",
     ),
+    number(
+        "quorum.holdClients",
+        (0, i32::MAX as i64),
+        |d, time| d.config.limits.hold_ms = time as u64,
+        "Milliseconds for which a member without a leader keeps its clients, at most a third of their session timeout. 0 disconnects them at once, as ZooKeeper does. Default: 2000",
+    ),
     text(
         "electionAlg",
         "3",

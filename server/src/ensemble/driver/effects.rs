@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tracing::{info, warn};
-use znodefs::Zxid;
+use znodefs::{Epoch, Zxid};
 use znodefs_core::codec;
 use znodefs_core::tree::SnapshotCursor;
 use znodefs_core::zab::{
-    DiskTicket, Effect, Ensemble, LogEntry, LogRead, Packet, PeerConnectionId, RoleKind,
+    DiskTicket, Effect, Ensemble, LogEntry, LogRead, Packet, PeerConnectionId, RoleKind, ServerId,
 };
 
 use crate::ensemble::CoreResult;
@@ -129,27 +129,13 @@ impl Driver {
                     self.read_only.role_changed(role, self.now.monotonic_ms);
                 }
             }
-            Effect::StartServing { leader, epoch } => {
-                let leads = leader == self.shared.config.server_id;
-                if self.shared.config.is_member() {
-                    info!(%leader, %epoch, "serving clients");
-                }
-                self.end_read_only_mode();
-                self.replica.set_now(self.now);
-                self.replica.start_serving(leads, epoch);
-                self.read_only.service_started();
-                self.save_initial_configuration()?;
-                if leads {
-                    self.replica.propose_role_acls(&mut self.effects);
-                    self.propose_initial_configuration();
-                }
-            }
+            Effect::StartServing { leader, epoch } => self.start_serving(leader, epoch)?,
             Effect::RefuseWrites => self.replica.refuse_writes(effects),
             Effect::StopServing => {
                 if self.stop_by_ms.is_none() {
                     warn!("stopped serving clients");
                 }
-                self.stop_serving();
+                self.pause_serving();
                 self.read_only.record_now();
             }
             Effect::Request { from, payload } => self.replica.forwarded(from, &payload, effects),
@@ -165,6 +151,28 @@ impl Driver {
             Effect::Retired => self.retired = true,
             Effect::Halt { reason } => return Err(FatalError::Diverged(reason)),
             _ => {}
+        }
+        Ok(())
+    }
+
+    fn start_serving(&mut self, leader: ServerId, epoch: Epoch) -> CoreResult {
+        let leads = leader == self.shared.config.server_id;
+        if self.shared.config.is_member() {
+            info!(%leader, %epoch, "serving clients");
+        }
+        self.end_read_only_mode();
+        if !self.zab.continues_service() {
+            let reason = "missed an epoch, or the leader does not keep clients";
+            self.replica.disconnect_held_clients(reason);
+        }
+        self.replica.start_serving(leads, epoch);
+        self.replica.set_logs_moves(self.zab.keeps_clients());
+        self.replica.confirm_held_clients(&mut self.effects);
+        self.read_only.service_started();
+        self.save_initial_configuration()?;
+        if leads {
+            self.replica.propose_role_acls(&mut self.effects);
+            self.propose_initial_configuration();
         }
         Ok(())
     }

@@ -1,7 +1,10 @@
-"""A pytest plugin that removes races from kazoo's tests."""
+"""A pytest plugin that removes races from kazoo's tests, and can run them with TLS."""
+
+import os
 
 import pytest
 from kazoo.protocol.connection import ConnectionHandler
+from kazoo.testing import harness
 from kazoo.tests.util import wait
 
 
@@ -33,3 +36,26 @@ def request_before_rejection(request, monkeypatch):
         authenticate(connection, host, timeout)
 
     monkeypatch.setattr(ConnectionHandler, "_authenticate_with_sasl", in_order)
+
+
+@pytest.fixture(autouse=True)
+def secure_ports(monkeypatch, tmp_path):
+    """With ZNODEFS_KAZOO_TLS, each session uses the port for TLS of the server that it has chosen."""
+    if not os.environ.get("ZNODEFS_KAZOO_TLS"):
+        return
+    connect = ConnectionHandler._connect
+
+    def with_tls(connection, host, address, port):
+        client, cluster = connection.client, harness.CLUSTER or []
+        ports = {one.client_port: one.server_info.secure_client_port for one in cluster}
+        client.use_ssl = port in ports or port in ports.values()
+        if port not in ports:
+            return connect(connection, host, address, port)
+        files = cluster.get_ssl_client_configuration()
+        for option, name in [("certfile", "client_cert"), ("keyfile", "client_key"), ("ca", "ca_cert")]:
+            if not (tmp_path / name).exists():
+                (tmp_path / name).write_bytes(files[name])
+            setattr(client, option, str(tmp_path / name))
+        return connect(connection, host, address, ports[port])
+
+    monkeypatch.setattr(ConnectionHandler, "_connect", with_tls)

@@ -158,6 +158,10 @@ impl World {
         self.invariants.sessions.negotiated(response.session_id, timeout_ms);
         if moved {
             self.counts.sessions_moved += 1;
+            if self.plan.logs_all_moves() {
+                let xid = self.clients[client].next_xid;
+                self.invariants.requests.give_up(response.session_id, xid);
+            }
         }
         self.set_watches_again(client);
         self.use_former_link(client);
@@ -255,6 +259,7 @@ impl World {
             }
             ClientRequest::Sync => {
                 requests.syncs += 1;
+                requests.give_up(session_id, asked.xid);
                 if answer.is_ok() && zxid < asked.floor {
                     let detail = format!("client {client}: {asked:?} answered at {zxid}");
                     return violation("a sync shows all that was seen before it", detail);

@@ -22,6 +22,8 @@ pub struct Requests {
     effects: HashMap<(SessionId, i32), Zxid>,
     /// The last request of each session that took effect.
     last_effects: HashMap<SessionId, i32>,
+    /// The last request of each session whose client knows that it will not take effect later.
+    given_up: HashMap<SessionId, i32>,
     forbidden: HashMap<(SessionId, i32), &'static str>,
     /// The newest state seen by any client.
     pub observed: Zxid,
@@ -37,6 +39,7 @@ impl Requests {
         Requests {
             effects: HashMap::new(),
             last_effects: HashMap::new(),
+            given_up: HashMap::new(),
             forbidden: HashMap::new(),
             observed: Zxid::ZERO,
             writes: 0,
@@ -49,6 +52,11 @@ impl Requests {
     /// Records that a request must not take effect, with the reason.
     pub fn forbid(&mut self, session_id: SessionId, xid: i32, reason: &'static str) {
         self.forbidden.insert((session_id, xid), reason);
+    }
+
+    /// Records that the requests of a session up to `xid` have taken effect, or never will.
+    pub fn give_up(&mut self, session_id: SessionId, xid: i32) {
+        self.given_up.insert(session_id, xid);
     }
 
     /// Records a committed transaction.
@@ -70,6 +78,10 @@ impl Requests {
                 let (session_id, xid, zxid) = (txn.session_id, txn.xid, txn.zxid);
                 let detail = format!("request {xid} of {session_id} at {zxid}, after {last}");
                 return violation("a session's requests take effect in their order", detail);
+            }
+            if self.given_up.get(&txn.session_id).is_some_and(|xid| txn.xid <= *xid) {
+                let detail = format!("request {} of {} at {}", txn.xid, txn.session_id, txn.zxid);
+                return violation("a write that was given up does not appear later", detail);
             }
         }
         match self.forbidden.get(&request) {

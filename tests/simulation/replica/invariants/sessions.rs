@@ -13,7 +13,7 @@ use super::{Check, violation};
 const TOUCH_TICKS: u64 = 2;
 const TOUCH_US: u64 = 600_000;
 /// The maximum difference between two clocks, in per mille.
-const DRIFT_PER_MILLE: u64 = 45;
+pub const DRIFT_PER_MILLE: u64 = 45;
 
 /// A session.
 #[derive(Clone, Debug, Default)]

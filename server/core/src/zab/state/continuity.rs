@@ -1,0 +1,138 @@
+//! Decides whether a replica may keep its clients while it has no leader.
+//!
+//! It may if its log shows everything that happens to their sessions meanwhile. That needs leaders
+//! that log each move of a session to another connection, which versions up to 0.3 do not. A leader
+//! that does announces it before UPTODATE, with the last epoch that it had adopted before its own.
+//! No leader was established between the two: it would have left its epoch with one of the voters
+//! that promised the new one, and none of these is ahead of the leader.
+
+use znodefs_wire::Epoch;
+
+use super::ZabState;
+use crate::zab::event::PeerConnectionId;
+use crate::zab::leader::Leader;
+use crate::zab::packet::Packet;
+use crate::zab::sessions::NO_SESSION;
+use crate::zab::{Role, Zab};
+
+/// What connects the service of a replica with its previous one.
+#[derive(Debug, Default)]
+pub(in crate::zab) struct Continuity {
+    is_enabled: bool,
+    /// The epoch in which the replica last served clients, while it may keep them.
+    served: Option<Epoch>,
+    /// Whether the last service began without a gap.
+    is_unbroken: bool,
+    /// When the replica last heard from its leader, or as the leader from a quorum.
+    contact_at: u64,
+}
+
+impl Continuity {
+    /// Records that the replica serves in `epoch`, whose leader has announced `predecessor`.
+    pub(in crate::zab) fn begin(&mut self, epoch: Epoch, predecessor: Option<Epoch>) {
+        let predecessor = predecessor.filter(|_| self.is_enabled);
+        let both = self.served.zip(predecessor);
+        self.is_unbroken = both.is_some_and(|(served, before)| served == before || served == epoch);
+        self.served = predecessor.map(|_| epoch);
+    }
+
+    /// Records that the replica misses transactions, or does not serve again soon.
+    pub(in crate::zab) fn interrupt(&mut self) {
+        self.served = None;
+    }
+}
+
+impl Zab {
+    /// Lets the replica keep its clients without a leader. As a leader, the driver must then log the
+    /// moves of sessions.
+    pub fn enable_keeping_clients(&mut self) {
+        self.state.continuity.is_enabled = true;
+    }
+
+    /// Returns whether the replica may keep its clients. While it serves, that also means that its
+    /// leader logs the moves of sessions.
+    pub fn keeps_clients(&self) -> bool {
+        self.state.continuity.served.is_some()
+    }
+
+    /// Returns whether the kept clients may be served again, after [`StartServing`].
+    ///
+    /// [`StartServing`]: crate::zab::Effect::StartServing
+    pub fn continues_service(&self) -> bool {
+        self.state.continuity.is_unbroken
+    }
+
+    /// Returns when the replica last had contact with a quorum, after [`StopServing`].
+    ///
+    /// [`StopServing`]: crate::zab::Effect::StopServing
+    pub fn last_contact_ms(&self) -> u64 {
+        self.state.continuity.contact_at
+    }
+
+    /// Records the last contact of the role that ends.
+    pub(in crate::zab) fn note_last_contact(&mut self) {
+        match &self.role {
+            Role::Leading(leader) => leader.note_contact(&mut self.state),
+            Role::Following(follower) => self.state.continuity.contact_at = follower.heard_at,
+            Role::Looking | Role::Suspended | Role::Stalled | Role::Retired => {}
+        }
+    }
+}
+
+impl Leader {
+    /// Lets a leader that is a quorum by itself name no earlier epoch: sessions may have moved to it
+    /// without a transaction, while its disk was full.
+    pub(in crate::zab) fn check_predecessor(&mut self, state: &ZabState) {
+        if state.quorum.has_quorum(|id| id == state.id) {
+            self.predecessor = self.epoch;
+        }
+    }
+
+    /// Tells a learner that this leader logs moves. The packet is an answer about no session, which
+    /// older versions ignore.
+    pub(in crate::zab) fn announce_predecessor(
+        &self,
+        state: &mut ZabState,
+        connection: PeerConnectionId,
+    ) {
+        if state.continuity.is_enabled {
+            let timeout_ms = self.predecessor.0.cast_signed();
+            let valid = Some(true);
+            state
+                .send(connection, Packet::Revalidate { session_id: NO_SESSION, timeout_ms, valid });
+        }
+    }
+
+    /// Records when a quorum was last heard. Must be called before a learner is forgotten.
+    pub(in crate::zab) fn note_contact(&self, state: &mut ZabState) {
+        let heard_at = state.quorum.reached_by_quorum(|id| match self.handler(id) {
+            _ if id == state.id => state.now,
+            Some(handler) if handler.phase.is_synced() => handler.heard_at,
+            _ => 0,
+        });
+        state.continuity.contact_at = state.continuity.contact_at.max(heard_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_continues_only_if_every_leader_since_the_last_one_has_logged_moves() {
+        // The announcements in epoch 5 and in the next epoch, and whether the service continues.
+        for (first, (epoch, second), continues) in [
+            (Some(4), (8, Some(5)), true),
+            (Some(4), (5, Some(4)), true),
+            (Some(4), (8, Some(6)), false),
+            (Some(4), (8, Some(8)), false),
+            (Some(4), (8, None), false),
+            (None, (8, Some(5)), false),
+        ] {
+            let mut continuity = Continuity { is_enabled: true, ..Continuity::default() };
+            continuity.begin(Epoch(5), first.map(Epoch));
+            continuity.begin(Epoch(epoch), second.map(Epoch));
+            assert_eq!(continuity.is_unbroken, continues, "{first:?} {epoch} {second:?}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Keeps the clients of a replica while it has no leader (`quorum.holdClients`).
+//!
+//! A held connection takes no requests and sends nothing. Its replies and events collect in its
+//! outbox while the replica catches up, and are lost if it is closed. When the replica serves again,
+//! it renews the held sessions and waits for a `sync`. By then it has applied every transaction that
+//! it had asked for, and every [move](super::sessions::moves) or end of these sessions, which closes
+//! their connections. The remaining writes never became transactions, and are sent again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tracing::{info, warn};
+use znodefs_core::zab;
+
+use super::role_state::touch;
+use super::{Effects, Replica};
+use crate::shared::connection::{Connection, ConnectionId, Phase};
+
+#[derive(Debug)]
+struct HeldClient {
+    connection: Arc<Connection>,
+    /// The monotonic time in milliseconds at which it is disconnected.
+    until_ms: u64,
+}
+
+/// The connections that wait for a leader. Some may have been closed since.
+#[derive(Debug, Default)]
+pub(super) struct HeldClients {
+    clients: BTreeMap<ConnectionId, HeldClient>,
+    /// The earliest of their deadlines.
+    due_ms: Option<u64>,
+    /// The token of the `sync` that releases them.
+    pub confirmation: Option<u64>,
+}
+
+impl HeldClients {
+    pub(super) fn contains(&self, connection: ConnectionId) -> bool {
+        self.clients.contains_key(&connection)
+    }
+
+    pub(super) fn next_due_ms(&self) -> u64 {
+        self.due_ms.unwrap_or(u64::MAX)
+    }
+}
+
+/// Returns until when a client may wait, so that it has time to reach another replica.
+///
+/// The others may have gone on since `last_contact_ms`. An idle client had then been silent for up
+/// to a third of its timeout, and this replica takes the second third.
+fn patience_ends_ms(timeout_ms: u64, last_contact_ms: u64, last_heard_ms: u64) -> u64 {
+    (last_contact_ms + timeout_ms / 3).min(last_heard_ms + timeout_ms * 2 / 3)
+}
+
+impl Replica {
+    /// Like [`stop_serving`](Self::stop_serving), but holds the connections that can continue under
+    /// the next leader. The caller closes the others.
+    pub(crate) fn pause_serving(&mut self, last_contact_ms: u64, effects: &mut Effects) {
+        let limit_ms = self.now.monotonic_ms + self.config.limits.hold_ms;
+        for connection in self.by_session.values() {
+            let mut outbox = connection.outbox();
+            if outbox.phase != Phase::Established
+                || !self.role_state.submitted.can_continue(connection.id)
+            {
+                continue;
+            }
+            outbox.hold();
+            let last_heard_ms = connection.last_heard.get();
+            let until_ms = patience_ends_ms(outbox.timeout_ms, last_contact_ms, last_heard_ms);
+            let held =
+                HeldClient { connection: Arc::clone(connection), until_ms: until_ms.min(limit_ms) };
+            // A client that still waits from the previous election gets no more time.
+            self.held.clients.entry(connection.id).or_insert(held);
+        }
+        self.held.confirmation = None;
+        self.leave_role(effects);
+        self.disconnect_overdue_clients();
+    }
+
+    /// Asks the leader to confirm the held sessions, after [`start_serving`](Self::start_serving).
+    pub(crate) fn confirm_held_clients(&mut self, effects: &mut Effects) {
+        if self.leads_without_clients() {
+            self.disconnect_held_clients("the leader serves no clients (leaderServes=no)");
+        }
+        if self.held.clients.is_empty() {
+            return;
+        }
+        for HeldClient { connection, .. } in self.held.clients.values() {
+            let session_id = connection.outbox().session_id;
+            if !connection.outbox().is_held() || self.local.open.contains(session_id) {
+                continue;
+            }
+            match self.makes_transactions() {
+                true => connection.last_heard.set(self.now.monotonic_ms),
+                false => touch(session_id, connection, effects),
+            }
+        }
+        let token = self.role_state.submitted.next_token();
+        self.held.confirmation = Some(token);
+        effects.zab.push(zab::Event::Sync { token });
+    }
+
+    /// Serves the held clients again, after their confirmation.
+    pub(super) fn release_held_clients(&mut self, effects: &mut Effects) {
+        self.disconnect_overdue_clients();
+        self.end_revoked_sessions(effects);
+        let (mut clients, mut resent) = (0, 0);
+        for HeldClient { connection, .. } in std::mem::take(&mut self.held).clients.into_values() {
+            if !connection.outbox().is_held() {
+                self.give_up(&connection);
+                continue;
+            }
+            connection.outbox().release();
+            connection.wake();
+            clients += 1;
+            resent += self.continue_requests(&connection, effects);
+        }
+        self.process_held(effects);
+        info!(clients, resent, "kept the connections of clients");
+    }
+
+    /// Sends the pending requests of a connection to the new leader. Returns how many of them the
+    /// previous one had lost.
+    fn continue_requests(&mut self, connection: &Arc<Connection>, effects: &mut Effects) -> usize {
+        let (lost, unsent) = self.role_state.submitted.continue_after_sync(connection.id);
+        let session_id = connection.outbox().session_id;
+        let is_local = self.local.open.contains(session_id);
+        let database = Arc::clone(&self.database);
+        for request in &lost {
+            let tree = database.tree.read();
+            self.send_write(&tree, connection, session_id, is_local, request, effects);
+        }
+        self.submit_requests(connection, unsent, effects);
+        lost.len()
+    }
+
+    /// Closes all held connections.
+    pub(crate) fn disconnect_held_clients(&mut self, reason: &str) {
+        if !self.held.clients.is_empty() {
+            self.disconnect_clients_due(u64::MAX, reason);
+        }
+    }
+
+    /// Closes the held connections whose time is up, and notes when the next one is.
+    pub(super) fn disconnect_overdue_clients(&mut self) {
+        let reason = "no leader in time (quorum.holdClients, or a third of the session timeout)";
+        self.disconnect_clients_due(self.now.monotonic_ms, reason);
+    }
+
+    fn disconnect_clients_due(&mut self, by_ms: u64, reason: &str) {
+        let due = self.held.clients.extract_if(.., |_, held| held.until_ms <= by_ms);
+        let due: Vec<_> = due.map(|(_, held)| held.connection).collect();
+        self.held.due_ms = self.held.clients.values().map(|held| held.until_ms).min();
+        let clients = due.iter().filter(|connection| connection.outbox().is_held()).count();
+        if clients > 0 {
+            warn!(clients, %reason, "disconnected waiting clients");
+        }
+        due.iter().for_each(|connection| self.give_up(connection));
+    }
+
+    /// Closes a held connection. The outcome of its pending requests is unknown.
+    fn give_up(&mut self, connection: &Connection) {
+        connection.close();
+        self.by_connection.remove(&connection.id);
+        let session_id = connection.outbox().session_id;
+        if self.by_session.get(&session_id).is_some_and(|current| current.id == connection.id) {
+            self.by_session.remove(&session_id);
+        }
+        if let Some(audit) = &mut self.audit {
+            audit.abandon_connection(connection.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_third_of_the_timeout_remains_after_the_wait() {
+        assert_eq!(patience_ends_ms(9_000, 20_000, 19_000), 23_000);
+        assert_eq!(patience_ends_ms(9_000, 20_000, 15_000), 21_000, "a client that pings late");
+    }
+}

@@ -1,0 +1,145 @@
+//! Logs each move of a session to another connection, so that no replica keeps the former one.
+//!
+//! A new leader does not know where sessions are connected. Without these transactions, a replica
+//! that [holds](crate::replica::held_clients) a connection could send a write again that its client
+//! has given up, and has found missing through another replica. A client gets its session only when
+//! the move is committed. The transaction is that of a failed request, which all versions apply.
+
+use std::sync::Arc;
+
+use tracing::{debug, info, warn};
+use znodefs::wire::Decoder;
+use znodefs::{ErrorCode, SessionId, Zxid};
+use znodefs_core::request_processor::SessionOwner;
+use znodefs_core::session_tracker::LastHeard;
+use znodefs_core::tree::DataTree;
+use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
+
+use super::NO_SESSION;
+use crate::replica::forwarded_request::ForwardedRequest;
+use crate::replica::submitted::{NewClient, Submission, WaitingClient};
+use crate::replica::{Effects, Replica};
+use crate::shared::connection::Connection;
+
+/// The opcode of the request for a move, and the xid of its transaction. Clients use it for neither.
+pub(in crate::replica) const MOVE: i32 = -16;
+
+/// Returns whether a transaction has moved its session.
+fn is_move(txn: &Txn) -> bool {
+    txn.xid == MOVE && txn.body == TxnBody::Error(ErrorCode::SessionMoved.code())
+}
+
+impl Replica {
+    /// Asks the leader to move a session to a new connection.
+    pub(super) fn request_move(&mut self, client: NewClient, effects: &mut Effects) {
+        self.close_former_connection(client.session_id, effects);
+        let request = ForwardedRequest {
+            session_id: client.session_id,
+            xid: MOVE,
+            op_code: MOVE,
+            connection: client.connection.id.0,
+            is_local: false,
+            identities: None,
+            body: (client.timeout_ms as i32).to_be_bytes().to_vec().into(),
+        };
+        let connection = client.connection.id;
+        self.role_state
+            .submitted
+            .push(connection, Submission::Write(WaitingClient::ForMove(client)));
+        let database = Arc::clone(&self.database);
+        self.submit(&database.tree.read(), &request, effects);
+    }
+
+    /// Leader: handles the request for a move.
+    pub(in crate::replica) fn prepare_requested_move(
+        &mut self,
+        tree: &DataTree,
+        server: u8,
+        request: &ForwardedRequest,
+        effects: &mut Effects,
+    ) {
+        let Ok(timeout_ms) = Decoder::new(&request.body).read_int() else {
+            return warn!(peer = server, "ignored a malformed request from another replica");
+        };
+        let origin = TxnOrigin { server, connection: request.connection };
+        self.metrics.sessions_revalidated.add(u64::from(server != self.config.server_id.byte()));
+        let is_open = self.assign_session(tree, request.session_id, server, timeout_ms);
+        self.propose_move(request.session_id, origin, is_open, effects);
+    }
+
+    /// Leader: renews a session and accepts its requests only from `server`. Returns false if it is
+    /// not open.
+    pub(in crate::replica) fn assign_session(
+        &mut self,
+        tree: &DataTree,
+        session_id: SessionId,
+        server: u8,
+        timeout_ms: i32,
+    ) -> bool {
+        let last_heard = LastHeard::at(self.now.monotonic_ms);
+        self.processor.set_session_owner(tree, session_id, SessionOwner(u64::from(server)))
+            && self.sessions.attach(session_id, last_heard, timeout_ms.max(0) as u64)
+    }
+
+    /// Leader: proposes the move of an open session, or else its rejection. Returns the zxid.
+    pub(in crate::replica) fn propose_move(
+        &mut self,
+        session_id: SessionId,
+        origin: TxnOrigin,
+        is_open: bool,
+        effects: &mut Effects,
+    ) -> Option<Zxid> {
+        let notice = if is_open { ErrorCode::SessionMoved } else { ErrorCode::SessionExpired };
+        let wall_ms = self.now.wall_ms;
+        let txn =
+            self.prepare(|processor| processor.prepare_notice(session_id, MOVE, notice, wall_ms))?;
+        let zxid = txn.zxid;
+        self.propose(Txn { origin, ..txn }, effects);
+        Some(zxid)
+    }
+
+    /// Closes the connection from which a transaction moves its session.
+    pub(in crate::replica) fn apply_move(&mut self, txn: &Txn) {
+        if is_move(txn)
+            && let Some(former) = self.by_session.remove(&txn.session_id)
+        {
+            let to = txn.origin.server;
+            info!(client = %former.peer, session = %txn.session_id, to, "closed connection: session moved to another replica");
+            self.by_connection.remove(&former.id);
+            former.close();
+        }
+    }
+
+    /// Answers the client that has asked for a move.
+    pub(in crate::replica) fn answer_move(
+        &mut self,
+        tree: &DataTree,
+        txn: &Txn,
+        NewClient { connection, session_id, timeout_ms, read_only }: NewClient,
+        effects: &mut Effects,
+    ) {
+        if !is_move(txn) {
+            return self.reject_session(connection, session_id, read_only, NO_SESSION, effects);
+        }
+        debug!(client = %connection.peer, session = %session_id, "client resumed its session");
+        connection.last_heard.set(self.now.monotonic_ms);
+        self.track_unless_moved_on(tree, session_id, timeout_ms, &connection);
+        self.establish(&connection, session_id, timeout_ms, read_only, effects);
+    }
+
+    /// Leader: lets a connection renew its session, unless a later move has set another timeout.
+    fn track_unless_moved_on(
+        &mut self,
+        tree: &DataTree,
+        session_id: SessionId,
+        timeout_ms: u64,
+        connection: &Connection,
+    ) {
+        let owner = self.owner();
+        if self.makes_transactions()
+            && self.processor.check_session(tree, session_id, owner).is_ok()
+        {
+            self.sessions.attach(session_id, connection.last_heard.clone(), timeout_ms);
+        }
+    }
+}

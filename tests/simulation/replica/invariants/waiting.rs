@@ -1,0 +1,66 @@
+//! Checks the connections of a member that has lost its leader: it sends nothing new on them, and
+//! closes them a third of the session timeout after it last heard from another member.
+
+use znodefs_server::harness::{CoreEvent, MemberEvent, Phase, PortEvent};
+
+use super::sessions::DRIFT_PER_MILLE;
+use super::violation;
+use crate::replica::plan::Plan;
+use crate::replica::world::World;
+
+/// Covers the rounding to milliseconds, in microseconds.
+const ROUNDING_US: u64 = 3_000;
+
+impl World {
+    /// Records whether a member has contact with its ensemble, before it processes these events.
+    pub fn note_contact(&mut self, node: usize, events: &[CoreEvent]) {
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let hears = events.iter().any(|event| {
+            let CoreEvent::Member(MemberEvent::Port(event)) = event else { return false };
+            matches!(event, PortEvent::Message { .. } | PortEvent::Receiving { .. })
+        });
+        let is_quorum = process.driver.zab().quorum().has_quorum(|id| id == Plan::id(node));
+        if process.serving && (hears || is_quorum) {
+            process.contact_us = self.agenda.now();
+        }
+    }
+
+    /// Checks how long a member's clients have waited, after each of its turns.
+    pub fn look_at_waiting_clients(&mut self, node: usize) {
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let serves = process.service.status.borrow().serves_any_client();
+        let waited_us = self.agenda.now() - process.contact_us;
+        let mut check = Ok(());
+        for served in process.clients.values_mut() {
+            if serves {
+                served.sendable = None;
+                continue;
+            }
+            let sendable = served.client.sent_bytes() + served.client.unsent_bytes();
+            served.sendable.get_or_insert(sendable);
+            let outbox = served.client.connection().outbox();
+            let patience_us = outbox.timeout_ms * (1_000 + DRIFT_PER_MILLE) / 3 + ROUNDING_US;
+            if outbox.phase == Phase::Established && waited_us > patience_us {
+                let (session, timeout_ms) = (outbox.session_id, outbox.timeout_ms);
+                let detail = format!("{session} at node {node}: {waited_us} us of {timeout_ms} ms");
+                check = violation("a client waits at most a third of its timeout", detail);
+            }
+        }
+        self.check(check);
+    }
+
+    /// Checks what a member has sent on a connection.
+    pub fn check_silence(&mut self, node: usize, connection: usize) {
+        let process = self.nodes[node].process.as_ref();
+        let Some(served) = process.and_then(|one| one.clients.get(&connection)) else { return };
+        let session = served.client.connection().outbox().session_id;
+        // The reply to `closeSession` misleads no client.
+        let life = self.invariants.sessions.life(session);
+        if life.is_some_and(|life| life.closed.is_none())
+            && served.sendable.is_some_and(|sendable| served.client.sent_bytes() > sendable)
+        {
+            let detail = format!("node {node} answers {session}");
+            self.check(violation("a member without a leader answers nothing", detail));
+        }
+    }
+}
