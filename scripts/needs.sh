@@ -39,7 +39,7 @@ install_needs() {
     need '^(chaos|ensemble::faults::frozen_disk|mounting::(seal|units))::' e2fsprogs
     need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|production::setup)::' iproute2
     need '^(host_faults::machine|production::setup)::' faketime
-    need '^(ensemble::(roles|tls)|production::setup)::' openssl
+    need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl
     need '^production::commands::' curl
     need '^distribution::manual::' groff-base
     need '^distribution::quickstart::' busybox

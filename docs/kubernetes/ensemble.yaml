@@ -1,4 +1,5 @@
 # Three replicas for clients at znodefs:2181. Requires Kubernetes 1.28 and the secret znodefs; see containers.md.
+# Warning: every pod of the cluster can read, change and delete the whole tree. closed-ensemble.yaml prevents that.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,6 +41,8 @@ spec:
   ordinals: { start: 1 }
   # A new ensemble forms only when all voters are up. OrderedReady would wait for the first one forever.
   podManagementPolicy: Parallel
+  # DNS may return a pod's previous address for 30 seconds. Clients must find it again before the next pod restarts.
+  minReadySeconds: 35
   selector:
     matchLabels: { app: znodefs }
   template:
@@ -70,11 +73,15 @@ spec:
             - name: ZOO_MY_ID
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" }
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+            # Curator switches to these names, so they must resolve in every namespace.
             - name: ZOO_SERVERS
               value: >-
-                server.1=znodefs-1.znodefs-members:2888:3888;2181
-                server.2=znodefs-2.znodefs-members:2888:3888;2181
-                server.3=znodefs-3.znodefs-members:2888:3888;2181
+                server.1=znodefs-1.znodefs-members.$(NAMESPACE).svc.cluster.local:2888:3888;2181
+                server.2=znodefs-2.znodefs-members.$(NAMESPACE).svc.cluster.local:2888:3888;2181
+                server.3=znodefs-3.znodefs-members.$(NAMESPACE).svc.cluster.local:2888:3888;2181
             - name: ZOO_DATA_LOG_DIR
               value: /data
             # At the start, DNS may lack the pod's name or return its previous address.

@@ -1,4 +1,4 @@
-# Mounts the tree on /mnt/znodefs/tree of every node; see containers.md.
+# Mounts the tree of ensemble.yaml on /mnt/znodefs/tree of every node; see containers.md.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -23,6 +23,8 @@ spec:
       containers:
         - name: znode-mount
           image: znodefs:0.4.0
+          # The mount knows each replica, since the Service leads to one on a failed node for most of a minute. Status 1
+          # means that it could not start, as before the ensemble serves.
           # mkdir fails on a dead mount, which znode-mount replaces. seal keeps pods from writing to the node's disk
           # between two mounts. A container whose mount was taken over must not end, since it would take the mount
           # back at its restart. It mounts again if the other pod goes away, as when a rollout is undone.
@@ -31,11 +33,15 @@ spec:
             - -c
             - |
               tree=/mnt/znodefs/tree
+              source=znodefs-1.znodefs-members:2181,znodefs-2.znodefs-members:2181,znodefs-3.znodefs-members:2181
               mkdir -p $tree
               trap 'kill $!; wait; exit' TERM
               run() { "$@" & wait $!; }
-              serve() { run znode-mount -f "$@" --pid-file /tmp/mount.pid -o allow_other,nonempty,seal znodefs:2181 $tree; }
-              serve --take-over || exit
+              serve() { run znode-mount -f "$@" --pid-file /tmp/mount.pid -o allow_other,nonempty,seal $source $tree; }
+              until serve --take-over; do
+                [ $? = 1 ] || exit
+                run sleep 1
+              done
               while :; do
                 run sleep 1
                 run cat $tree/@status/state >/dev/null 2>&1 || serve
@@ -49,7 +55,12 @@ spec:
             exec:
               command: [test, -s, /tmp/mount.pid]
             periodSeconds: 1
-            failureThreshold: 120
+            failureThreshold: 600
+          # Gives the successor of a deleted pod the time to take the mount over.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sh, -c, 'timeout 20 tail --pid "$(cat /tmp/mount.pid)" -f /dev/null || true']
           resources:
             requests: { cpu: 50m, memory: 128Mi }
           # Bidirectional propagation requires it.

@@ -135,3 +135,59 @@ fn a_container_starts_with_a_secret_that_others_may_read() {
     let _process = container.start(&[("ZOO_CFG_EXTRA", &extra)]);
     container.wait_for_success("$ZNODE --auth sasl:a:b ls /");
 }
+
+#[test]
+fn a_container_joins_a_closed_ensemble_with_its_bundle() {
+    let container = Container::new();
+    let [quorum, election, metrics] = [(); 3].map(|()| free_port());
+    let ports = format!("--client-port $PORT --quorum-port {quorum} --election-port {election}");
+    container.sh(&format!("$ZNODE ensemble init prod 127.0.0.1 --alias localhost {ports}")).ok();
+    let extra = format!(
+        "metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider \
+         metricsProvider.httpHost=127.0.0.1 metricsProvider.httpPort={metrics}"
+    );
+    let variables = [
+        ("ZOO_BUNDLE", "prod/127.0.0.1.bundle"),
+        ("ZOO_CFG_EXTRA", &extra),
+        ("ZNODE_CONFIG", "data/etc/znodefs/client.conf"),
+    ];
+    let by_alias = "ZNODE_CONFIG=prod/client.conf $ZNODE -s localhost:$PORT";
+    let mut process = container.start(&variables);
+    container.wait_for_success(&format!("{by_alias} ls /"));
+    container.sh(&format!("{by_alias} create /greeting hello")).ok();
+    assert_ne!(container.sh("$ZNODE --connect-timeout 1s rm /greeting").code, 0);
+    for (path, status) in [("/live", 200), ("/ready", 200), ("/commands/dump", 404)] {
+        let answer = container.sh(&format!(
+            r"exec 3<>/dev/tcp/127.0.0.1/{metrics}; printf 'GET {path} HTTP/1.0\r\n\r\n' >&3; cat <&3"
+        ));
+        assert!(answer.ok().contains(&format!(" {status} ")), "{path}");
+    }
+    assert!(process.terminate(LIMIT).success());
+
+    container.sh("cp data/etc/znodefs/host.pem old.pem; $ZNODE ensemble renew prod").ok();
+    let _process = container.start(&variables);
+    container.wait_for_success(&format!("{by_alias} get /greeting"));
+    assert_eq!(container.sh("cmp data/etc/znodefs/host.pem old.pem").code, 1);
+}
+
+#[test]
+fn only_replicas_get_the_aliases_also_when_they_are_added_later() {
+    let container = Container::new();
+    container.sh("$ZNODE ensemble init prod zk1 --alias zk,127.0.0.9 --alias ::1").ok();
+    let names_of = |host: &str, option: &str| {
+        let script = format!(
+            "$ZNODE ensemble add prod {host} {option}
+            $ZNODE ensemble join --any-name --root {host} prod/{host}.bundle
+            openssl x509 -noout -ext subjectAltName -in {host}/etc/znodefs/host.pem"
+        );
+        container.sh(&script).ok()
+    };
+    let names = names_of("zk2", "--replica");
+    let expected = "DNS:zk2, DNS:zk, IP Address:127.0.0.9, IP Address:0:0:0:0:0:0:0:1\n";
+    assert!(names.contains(expected), "{names}");
+    assert!(!names_of("web1", "--write").contains("DNS:"));
+
+    let mut command = container.command(&[("ZOO_BUNDLE", "prod/web1.bundle")]);
+    let ran = Shell::new(&container.directory).run(&mut command);
+    ran.ends_saying(2, &["is not the bundle of a replica"]);
+}

@@ -55,7 +55,7 @@ type Body = BoxBody<Bytes, io::Error>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
     Everything,
-    /// Only `/metrics`, since backups and commands are not for everyone who reads metrics.
+    /// Only `/metrics` and the probes, since backups and commands are not for everyone.
     Metrics,
 }
 
@@ -140,9 +140,6 @@ impl Admin {
                 METRICS_FORMAT,
                 four_letter_word::prometheus(&self.shared),
             ),
-            path if self.offer == Offer::Metrics => {
-                failure(StatusCode::NOT_FOUND, path, "see /metrics")
-            }
             "/live" => text(StatusCode::OK, "live\n"),
             "/ready" => {
                 let status = self.shared.status.borrow().clone();
@@ -159,6 +156,9 @@ impl Admin {
                     }
                     (false, None) => text(StatusCode::SERVICE_UNAVAILABLE, "not serving\n"),
                 }
+            }
+            path if self.offer == Offer::Metrics => {
+                failure(StatusCode::NOT_FOUND, path, "see /metrics")
             }
             "" | "/commands" => json_response(StatusCode::OK, &commands::list()),
             path => match path.strip_prefix("/commands/") {

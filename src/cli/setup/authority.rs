@@ -1,5 +1,6 @@
 //! Creates keys and signs certificates. No I/O; times are seconds since 1970.
 
+use std::net::IpAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use openssl::x509::extension::{
     AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, SubjectAlternativeName,
     SubjectKeyIdentifier,
 };
-use openssl::x509::{X509, X509Builder, X509Name};
+use openssl::x509::{GeneralNameRef, X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
 use znodefs::tls::{groups_of, key_id, revocable, role_of, subject_of};
 use znodefs::wire::role::Role;
@@ -41,6 +42,8 @@ pub struct Identity {
     pub role: Role,
     /// Sorted.
     pub groups: Vec<Group>,
+    /// Further names of a replica, such as that of a load balancer.
+    pub aliases: Vec<HostName>,
     /// The name by which servers know a revoked key.
     pub key_id: String,
     /// See [`znodefs::wire::role::revocation`].
@@ -53,8 +56,11 @@ impl Identity {
     fn parse(pem: String) -> Option<Identity> {
         let certificate = X509::from_pem(pem.as_bytes()).ok()?;
         let der = certificate.to_der().ok()?.into();
+        let name: HostName = subject_of(&der)?.strip_prefix("CN=")?.parse().ok()?;
+        let names = certificate.subject_alt_names()?;
         Some(Identity {
-            name: subject_of(&der)?.strip_prefix("CN=")?.parse().ok()?,
+            aliases: names.iter().filter_map(host_name).filter(|alias| *alias != name).collect(),
+            name,
             role: role_of(&der)?,
             groups: groups_of(&der),
             key_id: key_id(&der)?,
@@ -73,6 +79,7 @@ impl Identity {
             name: &self.name,
             role: self.role,
             groups: &self.groups,
+            aliases: &self.aliases,
             generation: self.generation,
         }
     }
@@ -102,6 +109,8 @@ pub struct Claims<'a> {
     pub name: &'a HostName,
     pub role: Role,
     pub groups: &'a [Group],
+    /// Only a replica gets them.
+    pub aliases: &'a [HostName],
     pub generation: u64,
 }
 
@@ -165,7 +174,7 @@ impl Authority {
     fn certify(
         &self,
         key: &PKey<Private>,
-        Claims { name, role, groups, generation }: Claims<'_>,
+        Claims { name, role, groups, aliases, generation }: Claims<'_>,
         validity: Range<i64>,
     ) -> Result<Identity, Failure> {
         let mut usage = ExtendedKeyUsage::new();
@@ -180,10 +189,12 @@ impl Authority {
         }
         if role == Role::Replica {
             usage.server_auth();
-            match name.address() {
-                Some(_) => names.ip(name.as_str()),
-                None => names.dns(name.as_str()),
-            };
+            for name in std::iter::once(name).chain(aliases) {
+                match name.address() {
+                    Some(_) => names.ip(name.as_str()),
+                    None => names.dns(name.as_str()),
+                };
+            }
         }
         let mut builder = builder(&common_name(name.as_str())?, key, validity)?;
         builder.set_issuer_name(self.certificate.subject_name())?;
@@ -225,6 +236,13 @@ fn builder(
     let identifier = SubjectKeyIdentifier::new().build(&builder.x509v3_context(None, None))?;
     builder.append_extension(identifier)?;
     Ok(builder)
+}
+
+fn host_name(name: &GeneralNameRef) -> Option<HostName> {
+    let Some(bytes) = name.ipaddress() else { return name.dnsname()?.parse().ok() };
+    let version_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let address = version_4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    address.ok()?.to_string().parse().ok()
 }
 
 fn new_key() -> Result<PKey<Private>, ErrorStack> {

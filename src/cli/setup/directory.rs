@@ -69,7 +69,10 @@ impl Directory {
         groups: &[Group],
         validity: Range<i64>,
     ) -> Result<(), Failure> {
-        let claims = Claims { name, role, groups, generation: self.roster.generation(name) };
+        let replica = self.roster.hosts.iter().find(|host| host.server_id.is_some());
+        let aliases = replica.map_or(&[][..], |host| &host.identity.aliases);
+        let claims =
+            Claims { name, role, groups, aliases, generation: self.roster.generation(name) };
         self.roster.add(self.authority.issue(claims, validity)?)
     }
 

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{
     Background, Directory, Feature, Mount, Production, Server, Shell, WireClient, Znoded, binary,
-    wait_until,
+    free_port, wait_until,
 };
 
 use crate::{LIMIT, Place, process, send};
@@ -120,20 +120,71 @@ fn a_reload_of_the_unit_names_the_successor_as_its_main_process() {
     assert!(WireClient::connect(&server.address()).stat("/member").is_none());
 }
 
-/// Runs the script of the DaemonSet's container until it has mounted.
-fn start_pod(place: &Place, source: &str, name: &str) -> Background {
-    let manifest =
-        std::fs::read_to_string(source_directory().join("docs/kubernetes/mount.yaml")).unwrap();
+/// Returns a DaemonSet's manifest with the paths of the test.
+fn manifest(file: &str, place: &Place, name: &str) -> String {
+    let text = std::fs::read_to_string(source_directory().join("docs/kubernetes").join(file));
+    let text = text.unwrap().replace("/tmp/mount.pid", &format!("{name}.pid"));
+    let text = text.replace("/tmp/host", place.directory.join("host").to_str().unwrap());
+    let text = text.replace("znode-mount", binary("znode-mount").to_str().unwrap());
+    let text = text.replace("znode ensemble", &format!("{} ensemble", binary("znode").display()));
+    text.replace("/mnt/znodefs/tree", place.mountpoint.to_str().unwrap())
+}
+
+/// Starts the script of the DaemonSet's container.
+fn spawn_pod(place: &Place, manifest: &str, name: &str) -> Background {
     let lines = manifest.lines().skip_while(|line| line.trim() != "- |").skip(1);
     let script: Vec<_> = lines.take_while(|line| !line.contains("readinessProbe")).collect();
-    let script = script.join("\n").replace("znode-mount", binary("znode-mount").to_str().unwrap());
-    let script = script.replace("znodefs:2181", source);
-    let script = script.replace("/mnt/znodefs/tree", place.mountpoint.to_str().unwrap());
-    let script = script.replace("/tmp/mount.pid", &format!("{name}.pid"));
-    std::fs::write(place.directory.join(name), script).unwrap();
-    let pod = Background::start(&place.directory, &format!("exec sh {name}"));
+    std::fs::write(place.directory.join(name), script.join("\n")).unwrap();
+    Background::start(&place.directory, &format!("exec sh {name} 2>{name}.log"))
+}
+
+fn wait_until_ready(place: &Place, name: &str) {
     wait_until("it is ready", LIMIT, || place.directory.join(format!("{name}.pid")).exists());
+}
+
+/// Runs the pod of the open ensemble until it has mounted.
+fn start_pod(place: &Place, source: &str, name: &str) -> Background {
+    let members = [1, 2, 3].map(|id| format!("znodefs-{id}.znodefs-members:2181")).join(",");
+    let manifest = manifest("mount.yaml", place, name).replace(&members, &format!("'{source}'"));
+    let pod = spawn_pod(place, &manifest, name);
+    wait_until_ready(place, name);
     pod
+}
+
+#[test]
+fn the_pod_of_a_closed_ensemble_waits_for_it_and_when_deleted_for_its_successor() {
+    let place = Place::new();
+    let [client, quorum, election] = [(); 3].map(|()| free_port());
+    let znode = binary("znode").display().to_string();
+    let setup = format!(
+        "{znode} ensemble init prod 127.0.0.1 --client-port {client} --quorum-port {quorum} \
+             --election-port {election}
+         {znode} ensemble add prod nodes --write
+         {znode} ensemble join --any-name --root replica prod/127.0.0.1.bundle"
+    );
+    place.sh(&setup).ok();
+    let manifest = |name| manifest("closed-mount.yaml", &place, name).replace("/bundle/", "prod/");
+    let mut old = spawn_pod(&place, &manifest("old"), "old");
+    wait_until("a start fails", 2 * LIMIT, || place.sh("grep 'refused' old.log").code == 0);
+    let replica = format!("exec {} replica/etc/znodefs/zoo.cfg", binary("znoded").display());
+    let _replica = Background::start(&place.directory, &replica);
+    wait_until_ready(&place, "old");
+    place.sh("mkdir $MNT/member@eph").ok();
+
+    let text = manifest("old");
+    let hook = text.lines().find_map(|line| line.trim().strip_prefix("command: [sh, -c, '"));
+    let hook = format!("{}; touch stopped", hook.unwrap().trim_end_matches("']"));
+    let mut hook = Background::start(&place.directory, &hook);
+    wait_until("the hook waits", LIMIT, || {
+        place.sh("pgrep --full \"^tail --pid $(cat old.pid) \"").code == 0
+    });
+    assert!(!place.directory.join("stopped").exists());
+    let mut new = spawn_pod(&place, &manifest("new"), "new");
+    assert_eq!(hook.code(), 0);
+    old.process().terminate(LIMIT);
+    wait_until_ready(&place, "new");
+    place.sh("rmdir $MNT/member@eph").ok();
+    new.process().terminate(LIMIT);
 }
 
 fn wait_until_standing_by(place: &Place, pod: &mut Background) {

@@ -29,6 +29,9 @@ pub struct InitCommand {
     /// Names or addresses by which all hosts reach the replicas; usually three or five
     #[arg(value_name = "HOST", required = true)]
     replicas: Vec<HostName>,
+    /// Further name of all replicas, such as that of a load balancer or a Service (repeatable)
+    #[arg(long = "alias", value_name = "NAME", value_delimiter = ',')]
+    aliases: Vec<HostName>,
     #[command(flatten)]
     ports: Ports,
     #[command(flatten)]
@@ -39,8 +42,8 @@ impl InitCommand {
     pub fn run(self) -> Result<(), Failure> {
         let authority = Authority::generate(machine::now())?;
         let issue = |name, role| {
-            authority
-                .issue(Claims { name, role, groups: &[], generation: 0 }, self.lifetime.validity())
+            let claims = Claims { name, role, groups: &[], aliases: &self.aliases, generation: 0 };
+            authority.issue(claims, self.lifetime.validity())
         };
         let administrator = "admin".parse().map_err(Failure::failed)?;
         let mut identities = vec![issue(&administrator, Role::Admin)?];
