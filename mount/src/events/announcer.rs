@@ -88,6 +88,15 @@ impl Announcer {
         }
     }
 
+    /// Records the target of a local rename. That may have set the data of a znode whose creation
+    /// was still to be reported.
+    pub(crate) fn note_name_taken(&mut self, znode: &str) {
+        self.changes.note_local(znode, LocalChange::Replaced);
+        if self.announced.child(znode).is_none() {
+            self.announced.note(znode, Child::default());
+        }
+    }
+
     /// Records that programs know of a rename that has set the data of its target.
     pub(crate) fn note_replaced_value(&mut self, znode: &str, zxid: Zxid) {
         let is_newer = self.announced.child(znode).is_some_and(|known| known.mzxid < zxid);

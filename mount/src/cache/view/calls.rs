@@ -8,7 +8,6 @@ use znodefs::{Acl, Stat};
 
 use super::KernelView;
 use crate::cache::{Dentry, Inode, Moment};
-use crate::events::remote_changes::LocalChange;
 use crate::tree::{Content, Shape, Znode};
 
 /// The outcome of a request. A [`Moment`] is the one before the request was sent.
@@ -48,7 +47,7 @@ impl KernelView {
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
-            Outcome::NameTaken(path) => announcer.changes.note_local(path, LocalChange::Replaced),
+            Outcome::NameTaken(path) => announcer.note_name_taken(path),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }

@@ -20,6 +20,10 @@ use crate::inotify::plan::{self, RenamePlan};
 use crate::inotify::policy::{Step, decide};
 use crate::kernel::{Kernel, ReplayError};
 
+/// How often the rename of a file is planned. A program that looks up the old name meanwhile makes
+/// the kernel forget the inode that the plan names.
+const PLANS_MAX: u32 = 4;
+
 impl Replayer {
     /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
     pub(super) async fn replay_rename(
@@ -42,12 +46,18 @@ impl Replayer {
         let mut target = self.case(&rename.to, number, set, &reading);
         target.sequel.replayed = None;
         let closes = self.closes_after_rename.load(Ordering::Relaxed);
-        let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
-        let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
-        let mut steps = decide(plan.state);
-        if steps.contains(&Step::Move) && !self.rename(kernel, rename, &source, &plan).await {
-            steps = decide(plan.state.refused());
-        }
+        let mut plans = 1..PLANS_MAX;
+        let (steps, moved) = loop {
+            let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
+            let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
+            let steps = decide(plan.state);
+            if !steps.contains(&Step::Move) || self.rename(kernel, rename, &source, &plan).await {
+                break (steps, moved);
+            }
+            if plan.shape.is_directory() || plans.next().is_none() {
+                break (decide(plan.state.refused()), moved);
+            }
+        };
         if steps.contains(&Step::Remove) && !self.replay_one(kernel, &source).await {
             return false;
         }
@@ -114,7 +124,9 @@ impl Replayer {
             self.tree.sleep(RETRY_PAUSE * attempt.min(1)).await;
             let _ = self.execute(kernel, &plan.look_up_source).await;
         }
-        if result.is_ok() {
+        if let Err(error) = &result {
+            tracing::debug!(from = %rename.from, ?error, "the kernel has refused a rename");
+        } else {
             let mut view = self.cache.lock();
             view.advance(Progress::ReplayedPast(source.znode, &source.remote, None));
             if !rename.keeps_target {
