@@ -8,6 +8,7 @@ mod disk;
 
 use std::collections::BTreeMap;
 
+use libc::ENOENT;
 use znodefs::Acl;
 
 use crate::Random;
@@ -47,6 +48,8 @@ pub enum Command {
     Hold(Name),
     /// `echo VALUE >&3` with an fsync. After an error, the shell closes the descriptor.
     WriteHeld(String),
+    /// fchmod(2) of descriptor 3, which is closed after an error.
+    ChmodHeld(u32),
     /// `mkdir lock@pid=$$`
     Lock,
     /// `rmdir lock@pid=$$`
@@ -168,6 +171,8 @@ pub struct Oracle {
     /// For each host, the oldest of them that it may still read.
     oldest: [usize; HOSTS],
     values: usize,
+    /// The name of the last command, about which the next is most likely to be wrong.
+    last_name: Name,
 }
 
 /// A command with its result so far.
@@ -185,7 +190,15 @@ impl Oracle {
         let present = vec![Disk::default()];
         let random = Random::from_seed(seed);
         let past = vec![present.clone()];
-        Oracle { promises, random, present, past, oldest: [0; HOSTS], values: 0 }
+        Oracle {
+            promises,
+            random,
+            present,
+            past,
+            oldest: [0; HOSTS],
+            values: 0,
+            last_name: NAMES[0],
+        }
     }
 
     fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
@@ -217,8 +230,9 @@ impl Oracle {
     /// Prefers commands that succeed, now or in a recent state.
     fn command(&mut self, host: usize) -> Command {
         loop {
-            let (name, other) = (self.pick(&NAMES), self.pick(&NAMES));
-            let command = match self.random.between(0, 26) {
+            let (any, other) = (self.pick(&NAMES), self.pick(&NAMES));
+            let name = self.pick(&[any, self.last_name]);
+            let command = match self.random.between(0, 28) {
                 0..3 => Command::Write(name, self.value()),
                 3..5 => Command::Append(name, self.value()),
                 5 => Command::Touch(name),
@@ -234,6 +248,9 @@ impl Oracle {
                 21..24 => Command::Read(name),
                 24 => Command::Stat(name),
                 25 => Command::List(self.pick(&["a", "b"])),
+                26.. if self.present[0].has_descriptor(host) => {
+                    Command::ChmodHeld(self.pick(&[0o700, 0o755, 0o750]))
+                }
                 _ => continue,
             };
             let age = self.pick(&[0, 0, 0, 2, 4, 6]);
@@ -241,6 +258,7 @@ impl Oracle {
             if then.is_some_and(|disk| disk.reply(host, &command).is_ok())
                 || self.pick(&[0, 1, 2]) == 0
             {
+                self.last_name = name;
                 return command;
             }
         }
@@ -323,13 +341,20 @@ impl Oracle {
         for read in &reads {
             ends.iter_mut().for_each(|disk| disk.note_failure(read.host, read.command));
         }
+        let has_changed = self.present[0].tree() != *tree;
         self.present.clear();
         for disk in ends {
             if !self.present.contains(&disk) {
                 self.present.push(disk);
             }
         }
-        for change in changes.iter().filter(|change| change.reply.is_ok()) {
+        // A call about a removed file reaches no server, and neither may a rename.
+        let is_sent = |change: &&Running| match change.command {
+            Command::WriteHeld(_) | Command::ChmodHeld(_) => false,
+            Command::Move(..) => change.reply.is_ok() && has_changed,
+            _ => change.reply.is_ok(),
+        };
+        for change in changes.iter().filter(is_sent) {
             // After a race it has seen its own change, but perhaps not the other.
             self.oldest[change.host] = self.past.len() + usize::from(changes.len() == 1);
         }
@@ -346,6 +371,7 @@ impl Oracle {
         for (index, running) in rest.iter().enumerate() {
             let (mut next, mut rest) = (disk.clone(), rest.to_vec());
             let Running { host, command, reply, progress } = running;
+            let is_move = matches!(command, Command::Move(..));
             let is_stale = **reply == Err(libc::ESTALE)
                 && disk.may_be_stale(*host, command, progress, self.promises.follows_renames);
             if is_stale {
@@ -358,12 +384,29 @@ impl Oracle {
                     Progress::Done(Err(_)) if **command == Command::Unlock && reply.is_err() => {
                         rest.remove(index);
                     }
+                    Progress::Done(Err(ENOENT)) if self.is_move_to_itself(running, disk) => {
+                        rest.remove(index);
+                    }
+                    // The kernel compares the parents that it has found at different times.
+                    Progress::Done(Err(_)) if is_move && **reply == Err(libc::ENOTEMPTY) => {
+                        rest.remove(index);
+                    }
                     Progress::Done(_) => continue,
                     progress => rest[index].progress = progress,
                 }
             }
             self.explore(&next, &rest, passed, ends);
         }
+    }
+
+    /// The guide: the kernel ends a rename itself if an old name and a new one lead to one inode.
+    fn is_move_to_itself(&self, running: &Running, now: &Disk) -> bool {
+        let Command::Move(from, to) = running.command else { return false };
+        let oldest =
+            if self.promises.is_fresh { self.past.len() - 1 } else { self.oldest[running.host] };
+        let states = || self.past[oldest..].iter().flatten().chain([now]);
+        let is_target = |inode| states().any(|disk| disk.inode(to) == Some(inode));
+        running.reply.is_ok() && states().filter_map(|disk| disk.inode(from)).any(is_target)
     }
 
     fn is_old_or_present(&self, read: &Running, passed: &[Disk]) -> bool {
@@ -381,10 +424,8 @@ impl Oracle {
 /// Returns whether the kernel can return an error without asking for a change.
 fn is_of_lookup(command: &Command, errno: i32) -> bool {
     match (command, errno) {
-        (Command::Unlock, _) => false,
+        (Command::Unlock | Command::ChmodHeld(_), _) => false,
         (Command::Move(from, to), libc::ENOTEMPTY) => from.starts_with(to),
-        _ => {
-            [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::EEXIST, libc::EINVAL].contains(&errno)
-        }
+        _ => [ENOENT, libc::ENOTDIR, libc::EISDIR, libc::EEXIST, libc::EINVAL].contains(&errno),
     }
 }

@@ -83,6 +83,9 @@ pub(crate) struct Inode {
     pub is_accessed: bool,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
+    /// The first reported transaction that has deleted its path after a state of it.
+    #[serde(skip)]
+    deleted_by: Option<Zxid>,
     /// Whether a reply has shown its deletion before the replay could remove it by its name.
     is_displaced: bool,
     /// Whether its state is from an earlier session, so that a restore may have undone it.
@@ -111,6 +114,7 @@ impl Inode {
             shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_accessed: number == ROOT,
             changed_after: None,
+            deleted_by: None,
             is_displaced: false,
             may_go_back: false,
             lookups: 0,
@@ -615,6 +619,7 @@ impl InodeTable {
         acl: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
         let replaced = self.unlink(to.parent, to.name);
+        self.drop_arrivals(to_path);
         let Some(Inode { number, path: from_path, .. }) =
             self.find(from.parent, from.name).cloned()
         else {
@@ -628,11 +633,14 @@ impl InodeTable {
             inode.znode.acl = acl;
         }
         self.names.entry(to.parent).or_default().insert(inode.name.clone(), number);
+        let source = number;
         for number in self.within(&from_path) {
             let Some(inode) = self.inodes.get_mut(&number) else { continue };
             let path: Arc<str> = format!("{to_path}{}", &inode.path[from_path.len()..]).into();
-            if let Some(stat) = created.get(&*path) {
-                inode.znode.stat = *stat;
+            match created.get(&*path) {
+                Some(stat) if inode.was_deleted_before(stat.mzxid) && number != source => continue,
+                Some(stat) => inode.znode.stat = *stat,
+                None => {}
             }
             self.set_path(number, path);
         }

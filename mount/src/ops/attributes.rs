@@ -8,9 +8,9 @@ use znodefs::Acl;
 use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
-use super::moved::{in_place, refresh};
+use super::moved::{in_place, is_by_path, refresh};
 use super::{Filesystem, lookup, privacy};
-use crate::cache::{Inode, Outcome};
+use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
 use crate::files::FileHandle;
@@ -30,8 +30,14 @@ pub(crate) async fn setattr(
     change: AttributeChange,
 ) -> Result<FileAttr> {
     fs.access.check_writable()?;
+    if fs.cache.inode(number)?.is_live() {
+        files::prove_rename(fs, number).await?;
+    }
     let meant = &fs.cache.inode(number)?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
+        // The file may live on under a name that the mount has not learnt.
+        let is_lost = meant.presence == Presence::Gone && !is_by_path(fs, caller, number).await;
+        require(!is_lost, Errno::ESTALE)?;
         set_ownership(fs, caller, meant, change).await?;
     }
     if change.sets_times() {

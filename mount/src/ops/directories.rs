@@ -171,8 +171,9 @@ impl Listings {
         let view = self.cache.lock();
         children.retain(|name| !view.is_hidden(&directory.path, name));
         drop(view);
-        let (listing, unshown) =
-            DirectoryListing::new(children, stat.data_length > 0, directory.is_root());
+        // A file may have taken the directory's name.
+        let has_data = stat.data_length > 0 && (directory.is_root() || directory.is(&stat));
+        let (listing, unshown) = DirectoryListing::new(children, has_data, directory.is_root());
         if let Some(first) = unshown.first()
             && !self.is_unshown_logged.swap(true, Ordering::Relaxed)
         {

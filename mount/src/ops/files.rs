@@ -76,9 +76,7 @@ pub(crate) async fn open(
     }
     fs.barriers.settle(number).await;
     commit(fs, Trigger::Open, caller.thread, number, None).await?;
-    if moved::is_unproven(&fs.cache.lock(), number) {
-        Box::pin(prove_rename(fs, number)).await?;
-    }
+    prove_rename(fs, number).await?;
     let mut inode = fs.cache.live_inode(number)?;
     if !mode.is_plain_read() {
         inode = Box::pin(refresh(fs, &meant)).await?;
@@ -124,15 +122,21 @@ pub(crate) async fn open(
     Ok(opened)
 }
 
-/// Ends the doubt about a rename that an inode has followed, before another descriptor shares it.
-async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
+/// Ends the doubt about a rename that an inode has followed, before a call acts on its new znode.
+pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
+    if !moved::is_unproven(&fs.cache.lock(), number) {
+        return Ok(());
+    }
     let (inode, files) = (fs.cache.live_inode(number)?, fs.files.of(number));
     if files.is_empty() {
         moved::note_unopened(&mut fs.cache.lock(), number);
         return Ok(());
     }
-    let found =
-        newest_content(fs, &inode).await.unless(ErrorCode::NoAuth)?.flatten().map(Value::of);
+    let found = Box::pin(newest_content(fs, &inode))
+        .await
+        .unless(ErrorCode::NoAuth)?
+        .flatten()
+        .map(Value::of);
     let last = files.iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
     if !moved::confirm(&mut view, number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {

@@ -8,10 +8,11 @@ use fuser::Errno;
 use znodefs::ErrorCode::{NoAuth, NoNode};
 
 use super::Filesystem;
+use super::files::prove_rename;
 use super::lookup::{LookupReply, note_found};
 use crate::cache::Inode;
 use crate::cache::recent::Act;
-use crate::cache::view::moved::follow_queued;
+use crate::cache::view::moved::{follow_queued, unproven};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless};
@@ -156,6 +157,12 @@ pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
     let is_repeated = fs.repetitions.is_repeating(caller.thread, fs.tree.now());
     if !is_repeated || !fs.tree.is_connected() || fs.tree.catch_up().await.is_err() {
         return lookup.await;
+    }
+    // The call has no further attempt, so it must not find a file that then proves to be another.
+    let doubtful = unproven(&fs.cache.lock());
+    for number in doubtful {
+        // The call itself gets the error of a file that it needs.
+        let _ = Box::pin(prove_rename(fs, number)).await;
     }
     let found = lookup.await;
     let inode = found.as_ref().ok().map(|entry| entry.attributes.ino.0);

@@ -284,9 +284,12 @@ async fn try_rename(
         move_files(fs, &format!("{}{}", to.path, &moved.path[from.path.len()..]), moved, &stats);
     }
     drop((renaming, barriers));
-    if let Some(stat) = kept.and(stats.get(&to.path)) {
-        to.remember(fs, asked, Content { data: source.data.clone(), stat: *stat });
-        store_moved(fs, to, source).await;
+    if let Some((kept, _)) = kept {
+        // A lost reply has no stats.
+        if let Some(stat) = stats.get(&to.path) {
+            to.remember(fs, asked, Content { data: source.data.clone(), stat: *stat });
+        }
+        store_moved(fs, to, &kept.stat, source).await;
     }
     Ok(true)
 }
@@ -412,15 +415,26 @@ fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<S
     }
 }
 
-/// Stores the source's metadata with a target whose data was replaced.
-async fn store_moved(fs: &Filesystem, to: &Place, source: &MovedZnode) {
-    let Some(inode) = fs.cache.find(to.parent, &to.shown) else { return };
-    let stored = store(fs, &inode, |znode| {
+/// Stores the source's metadata with the znode `kept`, whose data was replaced.
+async fn store_moved(fs: &Filesystem, to: &Place, kept: &Stat, source: &MovedZnode) {
+    let change = |znode: &Znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
         let is_opened = fs.access.is_private(&znode.acl) && !source.acl.iter().any(is_masked);
         let acl = if is_opened { &source.acl } else { &*znode.acl };
         source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(acl)
-    });
+    };
+    let stored = async {
+        if let Some(inode) = fs.cache.find(to.parent, &to.shown) {
+            return store(fs, &inode, change).await;
+        }
+        // After a lost reply, the name has no inode.
+        let target = Target::new(&*to.path, kept);
+        let found = fs.tree.fetch(&to.path, None).await?;
+        let found = found.filter(|it| target.is(&it.stat) && !it.acl.is_empty());
+        let found = found.ok_or_else(|| target.missing())?;
+        let acl = fs.access.storable(change(&found), &found.acl);
+        fs.tree.update_acl(&target, &acl, Some(found.stat.aversion)).await.map(drop)
+    };
     if let Err(error) = stored.await {
         // The rename has succeeded and cannot be rolled back.
         tracing::info!(path = %source.path, %error, "renamed without mode and times");
@@ -460,7 +474,7 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
         fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, &stats);
-        store_moved(fs, place, moved).await;
+        store_moved(fs, place, &znode.stat, moved).await;
     }
     Ok(true)
 }

@@ -56,6 +56,10 @@ impl Disk {
         }
     }
 
+    pub(super) fn inode(&self, name: Name) -> Option<usize> {
+        self.names.get(name).map(|(inode, _)| *inode)
+    }
+
     pub(super) fn has_descriptor(&self, host: usize) -> bool {
         self.shells[host].held.is_some()
     }
@@ -84,6 +88,11 @@ impl Disk {
         match (unfenced.reply(host, command), reply) {
             // The two names of a path are looked up at different times.
             (Err(ENOENT | ENOTDIR), Err(ENOENT | ENOTDIR)) => true,
+            (Err(_), Err(_)) if matches!(command, Command::Move(..)) => true,
+            // The directory was removed after it was opened.
+            (Err(ENOENT | ENOTDIR), Ok(names)) if matches!(command, Command::List(_)) => {
+                names.is_empty()
+            }
             (own, _) => own == *reply,
         }
     }
@@ -98,7 +107,7 @@ impl Disk {
     ) -> bool {
         let Shell { held, redirected, is_fenced } = &self.shells[host];
         let descriptor = match command {
-            Command::WriteHeld(_) => *held,
+            Command::WriteHeld(_) | Command::ChmodHeld(_) => *held,
             _ => redirected.filter(|_| *progress == Progress::Open),
         };
         // The guide: two quick renames can look like a removal.
@@ -113,7 +122,7 @@ impl Disk {
         let shell = &mut self.shells[host];
         shell.redirected = None;
         match command {
-            Command::Hold(_) | Command::WriteHeld(_) => shell.held = None,
+            Command::Hold(_) | Command::WriteHeld(_) | Command::ChmodHeld(_) => shell.held = None,
             Command::Unlock => shell.is_fenced = false,
             _ => {}
         }
@@ -121,7 +130,9 @@ impl Disk {
 
     pub(super) fn step(&mut self, host: usize, command: &Command, progress: &Progress) -> Progress {
         use Command::{Append, Lock, Touch, Write};
+        let is_removed = self.shells[host].held.is_some_and(|it| self.name_of(it.inode).is_none());
         let result = match (command, progress) {
+            (Command::WriteHeld(_) | Command::ChmodHeld(_), _) if is_removed => Ok(String::new()),
             _ if self.shells[host].is_fenced && !command.is_read() && *command != Lock => {
                 Err(ESTALE)
             }
@@ -154,6 +165,10 @@ impl Disk {
             Command::WriteHeld(value) => {
                 self.write(held, |old| format!("{old}{value}"));
                 self.shells[host].held.iter_mut().for_each(|held| held.renames = 0);
+            }
+            Command::ChmodHeld(mode) => {
+                let name = held.and_then(|held| self.name_of(held.inode)).ok_or(ENOENT)?;
+                self.find(name)?.mode = *mode;
             }
             Command::Chmod(name, mode) => self.find(name)?.mode = *mode,
             Command::Move(from, to) => self.rename(host, from, to)?,

@@ -60,6 +60,11 @@ impl Shell<'_> {
                 file.write_all(value.as_bytes()).and_then(|()| file.sync_all())?;
                 self.held = Some(file);
             }
+            Command::ChmodHeld(mode) => {
+                let file = self.held.take().expect("a descriptor");
+                file.set_permissions(PermissionsExt::from_mode(*mode))?;
+                self.held = Some(file);
+            }
             Command::Lock => fs::DirBuilder::new().mode(0o755).create(lock)?,
             Command::Unlock => fs::remove_dir(lock)?,
             Command::Read(name) => return fs::read_to_string(path(name)),

@@ -164,6 +164,13 @@ impl Shell<'_> {
                     return Err(errno);
                 }
             }
+            Command::ChmodHeld(mode) => {
+                let file = self.held.as_ref().ok_or(Errno::EBADF)?;
+                if let Err(errno) = machine.fchmod(caller, file, *mode).await {
+                    self.close().await;
+                    return Err(errno);
+                }
+            }
             Command::Lock => machine.mkdir(caller, &lock).await?,
             Command::Unlock => machine.unlink(caller, &lock, Some(true)).await?,
             Command::Read(name) => return Ok(machine.read(caller, name).await?.content),

@@ -29,6 +29,11 @@ impl Inode {
         last_zxid(&self.znode.stat)
     }
 
+    /// Returns whether events show that its znode was gone before a transaction.
+    pub(crate) fn was_deleted_before(&self, zxid: Zxid) -> bool {
+        self.deleted_by.is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
+    }
+
     /// Returns whether the znode that was found at its path is its own. Events do not tell the
     /// czxid of a target that a rename has set, but only one znode can have spanned that rename.
     pub(crate) fn is(&self, found: &Stat) -> bool {
@@ -40,6 +45,22 @@ impl Inode {
 }
 
 impl InodeTable {
+    /// Records a deletion, so that no rename of a later znode takes the inodes at its path along.
+    pub(in crate::cache) fn note_deletion(&mut self, path: &str, zxid: Zxid) {
+        for number in self.paths.get(path).into_iter().flatten() {
+            let inode = self.inodes.get_mut(number).filter(|it| !it.was_deleted_before(zxid));
+            inode.into_iter().for_each(|inode| inode.deleted_by = Some(zxid));
+        }
+    }
+
+    /// Ends the files that remote renames have brought to a path, which a local one replaces.
+    pub(super) fn drop_arrivals(&mut self, path: &str) {
+        let arrived = self.at_path(path).filter(|it| it.was_renamed() && it.shape.is_leaf());
+        for number in arrived.map(|inode| inode.number).collect::<Vec<_>>() {
+            self.vanish(number, false);
+        }
+    }
+
     /// Gives an inode at or below the source of a rename its new znode.
     pub(in crate::cache) fn follow(&mut self, number: u64, rename: &Rename) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };

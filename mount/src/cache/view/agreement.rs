@@ -19,6 +19,10 @@ impl KernelView {
 
     fn disagreement_about(&self, inode: &Inode) -> Option<String> {
         let (answers, path) = (&self.answers, &*inode.path);
+        // Programs do not see an abandoned lock directory.
+        if answers.mirror.kind(path).is_some_and(|znode| znode.is_abandoned()) {
+            return None;
+        }
         let state = answers.mirror.kind(path).map(|znode| znode.stat);
         let is_current = answers.values.has(path, answers.now, Duration::MAX);
         let value = answers.values.peek(path).filter(|_| is_current);

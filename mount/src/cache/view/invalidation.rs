@@ -41,6 +41,7 @@ impl KernelView {
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
+            change.zxid.into_iter().for_each(|it| self.inodes.note_deletion(&change.path, it));
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
         if let Some(parent) = parent {

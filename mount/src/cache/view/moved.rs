@@ -3,7 +3,7 @@
 
 mod transit;
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use znodefs::wire::filter::Description;
@@ -42,7 +42,7 @@ pub(super) struct Moves {
     /// Whether each of the last transactions is a rename if it looks like one, as far as known.
     verdicts: BTreeMap<Zxid, bool>,
     /// The files that have followed a transaction without a verdict, with whether they were empty.
-    pub unproven: HashMap<u64, bool>,
+    pub unproven: BTreeMap<u64, bool>,
 }
 
 impl KernelView {
@@ -122,6 +122,10 @@ fn is_disproved(view: &KernelView, rename: &Rename) -> bool {
 
 pub(crate) fn is_unproven(view: &KernelView, number: u64) -> bool {
     view.moves.unproven.contains_key(&number)
+}
+
+pub(crate) fn unproven(view: &KernelView) -> Vec<u64> {
+    view.moves.unproven.keys().copied().collect()
 }
 
 /// Records that a file has no descriptors from before its rename.

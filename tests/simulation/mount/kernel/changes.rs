@@ -45,6 +45,16 @@ impl Machine {
         self.processes.resolve_path(caller, chmod).await
     }
 
+    pub async fn fchmod(
+        &self,
+        caller: Caller,
+        file: &OpenFile<'_>,
+        mode: u32,
+    ) -> Result<(), Errno> {
+        let change = AttributeChange { mode: Some(mode), ..AttributeChange::default() };
+        self.set_attributes(caller, file.inode, change).await
+    }
+
     /// futimens(2) with the present time.
     pub async fn touch(&self, caller: Caller, file: &OpenFile<'_>) -> Result<(), Errno> {
         let now = Some(TimeOrNow::Now);

@@ -104,6 +104,7 @@ impl<'a> Transit<'a> {
         let known = inode.existed_at();
         let is_earlier = |zxid: Option<Zxid>| zxid.is_none_or(|it| known < it && it < rename.zxid);
         known < rename.zxid
+            && !inode.was_deleted_before(rename.zxid)
             && (inode.shape.is_leaf() || !rename.keeps_target)
             && self
                 .announcer
