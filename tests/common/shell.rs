@@ -139,8 +139,9 @@ impl Shell {
     /// Runs a bash script.
     #[track_caller]
     pub fn sh(&self, script: &str) -> Ran {
-        // bash replaces itself with a single command, unless it has a trap.
-        if !script.contains([';', '\n']) {
+        // bash replaces itself with a single command, unless it has a trap. A script that reads `$?`
+        // judges its commands itself.
+        if !script.contains([';', '\n']) || script.contains("$?") {
             return self.run(Command::new("bash").arg("-c").arg(script));
         }
         let mut failures = tempfile::NamedTempFile::new().expect("a temporary file");

@@ -243,7 +243,7 @@ fn recipes_pass_arguments_input_and_status(server: &mut dyn Server) {
         assert_eq!(world.sh(&format!("{recipe} sh -c 'kill -TERM $$'")).code, 143, "{recipe}");
         assert_eq!(world.sh(&format!("{recipe} no-such-program")).code, 127, "{recipe}");
         // A barrier is used only once, and one recipe's lock is another one's file.
-        world.sh("rm -r $mount/run $mount/held; true").ok();
+        world.sh("rm -rf $mount/run $mount/held").ok();
     }
 }
 
@@ -260,7 +260,7 @@ fn a_signal_ends_the_command_and_releases_the_lock(server: &mut dyn Server) {
         holder.signal(Signal::SIGTERM);
         let status = holder.wait(SOON).and_then(|status| status.code());
         assert_eq!(status, Some(4), "{recipe}: {}", holder.log_text());
-        world.sh(&format!("{recipe} true; rm -r $mount/held; true")).ok();
+        world.sh(&format!("{recipe} true; rm -rf $mount/held")).ok();
     }
 }
 

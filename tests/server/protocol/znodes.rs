@@ -24,9 +24,10 @@ fn a_new_tree_contains_the_built_in_znodes(server: &mut dyn Server) {
     let (root, a) = (client.stat("/").unwrap(), client.stat("/a").unwrap());
     assert_eq!((root.cversion, root.pzxid), (0, a.czxid));
     client.delete("/a").unwrap();
+    // A resumed session takes a transaction too.
+    let deletion = client.last_zxid;
     let root = client.stat("/").unwrap();
-    assert_eq!((root.cversion, root.mzxid), (1, Zxid(0)));
-    assert_eq!(root.pzxid, client.last_zxid, "the deletion's");
+    assert_eq!((root.cversion, root.mzxid, root.pzxid), (1, Zxid(0), deletion));
 }
 
 fn sequence_numbers_count_all_children_ever_created(server: &mut dyn Server) {

@@ -4,12 +4,10 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{assert_prints, examples};
 
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 8] = [
     "docs/creating.md",
     "docs/file-locks.md",
     "docs/files.md",
-    "docs/guarantees.md",
-    "docs/how-to.md",
     "docs/lagging.md",
     "docs/locks.md",
     "docs/metadata.md",
@@ -17,11 +15,13 @@ const PAGES: [&str; 10] = [
     "docs/writing.md",
 ];
 
-fn every_example_prints_the_documented_output(backend: Backend) {
-    for page in PAGES {
+const OVERVIEWS: [&str; 2] = ["docs/guarantees.md", "docs/how-to.md"];
+
+fn every_example_prints_the_documented_output(backend: Backend, pages: &[&str]) {
+    for page in pages {
         assert!(!examples(page).is_empty(), "{page} has lost its examples");
     }
-    for example in PAGES.into_iter().flat_map(examples) {
+    for example in pages.iter().copied().flat_map(examples) {
         let world = World::new(backend);
         let programs = binary("znode").parent().expect("a directory").display().to_string();
         let shell = world.mount.shell().variable("PATH", format!("{programs}:/usr/bin:/bin"));
@@ -31,10 +31,16 @@ fn every_example_prints_the_documented_output(backend: Backend) {
 
 #[test]
 fn the_documented_semantics_are_correct_on_znoded() {
-    every_example_prints_the_documented_output(Backend::Znoded);
+    every_example_prints_the_documented_output(Backend::Znoded, &PAGES);
+    every_example_prints_the_documented_output(Backend::Znoded, &OVERVIEWS);
 }
 
 #[test]
 fn the_documented_semantics_are_correct_on_zookeeper() {
-    every_example_prints_the_documented_output(Backend::ZooKeeper);
+    every_example_prints_the_documented_output(Backend::ZooKeeper, &PAGES);
+}
+
+#[test]
+fn the_guarantees_and_common_tasks_are_correct_on_zookeeper() {
+    every_example_prints_the_documented_output(Backend::ZooKeeper, &OVERVIEWS);
 }
