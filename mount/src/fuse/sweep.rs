@@ -1,4 +1,4 @@
-//! Makes the [sweeps](crate::cache::view::sweeps) in which what no program uses leaves the server's
+//! Makes the [sweeps] in which what no program uses leaves the server's
 //! filter, the cached answers and the kernel, in this order. So each of them keeps what programs
 //! have used since the last sweep.
 
