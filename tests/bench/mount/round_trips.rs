@@ -20,6 +20,9 @@ use rows::{GROUPS, PRELUDE, Row};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
+/// The most requests that reading the statistics causes.
+const LOOK_REQUESTS_MAX: f64 = 2.0;
+
 pub struct Options {
     servers: String,
     delays_ms: Vec<u64>,
@@ -203,7 +206,7 @@ impl Bench {
         let round_trips = || self.servers.links().iter().map(Proxy::round_trips).sum::<u64>();
         let measure = |row: &Row| {
             shell(&mount).sh(&format!("sync .; {}", row.prepare)).ok();
-            let requests_before = requests_when_idle(&mount, delay)?;
+            let (_, requests_before) = requests_when_idle(&mount, delay)?;
             std::thread::sleep(row.pause);
             let before = round_trips();
             let timed = format!("{PRELUDE}\nTIMEFORMAT=%R; time {{ {}; }} >/dev/null", row.script);
@@ -215,20 +218,23 @@ impl Bench {
             let round_trips = (round_trips() - before) as f64;
             let seconds = ran.stderr.lines().last().and_then(|line| line.parse::<f64>().ok());
             ran.ok();
-            let requests = requests_when_idle(&mount, delay)? - requests_before;
+            let requests = requests_when_idle(&mount, delay)?.0 - requests_before;
             Ok(Sample { round_trips, requests, milliseconds: 1e3 * seconds.context("no time")? })
         };
         group.iter().map(measure).collect()
     }
 }
 
-/// Returns the number of requests once it no longer changes.
-fn requests_when_idle(mount: &Mount, delay: Duration) -> Result<f64> {
+/// Returns the number of requests of an idle mount, before and after looking at it. With `-o fresh`,
+/// the path to the statistics costs a `sync` itself.
+fn requests_when_idle(mount: &Mount, delay: Duration) -> Result<(f64, f64)> {
+    let look = || requests_sent(mount).context("no statistics");
     loop {
-        let before = requests_sent(mount).context("no statistics")?;
+        let (first, second) = (look()?, look()?);
         std::thread::sleep(Duration::from_millis(100) + 2 * delay);
-        if requests_sent(mount) == Some(before) {
-            return Ok(before);
+        let (cost, last) = (second - first, look()?);
+        if last - second <= cost.min(LOOK_REQUESTS_MAX) {
+            return Ok((first - cost, last));
         }
     }
 }
