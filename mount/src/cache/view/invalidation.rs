@@ -179,7 +179,7 @@ impl KernelView {
     }
 }
 
-/// Marks the inodes of a znode whose deletion is no part of a rename. After a gap in the events,
+/// Marks the inodes of a znode whose deletion is not part of a rename. After a gap in the events,
 /// or another deletion, they may be those of a predecessor.
 fn note_removal(view: &mut KernelView, change: &ZnodeChange) {
     if change.kind != ZnodeChangeKind::Deleted {

@@ -33,7 +33,7 @@ impl Rewrites {
     fn note(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
         self.0.retain(|_, debt| debt.paid_at > now);
         let debt = self.0.entry(path.clone()).or_insert(Debt { paid_at: now, is_excessive: false });
-        // One append to a large value is no habit.
+        // A single append does not make a log busy.
         let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE_MAX).min(BURST / 2);
         let begins = debt.paid_at + cost > now + BURST && !debt.is_excessive;
         debt.paid_at = (debt.paid_at + cost).min(now + BURST);

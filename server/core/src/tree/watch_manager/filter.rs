@@ -15,7 +15,7 @@ use super::slab::Slab;
 use super::{WatchKind, WatchManager, WatcherId};
 use crate::tree::{DataTree, NodeRef};
 
-/// Stands for all directories while a filter is being renewed. It is no valid path.
+/// Stands for all directories while a filter is being renewed. It is not a valid path.
 pub(super) const EVERYTHING: &str = "";
 
 /// The number of directories that all connections may follow, which need about 60 bytes each.
