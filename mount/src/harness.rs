@@ -48,7 +48,7 @@ pub mod take_over {
     use super::{Caller, Filesystem, LockRequest, Result, errno};
     use crate::cache::view::saved::SavedView;
     use crate::ops::locking;
-    use crate::ops::saved::{Additions, SavedFilesystem};
+    use crate::ops::saved::SavedFilesystem;
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -57,7 +57,7 @@ pub mod take_over {
     /// Returns the state if a successor can continue this number of pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
         let saved = SavedFilesystem::is_possible(fs, calls).then(|| SavedFilesystem::of(fs))?;
-        let saved = (saved, Additions::of(fs));
+        let saved = (saved, SavedFilesystem::extensions_of(fs));
         Some(bincode::serde::encode_to_vec(saved, standard()).expect("an encodable state"))
     }
 

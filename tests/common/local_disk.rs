@@ -149,6 +149,8 @@ pub struct Promises {
     pub follows_renames: bool,
     /// The servers check the identity of znodes, so that two changes may race.
     pub decides_races: bool,
+    /// No connection breaks.
+    pub keeps_replies: bool,
 }
 
 /// What happens next.
@@ -320,8 +322,18 @@ impl Oracle {
         for disk in &self.present {
             self.explore(disk, &changes, &mut passed, &mut ends);
         }
-        // The guide: a rename over a file stores the mode in transactions of its own.
         let is_move = |(_, command): &(usize, Command)| matches!(command, Command::Move(..));
+        // The guide: a transaction cannot contain a mode, so no marker tells about its lost reply.
+        if let [chmod @ Running { command: Command::Chmod(..), reply: Err(ENOENT), .. }] =
+            &reads[..]
+            && !self.promises.keeps_replies
+            && commands.iter().any(is_move)
+        {
+            let applied = Running { reply: &Ok(String::new()), ..chmod.clone() };
+            let both: Vec<_> = changes.iter().cloned().chain([applied]).collect();
+            self.present.iter().for_each(|it| self.explore(it, &both, &mut passed, &mut ends));
+        }
+        // The guide: a rename over a file stores the mode in transactions of its own.
         if commands.iter().filter(|it| !it.1.is_read()).count() > 1 && commands.iter().any(is_move)
         {
             ends.iter_mut().for_each(|disk| disk.take_modes_of_files(tree));

@@ -44,6 +44,15 @@ pub(crate) enum Presence {
     Gone,
 }
 
+/// What events have shown about the deletion of an inode's znode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Deletion {
+    /// The first transaction that has deleted its path after a known state of it.
+    by: Option<Zxid>,
+    /// Whether it was certainly not renamed.
+    pub is_removal: bool,
+}
+
 /// A name in the directory with the inode number `parent`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dentry<'a> {
@@ -83,9 +92,8 @@ pub(crate) struct Inode {
     pub is_accessed: bool,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
-    /// The first reported transaction that has deleted its path after a state of it.
     #[serde(skip)]
-    deleted_by: Option<Zxid>,
+    pub deletion: Deletion,
     /// Whether a reply has shown its deletion before the replay could remove it by its name.
     is_displaced: bool,
     /// Whether its state is from an earlier session, so that a restore may have undone it.
@@ -95,9 +103,6 @@ pub(crate) struct Inode {
     /// When the kernel has last got its attributes; `None` if that was before a take-over.
     #[serde(skip)]
     pub(super) shown_at: Option<Duration>,
-    /// Whether an event has shown that its znode was deleted, and certainly not renamed.
-    #[serde(skip)]
-    pub is_removed: bool,
 }
 
 impl Inode {
@@ -114,12 +119,11 @@ impl Inode {
             shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_accessed: number == ROOT,
             changed_after: None,
-            deleted_by: None,
+            deletion: Deletion::default(),
             is_displaced: false,
             may_go_back: false,
             lookups: 0,
             shown_at: None,
-            is_removed: false,
             znode,
         }
     }
@@ -298,7 +302,7 @@ impl InodeTable {
     pub(super) fn note_removed(&mut self, path: &str) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
-                inode.is_removed = true;
+                inode.deletion.is_removal = true;
             }
         }
     }
@@ -619,7 +623,7 @@ impl InodeTable {
         acl: Option<Arc<[Acl]>>,
     ) -> Option<u64> {
         let replaced = self.unlink(to.parent, to.name);
-        self.drop_arrivals(to_path);
+        self.drop_replaced(to_path);
         let Some(Inode { number, path: from_path, .. }) =
             self.find(from.parent, from.name).cloned()
         else {

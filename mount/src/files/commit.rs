@@ -312,7 +312,8 @@ impl Committer {
         let finished = async {
             file.check_session(self.tree.session_id())?;
             let base = Value { data: Bytes::new(), version: 0 };
-            let commit = Commit::ReadModify { changes: Changes::truncation(0), base };
+            let mut commit = Commit::ReadModify { changes: Changes::truncation(0), base };
+            self.rebase(&inode, &mut commit).await?;
             self.send_with_times(file, &inode.target(), &commit, Stage::Completion).await
         };
         let Ok(content) = Box::pin(finished).await else { return };

@@ -22,7 +22,7 @@ use crate::files::handles::SavedHandles;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::naming::flags::OpenFlags;
 use crate::ops::Filesystem;
-use crate::ops::saved::{Additions, Inheritance, SavedFilesystem};
+use crate::ops::saved::{Extensions, Inheritance, SavedFilesystem};
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
 use crate::tree::Service;
@@ -69,13 +69,13 @@ impl Served {
 
     /// Replay must be paused, the gate closed and the tree quiet. No task may run from now on,
     /// unless the result is discarded.
-    pub(crate) fn save(&self) -> (SavedMount, Additions) {
+    pub(crate) fn save(&self) -> (SavedMount, Extensions) {
         let mount = SavedMount {
             now: self.filesystem.tree.now(),
             filesystem: SavedFilesystem::of(&self.filesystem),
             status_files: self.router.status.open.save(Bytes::clone),
         };
-        (mount, Additions::of(&self.filesystem))
+        (mount, SavedFilesystem::extensions_of(&self.filesystem))
     }
 }
 
@@ -95,7 +95,7 @@ impl Successor {
         device: File,
         helper: Option<ReplayHelper>,
         saved: SavedMount,
-        additions: Additions,
+        extensions: Extensions,
     ) -> io::Result<Successor> {
         let clock = Arc::new(SystemTimer::continuing(saved.now));
         let mut filesystem = Filesystem::with_clock(service, &options, clock);
@@ -103,7 +103,7 @@ impl Successor {
         let served = Served::new(Arc::new(filesystem), device, helper);
         let session = continue_session(&served, &options)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
-        let inheritance = saved.filesystem.load(additions, &served.filesystem);
+        let inheritance = saved.filesystem.load(extensions, &served.filesystem);
         Ok(Successor { served, session, options, inheritance })
     }
 

@@ -43,7 +43,11 @@ pub(crate) async fn entry(
 ) -> Result<LookupOutcome> {
     let asked = fs.cache.moment();
     let is_by_old_name = take_old_name(fs, caller, name.0);
-    match work.await {
+    let directory = || fs.cache.inodes().get(name.0).map(|inode| inode.path.clone());
+    let before = directory();
+    let found = work.await;
+    let is_by_old_name = is_by_old_name || directory() != before;
+    match found {
         Ok(mut entry) => {
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
             let asked = entry.as_of.unwrap_or(asked);

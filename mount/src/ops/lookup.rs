@@ -158,6 +158,13 @@ async fn request_entry(
     let mut view = fs.cache.lock();
     require(!view.transit().has_moved_away(&directory, dentry, &znode.stat), Errno::ENOENT)?;
     let shape = shape.unwrap_or_else(|| shape_of(&view));
+    // With two names for one inode, the kernel would end a rename between them itself.
+    if let Some(moved) = view.transit().unexpired_at(&path, shape, &znode.stat)
+        && !moved::repeats(fs, caller)
+    {
+        drop(view);
+        return Err(moved::refuse(fs, caller, &[moved]));
+    }
     let inode = view.add_lookup(dentry, shape, &path, znode);
     Ok(entry(fs, &mut view, &inode))
 }

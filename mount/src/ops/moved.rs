@@ -73,7 +73,7 @@ pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
         let has_lost_its_name = fs.cache.inodes().get(*inode).is_some_and(Inode::has_lost_its_name);
         take_old_name(fs, caller, *inode)
             || has_lost_its_name
-            || !repeats(fs, caller) && fs.cache.lock().transit().had_old_name(*inode)
+            || fs.cache.lock().transit().had_old_name(*inode)
     };
     let mut outdated = inodes.iter().copied().find(is_late);
     let mut result = Err(Errno::EBUSY.into());
@@ -87,7 +87,8 @@ pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
                 false => repeats(fs, caller),
             };
             if !may_follow && (reach == Reach::Path || is_by_path(fs, caller, inode).await) {
-                return Err(refuse(fs, caller, inodes));
+                result = Err(refuse(fs, caller, inodes));
+                break;
             }
         }
         let before: Vec<_> = inodes.iter().filter_map(|it| fs.cache.live_inode(*it).ok()).collect();
@@ -103,8 +104,9 @@ pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
         };
         outdated = Some(inode);
     }
-    if result.as_ref().err().is_none_or(|failure| failure.errno() != Errno::ESTALE) {
-        end_repetition(fs, caller);
+    match result.as_ref().map_err(Failure::errno) {
+        Err(Errno::ESTALE) => fs.repetitions.expect_change(caller.thread),
+        _ => end_repetition(fs, caller),
     }
     result
 }
@@ -154,8 +156,8 @@ pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
     caller: Caller,
     lookup: F,
 ) -> Result<LookupReply> {
-    let is_repeated = fs.repetitions.is_repeating(caller.thread, fs.tree.now());
-    if !is_repeated || !fs.tree.is_connected() || fs.tree.catch_up().await.is_err() {
+    let is_due = fs.repetitions.must_catch_up(caller.thread, fs.tree.is_connected(), fs.tree.now());
+    if !is_due || fs.tree.catch_up().await.is_err() {
         return lookup.await;
     }
     // The call has no further attempt, so it must not find a file that then proves to be another.
@@ -200,7 +202,7 @@ pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool
         || fs.cache.lock().transit().has_old_name(inode)
 }
 
-fn repeats(fs: &Filesystem, caller: Caller) -> bool {
+pub(super) fn repeats(fs: &Filesystem, caller: Caller) -> bool {
     fs.recent.has_any(caller.thread, Act::Repeats, fs.tree.now())
 }
 

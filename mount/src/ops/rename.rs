@@ -269,11 +269,18 @@ async fn try_rename(
     let rename = fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
+    let mut states = stats.clone();
+    if let Some((kept, _)) = kept.as_ref().filter(|_| !stats.contains_key(&to.path)) {
+        // The reply was lost. Without a stat, the source's open files could not follow.
+        let found = fs.tree.probe(&to.path).await.ok().flatten();
+        states
+            .extend(found.filter(|it| it.czxid == kept.stat.czxid).map(|it| (to.path.clone(), it)));
+    }
     drop_outdated_source(fs, from, to, source);
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
-        let replaced = view.note_renamed((from.dentry(), to.dentry()), &to.path, &stats, acl);
+        let replaced = view.note_renamed((from.dentry(), to.dentry()), &to.path, &states, acl);
         for (path, acl) in new_acls(&operations) {
             view.note(Outcome::AclReplaced(path, &acl.into()));
         }

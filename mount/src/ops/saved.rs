@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::directories::saved::SavedDirectory;
 use super::{Filesystem, lock_znode, locking};
 use crate::cache::recent::SavedRecent;
-use crate::cache::view::saved::SavedView;
+use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
 use crate::locks::holder::Holder;
@@ -15,7 +15,7 @@ use crate::locks::registry::LockKind;
 use crate::locks::saved::SavedLocks;
 use crate::tree::saved::SavedTree;
 
-/// The state of format 1, whose encoding is fixed. It must be usable without the [`Additions`].
+/// The state of format 1, whose encoding is fixed. It must be usable without the [`Extensions`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedFilesystem {
     tree: SavedTree,
@@ -32,11 +32,8 @@ pub(crate) struct Additions {
     files: SavedHandles<FileAdditions>,
 }
 
-impl Additions {
-    pub(crate) fn of(fs: &Filesystem) -> Additions {
-        Additions { files: fs.files.save(FileAdditions::of) }
-    }
-}
+/// What formats 2 and 3 append.
+pub(crate) type Extensions = (Additions, SavedMoves);
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
@@ -99,12 +96,16 @@ impl SavedFilesystem {
         }
     }
 
+    pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
+        (Additions { files: fs.files.save(FileAdditions::of) }, SavedMoves::of(&fs.cache.lock()))
+    }
+
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
-    pub(crate) fn load(mut self, additions: Additions, fs: &Filesystem) -> Inheritance {
-        let Additions { files } = additions;
+    pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
+        let (Additions { files }, moves) = extensions;
         self.tree.load(&fs.tree);
-        self.view.load(&mut fs.cache.lock());
+        self.view.load(moves, &mut fs.cache.lock());
         fs.recent.load(self.recent);
         fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);

@@ -98,16 +98,17 @@ impl Channel {
         Ok(decode(&self.receive_bytes()?)?.0)
     }
 
-    /// Receives a message and its extension, which an earlier release does not send.
-    pub(super) fn receive_extended<T, E>(&self) -> io::Result<(T, E)>
+    /// Receives a message and two extensions, which earlier releases do not send.
+    pub(super) fn receive_extended<T, E, F>(&self) -> io::Result<(T, E, F)>
     where
         T: DeserializeOwned,
         E: DeserializeOwned + Default,
+        F: DeserializeOwned + Default,
     {
-        match decode(&self.receive_bytes()?)? {
-            (message, []) => Ok((message, E::default())),
-            (message, rest) => Ok((message, decode(rest)?.0)),
-        }
+        let bytes = self.receive_bytes()?;
+        let (message, rest) = decode(&bytes)?;
+        let (first, rest) = decode_extension(rest)?;
+        Ok((message, first, decode_extension(rest)?.0))
     }
 
     fn receive_bytes(&self) -> io::Result<Vec<u8>> {
@@ -141,6 +142,10 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     let (value, length) = bincode::serde::decode_from_slice(bytes, config)
         .map_err(|error| io::Error::other(format!("malformed message: {error}")))?;
     Ok((value, &bytes[length..]))
+}
+
+fn decode_extension<T: DeserializeOwned + Default>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
+    if bytes.is_empty() { Ok((T::default(), bytes)) } else { decode(bytes) }
 }
 
 /// Returns whether a call has failed because the other process has closed the connection.

@@ -33,10 +33,10 @@ use crate::caller::namespaces::pid_namespace;
 use crate::fuse::session::EventPosition;
 use crate::fuse::succession::SavedMount;
 
-/// The format that a successor must know. Format 2 appends [`Additions`] to the [`Handover`]. A
-/// release with format 1 ignores them, so it can take the mount back in a rollback.
+/// The format that a successor must know. Later formats append [`Extensions`] to the [`Handover`].
+/// An earlier release ignores them, so it can take the mount back in a rollback.
 ///
-/// [`Additions`]: crate::ops::saved::Additions
+/// [`Extensions`]: crate::ops::saved::Extensions
 const VERSION: u32 = 1;
 
 /// What a successor must know before it disturbs the mount.

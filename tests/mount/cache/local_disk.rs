@@ -93,7 +93,8 @@ fn run_rounds(is_fresh: bool) {
     let mounts = links.each_ref().map(|link| Mount::of(link.address(), &["-o", options]));
     let mut shells = mounts.each_ref().map(|mount| Shell { root: mount, held: None });
     let mut client = WireClient::connect(&server.address());
-    let promises = Promises { is_fresh, follows_renames: true, decides_races: true };
+    let promises =
+        Promises { is_fresh, follows_renames: true, decides_races: true, keeps_replies: true };
     let mut oracle = Oracle::new(Random::announced().next_u64(), promises);
     let paths = local_disk::paths();
     for _ in 0..ROUNDS {

@@ -45,6 +45,7 @@ async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>) {
         is_fresh,
         follows_renames: world.filtering == Filtering::All && !has_cuts,
         decides_races: world.filtering == Filtering::All,
+        keeps_replies: !has_cuts,
     };
     let mut oracle = Oracle::new(seed, promises);
     let start = |mount: &Arc<Mount>| {

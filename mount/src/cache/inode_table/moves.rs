@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use znodefs::{Stat, Zxid};
 
-use super::{Dentry, Inode, InodeTable};
+use super::{Deletion, Dentry, Inode, InodeTable};
 use crate::events::rename_detector::Rename;
 use crate::tree::Shape;
 
@@ -31,7 +31,7 @@ impl Inode {
 
     /// Returns whether events show that its znode was gone before a transaction.
     pub(crate) fn was_deleted_before(&self, zxid: Zxid) -> bool {
-        self.deleted_by.is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
+        self.deletion.by.is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
     }
 
     /// Returns whether the znode that was found at its path is its own. Events do not tell the
@@ -49,14 +49,20 @@ impl InodeTable {
     pub(in crate::cache) fn note_deletion(&mut self, path: &str, zxid: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             let inode = self.inodes.get_mut(number).filter(|it| !it.was_deleted_before(zxid));
-            inode.into_iter().for_each(|inode| inode.deleted_by = Some(zxid));
+            inode.into_iter().for_each(|inode| inode.deletion.by = Some(zxid));
         }
     }
 
-    /// Ends the files that remote renames have brought to a path, which a local one replaces.
-    pub(super) fn drop_arrivals(&mut self, path: &str) {
-        let arrived = self.at_path(path).filter(|it| it.was_renamed() && it.shape.is_leaf());
-        for number in arrived.map(|inode| inode.number).collect::<Vec<_>>() {
+    pub(in crate::cache) fn load_deletions(&mut self, saved: Vec<(u64, Deletion)>) {
+        for (number, deletion) in saved {
+            self.inodes.entry(number).and_modify(|inode| inode.deletion = deletion);
+        }
+    }
+
+    /// Ends the files without a name at a path that a local rename replaces. Its znode may remain.
+    pub(super) fn drop_replaced(&mut self, path: &str) {
+        let replaced = self.at_path(path).filter(|it| it.shape.is_leaf());
+        for number in replaced.map(|inode| inode.number).collect::<Vec<_>>() {
             self.vanish(number, false);
         }
     }
@@ -105,7 +111,7 @@ impl InodeTable {
     }
 
     /// Returns the departed inode of a znode that a lookup has found.
-    pub(super) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
+    pub(in crate::cache) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
         let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
         self.at_path(path).filter(fits).find(|it| !self.is_named(it)).map(|it| it.number)
     }

@@ -1,6 +1,7 @@
 //! Follows remote renames. The inodes that programs hold get their new znodes before any later reply
 //! is processed, while the replay still works on earlier changes under the old paths.
 
+pub(super) mod saved;
 mod transit;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -215,23 +216,6 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
     departures.push_back((inode.number, now));
     view.inodes.depart(inode.number);
-}
-
-/// Continues the renames that a predecessor has queued, whether or not it has followed them.
-pub(super) fn resume_moves(view: &mut KernelView) {
-    for rename in view.changes().renames().cloned().collect::<Vec<_>>() {
-        let is_source =
-            |it: &&Inode| it.was_renamed() && it.shape.is_name() && it.czxid() == rename.zxid;
-        let Some(inode) = view.inodes.at_path(&rename.to).find(is_source).cloned() else {
-            follow(view, &rename);
-            continue;
-        };
-        view.moves.sources.insert(rename.zxid, inode.number);
-        view.inodes.pass(inode.number, Dentry::new(inode.parent, &inode.name));
-        if inode.shape.is_directory() {
-            view.moves.of_directories.insert(rename.zxid, rename);
-        }
-    }
 }
 
 /// Queues what has happened to a moved file before a filtered watch followed its directory.

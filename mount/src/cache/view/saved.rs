@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
+pub(crate) use super::moved::saved::SavedMoves;
 use super::{KernelView, StatusWatch, ViewEffect};
 use crate::cache::directory_times::SavedTimes;
 use crate::cache::inode_table::{Inode, InodeTable};
 use crate::cache::journal::{Journal, Moment};
-use crate::cache::view::moved;
 use crate::events::announced::Announced;
 use crate::events::announcer::Announcer;
 use crate::events::remote_changes::RemoteChanges;
@@ -55,7 +55,7 @@ impl SavedView {
     }
 
     /// Fills a new view, which must have its kernel.
-    pub(crate) fn load(self, view: &mut KernelView) {
+    pub(crate) fn load(self, moves: SavedMoves, view: &mut KernelView) {
         view.inodes = InodeTable::load(self.inodes);
         view.unreachable = view.inodes.missing_directories();
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
@@ -71,7 +71,7 @@ impl SavedView {
             view.note_status_seen();
         }
         view.expire(self.expiring);
-        moved::resume_moves(view);
+        moves.load(view);
         // The kernel has cached what the predecessor has allowed.
         let is_caching = std::mem::replace(&mut view.answers.is_caching, self.is_caching);
         view.invalidate_all();

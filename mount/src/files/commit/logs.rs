@@ -77,7 +77,7 @@ impl FileHandle {
     /// that its lines are lost.
     pub(crate) fn outlives(&self, inode: &Inode) -> bool {
         let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
-        inode.is_removed && is_persistent && self.state().is_log()
+        inode.deletion.is_removal && is_persistent && self.state().is_log()
     }
 }
 

@@ -24,23 +24,33 @@ struct Repetition {
     /// Those of the refused request, and one for each lookup since.
     inodes: Vec<u64>,
     until: Duration,
+    /// Whether the call is a change, which waits for a server in any case.
+    is_change: bool,
 }
 
 impl Repetitions {
     /// Records that a thread's request about these inodes has got `ESTALE`.
     pub(crate) fn begin(&self, thread: u32, inodes: &[u64], now: Duration) {
-        let repetition = Repetition { inodes: inodes.into(), until: now + PAUSE_MAX };
+        let repetition =
+            Repetition { inodes: inodes.into(), until: now + PAUSE_MAX, is_change: false };
         self.0.lock().insert(thread, repetition);
     }
 
-    /// Returns whether the thread's lookups must catch up.
-    pub(crate) fn is_repeating(&self, thread: u32, now: Duration) -> bool {
-        self.0.lock().get(&thread).is_some_and(|it| now < it.until && it.inodes.len() < INODES_MAX)
+    /// Records that the refused request was a change.
+    pub(crate) fn expect_change(&self, thread: u32) {
+        self.0.lock().entry(thread).and_modify(|it| it.is_change = true);
+    }
+
+    /// Returns whether the thread's lookups must catch up. In an outage, those of a read use memory.
+    pub(crate) fn must_catch_up(&self, thread: u32, is_connected: bool, now: Duration) -> bool {
+        self.0.lock().get(&thread).is_some_and(|it| {
+            now < it.until && it.inodes.len() < INODES_MAX && (is_connected || it.is_change)
+        })
     }
 
     /// Records a lookup that has caught up, with the inode that it has found.
     pub(crate) fn note_lookup(&self, thread: u32, found: Option<u64>, now: Duration) {
-        if let Some(Repetition { inodes, until }) = self.0.lock().get_mut(&thread) {
+        if let Some(Repetition { inodes, until, .. }) = self.0.lock().get_mut(&thread) {
             inodes.push(found.unwrap_or(inodes[0]));
             *until = now + PAUSE_MAX;
         }

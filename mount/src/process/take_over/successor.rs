@@ -14,7 +14,7 @@ use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::Incumbent;
 use super::scout::{Scout, other_ensemble};
 use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
-use crate::cache::view::saved::SavedView;
+use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::caller::mounts::MountEntry;
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::succession::Successor;
@@ -121,7 +121,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
             "its state has version {version}, and this release reads version {VERSION} (upgrade \
              one release at a time)"
         );
-        Ok(channel.receive_extended()?)
+        Ok(channel.receive_extended().map(|(offer, identities, ())| (offer, identities))?)
     };
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
@@ -141,7 +141,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
 }
 
 /// Waits until the predecessor has come to rest. Returns its FUSE device and its state.
-fn read_state(channel: &Channel) -> Result<(File, (Handover, Additions))> {
+fn read_state(channel: &Channel) -> Result<(File, (Handover, Additions, SavedMoves))> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
     Ok((channel.receive_device()?, channel.receive_extended()?))
 }
@@ -185,7 +185,7 @@ impl Attempt<'_> {
         channel.set_limit(Some(rest_limit + ANSWER_LIMIT))?;
         channel.send(rest_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
-        let (Handover { mut ticket, position, mount }, additions) = handover;
+        let (Handover { mut ticket, position, mount }, additions, moves) = handover;
         self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
 
         let events = Arc::new(EventStream::default());
@@ -207,7 +207,7 @@ impl Attempt<'_> {
             device,
             helper,
             mount,
-            additions,
+            (additions, moves),
         )?;
         let filesystem = successor.filesystem().clone();
         plan.configure(&filesystem);

@@ -32,7 +32,7 @@ fn format() -> String {
     trace!(announced::AnnouncedKind, announced::FirstListing, rename_detector::Stage);
     trace!(open_file::Origin, open_file::Position, open_file::Progress);
     trace!(registry::LockKind, holder::Holder, Offer, super::Identities, Handover);
-    trace!(crate::files::looks::EarlyLook, crate::ops::saved::Additions);
+    trace!(crate::files::looks::EarlyLook, crate::ops::saved::Extensions);
     let registry = tracer.registry().expect("every enum of the state is traced above");
     let mut text = format!("version {VERSION}\n");
     for (name, format) in registry {
@@ -80,9 +80,11 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     sender.send((7, "more")).unwrap();
     assert_eq!(receiver.receive::<i32>().unwrap(), 7);
     sender.send(8).unwrap();
-    assert_eq!(receiver.receive_extended().unwrap(), (8, String::new()));
+    assert_eq!(receiver.receive_extended().unwrap(), (8, String::new(), 0));
     sender.send((9, "more")).unwrap();
-    assert_eq!(receiver.receive_extended().unwrap(), (9, String::from("more")));
+    assert_eq!(receiver.receive_extended().unwrap(), (9, String::from("more"), 0));
+    sender.send((9, ("more", 3), "later")).unwrap();
+    assert_eq!(receiver.receive_extended().unwrap(), (9, String::from("more"), 3));
 }
 
 fn recording(since: i64, events: &[(&str, Option<i64>)]) -> Recording {

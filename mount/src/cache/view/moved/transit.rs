@@ -11,6 +11,7 @@ use crate::cache::inode_table::InodeTable;
 use crate::cache::{Dentry, Inode, Presence};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
+use crate::tree::Shape;
 
 /// The parts of the view that tell about renames.
 #[derive(Clone, Copy)]
@@ -25,6 +26,12 @@ impl<'a> Transit<'a> {
     /// Returns whether the kernel may reach an inode through a name that a rename has removed.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
         self.is_within_any(number, self.moves.unexpired.iter().map(|(moved, _)| *moved))
+    }
+
+    /// Returns the renamed inode of a znode if the kernel knows only its old name.
+    pub(crate) fn unexpired_at(self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
+        let is_unexpired = |it: &u64| self.moves.unexpired.iter().any(|(moved, _)| moved == it);
+        self.inodes.departed(path, shape, found).filter(is_unexpired)
     }
 
     /// Returns whether a thread may have used such a name just before it expired.
