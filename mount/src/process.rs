@@ -78,14 +78,10 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     };
     descriptors::raise_limit();
     memory::keep_returning();
-    if invocation.options.seal
-        && let Err(error) = seal::seal(&invocation.mountpoint)
-    {
-        plan.warn(&format!(
-            "cannot seal {}: {error}; programs can write there while nothing is mounted (seal \
-             requires CAP_LINUX_IMMUTABLE and a file system with chattr +i)",
-            invocation.mountpoint.display()
-        ));
+    // A take-over may give up root's rights. A new mount seals once it works, so that a failed one
+    // changes nothing.
+    if plan.live_mount.is_some() {
+        seal_if_wanted(plan);
     }
     if let Err(error) = prepare_take_over(plan) {
         return readiness.failed(&in_one_line(&error));
@@ -110,6 +106,19 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     // Do not wait for tasks that still wait for a server.
     runtime.shutdown_background();
     status
+}
+
+fn seal_if_wanted(plan: &MountPlan) {
+    let invocation = &plan.invocation;
+    if invocation.options.seal
+        && let Err(error) = seal::seal(&invocation.mountpoint)
+    {
+        plan.warn(&format!(
+            "cannot seal {}: {error}; programs can write there while nothing is mounted (seal \
+             requires CAP_LINUX_IMMUTABLE and a file system with chattr +i)",
+            invocation.mountpoint.display()
+        ));
+    }
 }
 
 /// Becomes the owner of a live mount, who must be able to write the pid file: a take-over cannot be
@@ -148,6 +157,9 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
             return readiness.failed(&reason);
         }
         plan.warn(&reason);
+    }
+    if is_new {
+        seal_if_wanted(plan);
     }
     if let Some(predecessor) = running.predecessor.take() {
         service_manager::ready();

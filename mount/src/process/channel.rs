@@ -153,6 +153,11 @@ pub(super) fn is_closed(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::UnexpectedEof)
 }
 
+/// Returns whether a call has failed because the other process has not answered in time.
+pub(super) fn is_late(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::TimedOut)
+}
+
 fn explain(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::UnexpectedEof
@@ -160,7 +165,9 @@ fn explain(error: io::Error) -> io::Error {
         | io::ErrorKind::BrokenPipe => {
             io::Error::new(io::ErrorKind::UnexpectedEof, "the other process closed the connection")
         }
-        io::ErrorKind::WouldBlock => io::Error::other("the other process did not answer in time"),
+        io::ErrorKind::WouldBlock => {
+            io::Error::new(io::ErrorKind::TimedOut, "the other process did not answer in time")
+        }
         _ => error,
     }
 }

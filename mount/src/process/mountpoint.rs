@@ -9,9 +9,12 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::unistd::{AccessFlags, access, geteuid};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::{AccessFlags, ForkResult, access, fork, geteuid};
 
 use super::cli::{Access, Options};
 use crate::caller::mounts::{MountEntry, mounts_at};
@@ -21,6 +24,9 @@ use crate::process::{channel, kernel_mount};
 /// The configuration of fusermount3. The line `user_allow_other` permits users to share their
 /// mounts.
 const FUSE_CONFIGURATION: &str = "/etc/fuse.conf";
+
+/// After how many milliseconds without an answer a mount counts as silent.
+const SILENCE_MS: u32 = 1000;
 
 /// Why a mount is impossible. The messages include the fix.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +88,10 @@ pub(crate) fn check_mountpoint(path: &Path, options: &Options) -> Result<PathBuf
     }
     // A trailing slash would access the mounted file system.
     let path = path.components().as_path();
+    if let Some(live) = live_mount(path, options).filter(|live| is_own_kind(live, options)) {
+        let MountEntry { mountpoint: path, source_name, .. } = live;
+        return Err(MountpointError::AlreadyMounted { path, source_name });
+    }
     if kernel_mount::dead_mount(path).is_some() {
         let path = fs::canonicalize(path).map_err(|error| not_there(path, error))?;
         let is_ours = mounts_at(&path).next().is_some_and(|entry| is_own_kind(&entry, options));
@@ -94,7 +104,6 @@ pub(crate) fn check_mountpoint(path: &Path, options: &Options) -> Result<PathBuf
         return Err(MountpointError::NotADirectory(path.to_owned()));
     }
     let path = fs::canonicalize(path).map_err(|error| not_there(path, error))?;
-    check_vacant(&path, options)?;
     if mounts_at(&path).next().is_some_and(|entry| entry.kind == "autofs") {
         return Ok(path);
     }
@@ -127,7 +136,29 @@ pub(crate) fn live_mount(path: &Path, options: &Options) -> Option<MountEntry> {
     let path = fs::canonicalize(path.components().as_path()).ok()?;
     let entry = mounts_at(&path).next()?;
     let is_ours = is_own_kind(&entry, options) || channel::is_offered(entry.device);
-    (is_ours && kernel_mount::dead_mount(&path).is_none()).then_some(entry)
+    let is_live = || is_silent(&path) || kernel_mount::dead_mount(&path).is_none();
+    (is_ours && is_live()).then_some(entry)
+}
+
+/// Returns whether a mount does not answer, as when its process is stopped. A dead one fails at once.
+/// Only a fatal signal ends the wait for an answer, so a child process asks.
+fn is_silent(path: &Path) -> bool {
+    // SAFETY: the plan is made before any thread is started.
+    match unsafe { fork() } {
+        Ok(ForkResult::Child) => {
+            let _ = kernel_mount::probe(path);
+            // SAFETY: ends the child without the parent's exit handlers.
+            unsafe { libc::_exit(0) }
+        }
+        Ok(ForkResult::Parent { child }) => {
+            let is_silent = (0..SILENCE_MS).all(|_| {
+                std::thread::sleep(Duration::from_millis(1));
+                waitpid(child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive)
+            });
+            is_silent && kill(child, Signal::SIGKILL).is_ok()
+        }
+        Err(_) => false,
+    }
 }
 
 fn is_own_kind(entry: &MountEntry, options: &Options) -> bool {
