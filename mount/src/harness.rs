@@ -29,6 +29,7 @@ use crate::ops::lifetimes::{Mutation, guard};
 pub use crate::ops::{Filesystem, directories::ListingValidity};
 use crate::ops::{attributes, cacheable, create, files, locking, lookup, xattr};
 pub use crate::ops::{files::Opened, lookup::LookupReply, rename::RenameKind};
+use crate::options::Behavior;
 pub use crate::tree::PendingReply;
 
 /// Replaying remote changes.
@@ -86,10 +87,17 @@ pub mod take_over {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Limits {
     Default,
-    /// So small that the caches overflow.
+    /// So small that every table overflows, except for the queue of events.
     Small,
     /// The queue of events overflows too, after which renames count as deletions.
     Tiny,
+}
+
+impl Limits {
+    /// Applies the fixed sizes to the mounts that this thread creates and runs.
+    pub fn apply_to_thread(self) {
+        crate::options::limit::ARE_TINY.set(self != Limits::Default);
+    }
 }
 
 pub fn set_limits(fs: &Filesystem, limits: Limits) {
@@ -160,7 +168,8 @@ impl Filesystem {
 #[rustfmt::skip]
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
-    pub fn set_nostream(&self, is_set: bool) { self.committer.timer.set_disabled(is_set) }
+    pub fn set_nostream(&self, is_set: bool) { self.configure(Behavior { no_stream: is_set, ..self.tree.behavior() }) }
+    pub fn make_fresh(&self) { self.configure(Behavior { fresh: true, ..self.tree.behavior() }) }
     pub fn forget_listing(&self, directory: u64) { self.cache.forget(Forget::Listing(directory)); }
     pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
     pub fn now(&self) -> Duration { self.tree.now() }

@@ -27,7 +27,7 @@ use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::Reader;
 use crate::cache::recent::Recent;
-use crate::cache::view::ViewOptions;
+use crate::cache::view::{ViewOptions, sweeps};
 use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
 use crate::files::OpenFiles;
@@ -37,8 +37,8 @@ use crate::inotify::replayer::Replayer;
 use crate::kernel::{Kernel, Timer};
 use crate::locks::Locks;
 use crate::metadata::permission::ProvedIdentities;
-use crate::naming::flags::OpenFlags;
-use crate::options::MountOptions;
+use crate::naming::flags::FlagUsers;
+use crate::options::{Behavior, MountOptions};
 use crate::system::SystemTimer;
 use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
@@ -65,7 +65,7 @@ pub struct Filesystem {
     pub(crate) locks: Arc<Locks>,
     recent: Recent,
     repetitions: Repetitions,
-    pub(crate) open_flags: OpenFlags,
+    flag_users: FlagUsers,
 }
 
 impl Filesystem {
@@ -123,7 +123,7 @@ impl Filesystem {
             locks,
             recent: Recent::default(),
             repetitions: Repetitions::default(),
-            open_flags: OpenFlags::default(),
+            flag_users: FlagUsers::default(),
             reads: tree.accepting_stale(),
             reader: Reader::new(tree.clone(), cache.clone()),
             prefetcher,
@@ -138,10 +138,10 @@ impl Filesystem {
         self.cache.attach(kernel);
     }
 
-    /// `-o fresh`. A predecessor may have let the kernel cache names.
-    pub fn make_fresh(&self) {
-        self.tree.freshness().want();
-        self.cache.lock().expire_directories();
+    /// Applies the options that [`MountOptions`] lacks. Call it before the first request.
+    pub(crate) fn configure(&self, behavior: Behavior) {
+        self.tree.set_behavior(behavior);
+        sweeps::set_budget(&mut self.cache.lock(), behavior.budget);
     }
 
     /// `FORGET`.

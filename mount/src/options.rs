@@ -1,5 +1,7 @@
 //! The options that decide how a tree is shown, and to whom.
 
+pub(crate) mod limit;
+
 use std::time::Duration;
 
 /// The default of [`MountOptions::cached_bytes_max`].
@@ -69,5 +71,38 @@ impl Default for MountOptions {
             cached_bytes_max: CACHED_BYTES_MAX_DEFAULT,
             stale: None,
         }
+    }
+}
+
+/// The options that are newer than [`MountOptions`], which is public and cannot grow. Every part of
+/// a file system can read them from its tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Behavior {
+    pub no_flags: bool,
+    pub no_stream: bool,
+    pub fresh: bool,
+    pub close_after_rename: bool,
+    pub budget: Budget,
+}
+
+/// How much the mount keeps of what no program holds open or watches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Budget {
+    /// `cache_names=`: the number of names in each table.
+    pub names: usize,
+    /// `cache_time=`: the time between two sweeps.
+    pub time: Duration,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget { names: 1 << 17, time: Duration::from_secs(4 * 60) }
+    }
+}
+
+impl Budget {
+    /// Returns the number of names for one step of work that grows with the tree.
+    pub(crate) fn slice(self) -> usize {
+        (self.names / 128).clamp(2, 1024)
     }
 }

@@ -25,17 +25,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use znodefs::client::{Error, Operations, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
 use znodefs::{SessionId, Stat, Zxid};
 
 use crate::kernel::{Timer, Waiting};
+use crate::options::Behavior;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
 use change::oversize::{Oversize, send_within_limit};
 pub(crate) use target::Target;
-pub(crate) use znode::{Content, Shape, Znode};
+pub(crate) use znode::{Content, Shape, Znode, count_child};
 
 /// A pending request. It is executed even if the future is dropped.
 pub type PendingReply = Waiting<Result<Reply, Error>>;
@@ -126,13 +128,14 @@ pub(crate) struct Tree {
 
 #[derive(Default)]
 struct Shared {
+    behavior: RwLock<Behavior>,
     requests_sent: AtomicU64,
     /// How often events may have been missed.
     doubts: AtomicU64,
     outage: outage::Outage,
     markers: once::Markers,
     refusal: target::Refusal,
-    freshness: catch_up::Freshness,
+    shared_sync: catch_up::SharedSync,
     oversize: Oversize,
     /// The last number of znodes that the servers have reported.
     count: AtomicU64,
@@ -162,6 +165,14 @@ impl Tree {
 
     pub(crate) fn with_identity(self, has_identity: bool) -> Tree {
         Tree { has_identity, ..self }
+    }
+
+    pub(crate) fn behavior(&self) -> Behavior {
+        *self.shared.behavior.read()
+    }
+
+    pub(crate) fn set_behavior(&self, behavior: Behavior) {
+        *self.shared.behavior.write() = behavior;
     }
 
     /// Returns the same operations with paths from the real root.

@@ -120,6 +120,8 @@ pub struct World {
 pub enum Level {
     /// A scenario for each promise.
     Mount,
+    /// The same with tiny limits in every run, and not only in three of seven.
+    Tiny,
     /// Random commands, which a model of a local disk judges.
     Oracle,
     /// The same on mounts with the option `fresh`.
@@ -127,7 +129,7 @@ pub enum Level {
 }
 
 impl Level {
-    pub const ALL: [Level; 3] = [Level::Mount, Level::Oracle, Level::Fresh];
+    pub const ALL: [Level; 4] = [Level::Mount, Level::Tiny, Level::Oracle, Level::Fresh];
 
     /// Returns the value of `--level`.
     pub fn name(self) -> String {
@@ -142,6 +144,7 @@ struct Settings {
     mutation: Option<Mutation>,
     detail: Detail,
     is_fresh: bool,
+    limits: Limits,
 }
 
 /// The task of a program.
@@ -155,7 +158,10 @@ pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) 
         .on_thread_park(move || noted.note())
         .build()
         .expect("an executor");
-    let settings = Settings { seed, mutation, detail, is_fresh: level == Level::Fresh };
+    // The other choices depend on the seed modulo 2, 3 and 5.
+    let limits = if level == Level::Tiny || seed % 7 < 3 { Limits::Small } else { Limits::Default };
+    limits.apply_to_thread();
+    let settings = Settings { seed, mutation, detail, is_fresh: level == Level::Fresh, limits };
     // Nothing waits for the background tasks of a mount, so their panics would go unnoticed.
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -167,7 +173,7 @@ pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) 
     });
     PANIC.take();
     let mut outcome = match level {
-        Level::Mount => runtime.block_on(simulate(settings, idle)),
+        Level::Mount | Level::Tiny => runtime.block_on(simulate(settings, idle)),
         Level::Oracle | Level::Fresh => runtime.block_on(oracle::simulate(settings, idle)),
     };
     let panic = PANIC.take().map(|detail| Violation { invariant: "no panic", detail });
@@ -418,8 +424,7 @@ impl World {
             is_stale,
             filtering,
             settings,
-            // The other choices depend on the seed modulo 2, 3 and 5.
-            limits: Mutex::new(if seed % 7 < 3 { Limits::Small } else { Limits::Default }),
+            limits: Mutex::new(settings.limits),
         })
     }
 

@@ -31,8 +31,9 @@ usage: scripts/simulate --seeds A..B [--level LEVEL] [--small] [--mutation NAME]
 
   --seeds A..B      the seeds to run, B not included
   --level LEVEL     replica: replicas with clients, on disks that fail; mount: mounts of one tree,
-                    with the kernels and programs that use them; oracle: random commands on mounts that
-                    lag, judged by a model of a local disk; fresh: the same with `-o fresh`
+                    with the kernels and programs that use them; tiny: the same with tiny limits;
+                    oracle: random commands on mounts that lag, judged by a model of a local disk;
+                    fresh: the same with `-o fresh`
                     (default: one after the other)
   --small           replicas with two clients that send few requests, and more faults: finds bugs in
                     the protocol between replicas sooner
@@ -106,7 +107,9 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options, String>
                 options.replicas = value == "replica";
                 options.mounts.retain(|level| level.name() == value);
                 if !options.replicas && options.mounts.is_empty() {
-                    return Err(format!("--level is replica, mount, oracle or fresh, not {value}"));
+                    return Err(format!(
+                        "--level is replica, mount, tiny, oracle or fresh, not {value}"
+                    ));
                 }
             }
             "--small" => {

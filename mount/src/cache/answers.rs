@@ -15,10 +15,11 @@ use super::journal::{Journal, Moment};
 use super::mirror::{ACL_VALIDITY, Mirror};
 use super::value_cache::{self, ValueCache};
 use crate::metadata::permission::ProvedIdentities;
+use crate::options::limit::Limit;
 use crate::tree::Content;
 
 /// The number of absent znodes to remember.
-const ABSENT_MAX: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
+const ABSENT_MAX: Limit = Limit::new(8192, 1);
 
 pub(crate) struct Answers {
     pub(super) journal: Journal,
@@ -54,7 +55,7 @@ impl Answers {
             is_whole_tree,
             values: ValueCache::new(value_bytes_max),
             removed: ValueCache::new(value_bytes_max),
-            absent: LruCache::new(ABSENT_MAX),
+            absent: LruCache::new(NonZeroUsize::new(ABSENT_MAX.get()).unwrap_or(NonZeroUsize::MIN)),
             is_caching: false,
             now: Duration::ZERO,
         }

@@ -11,8 +11,9 @@ use lru::LruCache;
 use znodefs::{Stat, Zxid};
 
 use super::journal::hash;
+use crate::options::limit::Limit;
 
-const DIRECTORIES_MAX: usize = 1 << 16;
+const DIRECTORIES_MAX: Limit = Limit::new(1 << 16, 2);
 
 /// The least time between two samples of the servers' progress.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -134,7 +135,7 @@ impl DirectoryTimes {
     fn last_change(&mut self, directory: &str) -> &mut LastChange {
         let key = hash(directory);
         self.directories.promote(&key);
-        if self.directories.len() > DIRECTORIES_MAX
+        if self.directories.len() > DIRECTORIES_MAX.get()
             && let Some((_, dropped)) = self.directories.pop_lru()
         {
             // Times are rounded to milliseconds, which must not make the next one earlier.
@@ -220,7 +221,7 @@ mod tests {
     fn the_time_of_an_evicted_directory_does_not_go_back() {
         let mut times = DirectoryTimes::new();
         times.note("/d", None, Duration::from_secs(5));
-        for other in 0..=DIRECTORIES_MAX {
+        for other in 0..=DIRECTORIES_MAX.get() {
             times.note(&format!("/{other}"), None, Duration::from_secs(6));
         }
         assert!((5..=6).contains(&time(&mut times, 1, 60)));

@@ -23,6 +23,7 @@ use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
 use crate::tree::{Content, Shape, Target, Znode};
+pub(crate) use moves::Knowledge;
 
 /// Each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
@@ -178,7 +179,7 @@ impl Inode {
     /// were not.
     pub(crate) fn is_outdated(&self) -> bool {
         self.changed_after.is_some_and(|after| after >= self.existed_at())
-            || self.znode.stat.aversion == moves::UNDESCRIBED
+            || self.knowledge() != Knowledge::Described
             || self.shape.is_directory() && !self.is_accessed
     }
 

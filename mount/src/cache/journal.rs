@@ -7,8 +7,10 @@ use std::hash::BuildHasher;
 
 use znodefs::path;
 
+use crate::options::limit::Limit;
+
 /// The number of changes to remember.
-const LENGTH_MAX: usize = 4096;
+const LENGTH_MAX: Limit = Limit::new(4096, 6);
 
 /// A point in the order of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -30,20 +32,13 @@ enum Kind {
 }
 
 /// The latest changes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Journal {
-    pub(super) length_max: usize,
     /// The number of changes so far.
     clock: u64,
     latest: VecDeque<Touched>,
     /// Whether answers may be old, so that everything counts as changed.
     is_stale: bool,
-}
-
-impl Default for Journal {
-    fn default() -> Journal {
-        Journal { length_max: LENGTH_MAX, clock: 0, latest: VecDeque::new(), is_stale: false }
-    }
 }
 
 pub(super) fn hash(path: &str) -> u64 {
@@ -74,7 +69,7 @@ impl Journal {
     fn push(&mut self, znode: &str, kind: Kind) {
         let parent = path::parent(znode).unwrap_or(znode);
         let above = path::parent(parent).unwrap_or(parent);
-        if self.latest.len() >= self.length_max {
+        if self.latest.len() >= LENGTH_MAX.get() {
             self.latest.pop_front();
         }
         let paths = if kind == Kind::Acl { [znode; 3] } else { [znode, parent, above] };
@@ -195,13 +190,13 @@ mod tests {
     fn forgotten_changes_count_as_changes() {
         let mut journal = Journal::default();
         let before = journal.now();
-        for _ in 0..LENGTH_MAX {
+        for _ in 0..LENGTH_MAX.get() {
             journal.note("/other");
         }
         assert!(!journal.has_changed(before, "/a"));
         journal.note("/other");
         assert!(journal.has_changed(before, "/a"));
-        assert_eq!(journal.latest.len(), LENGTH_MAX);
+        assert_eq!(journal.latest.len(), LENGTH_MAX.get());
         let before = journal.now();
         journal.interrupt();
         assert!(journal.has_changed(before, "/a"));

@@ -5,6 +5,7 @@ use fuser::FileType;
 
 use crate::cache::journal::Moment;
 use crate::naming;
+use crate::options::limit::Limit;
 use crate::tree::Shape;
 
 /// A directory entry for the kernel.
@@ -24,10 +25,10 @@ impl DirectoryEntry {
 }
 
 /// The number of entries whose types are requested first. A program may read no further.
-const FIRST_BATCH: usize = 512;
+const FIRST_BATCH: Limit = Limit::new(512, 1);
 
 /// The number of entries whose types are requested at once after that.
-const BATCH: usize = 1 << 14;
+const BATCH: Limit = Limit::new(1 << 14, 2);
 
 /// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -87,7 +88,7 @@ impl DirectoryListing {
     pub(crate) fn unknown_from(&self, start: usize) -> std::ops::Range<usize> {
         match self.items.get(start) {
             Some(Item { kind: EntryKind::Unknown, .. }) => {
-                let batch = if start == 0 { FIRST_BATCH } else { BATCH };
+                let batch = if start == 0 { FIRST_BATCH.get() } else { BATCH.get() };
                 start..start.saturating_add(batch).min(self.items.len())
             }
             _ => start..start,
@@ -110,14 +111,17 @@ mod tests {
 
     #[test]
     fn kinds_are_found_out_in_batches() {
-        let children = (0..FIRST_BATCH + 10).map(|number| number.to_string()).collect();
+        let children = (0..FIRST_BATCH.get() + 10).map(|number| number.to_string()).collect();
         let (mut listing, _) = DirectoryListing::new(children, false, false);
-        assert_eq!(listing.unknown_from(0), 0..FIRST_BATCH);
-        for item in &mut listing.items[..FIRST_BATCH] {
+        assert_eq!(listing.unknown_from(0), 0..FIRST_BATCH.get());
+        for item in &mut listing.items[..FIRST_BATCH.get()] {
             item.kind = EntryKind::Gone;
         }
         assert!(listing.unknown_from(5).is_empty());
-        assert_eq!(listing.unknown_from(FIRST_BATCH), FIRST_BATCH..FIRST_BATCH + 10);
-        assert!(listing.unknown_from(FIRST_BATCH + 10).is_empty());
+        assert_eq!(
+            listing.unknown_from(FIRST_BATCH.get()),
+            FIRST_BATCH.get()..FIRST_BATCH.get() + 10
+        );
+        assert!(listing.unknown_from(FIRST_BATCH.get() + 10).is_empty());
     }
 }

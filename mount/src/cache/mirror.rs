@@ -18,13 +18,11 @@ use lru::LruCache;
 use znodefs::{Acl, Stat, path};
 
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::tree::{Content, Znode};
+use crate::options::Budget;
+use crate::tree::{Content, Znode, count_child};
 
 /// How long an ACL counts as current if no event reports its changes.
 pub(crate) const ACL_VALIDITY: Duration = Duration::from_secs(1);
-
-/// The default for the maximum number of names in all directories.
-pub(super) const ENTRIES_MAX: usize = 1 << 17;
 
 /// The memory of a directory, as a number of names.
 const DIRECTORY_COST: usize = 4;
@@ -78,7 +76,7 @@ impl Mirror {
         Mirror {
             directories: LruCache::unbounded(),
             entries: 0,
-            entries_max: ENTRIES_MAX,
+            entries_max: Budget::default().names,
             discarded: Vec::new(),
             replies: 0,
             has_all_events: false,
@@ -344,10 +342,7 @@ impl Mirror {
         // A description from the same transaction has counted the child already.
         match change.zxid.filter(|zxid| entry.is_followed && stat.mzxid < *zxid) {
             Some(zxid) => {
-                let added = if change.kind == ZnodeChangeKind::Created { 1 } else { -1 };
-                stat.num_children = stat.num_children.saturating_add(added);
-                stat.cversion = stat.cversion.wrapping_add(1);
-                stat.pzxid = zxid;
+                count_child(stat, change.kind == ZnodeChangeKind::Created, Some(zxid));
                 entry.confirmed_by = next_reply;
             }
             None => entry.is_outdated = true,

@@ -141,7 +141,7 @@ impl Prefetcher {
             return Ok(());
         }
         let (names, _) = self.reader.names(directory).await?;
-        let names = names.iter().take(plan::CHILDREN_MAX);
+        let names = names.iter().take(plan::CHILDREN_MAX.get());
         let children: Vec<_> = names.map(|name| path::join(directory, name)).collect();
         self.reader.kinds(directory, &children).await.map(drop)
     }

@@ -7,12 +7,14 @@ use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
 use super::{Cache, Turn};
+use crate::cache::view::absence::Proof;
 use crate::failure::Result;
+use crate::options::limit::Limit;
 use crate::tree::stale::Read;
 use crate::tree::{Tree, Znode};
 
 /// The number of names from which a round trip is worth the chance of not listing them again.
-const LARGE: usize = 256;
+const LARGE: Limit = Limit::new(256, 2);
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -42,7 +44,7 @@ impl Reader {
     pub(super) fn recall(&self, path: &str) -> Option<Znode> {
         let answers = &mut *self.cache.answers();
         // Without events about it, an ACL is only known to be recent.
-        let is_current = answers.mirror.has_all_events || !self.tree.freshness().is_wanted();
+        let is_current = answers.mirror.has_all_events || !self.tree.behavior().fresh;
         let state = answers.mirror.state(path, answers.now).filter(|_| is_current)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }
@@ -54,12 +56,7 @@ impl Reader {
             return false;
         }
         let _turn = self.turn(path::parent(znode).unwrap_or(znode)).await;
-        // A request may have found a znode that no event reports.
-        if self.cache.lock().announced().child(znode).is_some() {
-            return false;
-        }
-        let answers = &mut *self.cache.answers();
-        answers.mirror.lacks(znode, answers.now) && self.tree.may_skip(Read::Acl, znode)
+        self.cache.lock().is_absent(znode, Proof::Listing) && self.tree.may_skip(Read::Acl, znode)
     }
 
     /// Like [`Tree::fetch`].
@@ -108,7 +105,7 @@ impl Reader {
             return Ok(known);
         }
         let _turn = self.turn(directory).await;
-        if self.cache.answers().mirror.listed(directory) >= Some(LARGE) {
+        if self.cache.answers().mirror.listed(directory) >= Some(LARGE.get()) {
             self.fetch(directory, None).await?;
         }
         if let Some(known) = recall() {

@@ -9,9 +9,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Moment;
+use crate::options::limit::Limit;
 
 /// The maximum number of entries.
-const ENTRIES_MAX: usize = 1024;
+const ENTRIES_MAX: Limit = Limit::new(1024, 32);
 
 /// What a thread has done with an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -70,7 +71,7 @@ pub(crate) struct SavedRecent(HashMap<(u32, Act), Entry>);
 impl Recent {
     pub(crate) fn note(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
         let mut entries = self.0.lock();
-        if entries.len() >= ENTRIES_MAX {
+        if entries.len() >= ENTRIES_MAX.get() {
             // Keep the acts that affect correctness; the rest only save requests.
             let matters = |act| {
                 matches!(
@@ -80,7 +81,7 @@ impl Recent {
             };
             let mut kept: Vec<_> = entries.drain().filter(|((_, act), _)| matters(*act)).collect();
             kept.sort_by_key(|(_, Entry(_, time, _))| Reverse(*time));
-            entries.extend(kept.into_iter().take(ENTRIES_MAX / 2));
+            entries.extend(kept.into_iter().take(ENTRIES_MAX.get() / 2));
         }
         entries.insert((thread, act), Entry(inode, now, asked));
     }
@@ -165,7 +166,7 @@ mod tests {
         for thread in 0..10_000 {
             lookups.note(thread, Act::LookedUp, 10, asked, now);
         }
-        assert!(lookups.0.lock().len() <= ENTRIES_MAX);
+        assert!(lookups.0.lock().len() <= ENTRIES_MAX.get());
         let ended = [11, 10, 10].map(|inode| lookups.end(1, Act::FoundStale, inode));
         assert_eq!(ended, [false, true, false]);
     }

@@ -6,6 +6,7 @@
 //! It owns all of this state, so one step checks a reply against all reported changes and records
 //! that the kernel knows it.
 
+pub(crate) mod absence;
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
 pub(crate) mod attributes;
@@ -43,9 +44,10 @@ use crate::events::rename_detector::RenameDetector;
 use crate::kernel::Forget;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
+use crate::options::limit::Limit;
 
 /// The maximum number of names to remember that the kernel has forgotten during an outage.
-const FORGOTTEN_MAX: usize = 65_536;
+const FORGOTTEN_MAX: Limit = Limit::new(65_536, 1);
 
 /// An input of [`KernelView::step`], in the order in which the session sends and receives.
 #[derive(Clone, Copy, Debug)]
@@ -348,7 +350,7 @@ impl KernelView {
                 self.attributes.release(&inode.path);
             }
             let is_remembered = inode.is_live() && !is_connected;
-            if is_remembered && self.forgotten.len() < FORGOTTEN_MAX {
+            if is_remembered && self.forgotten.len() < FORGOTTEN_MAX.get() {
                 self.forgotten.insert((inode.parent, inode.name.clone()), inode);
             }
         }

@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use znodefs::{Stat, Zxid, path};
 
+use crate::options::limit::Limit;
 use crate::tree::Shape;
 use survey::Survey;
 pub(crate) use survey::Ticket;
 
 /// The maximum number of znodes to remember in [`Announced::seen`].
-const SEEN_MAX: usize = 1 << 18;
+const SEEN_MAX: Limit = Limit::new(1 << 18, 2);
 
 /// The maximum number of names in a directory whose types are remembered without a lookup.
-pub(crate) const KINDS_MAX: usize = 1 << 12;
+pub(crate) const KINDS_MAX: Limit = Limit::new(1 << 12, 2);
 
 /// The reported type of a znode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -155,7 +156,7 @@ impl Default for Announced {
         Announced {
             directories: BTreeMap::new(),
             names: 0,
-            names_max: SEEN_MAX,
+            names_max: SEEN_MAX.get(),
             unsurveyed: VecDeque::new(),
             surveys: 0,
             reported_up_to: None,
@@ -356,11 +357,6 @@ impl Announced {
     pub(crate) fn is_outdated(&self, directory: &str) -> bool {
         self.missed_of(directory).is_some()
             || self.directories.get(directory).is_some_and(|known| known.is_outdated)
-    }
-
-    /// Returns whether all children of a znode's directory are known and it is not among them.
-    pub(crate) fn is_absent(&self, znode: &str) -> bool {
-        self.reported_up_to.is_none() && !self.due.contains_key(znode) && self.lacks(znode)
     }
 
     /// Returns the directories that the kernel holds.

@@ -10,9 +10,10 @@ use znodefs::{Zxid, path};
 
 use super::echo::ZnodeChange;
 use super::remote_changes;
+use crate::options::limit::Limit;
 
 /// The number of znodes to remember, unless more wait for their replay.
-const ZNODES_MAX: usize = 64;
+const ZNODES_MAX: Limit = Limit::new(64, 1);
 
 pub(crate) struct Described {
     /// The rest of the next event.
@@ -62,7 +63,7 @@ impl Described {
 
     /// Forgets the oldest states, up to the first that a replay needs.
     pub(crate) fn trim(&mut self, is_needed: impl Fn(&str) -> bool) {
-        while self.znodes.len() > ZNODES_MAX
+        while self.znodes.len() > ZNODES_MAX.get()
             && let Some((oldest, _)) = self.znodes.peek_lru()
             && (self.znodes.len() > remote_changes::ZNODES_MAX || !is_needed(oldest))
         {

@@ -20,21 +20,12 @@ const TICK: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct CommitTimer {
     is_set: AtomicBool,
-    is_disabled: AtomicBool,
-}
-
-impl CommitTimer {
-    /// `-o nostream`.
-    pub(crate) fn set_disabled(&self, is_disabled: bool) {
-        self.is_disabled.store(is_disabled, Ordering::Relaxed);
-    }
 }
 
 impl Committer {
     /// Call it after anything that may make an open file due.
     pub(crate) fn set_timer(self: &Arc<Self>) {
-        let CommitTimer { is_set, is_disabled } = &self.timer;
-        if is_disabled.load(Ordering::Relaxed) || is_set.swap(true, Ordering::SeqCst) {
+        if self.tree.behavior().no_stream || self.timer.is_set.swap(true, Ordering::SeqCst) {
             return;
         }
         let this = self.clone();
@@ -53,7 +44,7 @@ impl Committer {
         logs.retain(|file| occasion.decide(file).is_some());
         logs.sort_by_cached_key(|file| file.last_change());
         for log in logs {
-            if self.is_served() && !self.timer.is_disabled.load(Ordering::Relaxed) {
+            if self.is_served() && !self.tree.behavior().no_stream {
                 Box::pin(self.commit_due(&log, occasion.trigger)).await;
             }
         }

@@ -135,7 +135,7 @@ pub(crate) async fn answer_program(
 ) -> Result<Answer> {
     let answer = || answer_from_tree(fs, caller, inode, call);
     let once = async {
-        if fs.tree.freshness().is_wanted() && call.reads_tree() {
+        if fs.tree.behavior().fresh && call.reads_tree() {
             Box::pin(fs.tree.catch_up_together()).await?;
         }
         let Some(reach) = call.reach() else { return answer().await };

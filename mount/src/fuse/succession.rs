@@ -20,12 +20,10 @@ use super::reply::Reply;
 use super::{FuseSession, Served};
 use crate::files::handles::SavedHandles;
 use crate::inotify::supervisor::ReplayHelper;
-use crate::naming::flags::OpenFlags;
 use crate::ops::Filesystem;
 use crate::ops::saved::{Extensions, Inheritance, SavedFilesystem};
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
-use crate::tree::Service;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedMount {
@@ -33,6 +31,13 @@ pub(crate) struct SavedMount {
     now: Duration,
     filesystem: SavedFilesystem,
     status_files: SavedHandles<Bytes>,
+}
+
+impl SavedMount {
+    /// Returns a clock that continues the predecessor's.
+    pub(crate) fn clock(&self) -> SystemTimer {
+        SystemTimer::continuing(self.now)
+    }
 }
 
 /// The number of inodes from which pruning takes less time than handing them over.
@@ -89,26 +94,17 @@ pub(crate) struct Successor {
 
 impl Successor {
     pub(crate) fn load(
-        service: Arc<dyn Service>,
+        filesystem: Arc<Filesystem>,
         options: MountOptions,
-        open_flags: OpenFlags,
         device: File,
         helper: Option<ReplayHelper>,
-        saved: SavedMount,
-        extensions: Extensions,
+        (saved, extensions): (SavedMount, Extensions),
     ) -> io::Result<Successor> {
-        let clock = Arc::new(SystemTimer::continuing(saved.now));
-        let mut filesystem = Filesystem::with_clock(service, &options, clock);
-        filesystem.open_flags = open_flags;
-        let served = Served::new(Arc::new(filesystem), device, helper);
+        let served = Served::new(filesystem, device, helper);
         let session = continue_session(&served, &options)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
         let inheritance = saved.filesystem.load(extensions, &served.filesystem);
         Ok(Successor { served, session, options, inheritance })
-    }
-
-    pub(crate) fn filesystem(&self) -> &Arc<Filesystem> {
-        &self.served.filesystem
     }
 
     /// Serves the mount, which the predecessor must have given up. `catch_up` is called when the

@@ -12,6 +12,7 @@ use znodefs::wire::filter::FOLLOWED_MAX;
 
 use crate::cache::view::{attributes, sweeps};
 use crate::ops::Filesystem;
+use crate::options::limit::Limit;
 use crate::tree::filter::{begin_renewal, end_renewal};
 
 /// The least time between two sweeps, and the time between two looks at the kernel's progress.
@@ -19,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 /// How often a renewal waits for the directories that it follows.
-const ROUNDS: usize = 3;
+const ROUNDS: Limit = Limit::new(3, 1);
 
 type Directories = BTreeSet<Arc<str>>;
 
@@ -92,7 +93,7 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
     };
     // A rename can overtake such a request. Its event then precedes the reply, and the next round
     // follows the new path. Programs go on adding directories, so the last round does not wait.
-    for _ in 0..ROUNDS {
+    for _ in 0..ROUNDS.get() {
         follow(&mut followed, needed(fs)).await;
     }
     let ended = {

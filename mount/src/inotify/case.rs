@@ -3,7 +3,9 @@
 
 use znodefs::Zxid;
 
-use super::policy::{Change, Data, Deletion, Difference, Holds, Known, NameEvent, State, decide};
+use super::policy::{
+    Change, Data, Deletion, Difference, Holds, Known, NameEvent, State, Then, decide,
+};
 use crate::cache::Inode;
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::events::echo::ZnodeChangeKind::{Created, Deleted};
@@ -130,6 +132,18 @@ impl Case<'_> {
             None => Deletion::Coming,
         };
         State::Absent { known, deletion }
+    }
+
+    /// Returns the state of a [past](Case::is_past) change, before which the name had this type.
+    pub(super) fn past_state(&self, old: Shape) -> State {
+        let Case { remote, sequel, .. } = self;
+        let is_replayed = sequel.replayed.zip(remote.zxid).is_some_and(|(value, it)| value >= it);
+        let then = match remote.last == Some(Created) || remote.suffixed.is_some() {
+            true => Then::Created,
+            false if remote.is_changed && old.is_leaf() && !is_replayed => Then::Written,
+            false => Then::Nothing,
+        };
+        State::Past { removes: remote.was_there, then }
     }
 
     /// Returns the state of `@data` in a directory that shows the znode `now`.

@@ -20,16 +20,17 @@ use crate::cache::view::{attributes, replays, sweeps};
 use crate::cache::{KernelView, Progress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};
+use crate::options::limit::Limit;
 use crate::tree::filter::{follow_and_probe, probe_all};
 
 /// The number of directories to list concurrently.
-const DIRECTORIES_AT_ONCE: usize = 8;
+const DIRECTORIES_AT_ONCE: Limit = Limit::new(8, 1);
 
 /// The number of znodes to compare at once.
-const COMPARED_AT_ONCE: usize = 1024;
+const COMPARED_AT_ONCE: Limit = Limit::new(1024, 2);
 
 /// The number of children from which a request for the changed ones is worth its round trip.
-const LARGE: i32 = 64;
+const LARGE: Limit = Limit::new(64, 2);
 
 /// How long a comparison leaves the servers to programs: a multiple of the time that its first
 /// request has taken, up to a maximum. After an election all mounts of a fleet return at once.
@@ -37,10 +38,10 @@ const DELAY_FACTOR: u32 = 8;
 const DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// The number of concurrent requests of a survey.
-const WINDOW: usize = 128;
+const WINDOW: Limit = Limit::new(128, 1);
 
 /// The number of znodes that a server with a filtered watch is asked to describe at once.
-const DESCRIBED_WINDOW: usize = 1024;
+const DESCRIBED_WINDOW: Limit = Limit::new(1024, 2);
 
 /// How long to wait when the replay queue is full.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
@@ -65,7 +66,7 @@ impl Replayer {
             self.hand_to_replay(&znode, reported_up_to).await;
         }
         let directories = self.cache.lock().announced().directories();
-        for window in directories.chunks(COMPARED_AT_ONCE) {
+        for window in directories.chunks(COMPARED_AT_ONCE.get()) {
             self.compare_directories(window, reported_up_to).await?;
         }
         tracing::info!(directories = directories.len(), "searched for missed changes");
@@ -95,12 +96,12 @@ impl Replayer {
         let existing: Vec<_> =
             paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();
         let mut due = Vec::new();
-        for some in existing.chunks(DIRECTORIES_AT_ONCE) {
+        for some in existing.chunks(DIRECTORIES_AT_ONCE.get()) {
             let list = |&(directory, stat)| self.compare_names(directory, stat, reported_up_to);
             for children in some.iter().map(list).collect::<Vec<_>>() {
                 due.extend(children.await?);
             }
-            if due.len() >= COMPARED_AT_ONCE {
+            if due.len() >= COMPARED_AT_ONCE.get() {
                 self.compare_children(std::mem::take(&mut due), reported_up_to).await?;
             }
         }
@@ -121,7 +122,7 @@ impl Replayer {
         let may_differ = stat.pzxid > reported_up_to || may_be_restored;
         let list = move || (reported(), self.tree.get_children(directory, false));
         let listing = may_differ.then(list);
-        let changed = (stat.num_children >= LARGE && !may_be_restored)
+        let changed = (stat.num_children as usize >= LARGE.get() && !may_be_restored)
             .then(|| self.tree.changed_children(directory, reported_up_to));
         async move {
             let Some(is_complete) = is_complete else { return Ok(Vec::new()) };
@@ -155,7 +156,7 @@ impl Replayer {
         children: Vec<(String, bool)>,
         reported_up_to: Zxid,
     ) -> Result<()> {
-        for window in children.chunks(COMPARED_AT_ONCE) {
+        for window in children.chunks(COMPARED_AT_ONCE.get()) {
             let paths: Vec<_> = window.iter().map(|(znode, _)| znode.as_str()).collect();
             let stats = probe_all(&self.tree, &paths).await?;
             for ((znode, is_complete), stat) in window.iter().zip(stats) {
@@ -171,7 +172,7 @@ impl Replayer {
     }
 
     fn window(&self) -> usize {
-        if self.tree.service().is_filtered() { DESCRIBED_WINDOW } else { WINDOW }
+        if self.tree.service().is_filtered() { DESCRIBED_WINDOW.get() } else { WINDOW.get() }
     }
 
     async fn hand_to_replay(&self, znode: &str, reported_up_to: Zxid) {
@@ -199,7 +200,7 @@ impl Replayer {
         };
         let is_current = replays::note_surveyed(&mut self.cache.lock(), directory, ticket, &names);
         if is_current
-            && names.len() <= KINDS_MAX
+            && names.len() <= KINDS_MAX.get()
             && let Ok(children) = self.classify(directory, names).await
         {
             self.cache.lock().advance(Progress::Classified(directory, children));

@@ -9,7 +9,6 @@ use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Course, State, Step, Target, decide};
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::AnnouncedKind;
-use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::LocalChange;
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
@@ -109,7 +108,7 @@ fn without_close(step: ReplayStep) -> Vec<ReplayStep> {
 fn closed_change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let places = places(view, case.znode).into_iter();
     if case.is_past() {
-        return places.flat_map(|place| past_change(view, case, &place)).collect();
+        return places.flat_map(|place| past_name_change(view, case, &place)).collect();
     }
     let mut steps: Vec<_> = places.flat_map(|place| name_change(view, case, &place)).collect();
     let Some(now) = case.now else { return steps };
@@ -178,8 +177,8 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     steps
 }
 
-/// Returns the steps for a change of a znode that is gone, which repeat its events as they came.
-fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
+/// Like [`name_change`] for a znode that is gone.
+fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
     let Case { znode, remote, ref sequel, .. } = *case;
     if view.changes().is_overtaken(znode) {
         return Vec::new();
@@ -192,34 +191,30 @@ fn past_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view, znode, held);
     let ghost = |shape, appears| Intent::Ghost { shape, path: znode.into(), appears };
-    let mut steps = Vec::new();
-    if remote.was_there {
-        steps.push(match held {
-            Some(_) => place.remove(case, old, held, Step::Remove),
-            None => place.step(removal(old), ghost(old, false)),
-        });
-    }
-    let is_replayed = sequel.replayed.zip(remote.zxid).is_some_and(|(value, zxid)| value >= zxid);
-    if remote.last == Some(ZnodeChangeKind::Created) || remote.suffixed.is_some() {
-        let seen = held.filter(|_| !remote.was_there).map(|held| held.shape);
-        let written = (remote.is_changed || sequel.is_set).then_some(Shape::File);
-        let shape = remote.suffixed.or(seen).or(case.former_shape).or(written);
-        let shape = shape.unwrap_or(view.announced().likely_shape(znode));
-        let action = match shape {
-            Shape::File if sequel.is_set && !remote.is_changed => ReplayAction::BeginFile,
-            _ => creation(shape, !remote.is_changed),
-        };
-        steps.push(place.step(action, ghost(shape, true)));
-    } else if remote.is_changed && old.is_leaf() && !is_replayed {
-        let other = moved.map_or(ghost(old, false), |moved| Intent::Inode(moved.number));
-        let intent = held.map_or(other, |held| Intent::Modify {
-            shape: old,
-            path: znode.into(),
-            znode: held.znode.clone(),
-        });
-        steps.push(place.step(modification(old), intent));
-    }
-    steps
+    let command = |&step: &Step| match (step, held) {
+        (Step::Create, _) => {
+            let seen = held.filter(|_| !remote.was_there).map(|held| held.shape);
+            let written = (remote.is_changed || sequel.is_set).then_some(Shape::File);
+            let shape = remote.suffixed.or(seen).or(case.former_shape).or(written);
+            let shape = shape.unwrap_or(view.announced().likely_shape(znode));
+            let action = match shape {
+                Shape::File if sequel.is_set && !remote.is_changed => ReplayAction::BeginFile,
+                _ => creation(shape, !remote.is_changed),
+            };
+            place.step(action, ghost(shape, true))
+        }
+        (Step::Modify, Some(held)) => {
+            let (path, znode) = (znode.into(), held.znode.clone());
+            place.step(modification(old), Intent::Modify { shape: old, path, znode })
+        }
+        (Step::Modify, None) => {
+            let intent = moved.map_or(ghost(old, false), |moved| Intent::Inode(moved.number));
+            place.step(modification(old), intent)
+        }
+        (_, Some(_)) => place.remove(case, old, held, step),
+        (_, None) => place.step(removal(old), ghost(old, false)),
+    };
+    decide(case.past_state(old)).iter().map(command).collect()
 }
 
 /// Returns the steps that report a removal after a program here has created the name again. The

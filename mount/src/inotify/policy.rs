@@ -10,6 +10,9 @@ pub(super) enum State {
     Present { held: Holds, event: NameEvent, change: Change },
     /// The znode exists and events were lost, so it is compared with what was announced.
     Compared { held: Holds, difference: Difference },
+    /// Later changes have deleted the znode, so its events are repeated as they came. With
+    /// `removes`, they begin with a deletion.
+    Past { removes: bool, then: Then },
     /// The file `@data` of a directory.
     Data { was_shown: bool, data: Data },
     /// The name is the source of a rename. With `closes`, a moved file is reported as written too.
@@ -110,6 +113,15 @@ pub(super) enum Difference {
     Replaced,
 }
 
+/// How a past change has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Then {
+    Nothing,
+    Created,
+    /// A file has got a value that no replay has reported.
+    Written,
+}
+
 /// What has happened to the data of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Data {
@@ -164,6 +176,14 @@ pub(super) fn decide(state: State) -> &'static [Step] {
             (_, Difference::Value) => &[Modify],
             (_, Difference::Nothing) => &[],
         },
+        State::Past { removes, then } => match (removes, then) {
+            (true, Then::Nothing) => &[Remove],
+            (true, Then::Created) => &[Remove, Create],
+            (true, Then::Written) => &[Remove, Modify],
+            (false, Then::Nothing) => &[],
+            (false, Then::Created) => &[Create],
+            (false, Then::Written) => &[Modify],
+        },
         State::Data { was_shown, data } => match (was_shown, data) {
             (true, Data::Null) => &[Remove],
             (true, Data::Set) => &[Modify],
@@ -201,6 +221,9 @@ mod tests {
             }
             let differences = [Difference::Nothing, Difference::Value, New, Type, Replaced];
             states.extend(differences.map(|difference| State::Compared { held, difference }));
+        }
+        for then in [Then::Nothing, Then::Created, Then::Written] {
+            states.extend([false, true].map(|removes| State::Past { removes, then }));
         }
         for data in [Data::Same, Data::Set, Data::Null] {
             states.extend([false, true].map(|was_shown| State::Data { was_shown, data }));

@@ -4,7 +4,6 @@
 mod renames;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -29,13 +28,14 @@ use crate::events::remote_changes::{PendingChange, ReplayBatch, Role};
 use crate::failure::{Result, Unless};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
+use crate::options::limit::Limit;
 use crate::tree::{Shape, Tree, Znode};
 
 /// The maximum number of concurrent requests for one directory.
-const BATCH_MAX: usize = 32;
+const BATCH_MAX: Limit = Limit::new(32, 2);
 
 /// The maximum number of directories that are listed concurrently.
-const SURVEYS_MAX: usize = 4;
+const SURVEYS_MAX: Limit = Limit::new(4, 1);
 
 /// The time between attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -44,7 +44,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const SLICE_PAUSE: Duration = Duration::from_millis(1);
 
 /// The maximum number of attempts if the kernel rejects a change.
-const ATTEMPTS_MAX: u32 = 20;
+const ATTEMPTS_MAX: Limit = Limit::new(20, 2);
 
 /// The state of a znode, or its absence.
 struct Reading {
@@ -65,8 +65,6 @@ pub(crate) struct Replayer {
     comparing: tokio::sync::Mutex<()>,
     /// Shared by the changes whose commands are being executed.
     replaying: Arc<RwLock<()>>,
-    /// `-o close_after_rename`.
-    pub(crate) closes_after_rename: AtomicBool,
 }
 
 impl Replayer {
@@ -79,7 +77,6 @@ impl Replayer {
             intents: Mutex::default(),
             comparing: Default::default(),
             replaying: Arc::default(),
-            closes_after_rename: AtomicBool::default(),
         }
     }
 
@@ -97,11 +94,11 @@ impl Replayer {
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
         attributes::want_attribute_events(&mut self.cache.lock());
-        let slots = [WORKERS, SURVEYS_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        let slots = [WORKERS, SURVEYS_MAX.get()].map(|count| Arc::new(Semaphore::new(count)));
         loop {
             let [replay, survey] = slots.clone().map(|slots| slots.try_acquire_owned().ok());
             let capacity = TaskCapacity { replays: replay.is_some(), surveys: survey.is_some() };
-            let Some(task) = self.cache.lock().next_task(BATCH_MAX, capacity) else {
+            let Some(task) = self.cache.lock().next_task(BATCH_MAX.get(), capacity) else {
                 self.cache.task_ready().await;
                 continue;
             };
@@ -329,7 +326,9 @@ impl Replayer {
                     tracing::debug!(%znode, command = ?step.command, %error, "cannot replay a change");
                     kernel.drop_name(step.parent, &step.command.name).await;
                     // ESTALE: a local change of the file is pending, and may still fail.
-                    if (creates || error == Errno::ESTALE) && remote.attempts + 1 < ATTEMPTS_MAX {
+                    if (creates || error == Errno::ESTALE)
+                        && (remote.attempts as usize + 1) < ATTEMPTS_MAX.get()
+                    {
                         return false;
                     }
                 }
@@ -403,7 +402,7 @@ impl Replayer {
     /// Executes a step that the kernel refuses while a local change of its file or directory is
     /// pending.
     async fn execute_patiently(&self, kernel: &dyn Kernel, step: &ReplayStep) {
-        for _ in 0..ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX.get() {
             match self.execute(kernel, step).await {
                 Err(ReplayError::Lost | ReplayError::Refused(Errno::ESTALE)) => {
                     self.tree.sleep(RETRY_PAUSE).await;

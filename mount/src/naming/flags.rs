@@ -25,30 +25,23 @@ pub(crate) fn without_incidental(flags: i32, mode: u32, umask: u32) -> i32 {
     if is_general || guards_against_fifos { flags & !SPECIAL } else { flags }
 }
 
-/// Whether the flags apply on a mount, and which programs have used them.
+/// Returns what the flags of a creation request, if anything.
+pub(crate) fn requested(flags: i32) -> Option<Suffix> {
+    (flags & libc::O_EXCL != 0 && flags & SPECIAL != 0).then(|| Suffix {
+        ephemeral: flags & libc::O_NOATIME != 0,
+        sequential: flags & libc::O_NONBLOCK != 0,
+        file_descriptor: flags & libc::O_ASYNC != 0,
+        ..Suffix::default()
+    })
+}
+
+/// The programs that have used the flags.
 #[derive(Default)]
-pub(crate) struct OpenFlags {
-    /// `-o noflags`.
-    is_disabled: bool,
+pub(crate) struct FlagUsers {
     programs: Mutex<HashSet<String>>,
 }
 
-impl OpenFlags {
-    pub(crate) fn disabled() -> OpenFlags {
-        OpenFlags { is_disabled: true, ..OpenFlags::default() }
-    }
-
-    /// Returns what the flags of a creation request, if anything.
-    pub(crate) fn requested(&self, flags: i32) -> Option<Suffix> {
-        let applies = !self.is_disabled && flags & libc::O_EXCL != 0 && flags & SPECIAL != 0;
-        applies.then(|| Suffix {
-            ephemeral: flags & libc::O_NOATIME != 0,
-            sequential: flags & libc::O_NONBLOCK != 0,
-            file_descriptor: flags & libc::O_ASYNC != 0,
-            ..Suffix::default()
-        })
-    }
-
+impl FlagUsers {
     /// Returns true only for the first use by a program of this name.
     pub(crate) fn is_first_use(&self, program: &str) -> bool {
         let mut programs = self.programs.lock();
@@ -88,8 +81,7 @@ mod tests {
             ("a PID file", O_RDWR | O_NOATIME | O_NOFOLLOW, 0o644, 0o022, false),
         ] {
             let flags = without_incidental(flags | libc::O_CREAT | libc::O_EXCL, mode, umask);
-            assert_eq!(OpenFlags::default().requested(flags).is_some(), requests, "{caller}");
-            assert_eq!(OpenFlags::disabled().requested(flags), None, "{caller}");
+            assert_eq!(requested(flags).is_some(), requests, "{caller}");
         }
     }
 }

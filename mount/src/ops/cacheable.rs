@@ -88,7 +88,7 @@ pub(crate) fn entry_validity(
     // What a name with a suffix finds depends on who holds the znode.
     let name = name.to_str().filter(|name| !has_suffix(name));
     let name = name.filter(|_| fs.repetitions.allows_caching(number, fs.tree.now()));
-    let name = name.filter(|_| !fs.tree.freshness().is_wanted());
+    let name = name.filter(|_| !fs.tree.behavior().fresh);
     match name.is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
         true => {
             Validity { name: FOREVER, attributes: attributes_validity(fs, &view, asked, number) }
@@ -133,7 +133,7 @@ pub(crate) fn attributes_validity(
     let inode = view.inodes().get(number).filter(|_| view.may_keep_attributes(asked, number));
     let shared = inode.filter(|inode| !fs.files.has_own_length(number, inode.length()));
     shared
-        .filter(|_| !fs.tree.freshness().is_wanted())
+        .filter(|_| !fs.tree.behavior().fresh)
         .map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
 }
 
@@ -170,7 +170,7 @@ pub(crate) async fn known_attributes(
         looked.is_some_and(|asked| view.is_unchanged(asked, inode))
             || opened.is_some_and(|asked| view.is_current(asked, inode))
     };
-    let known = (is_known && !fs.tree.freshness().is_wanted() && fs.barriers.is_settled(inode))
+    let known = (is_known && !fs.tree.behavior().fresh && fs.barriers.is_settled(inode))
         .then(|| lookup::cached_attributes(fs, inode))??;
     Some(seen_by(fs, caller, handle, known).await)
 }

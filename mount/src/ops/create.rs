@@ -147,7 +147,7 @@ pub(crate) async fn create(
     let mode = mode & 0o7777 | libc::S_IFREG;
     let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
     new.is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
-    if let Some(requested) = fs.open_flags.requested(flags) {
+    if let Some(requested) = flags::requested(flags).filter(|_| !fs.tree.behavior().no_flags) {
         Box::pin(apply_flags(fs, caller, &mut new, requested)).await?;
     }
     let opener = files::process_of(fs, caller).await;
@@ -180,7 +180,7 @@ async fn apply_flags(
     requested: Suffix,
 ) -> Result<()> {
     let program = caller.inspect(|caller| caller.command()).await;
-    if fs.open_flags.is_first_use(&program) {
+    if fs.flag_users.is_first_use(&program) {
         tracing::warn!(
             program = %if program.is_empty() { "unknown" } else { &program },
             path = %path::join(&new.directory.path, &new.znode_name),
@@ -242,7 +242,7 @@ async fn create_znode(
     let lineage = lock_znode::lineage(fs, caller.thread, *suffix);
     let (created, lineage) = tokio::join!(biased; creation, lineage);
     let Some((path, stat)) = created? else {
-        fs.cache.lock().note_existing(&requested);
+        fs.cache.lock().found_existing(&requested);
         return Ok(None);
     };
     fs.recent.note(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());

@@ -75,7 +75,7 @@ impl Listings {
         // The kernel may cache a listing that another reader is receiving at any time.
         let others = self.open.of(directory.number);
         let is_kept = is_reported
-            && !self.tree.freshness().is_wanted()
+            && !self.tree.behavior().fresh
             && !others.iter().any(|other| self.gives_old_listing(other));
         let validity = match directory.listed {
             _ if !is_kept => ListingValidity::None,
@@ -131,7 +131,7 @@ impl Listings {
         for index in offset.saturating_sub(2)..listing.items.len() {
             let unknown = listing.unknown_from(index);
             if !unknown.is_empty() {
-                let is_small = listing.items.len() <= KINDS_MAX;
+                let is_small = listing.items.len() <= KINDS_MAX.get();
                 let items = &mut listing.items[unknown];
                 self.find_kinds(&directory, items, is_small).await?;
                 while self.follow(&mut directory)? {

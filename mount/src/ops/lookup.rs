@@ -13,6 +13,7 @@ use super::access::{Ownership, want};
 use super::lifetimes::{fits, holds, note_absent};
 use super::moved::{self, Reach};
 use crate::cache::recent::Act;
+use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, Unless, require};
@@ -174,7 +175,7 @@ fn is_known_absent(fs: &Filesystem, caller: Caller, parent: u64, znode: &str) ->
     let has = |act| fs.recent.has(caller.thread, act, parent, fs.tree.now());
     let creates = has(Act::CreatedIn) || has(Act::CreatedDirectory);
     let mut view = fs.cache.lock();
-    view.is_known_absent(znode) || creates && view.seems_free(znode)
+    view.is_absent(znode, Proof::Reply) || creates && view.is_absent(znode, Proof::Events)
 }
 
 /// Returns the cached state of a name's znode, after waiting for commits of closed files.

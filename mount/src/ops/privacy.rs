@@ -14,11 +14,12 @@ use super::Filesystem;
 use crate::cache::Outcome;
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
+use crate::options::limit::Limit;
 use crate::tree::Target;
 use crate::tree::rename::MovedZnode;
 
 /// The number of znodes with requests in flight.
-const WINDOW: usize = 256;
+const WINDOW: Limit = Limit::new(256, 1);
 
 /// The ACL of a directory before and after a change.
 pub(super) type AclChange = [Arc<[Acl]>; 2];
@@ -44,7 +45,7 @@ pub(super) fn follow_rename(fs: &Filesystem, directories: &AclChange, sources: &
 pub(super) async fn follow_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
     let mut pending = entries(fs, top, change).await?;
     while !pending.is_empty() {
-        let batch = pending.split_off(pending.len().saturating_sub(WINDOW));
+        let batch = pending.split_off(pending.len().saturating_sub(WINDOW.get()));
         for below in join_all(batch.iter().map(|(path, change)| adapt(fs, path, change))).await {
             pending.extend(below.unless(NoAuth).unless(NoNode)?.flatten().unwrap_or_default());
         }

@@ -18,6 +18,7 @@ use super::lookup::{directory_to_change, settled_znode};
 use super::moved::refresh_all;
 use super::privacy::{AclChange, follow_rename};
 use super::remove::{Removal, save_content};
+use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
@@ -224,7 +225,7 @@ async fn try_rename(
 ) -> Result<bool> {
     let (meant, shape) = from.find(fs).await?;
     // The multi fails if the name is taken after all.
-    let is_free = is_first && fs.cache.lock().is_known_absent(&to.path);
+    let is_free = is_first && fs.cache.lock().is_absent(&to.path, Proof::Reply);
     let mut target = if is_free { None } else { to.fetch(fs).await? };
     if let Some((target, target_shape)) = &target {
         if target.is_abandoned() {

@@ -106,6 +106,10 @@ impl SavedFilesystem {
         let (Additions { files }, moves) = extensions;
         self.tree.load(&fs.tree);
         self.view.load(moves, &mut fs.cache.lock());
+        if fs.tree.behavior().fresh {
+            // The predecessor may have let the kernel cache names.
+            fs.cache.lock().expire_directories();
+        }
         fs.recent.load(self.recent);
         fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);

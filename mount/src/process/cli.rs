@@ -71,42 +71,11 @@ znode-mount [OPTIONS] HOST:PORT[,HOST:PORT...][/CHROOT] MOUNTPOINT
 const OPERANDS: &str =
     "expected two arguments, HOST:PORT and MOUNTPOINT (or --embedded DIR MOUNTPOINT); see --help";
 
-const AFTER_HELP: &str = "\
-Mount options (-o, comma-separated, defaults in parentheses; - and _ are equivalent):
-  ro, rw                   reject or allow changes (rw)
-  allow_other              allow all users; permission bits decide what they may do
-  allow_root               allow root as well as yourself
-  uid=USER, gid=GROUP      default owner of files (yourself)
-  umask=MASK               permission bits to hide, in octal; 0 hides none (your umask)
-  credentials=FILE         authenticate with the digest:user:password lines in FILE (mode 600)
-  tls_ca=FILE              connect with TLS; PEM file with the servers' authority
-  tls_cert=FILE            authenticate with the certificate and the private key in this PEM file
-  tls_key=FILE             the private key, if it is in another file
-  tls_password_file=FILE   decrypt the private key with the password in the first line of FILE
-  timeout=SECS             session timeout: how long ephemerals outlive a lost connection (10)
-  connect_timeout=SECS     how long to wait for the first server to answer (10)
-  nonempty                 mount over a directory that is not empty
-  seal, noseal             as root, leave the directory below the mount immutable (noseal)
-  sync                     commit every write immediately instead of at close
-  nostream                 commit appends and locked files at close, not within a second
-  close_after_rename       report a file that another host renames as written and closed too
-  nofence                  let processes that have lost a lock change the tree
-  noflags                  O_NOATIME, O_NONBLOCK and O_ASYNC create no special znodes
-  nometadata               add no modes, owners, times or extended attributes to ACLs
-  strict_chmod             reject every chown, and chmod where it does not bind other clients
-  empty=dir                show znodes that other clients create with zero bytes as directories
-  fresh                    each open, stat and listing sees every change acknowledged before it
-  stale=TIME               without a quorum, answer reads from the last known state for this long
-  nocache                  disable caching: every access asks the servers
-  jute_maxbuffer=BYTES     maximum request length, as in the servers' jute.maxbuffer (1M)
-  cache_size=BYTES         memory for file contents, such as 512K or 1G (64M)
-  cache_names=NUMBER       how many names to keep that no program holds open or watches (131072)
-  cache_time=TIME          forget what is unused for this long, at the latest after twice that (4m)
-  noexec                   do not run programs from the mount
-  fsname=NAME              source shown in /proc/mounts (the server list)
-  subtype=NAME             type shown there: fuse.NAME (znodefs)
-  log=FILE, debug          same as --log-file and -vv
-  auto_unmount, nosuid and nodev are always on; default_permissions is on if other users have
+const OPTIONS_HEADING: &str =
+    "Mount options (-o, comma-separated, defaults in parentheses; - and _ are equivalent):";
+
+const AFTER_OPTIONS: &str =
+    "  auto_unmount, nosuid and nodev are always on; default_permissions is on if other users have
   access. Options of mount(8), fstab and systemd (_netdev, nofail, noauto, user, x-systemd.*,
   noatime, ...) are ignored.
 
@@ -125,12 +94,16 @@ To unmount:
 
 Exit status: 0 on success, 1 on failure, 2 on usage errors.";
 
+fn after_help() -> String {
+    format!("{OPTIONS_HEADING}\n{}{AFTER_OPTIONS}", options::help())
+}
+
 /// Mount a ZooKeeper tree as a file system
 ///
 /// Works with znoded and Apache ZooKeeper servers, or with --embedded without any server. Returns
 /// once the mount works and continues in the background, unless -f is given.
 #[derive(Debug, Parser)]
-#[command(name = "znode-mount", version, override_usage = USAGE, after_help = AFTER_HELP)]
+#[command(name = "znode-mount", version, override_usage = USAGE, after_help = after_help())]
 struct MountArguments {
     /// SOURCE and MOUNTPOINT, or only MOUNTPOINT with --embedded, ZNODE_CONFIG or
     /// /etc/znodefs/client.conf

@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};
@@ -16,13 +15,12 @@ use znodefs::tls::ClientTls;
 use znodefs::wire::role;
 
 use super::cli::{Access, Invocation, MountSource};
-use crate::cache::view::sweeps;
 use crate::caller::mounts::MountEntry;
-use crate::naming::flags::OpenFlags;
 use crate::ops::Filesystem;
 use crate::options::MountOptions;
-use crate::process::kernel_mount::MountRequest;
+use crate::process::kernel_mount::{MountIdentity, MountRequest};
 use crate::process::mountpoint::{self, MountpointError};
+use crate::system::SystemTimer;
 use crate::tree::Service;
 
 /// A mount whose local prerequisites are met.
@@ -126,28 +124,17 @@ impl MountPlan {
         }
     }
 
-    /// Returns the file system with all options of the command line.
-    pub(crate) fn filesystem(&self, service: Arc<dyn Service>) -> Filesystem {
-        let mut filesystem = Filesystem::new(service, &self.mount_options());
-        filesystem.open_flags = self.open_flags();
-        self.configure(&filesystem);
+    /// Returns the file system with all options of the command line, for a start and a take-over.
+    pub(crate) fn filesystem(
+        &self,
+        service: Arc<dyn Service>,
+        clock: SystemTimer,
+        mount: MountIdentity,
+    ) -> Filesystem {
+        let filesystem = Filesystem::with_clock(service, &self.mount_options(), Arc::new(clock));
+        filesystem.configure(self.invocation.options.behavior);
+        filesystem.locks.device.get_or_init(|| mount.device_number());
         filesystem
-    }
-
-    /// Applies the options that [`MountOptions`] lacks, for a start and for a take-over.
-    pub(crate) fn configure(&self, filesystem: &Filesystem) {
-        let options = &self.invocation.options;
-        filesystem.committer.timer.set_disabled(options.no_stream);
-        sweeps::set_budget(&mut filesystem.cache.lock(), options.budget);
-        let closes = &filesystem.replayer.closes_after_rename;
-        closes.store(options.close_after_rename, Ordering::Relaxed);
-        if options.fresh {
-            filesystem.make_fresh();
-        }
-    }
-
-    pub(crate) fn open_flags(&self) -> OpenFlags {
-        if self.invocation.options.no_flags { OpenFlags::disabled() } else { OpenFlags::default() }
     }
 
     /// A certificate with a role makes its subject the owner of new znodes, as a credential does.

@@ -28,6 +28,7 @@ use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
 use crate::fuse::{Served, Watching, serve_filesystem};
 use crate::inotify::supervisor::ReplayHelper;
+use crate::system::SystemTimer;
 
 /// The number of unmount attempts, and the time between them, before a busy mount is detached.
 const UNMOUNT_TRIES: u32 = 8;
@@ -387,8 +388,7 @@ impl KernelSide {
             }
             let runtime = tokio::runtime::Handle::current();
             let options = plan.mount_options();
-            let filesystem = plan.filesystem(service);
-            filesystem.locks.device.get_or_init(|| identity.device_number());
+            let filesystem = plan.filesystem(service, SystemTimer::start(), identity);
             if options.fence {
                 let mut fences = FenceFiles::of(&mountpoint);
                 fences.restore(&filesystem.locks);

@@ -3,7 +3,6 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -36,31 +35,15 @@ pub(super) fn note_caught_up() {
     let _ = HAS_CAUGHT_UP.try_with(|has| has.set(true));
 }
 
-/// The state of `-o fresh`.
+/// The `sync` that the calls of `-o fresh` share.
 #[derive(Default)]
-pub(crate) struct Freshness {
-    is_wanted: AtomicBool,
+pub(super) struct SharedSync {
     /// The result of the next `sync`, which is not sent yet.
     next: Mutex<Arc<OnceCell<Result<()>>>>,
     in_flight: tokio::sync::Mutex<()>,
 }
 
-impl Freshness {
-    pub(crate) fn want(&self) {
-        self.is_wanted.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether every read catches up first.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.is_wanted.load(Ordering::Relaxed)
-    }
-}
-
 impl Tree {
-    pub(crate) fn freshness(&self) -> &Freshness {
-        &self.shared.freshness
-    }
-
     /// Sends a `sync` at once, so that later requests can travel with it.
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<()>> + use<> {
         let synced = (!has_caught_up()).then(|| self.at_real_root().sync("/"));
@@ -75,7 +58,7 @@ impl Tree {
 
     /// Like [`Tree::catch_up`], with one `sync` for all calls that arrive before it is sent.
     pub(crate) async fn catch_up_together(&self) -> Result<()> {
-        let Freshness { next, in_flight, .. } = &self.shared.freshness;
+        let SharedSync { next, in_flight } = &self.shared.shared_sync;
         let send = || async {
             let _turn = tokio::select! {
                 biased;

@@ -15,9 +15,10 @@ use znodefs::{Stat, Zxid, path};
 
 use super::{PendingReply, Tree, Znode};
 use crate::failure::Result;
+use crate::options::limit::Limit;
 
 /// The size of the paths in one request, in bytes.
-const PATHS_LENGTH_MAX: usize = 64 << 10;
+const PATHS_LENGTH_MAX: Limit = Limit::new(64 << 10, 8);
 
 impl Tree {
     /// Returns the same operations for reads whose results are not cached. `-o stale` keeps those
@@ -114,7 +115,7 @@ fn ask_about(
     let mut length = 0;
     let batches = paths.split_inclusive(|path| {
         length += path.len();
-        let is_full = length >= PATHS_LENGTH_MAX;
+        let is_full = length >= PATHS_LENGTH_MAX.get();
         length = if is_full { 0 } else { length };
         is_full
     });

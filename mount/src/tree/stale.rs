@@ -20,6 +20,7 @@ use znodefs::{ErrorCode, OpCode};
 use super::{PendingReply, Service, Tree};
 use crate::kernel::Timer;
 use crate::metadata::permission::ProvedIdentities;
+use crate::options::limit::Limit;
 use downloads::Downloads;
 #[cfg(test)]
 pub(crate) use last_known::Found;
@@ -27,7 +28,7 @@ use last_known::LastKnown;
 pub(crate) use last_known::Read;
 
 /// The number of znodes to refresh at once.
-const WINDOW: usize = 128;
+const WINDOW: Limit = Limit::new(128, 1);
 
 /// The server in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -285,7 +286,7 @@ impl Tree {
             let (is_idle, due) = {
                 let known = &mut stale.state.lock().known;
                 downloads.take_postponed(now).iter().for_each(|path| known.complete(path));
-                let mut due = known.take_due(WINDOW);
+                let mut due = known.take_due(WINDOW.get());
                 let is_idle = due.is_empty();
                 due.retain(|(read, path)| {
                     *read != Read::Data || downloads.allow(path, known.length(path), now)

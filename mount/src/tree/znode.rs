@@ -22,6 +22,13 @@ impl From<(Option<Bytes>, Stat)> for Content {
     }
 }
 
+/// Updates the stat of a directory for the event of a child, which may lack its transaction.
+pub(crate) fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>) {
+    stat.num_children = stat.num_children.saturating_add(if is_created { 1 } else { -1 });
+    stat.cversion = stat.cversion.wrapping_add(1);
+    stat.pzxid = zxid.unwrap_or(stat.pzxid);
+}
+
 /// The last known state of a znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Znode {

@@ -10,8 +10,36 @@ use super::{Deletion, Dentry, Inode, InodeTable};
 use crate::events::rename_detector::Rename;
 use crate::tree::Shape;
 
-/// The `aversion` of a moved znode that no server has described yet. No ACL has this version.
-pub(super) const UNDESCRIBED: i32 = -2;
+/// How much of its znode's stat an inode knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Knowledge {
+    /// A server has described it.
+    Described,
+    /// Only events have told that a rename has created it.
+    CreatedByRename,
+    /// Only events have told that a rename has set its data. They do not show its czxid.
+    SetByRename,
+}
+
+/// The format of a take-over has no field for [`Knowledge`], so the stat carries it: as this version,
+/// which no ACL has, and as a czxid of zero.
+const UNDESCRIBED: i32 = -2;
+
+impl Knowledge {
+    fn of(stat: &Stat) -> Knowledge {
+        match (stat.czxid, stat.aversion) {
+            (Zxid::ZERO, UNDESCRIBED) => Knowledge::SetByRename,
+            (_, UNDESCRIBED) => Knowledge::CreatedByRename,
+            _ => Knowledge::Described,
+        }
+    }
+
+    /// Returns the stat of a znode that has followed a rename.
+    fn stat_after(rename: &Rename, before: Stat) -> Stat {
+        let czxid = if rename.keeps_target { Zxid::ZERO } else { rename.zxid };
+        Stat { czxid, pzxid: rename.zxid, version: 0, aversion: UNDESCRIBED, ..before }
+    }
+}
 
 /// Returns the last transaction at which a znode is known to have existed.
 pub(super) fn last_zxid(stat: &Stat) -> Zxid {
@@ -19,6 +47,10 @@ pub(super) fn last_zxid(stat: &Stat) -> Zxid {
 }
 
 impl Inode {
+    pub(crate) fn knowledge(&self) -> Knowledge {
+        Knowledge::of(&self.znode.stat)
+    }
+
     /// Returns whether a rename, here or elsewhere, has given it another znode than its first.
     pub(crate) fn was_renamed(&self) -> bool {
         self.generation != self.czxid().0 as u64 && !self.is_root()
@@ -37,7 +69,7 @@ impl Inode {
     /// Returns whether the znode that was found at its path is its own. Events do not tell the
     /// czxid of a target that a rename has set, but only one znode can have spanned that rename.
     pub(crate) fn is(&self, found: &Stat) -> bool {
-        if self.czxid() == Zxid::ZERO && self.was_renamed() {
+        if self.knowledge() == Knowledge::SetByRename {
             return (found.czxid..=found.mzxid).contains(&self.existed_at());
         }
         found.czxid == self.czxid()
@@ -71,9 +103,7 @@ impl InodeTable {
     pub(in crate::cache) fn follow(&mut self, number: u64, rename: &Rename) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         let Some(path) = rename.new_path(&inode.path) else { return };
-        let czxid = if rename.keeps_target { Zxid::ZERO } else { rename.zxid };
-        let stat = &mut inode.znode.stat;
-        *stat = Stat { czxid, pzxid: rename.zxid, version: 0, aversion: UNDESCRIBED, ..*stat };
+        inode.znode.stat = Knowledge::stat_after(rename, inode.znode.stat);
         inode.listed = None;
         self.set_path(number, path.into());
     }

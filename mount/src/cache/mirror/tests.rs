@@ -101,7 +101,8 @@ fn names_that_have_missed_a_change_are_not_used() {
 #[test]
 fn the_least_recently_used_directory_makes_room() {
     let mut mirror = mirror();
-    let names: Vec<_> = (0..ENTRIES_MAX - DIRECTORY_COST).map(|it| format!("{it:06}")).collect();
+    let names: Vec<_> =
+        (0..Budget::default().names - DIRECTORY_COST).map(|it| format!("{it:06}")).collect();
     mirror.keep_names("/large", &names, 0);
     assert_eq!(mirror.listed("/d"), None);
     assert_eq!(mirror.entries, names.len());

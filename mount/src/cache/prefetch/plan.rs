@@ -10,13 +10,14 @@ use znodefs::subtree::ancestry;
 use crate::cache::answers::Answers;
 use crate::cache::mirror::Mirror;
 use crate::cache::value_cache::AGE_MAX;
+use crate::options::limit::Limit;
 use crate::tree::Shape;
 
 /// The longest value to request. Longer ones would delay the replies that programs wait for.
 const VALUE_LENGTH_MAX: usize = 16 << 10;
 
 /// The largest directory to list.
-pub(super) const CHILDREN_MAX: usize = 1024;
+pub(super) const CHILDREN_MAX: Limit = Limit::new(1024, 3);
 
 /// The size of the replies of one round in bytes.
 const ROUND_BYTES_MAX: usize = 1 << 20;
@@ -25,7 +26,7 @@ const ROUND_BYTES_MAX: usize = 1 << 20;
 const ZNODE_BYTES: usize = 256;
 
 /// The number of znodes to consider for one round.
-const VISITS_MAX: usize = 4096;
+const VISITS_MAX: Limit = Limit::new(4096, 3);
 
 /// What a program needs of a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Scope {
 
 pub(super) fn is_worth_listing(mirror: &Mirror, directory: &str) -> bool {
     let children = mirror.entry(directory).map_or(0, |it| it.znode.stat.num_children as usize);
-    (1..=CHILDREN_MAX).contains(&children) && mirror.listed(directory).is_none()
+    (1..=CHILDREN_MAX.get()).contains(&children) && mirror.listed(directory).is_none()
 }
 
 /// Returns whether a program would wait for something that can be requested in advance.
@@ -99,7 +100,7 @@ pub(super) fn missing<'a>(
         Need::Value | Need::Target => ROUND_BYTES_MAX.min(answers.values.size_max() / 4),
         _ => ROUND_BYTES_MAX,
     };
-    let visited = visit(&answers.mirror, scope, last).take(VISITS_MAX);
+    let visited = visit(&answers.mirror, scope, last).take(VISITS_MAX.get());
     let missing = visited.filter_map(move |it| Some((missing_bytes(answers, need, &it)?, it)));
     missing.map_while(move |(bytes, znode)| {
         room = room.checked_sub(bytes)?;

@@ -8,12 +8,13 @@ use znodefs::path;
 use znodefs::subtree::ancestry;
 
 use crate::cache::answers::Answers;
+use crate::options::limit::Limit;
 
 /// The number of paths to remember.
-const TRAILS_MAX: usize = 8;
+const TRAILS_MAX: Limit = Limit::new(8, 1);
 
 /// The number of znodes to refresh on each.
-const LENGTH_MAX: usize = 32;
+const LENGTH_MAX: Limit = Limit::new(32, 2);
 
 /// How often a path is refreshed without being used. Other programs may need only its beginning.
 const REFRESHES_MAX: u8 = 3;
@@ -38,7 +39,7 @@ impl Trails {
             for trail in self.0.iter_mut().filter(|trail| path::is_within(&trail.end, znode)) {
                 trail.refreshes += 1;
                 let upward = ancestry(&trail.end);
-                let steps = upward.take_while(|step| *step != znode).take(LENGTH_MAX);
+                let steps = upward.take_while(|step| *step != znode).take(LENGTH_MAX.get());
                 below.extend(
                     steps.filter(|it| answers.mirror.entry(it).is_some()).map(String::from),
                 );
@@ -48,7 +49,7 @@ impl Trails {
             .retain(|trail| trail.refreshes < REFRESHES_MAX && !path::is_within(znode, &trail.end));
         if !self.0.iter().any(|trail| path::is_within(&trail.end, znode)) {
             self.0.push_front(Trail { end: znode.into(), refreshes: 0 });
-            self.0.truncate(TRAILS_MAX);
+            self.0.truncate(TRAILS_MAX.get());
         }
         below
     }

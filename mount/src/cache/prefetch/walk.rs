@@ -13,19 +13,20 @@ use znodefs::subtree::ancestry;
 use super::plan::{Need, Scope, missing};
 use crate::cache::answers::Answers;
 use crate::cache::mirror::Entry;
+use crate::options::limit::Limit;
 
 /// The number of znodes in one round.
 const WINDOW: usize = 256;
 
 /// The number of unused answers that a walk keeps track of.
-const AHEAD_MAX: usize = 32 * WINDOW;
+const AHEAD_MAX: Limit = Limit::new(32 * WINDOW, 2);
 
 /// The number of directories that the mount may follow although no program has accessed them.
-const UNENTERED_MAX: usize = 1024;
+const UNENTERED_MAX: Limit = Limit::new(1024, 1);
 
 /// The number of concurrent walks, and of opened directories to remember.
-const WALKS_MAX: usize = 16;
-const OPENED_MAX: usize = 4096;
+const WALKS_MAX: Limit = Limit::new(16, 1);
+const OPENED_MAX: Limit = Limit::new(4096, 1);
 
 /// The pause that ends a walk.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -122,7 +123,7 @@ impl Walks {
         }
         let top = opened.top.clone();
         self.opened.put(directory.clone(), opened);
-        if self.opened.len() > OPENED_MAX {
+        if self.opened.len() > OPENED_MAX.get() {
             self.opened.pop_lru();
         }
         if let Some(top) = top {
@@ -163,7 +164,7 @@ impl Walks {
             Need::Attributes | Need::Value | Need::Target => FOR_FILE,
         };
         let is_on_its_way = was_requested && walk.is_running;
-        if was_requested && is_missing && !is_on_its_way || walk.ahead.len() > AHEAD_MAX {
+        if was_requested && is_missing && !is_on_its_way || walk.ahead.len() > AHEAD_MAX.get() {
             // The program is slower than its answers expire, or skips most of them.
             walk.ahead.clear();
             walk.allowed = 0;
@@ -217,7 +218,7 @@ impl Walks {
             }
         });
         self.walks.insert(0, walk);
-        self.walks.truncate(WALKS_MAX);
+        self.walks.truncate(WALKS_MAX.get());
         &mut self.walks[0]
     }
 
@@ -226,7 +227,7 @@ impl Walks {
         let walk = self.walks.iter_mut().find(|walk| walk.id == id)?;
         let is_due = std::mem::take(&mut walk.has_waited) || walk.ahead.len() < WINDOW;
         let unentered = &mut self.unentered;
-        if unentered.len() >= UNENTERED_MAX && answers.now >= self.review_at {
+        if unentered.len() >= UNENTERED_MAX.get() && answers.now >= self.review_at {
             self.review_at = answers.now + PAUSE_MAX;
             // A deletion and a new connection end the following.
             unentered.retain(|directory| answers.mirror.entry(directory).is_some());
@@ -236,7 +237,7 @@ impl Walks {
             if answers.mirror.entry(znode).is_some_and(|it| !is_new(it)) {
                 return true;
             }
-            let has_room = unentered.len() < UNENTERED_MAX;
+            let has_room = unentered.len() < UNENTERED_MAX.get();
             unentered.extend(has_room.then(|| znode.clone()));
             has_room
         };

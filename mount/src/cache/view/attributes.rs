@@ -10,10 +10,11 @@ use crate::cache::answers::Answers;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::metadata::Metadata;
+use crate::options::limit::Limit;
 use crate::tree::Znode;
 
 /// How many transactions that have changed hidden children are remembered.
-const HIDDEN_MAX: usize = 4096;
+const HIDDEN_MAX: Limit = Limit::new(4096, 2);
 
 /// The events about attributes on the present connection.
 #[derive(Default)]
@@ -209,7 +210,7 @@ pub(crate) fn hidden_child_changed(view: &mut KernelView, directory: &str, zxid:
     // It may be the target of a rename.
     view.last_written = zxid;
     view.attributes.hidden.extend(zxid);
-    if view.attributes.hidden.len() > HIDDEN_MAX {
+    if view.attributes.hidden.len() > HIDDEN_MAX.get() {
         view.attributes.hidden.pop_first();
     }
     view.answers.mirror.outdate(directory);

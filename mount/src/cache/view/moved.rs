@@ -11,16 +11,18 @@ use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
 use super::{KernelView, ViewEffect};
+use crate::cache::inode_table::Knowledge;
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Finding, Rename};
 use crate::kernel::Forget;
 use crate::naming::OWN_ZNODE;
+use crate::options::limit::Limit;
 use crate::tree::Shape;
 use transit::Transit;
 
 /// How many verdicts are kept for events that wait for the reply to a local change.
-const VERDICTS_MAX: usize = 1024;
+const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
 /// How long after a rename a request may still arrive from a thread that has used the old name.
 const LATE_REQUEST: Duration = Duration::from_secs(1);
@@ -98,7 +100,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
 /// Records whether a transaction moves the values of the znodes that it deletes.
 pub(crate) fn note_verdict(view: &mut KernelView, zxid: Zxid, is_rename: bool) {
     view.moves.verdicts.insert(zxid, is_rename);
-    if view.moves.verdicts.len() > VERDICTS_MAX {
+    if view.moves.verdicts.len() > VERDICTS_MAX.get() {
         view.moves.verdicts.pop_first();
     }
 }
@@ -249,7 +251,7 @@ pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>)
     if sources.any(|(_, source)| *source == inode.number) {
         view.inodes.pass(inode.number, to);
     } else if view.inodes.find(to.parent, to.name).is_none()
-        && inode.czxid() != Zxid::ZERO
+        && inode.knowledge() != Knowledge::SetByRename
         && view.inodes.get(to.parent).map(|it| &*it.path) == path::parent(&inode.path)
         && path::name(&inode.path) == path::name(&rename.to)
     {

@@ -12,34 +12,12 @@ use std::time::Duration;
 use znodefs::{escape, path};
 
 use super::{KernelView, ViewEffect};
-use crate::cache::mirror::ENTRIES_MAX;
 use crate::cache::{Inode, ROOT};
+use crate::options::Budget;
 
 /// For how long a name must have been absent before it is dropped. A program may be about to create
 /// it, and dropping the name of a directory detaches the working directories in it.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
-
-/// How much the mount keeps of what no program holds open or watches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Budget {
-    /// `cache_names=`: the number of names in each table.
-    pub names: usize,
-    /// `cache_time=`: the time between two sweeps.
-    pub time: Duration,
-}
-
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget { names: ENTRIES_MAX, time: Duration::from_secs(4 * 60) }
-    }
-}
-
-impl Budget {
-    /// Returns the number of names for one step of work that grows with the tree.
-    pub(crate) fn slice(self) -> usize {
-        (self.names / 128).clamp(2, 1024)
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Sweeps {
@@ -64,13 +42,11 @@ pub(crate) fn set_budget(view: &mut KernelView, budget: Budget) {
     view.answers.mirror.entries_max = budget.names;
 }
 
-/// Makes the tables so small that a simulation overflows them.
+/// Makes the budget, and perhaps the queue, so small that a simulation overflows them.
 #[cfg(any(test, feature = "harness"))]
 pub(crate) fn set_small_limits(view: &mut KernelView, has_small_queue: bool) {
     use crate::events::remote_changes::Limits;
     set_budget(view, Budget { names: 12, ..Budget::default() });
-    view.answers.journal.length_max = 6;
-    view.answers.absent.resize(std::num::NonZeroUsize::MIN);
     let small = has_small_queue.then_some(Limits { all: 6, exact: 3 });
     view.announcer.changes.limits = small.unwrap_or_default();
 }

@@ -76,7 +76,7 @@ impl Announced {
         let remaining = names.iter().filter(|name| !removed.contains(name.as_str()));
         self.surveyed(directory, remaining.map(|name| (name.clone(), Child::default())).collect());
         if let Some(known) = self.directories.get_mut(directory) {
-            known.survey.lacks_kinds = (1..=super::KINDS_MAX).contains(&names.len());
+            known.survey.lacks_kinds = (1..=super::KINDS_MAX.get()).contains(&names.len());
         }
         true
     }

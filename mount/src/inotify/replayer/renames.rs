@@ -1,7 +1,5 @@
 //! Replays a rename, after showing the kernel the way to its target.
 
-use std::sync::atomic::Ordering;
-
 use nix::errno::Errno;
 use znodefs::client::Operations;
 use znodefs::subtree::ancestry;
@@ -19,10 +17,11 @@ use crate::inotify::intents::OUTSIDE;
 use crate::inotify::plan::{self, RenamePlan};
 use crate::inotify::policy::{Step, decide};
 use crate::kernel::{Kernel, ReplayError};
+use crate::options::limit::Limit;
 
 /// How often the rename of a file is planned. A program that looks up the old name meanwhile makes
 /// the kernel forget the inode that the plan names.
-const PLANS_MAX: u32 = 4;
+const PLANS_MAX: Limit = Limit::new(4, 2);
 
 impl Replayer {
     /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
@@ -45,8 +44,8 @@ impl Replayer {
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
         target.sequel.replayed = None;
-        let closes = self.closes_after_rename.load(Ordering::Relaxed);
-        let mut plans = 1..PLANS_MAX;
+        let closes = self.tree.behavior().close_after_rename;
+        let mut plans = 1..PLANS_MAX.get();
         let (steps, moved) = loop {
             let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
             let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
@@ -110,7 +109,7 @@ impl Replayer {
         plan: &RenamePlan,
     ) -> bool {
         let mut result = Err(ReplayError::Lost);
-        for attempt in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX.get() {
             // The helper must be told that the target is absent, and the source must not be cached
             // under its name.
             for (dentry, _) in plan.step.intents().filter(|(dentry, _)| dentry.parent != OUTSIDE) {

@@ -101,9 +101,9 @@ mod tests {
         let repetitions = Repetitions::default();
         repetitions.begin(1, &[10], NOW);
         for _ in 1..INODES_MAX {
-            assert!(repetitions.is_repeating(1, NOW));
+            assert!(repetitions.must_catch_up(1, true, NOW));
             repetitions.note_lookup(1, None, NOW);
         }
-        assert!(!repetitions.is_repeating(1, NOW));
+        assert!(!repetitions.must_catch_up(1, true, NOW));
     }
 }

@@ -1,22 +1,19 @@
 //! Parses mount options (`-o`). Does no I/O: account names are resolved through [`Accounts`], and
 //! files and the mountpoint are checked by `process`.
 
+mod table;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use znodefs::connection::IdentityFiles;
 
-use crate::cache::view::sweeps::Budget;
-use crate::options::MountOptions;
+use crate::options::{Behavior, MountOptions};
+pub(super) use table::help;
+use table::{Given, known};
 
 /// The default of `timeout` and `connect_timeout`.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// The longest timeout, one day. Longer ones are probably milliseconds given as seconds.
-const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// The least value of `cache_names`. With less, a long path alone would exceed it.
-const NAMES_MIN: usize = 100;
-/// The longest time for `stale` and `cache_time`, one year.
-const STALE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The users who may access the mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
@@ -30,7 +27,7 @@ pub(crate) enum Access {
     Everyone,
 }
 
-/// The options that have an effect. The help text describes them.
+/// The options that have an effect. [`table`] describes them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Options {
     /// Those of the file system, except what depends on `access`, credentials and the process.
@@ -41,11 +38,7 @@ pub(crate) struct Options {
     pub allow_nonempty: bool,
     pub seal: bool,
     pub no_exec: bool,
-    pub no_flags: bool,
-    pub no_stream: bool,
-    pub fresh: bool,
-    pub close_after_rename: bool,
-    pub budget: Budget,
+    pub behavior: Behavior,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
@@ -101,17 +94,6 @@ fn suggestion(nearest: &[&str]) -> String {
     }
 }
 
-/// The options with an effect. Those that take a value have an example.
-const KNOWN: &str = "\
-    ro rw allow_other allow_root default_permissions auto_unmount nonempty strict_chmod sync \
-    async noexec nocache debug uid=1000 gid=1000 umask=022 fsname=tree subtype=znodefs \
-    nofence noflags nometadata nostream seal noseal fresh stale=1h \
-    timeout=30 session_timeout=30 connect_timeout=30 credentials=/etc/znodefs/credentials \
-    tls_ca=/etc/znodefs/ca.pem tls_cert=/etc/znodefs/client.pem tls_key=/etc/znodefs/client.key \
-    tls_password_file=/etc/znodefs/password \
-    log=/var/log/znode-mount.log cache_size=64M jute_maxbuffer=4M empty=dir \
-    close_after_rename cache_names=100000 cache_time=10m";
-
 /// Options of mount(8), fstab, systemd and libfuse that have no effect: they concern other
 /// programs, describe what the mount does anyway (`nosuid`, `nodev`, `direct_io`), or tune caches
 /// that it does not have.
@@ -121,11 +103,6 @@ const IGNORED: &str = "\
     lazytime loud max_background max_read max_readahead max_write negative_timeout noatime \
     noauto nodev nodiratime nofail noiversion nolazytime nomand norelatime nostrictatime nosuid \
     nouser owner readdir_ino relatime silent strictatime suid use_ino user users";
-
-/// Returns the names in a list, with their examples.
-fn names(list: &'static str) -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
-    list.split(' ').map(split_option)
-}
 
 fn split_option(item: &str) -> (&str, Option<&str>) {
     item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)))
@@ -160,7 +137,7 @@ impl Options {
                 result => result?,
             }
         }
-        if self.fresh && self.mount.stale.is_some() {
+        if self.behavior.fresh && self.mount.stale.is_some() {
             let reason = "it excludes stale, which answers reads without a quorum (choose one)";
             return Err(OptionError::Refused { name: "fresh", reason });
         }
@@ -171,94 +148,25 @@ impl Options {
         let (written, value) = split_option(item);
         let name = written.trim().to_ascii_lowercase().replace('-', "_");
         // x-systemd.automount, X-mount.mkdir and the like are meant for other programs.
-        if name.starts_with("x_") || names(IGNORED).any(|(ignored, _)| ignored == name) {
+        if name.starts_with("x_") || IGNORED.split(' ').any(|ignored| ignored == name) {
             return Ok(());
         }
-        let known = names(KNOWN).find(|(known, _)| *known == name);
-        let (name, example) = known.ok_or_else(|| refused_or_unknown(&name, written))?;
-        match (example, value) {
-            (None, Some(value)) => Err(OptionError::ValueUnexpected { name, value: value.into() }),
-            (Some(example), None | Some("")) => Err(OptionError::ValueMissing { name, example }),
-            (_, value) => self.set(name, value.unwrap_or_default(), accounts).map_err(|reason| {
-                OptionError::BadValue { name, value: value.unwrap_or_default().into(), reason }
-            }),
-        }
-    }
-
-    fn set(
-        &mut self,
-        name: &str,
-        value: &str,
-        accounts: &dyn Accounts,
-    ) -> Result<(), &'static str> {
-        let (mount, path) = (&mut self.mount, Some(PathBuf::from(value)));
-        if let Some(file) = self.identity.named(name) {
-            *file = path;
-            return Ok(());
-        }
-        match name {
-            "ro" | "rw" => mount.read_only = name == "ro",
-            "sync" | "async" => mount.sync = name == "sync",
-            "empty" if matches!(value, "dir" | "file") => mount.empty_is_directory = value == "dir",
-            "empty" => return Err("expected dir or file"),
-            "allow_other" => self.access = Access::Everyone,
-            "allow_root" => self.access = Access::OwnerAndRoot,
-            "nonempty" => self.allow_nonempty = true,
-            "seal" | "noseal" => self.seal = name == "seal",
-            "nofence" => mount.fence = false,
-            "noflags" => self.no_flags = true,
-            "nostream" => self.no_stream = true,
-            "fresh" => self.fresh = true,
-            "close_after_rename" => self.close_after_rename = true,
-            "nometadata" => mount.metadata = false,
-            "strict_chmod" => mount.strict_chmod = true,
-            "noexec" => self.no_exec = true,
-            "nocache" => mount.cache = false,
-            "debug" => self.debug = true,
-            "uid" => {
-                mount.uid = Some(account(value, |name| accounts.uid(name)).ok_or("no such user")?)
+        let found = known().find(|(known, ..)| *known == name);
+        let (name, example, set) = found.ok_or_else(|| refused_or_unknown(&name, written))?;
+        let value = match (example, value) {
+            (None, Some(value)) => {
+                return Err(OptionError::ValueUnexpected { name, value: value.into() });
             }
-            "gid" => {
-                mount.gid = Some(account(value, |name| accounts.gid(name)).ok_or("no such group")?)
+            (Some(example), None | Some("")) => {
+                return Err(OptionError::ValueMissing { name, example });
             }
-            "umask" => mount.umask = Some(octal_mask(value)?),
-            "fsname" if value.contains(char::is_control) => {
-                return Err("control characters are not allowed");
-            }
-            "fsname" => self.fsname = Some(value.into()),
-            "subtype"
-                if value.contains(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c)) =>
-            {
-                return Err("only letters, digits, _ and - are allowed");
-            }
-            "subtype" => self.subtype = Some(value.into()),
-            "timeout" | "session_timeout" => self.session_timeout = Some(seconds(value)?),
-            "connect_timeout" => self.connect_timeout = Some(seconds(value)?),
-            "stale" => {
-                let limit = znodefs::duration::parse(value, STALE_MAX);
-                mount.stale =
-                    Some(limit.ok_or("expected a time from 1ms to 365d, such as 10m or 1d")?);
-            }
-            "log" => self.log_file = path,
-            "cache_size" => mount.cached_bytes_max = bytes(value)?,
-            "cache_names" => {
-                let names = value.parse().ok().filter(|names| *names >= NAMES_MIN);
-                self.budget.names = names.ok_or("expected a number of at least 100")?;
-            }
-            "cache_time" => {
-                let time = znodefs::duration::parse(value, STALE_MAX);
-                self.budget.time =
-                    time.ok_or("expected a time from 1ms to 365d, such as 10m or 1d")?;
-            }
-            "jute_maxbuffer" => match bytes(value)? {
-                length @ 1024..=0x7fff_ffff => self.request_length_max = Some(length),
-                _ => return Err("expected 1K to 2047M, as in the servers' zoo.cfg"),
-            },
-            // `default_permissions` and `auto_unmount` are always on: the kernel checks permissions
-            // if other users have access, and the guard takes over after a crash.
-            _ => {}
-        }
-        Ok(())
+            (_, value) => value.unwrap_or_default(),
+        };
+        set(self, Given { name, value, accounts }).map_err(|reason| OptionError::BadValue {
+            name,
+            value: value.into(),
+            reason,
+        })
     }
 }
 
@@ -277,43 +185,15 @@ fn refused_or_unknown(name: &str, written: &str) -> OptionError {
 
 /// Returns up to two known names that differ in at most a third of their letters, nearest first.
 fn nearest(name: &str) -> Vec<&'static str> {
-    let mut candidates: Vec<(usize, &'static str)> = names(KNOWN)
-        .chain(names(IGNORED))
-        .map(|(known, _)| (strsim::damerau_levenshtein(name, known), known))
+    let mut candidates: Vec<(usize, &'static str)> = known()
+        .map(|(known, ..)| known)
+        .chain(IGNORED.split(' '))
+        .map(|known| (strsim::damerau_levenshtein(name, known), known))
         .filter(|(distance, known)| *distance <= known.len().div_ceil(3).min(3))
         .filter(|(distance, known)| *distance < known.len())
         .collect();
     candidates.sort_unstable();
     candidates.into_iter().take(2).map(|(_, known)| known).collect()
-}
-
-/// Accepts a number or a name. u32::MAX means "no change" to the kernel, so it is not a valid ID.
-fn account(value: &str, by_name: impl FnOnce(&str) -> Option<u32>) -> Option<u32> {
-    value.parse().ok().or_else(|| by_name(value)).filter(|id| *id != u32::MAX)
-}
-
-fn octal_mask(value: &str) -> Result<u16, &'static str> {
-    let mask = u16::from_str_radix(value, 8).ok().filter(|mask| *mask <= 0o777);
-    mask.ok_or("expected an octal permission mask from 000 to 777, such as 022")
-}
-
-fn seconds(value: &str) -> Result<Duration, &'static str> {
-    znodefs::duration::parse(value, TIMEOUT_MAX)
-        .ok_or("expected a time from 1ms to 24h, such as 30 (seconds), 500ms or 2m")
-}
-
-/// Parses a number of bytes, or a number with `K`, `M` or `G`.
-fn bytes(value: &str) -> Result<usize, &'static str> {
-    let digits = value.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match value[digits.len()..].to_ascii_uppercase().as_str() {
-        "" => Some(1),
-        "K" => Some(1 << 10),
-        "M" => Some(1 << 20),
-        "G" => Some(1 << 30),
-        _ => None,
-    };
-    let size = digits.parse::<usize>().ok().zip(unit).and_then(|(n, unit)| n.checked_mul(unit));
-    size.ok_or("expected a number of bytes, such as 64M, 512K or 0")
 }
 
 #[cfg(test)]
@@ -470,7 +350,7 @@ mod tests {
 
     #[test]
     fn fresh_excludes_stale() {
-        assert!(parse("fresh").unwrap().fresh);
+        assert!(parse("fresh").unwrap().behavior.fresh);
         for list in ["fresh,stale=1h", "stale=1h,fresh"] {
             assert!(message(list).contains("it excludes stale"), "{list}");
         }

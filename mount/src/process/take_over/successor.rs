@@ -21,7 +21,7 @@ use crate::fuse::succession::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
 use crate::ops::saved::Additions;
-use crate::process::channel::{Channel, is_closed};
+use crate::process::channel::{Channel, is_closed, is_late};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
 use crate::process::guard::Guard;
@@ -126,9 +126,14 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
         if let Some(channel) = Channel::find(device, owner).next() {
+            let process = channel.peer();
             match receive(channel, read_offer).await {
                 // That process has just passed the mount on.
                 Err(error) if is_closed(&error) => started = Instant::now(),
+                Err(error) if is_late(&error) => bail!(
+                    "its process {process} does not answer (if it is stopped, continue it with \
+                     kill -CONT {process})"
+                ),
                 result => return result,
             }
         }
@@ -200,18 +205,10 @@ impl Attempt<'_> {
         // Dropping the last clone would close the session, which the predecessor may still need.
         std::mem::forget(client.clone());
         let service = Arc::new(ClientService::new(client.clone(), outside, events.clone()));
-        let successor = Successor::load(
-            service,
-            plan.mount_options(),
-            plan.open_flags(),
-            device,
-            helper,
-            mount,
-            (additions, moves),
-        )?;
-        let filesystem = successor.filesystem().clone();
-        plan.configure(&filesystem);
-        filesystem.locks.device.get_or_init(|| identity.device_number());
+        let filesystem = Arc::new(plan.filesystem(service, mount.clock(), identity));
+        let state = (mount, (additions, moves));
+        let successor =
+            Successor::load(filesystem.clone(), plan.mount_options(), device, helper, state)?;
         let resumed = self.wait_for_session(&client, &filesystem, ticket.session_id()).await?;
         let end = resumed.as_ref().map(|(end, _)| *end);
         let gap = resumed.and_then(|(end, recording)| {

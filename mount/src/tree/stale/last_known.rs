@@ -20,15 +20,16 @@ use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
 
 use crate::metadata::permission::ProvedIdentities;
+use crate::options::limit::Limit;
 pub(crate) use znode::Found;
 pub(super) use znode::stat_of;
 use znode::{Entry, Parts};
 
 /// The number of absent znodes to remember. Temporary names must not displace files.
-const ABSENT_MAX: usize = 4096;
+const ABSENT_MAX: Limit = Limit::new(4096, 4);
 
 /// The number of events that may wait for a reply.
-const EVENTS_MAX: usize = 1 << 16;
+const EVENTS_MAX: Limit = Limit::new(1 << 16, 2);
 
 /// A request that may be answered from memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,7 +213,7 @@ impl LastKnown {
         // The events that only `znoded` sends also mean that the znode must be read again.
         let kind = if let EventType::Unknown(_) = kind { EventType::NodeDataChanged } else { kind };
         self.events.push((kind, znode.into(), event.zxid));
-        if self.events.len() >= EVENTS_MAX {
+        if self.events.len() >= EVENTS_MAX.get() {
             self.apply_events();
         }
     }
@@ -344,7 +345,7 @@ impl LastKnown {
             self.remove(znode);
         }
         loop {
-            let oldest = match self.absent.len() > ABSENT_MAX {
+            let oldest = match self.absent.len() > ABSENT_MAX.get() {
                 true => self.absent.peek_lru().map(|(path, ())| path),
                 false if self.size > self.size_max => self.entries.peek_lru().map(|(path, _)| path),
                 false => None,

@@ -186,7 +186,8 @@ fn memory_is_bounded_and_recent_files_are_kept() {
 #[test]
 fn absent_names_do_not_displace_files() {
     let mut rig = with_files_read();
-    rig.known.size_max = 1000 * ABSENT_MAX;
-    (0..4 * ABSENT_MAX).for_each(|number| rig.read(Read::Acl, &format!("/d/temporary-{number}")));
+    rig.known.size_max = 1000 * ABSENT_MAX.get();
+    (0..4 * ABSENT_MAX.get())
+        .for_each(|number| rig.read(Read::Acl, &format!("/d/temporary-{number}")));
     assert_eq!(rig.recall(Read::Data, "/d/a"), "1");
 }

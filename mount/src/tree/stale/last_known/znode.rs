@@ -8,6 +8,7 @@ use znodefs::wire::Response;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, Zxid};
 
 use super::Read;
+use crate::tree::count_child;
 
 /// The memory for an entry, and for each name or ACL entry in it, in addition to their bytes.
 const ENTRY_OVERHEAD: usize = 384;
@@ -192,9 +193,7 @@ impl Entry {
     pub(super) fn note_child(&mut self, name: &str, exists: bool, zxid: Option<Zxid>) {
         let Found::Present(known) = &mut self.found else { return };
         let Present { stat, children, .. } = &mut **known;
-        stat.num_children = stat.num_children.saturating_add(if exists { 1 } else { -1 });
-        stat.cversion = stat.cversion.wrapping_add(1);
-        stat.pzxid = zxid.unwrap_or(stat.pzxid);
+        count_child(stat, exists, zxid);
         if let Some(children) = children {
             children.set(name, exists);
         }

@@ -1,0 +1,68 @@
+//! The one place that tells whether a znode is absent without asking a server. The kernel never
+//! caches that, since it would go on using the answer until the name has expired.
+
+use std::ffi::OsStr;
+
+use znodefs::path;
+
+use super::KernelView;
+use crate::cache::Moment;
+use crate::events::announced::Child;
+use crate::naming::{self, FileName};
+
+/// What a caller accepts as proof that a znode is absent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// It was deleted here or not found, and no event has reported it since.
+    Reply,
+    /// The present names of its directory are cached, and lack it.
+    Listing,
+    /// The names that watchers were told lack it, and no event is still to be told. No event
+    /// reports a znode that its ACL hides from the mount, so a creation may still fail.
+    Events,
+}
+
+impl KernelView {
+    pub(crate) fn is_absent(&mut self, znode: &str, proof: Proof) -> bool {
+        // A request may have found a znode that no event reports.
+        if self.announced().child(znode).is_some() {
+            return false;
+        }
+        let answers = &mut self.answers;
+        match proof {
+            Proof::Reply => {
+                let as_of = answers.absent.get(znode).copied();
+                as_of.is_some_and(|as_of| answers.may_keep(as_of, znode))
+            }
+            Proof::Listing => answers.mirror.lacks(znode, answers.now),
+            Proof::Events => {
+                answers.is_caching
+                    && self.announced().missed_of(znode).is_none()
+                    && self.announced().lacks(znode)
+                    && !self.changes().is_pending(znode)
+                    && self.inodes.at_path(znode).next().is_none()
+                    && !self.echoes.is_undecided(znode)
+            }
+        }
+    }
+
+    /// Records that a lookup requested at a moment has not found a name, unless that has changed.
+    pub(crate) fn keep_absence(&mut self, asked: Moment, parent: u64, name: &OsStr) {
+        let Some(directory) = self.inodes.get(parent).filter(|inode| inode.is_live()) else {
+            return;
+        };
+        let Ok(FileName::Znode(name)) = naming::parse(name, directory.is_root()) else { return };
+        let znode = path::join(&directory.path, &name);
+        if self.answers.may_keep(asked, &znode) {
+            self.answers.absent.put(znode.into(), self.answers.journal.now());
+        }
+    }
+
+    /// Records that the servers have refused to create a znode because it exists.
+    pub(crate) fn found_existing(&mut self, znode: &str) {
+        self.answers.absent.pop(znode);
+        if self.is_absent(znode, Proof::Events) {
+            self.announcer.announced.note(znode, Child::default());
+        }
+    }
+}

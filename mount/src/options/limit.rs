@@ -1,0 +1,28 @@
+//! The sizes of tables, of batches and of retry loops. Each also has a tiny value, with which the
+//! simulator makes it overflow.
+
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    usual: usize,
+    tiny: usize,
+}
+
+#[cfg(any(test, feature = "harness"))]
+thread_local! {
+    /// A simulation runs in one thread.
+    pub(crate) static ARE_TINY: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+impl Limit {
+    pub(crate) const fn new(usual: usize, tiny: usize) -> Limit {
+        Limit { usual, tiny }
+    }
+
+    pub(crate) fn get(self) -> usize {
+        #[cfg(any(test, feature = "harness"))]
+        let is_tiny = ARE_TINY.get();
+        #[cfg(not(any(test, feature = "harness")))]
+        let is_tiny = false;
+        if is_tiny { self.tiny } else { self.usual }
+    }
+}
