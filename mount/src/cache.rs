@@ -32,7 +32,7 @@ use answers::Answers;
 use inode_table::InodeTable;
 pub(crate) use inode_table::{Dentry, Inode, Presence, ROOT};
 pub(crate) use journal::Moment;
-pub(crate) use view::{KernelView, calls::Outcome, replays::Progress};
+pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};
 use view::{ViewEffect, ViewOptions};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
@@ -120,12 +120,12 @@ impl Cache {
     }
 
     /// Records that a reply has arrived.
-    pub(crate) fn note_reply(&self) {
+    pub(crate) fn reply_arrived(&self) {
         self.answers().mirror.confirm();
     }
 
     /// Records that the server does not filter the mount's watch.
-    pub(crate) fn note_unfiltered(&self) {
+    pub(crate) fn filter_ended(&self) {
         self.answers().restart_mirror();
     }
 
@@ -167,12 +167,12 @@ impl Cache {
     pub(crate) async fn extend(&self, number: u64, value: &[u8]) {
         let Some((kernel, last)) = self.kernel().zip(value.last()) else { return };
         kernel.extend(number, value.len() as u64, *last).await;
-        self.view.lock().inodes.note_extended(number, value.len());
+        self.view.lock().inodes.extended(number, value.len());
     }
 
     /// Records a truncation, which the kernel applies to its length even if it is never committed.
-    pub(crate) fn note_truncated(&self, number: u64, length: usize) {
-        self.view.lock().inodes.note_truncated(number, length);
+    pub(crate) fn truncated(&self, number: u64, length: usize) {
+        self.view.lock().inodes.truncated(number, length);
     }
 
     /// Returns the moment before a request, which determines the validity of its answer.

@@ -119,7 +119,7 @@ impl FileHandle {
         self.state().stream.is_interim && self.is_committing()
     }
 
-    pub(crate) fn note_other_name(&self) {
+    pub(crate) fn opened_under_other_name(&self) {
         self.has_other_name.store(true, Ordering::Relaxed);
     }
 

@@ -82,8 +82,8 @@ impl Locks {
     }
 
     /// Records a deletion that a server has reported.
-    pub(crate) fn note_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
-        let gone = self.registry().note_gone(path, zxid);
+    pub(crate) fn znode_deleted(self: &Arc<Self>, path: &str, zxid: Option<Zxid>) {
+        let gone = self.registry().lose_older(path, zxid);
         self.review(gone);
     }
 
@@ -117,7 +117,7 @@ impl Locks {
         if !self.registry().has_earlier(path, found) {
             return Ok(());
         }
-        self.registry().note_gone(path, Some(found.czxid));
+        self.registry().lose_older(path, Some(found.czxid));
         let own = self.held_by(thread, |registry| ids(registry.at(path))).await;
         let reason = "this lock was lost and has another holder now (to break it, remove it on \
                       another mount or with `znode rm`)";
@@ -168,7 +168,7 @@ impl Locks {
         if is_holder {
             return self.registry().end(id);
         }
-        self.registry().note_deleted(id);
+        self.registry().lose_znode(id);
         self.review(vec![id]);
         None
     }

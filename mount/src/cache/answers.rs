@@ -91,7 +91,7 @@ impl Answers {
     pub(crate) fn after_own(&mut self, asked: Moment, znode: &str) -> Option<Moment> {
         if !self.has_changed(asked, znode) {
             // No event reports a znode that the mount may not read, but listings are outdated.
-            self.journal.note(znode);
+            self.journal.written(znode);
             self.mirror.forget(znode);
             self.mirror.outdate(path::parent(znode).unwrap_or(znode));
             return None;
@@ -111,7 +111,7 @@ impl Answers {
     }
 
     /// Records that a znode was deleted here by a request of that moment.
-    pub(crate) fn note_absent(&mut self, asked: Moment, znode: &str) {
+    pub(crate) fn keep_deleted(&mut self, asked: Moment, znode: &str) {
         if let Some(as_of) = self.after_own(asked, znode) {
             self.absent.put(znode.into(), as_of);
         }

@@ -60,14 +60,14 @@ impl DirectoryTimes {
     }
 
     /// Records that an entry of a directory was created or deleted.
-    pub(crate) fn note(&mut self, directory: &str, zxid: Option<Zxid>, now: Duration) {
+    pub(crate) fn entries_changed(&mut self, directory: &str, zxid: Option<Zxid>, now: Duration) {
         let last = self.last_change(directory);
         (last.at, last.is_pending) = (now, true);
         last.reported = zxid;
     }
 
     /// Records that a server has applied a transaction.
-    pub(crate) fn note_progress(&mut self, zxid: Zxid, now: Duration) {
+    pub(crate) fn applied(&mut self, zxid: Zxid, now: Duration) {
         if self
             .samples
             .last()
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn a_change_has_the_time_of_its_event() {
         let mut times = DirectoryTimes::new();
-        times.note("/d", None, Duration::from_secs(5));
+        times.entries_changed("/d", None, Duration::from_secs(5));
         assert_eq!(time(&mut times, 1, 60), 5);
         times.missed(Duration::from_secs(70));
         assert_eq!(time(&mut times, 1, 80), 5, "unchanged during the outage");
@@ -187,7 +187,7 @@ mod tests {
         let mut times = DirectoryTimes::new();
         assert_eq!(time(&mut times, 1, 10), 0);
         assert_eq!(time(&mut times, 2, 20), 20);
-        times.note("/d", None, Duration::from_secs(30));
+        times.entries_changed("/d", None, Duration::from_secs(30));
         times.missed(Duration::from_secs(40));
         assert_eq!(time(&mut times, 4, 50), 40);
     }
@@ -198,7 +198,7 @@ mod tests {
         for changed in [1, 1000, MONTH / 2, MONTH - 100] {
             let mut times = DirectoryTimes::new();
             for second in (1..=MONTH).step_by(30) {
-                times.note_progress(Zxid(second.into()), Duration::from_secs(second as u64));
+                times.applied(Zxid(second.into()), Duration::from_secs(second as u64));
             }
             assert!(times.samples.len() <= SAMPLES_MAX);
             let found = time(&mut times, changed, MONTH as u64) as i32;
@@ -210,9 +210,9 @@ mod tests {
     #[test]
     fn an_outage_does_not_make_an_old_directory_young() {
         let mut times = DirectoryTimes::new();
-        times.note_progress(Zxid(7), Duration::from_secs(1));
+        times.applied(Zxid(7), Duration::from_secs(1));
         times.missed(Duration::from_secs(500));
-        times.note_progress(Zxid(9), Duration::from_secs(501));
+        times.applied(Zxid(9), Duration::from_secs(501));
         assert_eq!(time(&mut times, 3, 600), 1);
         assert_eq!(time(&mut times, 8, 700), 501, "changed during the outage");
     }
@@ -220,9 +220,9 @@ mod tests {
     #[test]
     fn the_time_of_an_evicted_directory_does_not_go_back() {
         let mut times = DirectoryTimes::new();
-        times.note("/d", None, Duration::from_secs(5));
+        times.entries_changed("/d", None, Duration::from_secs(5));
         for other in 0..=DIRECTORIES_MAX.get() {
-            times.note(&format!("/{other}"), None, Duration::from_secs(6));
+            times.entries_changed(&format!("/{other}"), None, Duration::from_secs(6));
         }
         assert!((5..=6).contains(&time(&mut times, 1, 60)));
     }

@@ -253,7 +253,7 @@ impl InodeTable {
     }
 
     /// Records that the znode at a path, or one of its children, has changed after a transaction.
-    pub(super) fn note_change(&mut self, path: &str, after: Zxid) {
+    pub(super) fn changed(&mut self, path: &str, after: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number) {
                 inode.changed_after = Some(after);
@@ -300,7 +300,7 @@ impl InodeTable {
     }
 
     /// Records that a transaction has deleted the znode at a path, and has written no other.
-    pub(super) fn note_removed(&mut self, path: &str) {
+    pub(super) fn removed(&mut self, path: &str) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
                 inode.deletion.is_removal = true;
@@ -309,7 +309,7 @@ impl InodeTable {
     }
 
     /// Records that the kernel gets the attributes of an inode.
-    pub(super) fn note_shown(&mut self, number: u64, now: Duration) {
+    pub(super) fn attributes_shown(&mut self, number: u64, now: Duration) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shown_at = Some(now);
         }
@@ -477,7 +477,7 @@ impl InodeTable {
 
     /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
     /// name nor its path leads to it, so it displaces no successor.
-    pub(crate) fn add_ghost(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
+    pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
         let number = self.free_number(derive_number(dentry.parent, dentry.name, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
     }
@@ -557,7 +557,7 @@ impl InodeTable {
     }
 
     /// Records the stat after a write to an inode's znode, or of a newer value that was read.
-    pub(crate) fn note_content(&mut self, number: u64, content: &Content) {
+    pub(crate) fn keep_stat_of(&mut self, number: u64, content: &Content) {
         let Some(known) = self.get(number).map(|inode| &inode.znode) else { return };
         // The version belongs to the cached ACL, which may be outdated.
         let stat = Stat { aversion: known.stat.aversion, ..content.stat };
@@ -574,14 +574,14 @@ impl InodeTable {
     }
 
     /// Records that the kernel may have only this length for a file.
-    pub(super) fn note_truncated(&mut self, number: u64, length: usize) {
+    pub(super) fn truncated(&mut self, number: u64, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = inode.shortest.min(length);
         }
     }
 
     /// Records that the kernel has at least this length for a file.
-    pub(super) fn note_extended(&mut self, number: u64, length: usize) {
+    pub(super) fn extended(&mut self, number: u64, length: usize) {
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.shortest = length.min(inode.length());
         }
@@ -653,7 +653,7 @@ impl InodeTable {
     }
 
     /// Records the ACL in a state of a znode, unless a newer one is known.
-    pub(super) fn note_acl(&mut self, path: &str, state: &Znode) {
+    pub(super) fn acl_reported(&mut self, path: &str, state: &Znode) {
         for number in self.paths.get(path).into_iter().flatten() {
             if let Some(Inode { znode, .. }) = self.inodes.get_mut(number)
                 && znode.stat.czxid == state.stat.czxid
@@ -709,7 +709,7 @@ impl InodeTable {
                     .or_default()
                     .insert(inode.name.clone(), inode.number);
             }
-            // No path leads to a ghost.
+            // No path leads to a placeholder.
             if inode.is_live() || inode.znode != Znode::default() {
                 table.paths.entry(inode.path.clone()).or_default().push(inode.number);
             }

@@ -51,18 +51,18 @@ impl Journal {
     }
 
     /// Records that a znode was created or set.
-    pub(crate) fn note(&mut self, znode: &str) {
+    pub(crate) fn written(&mut self, znode: &str) {
         self.push(znode, Kind::Written);
     }
 
     /// Records a deletion, which counts as a change of all names in the znode: a filtered watch
     /// does not report those of its successor.
-    pub(crate) fn note_deleted(&mut self, znode: &str) {
+    pub(crate) fn deleted(&mut self, znode: &str) {
         self.push(znode, Kind::Deleted);
     }
 
     /// Records that an ACL was set, which affects no other znode.
-    pub(crate) fn note_acl(&mut self, znode: &str) {
+    pub(crate) fn acl_set(&mut self, znode: &str) {
         self.push(znode, Kind::Acl);
     }
 
@@ -145,7 +145,7 @@ mod tests {
         let mut journal = Journal::default();
         let before = journal.now();
         assert!(!journal.has_changed(before, "/a"));
-        journal.note("/a/b/c");
+        journal.written("/a/b/c");
         for znode in ["/a/b/c", "/a/b", "/a"] {
             assert!(journal.has_changed(before, znode), "{znode}");
         }
@@ -159,8 +159,8 @@ mod tests {
     fn a_deletion_concerns_the_names_in_its_znode() {
         let mut journal = Journal::default();
         let before = journal.now();
-        journal.note("/set");
-        journal.note_deleted("/deleted");
+        journal.written("/set");
+        journal.deleted("/deleted");
         assert!(journal.has_changed(before, "/deleted/absent"));
         assert!(!journal.has_changed(before, "/set/absent"));
     }
@@ -170,10 +170,10 @@ mod tests {
         let mut journal = Journal::default();
         let before = journal.now();
         assert_eq!(journal.after_own(before, "/a"), None, "no event has come");
-        journal.note("/a");
-        journal.note("/b");
+        journal.written("/a");
+        journal.written("/b");
         assert_eq!(journal.after_own(before, "/a"), Some(journal.now()));
-        journal.note("/a/child");
+        journal.written("/a/child");
         assert_eq!(journal.after_own(before, "/a"), None);
         journal.interrupt();
         assert_eq!(journal.after_own(before, "/b"), None);
@@ -191,17 +191,17 @@ mod tests {
         let mut journal = Journal::default();
         let before = journal.now();
         for _ in 0..LENGTH_MAX.get() {
-            journal.note("/other");
+            journal.written("/other");
         }
         assert!(!journal.has_changed(before, "/a"));
-        journal.note("/other");
+        journal.written("/other");
         assert!(journal.has_changed(before, "/a"));
         assert_eq!(journal.latest.len(), LENGTH_MAX.get());
         let before = journal.now();
         journal.interrupt();
         assert!(journal.has_changed(before, "/a"));
         let after = journal.now();
-        journal.note("/b");
+        journal.written("/b");
         assert!(journal.has_changed(before, "/a") && !journal.has_changed(after, "/a"));
     }
 }

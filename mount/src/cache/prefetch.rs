@@ -59,32 +59,32 @@ impl Prefetcher {
     }
 
     /// Records that a thread opens a directory.
-    pub(crate) fn note_opened(&self, thread: u32, directory: &Arc<str>) {
+    pub(crate) fn directory_opened(&self, thread: u32, directory: &Arc<str>) {
         self.walks.lock().open(thread, directory, self.reader.tree.now());
     }
 
     /// Records that the watch no longer follows the directories that were only read ahead.
-    pub(crate) fn note_unfollowed(&self) {
-        self.walks.lock().note_unfollowed();
+    pub(crate) fn filter_renewed(&self) {
+        self.walks.lock().filter_renewed();
     }
 
     /// Records that a program reads a directory.
-    pub(crate) fn note_listing(&self, directory: &str) {
+    pub(crate) fn directory_read(&self, directory: &str) {
         self.walks.lock().list(directory);
     }
 
     /// Records that a thread needs the attributes of a znode. Returns a task to spawn.
     #[must_use]
-    pub(crate) fn note_lookup(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
+    pub(crate) fn looked_up(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
         let is_directory = self.reader.cache.answers().mirror.entry(znode)?.is_directory;
-        self.note(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
+        self.access(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
     }
 
     /// Records that a program reads a file or a link. Returns a task to spawn.
     #[must_use]
-    pub(crate) fn note_read(self: &Arc<Self>, inode: &Inode) -> Option<Waiting<()>> {
+    pub(crate) fn file_read(self: &Arc<Self>, inode: &Inode) -> Option<Waiting<()>> {
         let need = if inode.shape == Shape::Link { Need::Target } else { Need::Value };
-        self.note(0, need, &inode.path)
+        self.access(0, need, &inode.path)
     }
 
     /// Returns whether a thread's walk has listed the directory of a znode, which is not there.
@@ -94,7 +94,7 @@ impl Prefetcher {
         is_walking && Box::pin(self.reader.lacks(znode)).await
     }
 
-    fn note(self: &Arc<Self>, thread: u32, need: Need, znode: &str) -> Option<Waiting<()>> {
+    fn access(self: &Arc<Self>, thread: u32, need: Need, znode: &str) -> Option<Waiting<()>> {
         let answers = self.reader.cache.answers();
         let is_missing = is_missing(&answers, need, znode);
         let walk = self.walks.lock().access(thread, need, znode, is_missing, answers.now)?;

@@ -33,10 +33,10 @@ impl Reader {
         let (granted, asked) = {
             let mut view = self.cache.lock();
             let Some(granted) = self.tree.request_attribute_events() else { return };
-            (granted, view.answers.note_attribute_request())
+            (granted, view.answers.attribute_events_requested())
         };
         if granted.await.is_ok() {
-            self.cache.answers().note_attribute_events(asked);
+            self.cache.answers().attribute_events_granted(asked);
         }
     }
 

@@ -58,9 +58,9 @@ struct Entry(u64, Duration, Moment);
 
 impl Entry {
     fn moment(self, act: Act, inode: u64, now: Duration) -> Option<Moment> {
-        let Entry(noted_inode, time, asked) = self;
+        let Entry(recorded, time, asked) = self;
         let age_max = Duration::from_millis(if act == Act::LookedUp { 5 } else { 1000 });
-        (noted_inode == inode && now.saturating_sub(time) < age_max).then_some(asked)
+        (recorded == inode && now.saturating_sub(time) < age_max).then_some(asked)
     }
 }
 
@@ -69,7 +69,7 @@ impl Entry {
 pub(crate) struct SavedRecent(HashMap<(u32, Act), Entry>);
 
 impl Recent {
-    pub(crate) fn note(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
+    pub(crate) fn record(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX.get() {
             // Keep the acts that affect correctness; the rest only save requests.
@@ -96,7 +96,7 @@ impl Recent {
     }
 
     /// Gives the thread's entry, if it has one, another inode.
-    pub(crate) fn follow(&self, thread: u32, act: Act, inode: u64) {
+    pub(crate) fn redirect(&self, thread: u32, act: Act, inode: u64) {
         if let Some(entry) = self.0.lock().get_mut(&(thread, act)) {
             entry.0 = inode;
         }
@@ -117,7 +117,7 @@ impl Recent {
     /// Removes the thread's entry if it is for this inode, however old, and returns whether it was.
     pub(crate) fn end(&self, thread: u32, act: Act, inode: u64) -> bool {
         let mut entries = self.0.lock();
-        entries.get(&(thread, act)).is_some_and(|Entry(noted_inode, ..)| *noted_inode == inode)
+        entries.get(&(thread, act)).is_some_and(|Entry(recorded, ..)| *recorded == inode)
             && entries.remove(&(thread, act)).is_some()
     }
 
@@ -142,11 +142,11 @@ mod tests {
     fn a_lookup_answers_one_getattr_of_the_same_thread_and_inode() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.note(1, Act::LookedUp, 10, asked, now);
+        lookups.record(1, Act::LookedUp, 10, asked, now);
         assert_eq!(lookups.take(2, Act::LookedUp, 10, now), None, "another thread");
         assert_eq!(lookups.take(1, Act::LookedUp, 10, now), Some(asked));
         assert_eq!(lookups.take(1, Act::LookedUp, 10, now), None, "the second time");
-        lookups.note(1, Act::LookedUp, 10, asked, now);
+        lookups.record(1, Act::LookedUp, 10, asked, now);
         assert_eq!(lookups.take(1, Act::LookedUp, 11, now), None, "another inode");
     }
 
@@ -154,7 +154,7 @@ mod tests {
     fn an_old_lookup_answers_nothing() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.note(1, Act::LookedUp, 10, asked, now);
+        lookups.record(1, Act::LookedUp, 10, asked, now);
         assert_eq!(lookups.take(1, Act::LookedUp, 10, now + Duration::from_millis(10)), None);
     }
 
@@ -162,9 +162,9 @@ mod tests {
     fn the_table_is_limited_and_keeps_what_costs_more_than_time() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.note(1, Act::FoundStale, 10, asked, Duration::ZERO);
+        lookups.record(1, Act::FoundStale, 10, asked, Duration::ZERO);
         for thread in 0..10_000 {
-            lookups.note(thread, Act::LookedUp, 10, asked, now);
+            lookups.record(thread, Act::LookedUp, 10, asked, now);
         }
         assert!(lookups.0.lock().len() <= ENTRIES_MAX.get());
         let ended = [11, 10, 10].map(|inode| lookups.end(1, Act::FoundStale, inode));

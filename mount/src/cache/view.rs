@@ -199,7 +199,7 @@ impl KernelView {
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
                 moved::end_transaction(self, change.zxid);
-                self.note_event(&change);
+                self.event_arrived(&change);
                 self.invalidate(&change);
                 // The kernel already knows local changes.
                 if !self.echoes.may_be_own(&change) {
@@ -220,13 +220,13 @@ impl KernelView {
     }
 
     /// Records how far the events have come, and what this one describes.
-    fn note_event(&mut self, change: &ZnodeChange) {
+    fn event_arrived(&mut self, change: &ZnodeChange) {
         let KernelView { described, announcer, echoes, .. } = self;
         described.trim(|znode| announcer.changes.is_pending(znode) || echoes.is_undecided(znode));
         described.reported(change);
         announcer.hear(change, described.is_whole());
         if let Some((zxid, is_rename)) = change.zxid.zip(described.is_rename()) {
-            moved::note_verdict(self, zxid, is_rename);
+            moved::keep_verdict(self, zxid, is_rename);
         }
     }
 
@@ -244,7 +244,7 @@ impl KernelView {
         let ZnodeChange { path: znode, kind, zxid, after } = &decided.change;
         if decided.is_own {
             // The kernel has reported it as part of the operation.
-            self.announcer.note_own(&decided.change, self.inodes.shown_shape(znode));
+            self.announcer.changed_here(&decided.change, self.inodes.shown_shape(znode));
             self.invalidate_other_names(&decided.change);
         } else if decided.was_uncertain {
             self.invalidate_names(&decided.change);
@@ -256,7 +256,7 @@ impl KernelView {
             && !moved::completes_rename(self, &decided.change)
             && self.concerns(znode)
         {
-            has_room = self.announcer.changes.note(znode, *kind, *zxid, *after);
+            has_room = self.announcer.changes.queue_event(znode, *kind, *zxid, *after);
         }
         if *kind == ZnodeChangeKind::Created
             && let Some(parent) = path::parent(znode)
@@ -267,7 +267,7 @@ impl KernelView {
                     .is_some_and(|known| known.kind == AnnouncedKind::File))
         {
             // A file that gets a child becomes a directory.
-            has_room &= self.announcer.changes.note_shape(parent, *after);
+            has_room &= self.announcer.changes.queue_type_change(parent, *after);
             is_due = true;
         }
         if !has_room {
@@ -307,7 +307,7 @@ impl KernelView {
     }
 
     /// Starts reporting changes of `@status/state`.
-    pub(crate) fn note_status_seen(&mut self) {
+    pub(crate) fn status_looked_up(&mut self) {
         if self.status == StatusWatch::Unseen {
             self.status = StatusWatch::Current;
         }
@@ -319,8 +319,8 @@ impl KernelView {
     }
 
     /// Records that the watch has reported everything up to a transaction.
-    pub(crate) fn note_progress(&mut self, zxid: Zxid) {
-        self.directory_times.note_progress(zxid, self.answers.now);
+    pub(crate) fn watch_reached(&mut self, zxid: Zxid) {
+        self.directory_times.applied(zxid, self.answers.now);
     }
 
     /// Returns a directory's stat with an `mtime` that includes the last change of its entries.

@@ -226,7 +226,7 @@ impl Announced {
                 known.kind = child.kind;
             }
             Some(_) => {}
-            None if is_announced && !directory.is_complete => self.note(znode, child),
+            None if is_announced && !directory.is_complete => self.told(znode, child),
             None if may_go_unreported => drop(self.seen.insert(znode.into())),
             None => {}
         }
@@ -255,7 +255,7 @@ impl Announced {
     }
 
     /// Records that a znode was reported in this state.
-    pub(crate) fn note(&mut self, znode: &str, child: Child) {
+    pub(crate) fn told(&mut self, znode: &str, child: Child) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(known) = directory.children.get_mut(name) {
             let kind = if child.kind == AnnouncedKind::Unknown { known.kind } else { child.kind };
@@ -267,33 +267,33 @@ impl Announced {
     }
 
     /// Records that a change of a znode's data was reported.
-    pub(super) fn note_set(&mut self, znode: &str, mzxid: Zxid) {
+    pub(super) fn told_set(&mut self, znode: &str, mzxid: Zxid) {
         let Some((directory, name)) = self.place(znode) else { return };
         if let Some(child) = directory.children.get_mut(name) {
             (child.mzxid, child.has_data) = (mzxid, false);
         } else if !directory.is_complete {
-            self.note(znode, Child { mzxid, ..Child::default() });
+            self.told(znode, Child { mzxid, ..Child::default() });
         }
     }
 
     /// Records that the deletion of a znode was reported, but not yet its successor.
-    pub(super) fn note_replaced(&mut self, znode: &str) {
+    pub(super) fn told_replaced(&mut self, znode: &str) {
         self.seen.remove(znode);
         let Some((directory, name)) = self.place(znode) else { return };
-        directory.survey.note_removed(name);
+        directory.survey.removed_meanwhile(name);
         if directory.children.remove(name).is_some() {
             self.names -= 1;
         }
     }
 
     /// Records that the deletion of a znode was reported.
-    pub(super) fn note_deleted(&mut self, znode: &str) {
-        self.note_replaced(znode);
+    pub(super) fn told_deleted(&mut self, znode: &str) {
+        self.told_replaced(znode);
         self.release(znode);
     }
 
     /// Records that a znode has a child. One that was reported as a file needs an event first.
-    pub(super) fn note_parent(&mut self, znode: &str) {
+    pub(super) fn has_child(&mut self, znode: &str) {
         if let Some((directory, name)) = self.place(znode)
             && let Some(child) = directory.children.get_mut(name)
             && child.kind == AnnouncedKind::Unknown
@@ -303,7 +303,7 @@ impl Announced {
     }
 
     /// Records the type of a znode that was created in one step.
-    pub(super) fn note_created(&mut self, znode: &str, shape: Shape) {
+    pub(super) fn told_created(&mut self, znode: &str, shape: Shape) {
         if let Some((directory, _)) = self.place(znode) {
             directory.gets_files = shape == Shape::File;
         }
@@ -317,7 +317,7 @@ impl Announced {
     }
 
     /// Records that a program has opened or closed a directory.
-    pub(crate) fn note_listing(&mut self, directory: &str, is_open: bool, now: Duration) {
+    pub(crate) fn opened_or_closed(&mut self, directory: &str, is_open: bool, now: Duration) {
         let Some(known) = self.directories.get_mut(directory) else { return };
         known.first_listing = match (known.first_listing, is_open) {
             (FirstListing::NotYet, true) => FirstListing::Open(now),
@@ -461,8 +461,8 @@ mod tests {
         announced.surveyed("/d", vec![("a".into(), child(5, AnnouncedKind::File))]);
         announced.observe("/d/b", child(6, AnnouncedKind::File));
         assert_eq!(announced.child("/d/b"), None);
-        announced.note("/d/b", child(6, AnnouncedKind::File));
-        announced.note_deleted("/d/a");
+        announced.told("/d/b", child(6, AnnouncedKind::File));
+        announced.told_deleted("/d/a");
         assert_eq!(announced.names("/d"), ["b"]);
         assert_eq!(announced.is_complete("/d"), Some(true));
         announced.release("/d");
@@ -503,8 +503,8 @@ mod tests {
         assert_eq!(announced.names("/d"), ["c"]);
         assert_eq!(announced.is_complete("/d"), Some(true));
         assert_eq!(announced.missed_of("/d/a"), Some(Zxid(10)));
-        announced.note("/d/a", child(11, AnnouncedKind::File));
-        announced.note_deleted("/d/b");
+        announced.told("/d/a", child(11, AnnouncedKind::File));
+        announced.told_deleted("/d/b");
         assert_eq!(announced.missed_of("/d/b"), Some(Zxid(10)), "an older change was replayed");
         announced.settle("/d/a");
         announced.settle("/d/b");
@@ -530,13 +530,13 @@ mod tests {
     #[test]
     fn a_known_file_type_is_kept_until_its_change_is_reported() {
         let mut announced = holding("/d");
-        announced.note("/d/a", child(5, AnnouncedKind::File));
-        announced.note("/d/a", child(6, AnnouncedKind::Unknown));
+        announced.told("/d/a", child(5, AnnouncedKind::File));
+        announced.told("/d/a", child(6, AnnouncedKind::Unknown));
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File);
-        announced.note_parent("/d/a");
+        announced.has_child("/d/a");
         assert_eq!(announced.child("/d/a").unwrap().kind, AnnouncedKind::File, "an event is due");
-        announced.note("/d/a", child(6, AnnouncedKind::Directory));
-        announced.note_set("/d/a", Zxid(8));
+        announced.told("/d/a", child(6, AnnouncedKind::Directory));
+        announced.told_set("/d/a", Zxid(8));
         let expected = Child { mzxid: Zxid(8), ..child(6, AnnouncedKind::Directory) };
         assert_eq!(announced.child("/d/a"), Some(expected));
         announced.observe("/d/a", child(6, AnnouncedKind::File));
@@ -549,9 +549,9 @@ mod tests {
     fn changes_during_a_survey_are_merged_into_it() {
         let mut announced = holding("/d");
         let ticket = announced.begin_survey("/d").unwrap();
-        announced.note_deleted("/d/deleted");
-        announced.note_set("/d/set", Zxid(9));
-        announced.note("/d/new", child(10, AnnouncedKind::File));
+        announced.told_deleted("/d/deleted");
+        announced.told_set("/d/set", Zxid(9));
+        announced.told("/d/new", child(10, AnnouncedKind::File));
         let listed = ["deleted", "same", "set"].map(String::from);
         announced.listed("/d", ticket, &listed);
         let kinds = listed.map(|name| (name, child(5, AnnouncedKind::File)));

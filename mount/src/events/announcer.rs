@@ -71,42 +71,42 @@ impl Announcer {
 
     /// Records a local change, which the kernel has reported itself. `held` is the type of the inode
     /// under the znode's name.
-    pub(crate) fn note_own(&mut self, change: &ZnodeChange, held: Option<Shape>) {
+    pub(crate) fn changed_here(&mut self, change: &ZnodeChange, held: Option<Shape>) {
         let znode = &change.path;
         let zxid = change.zxid.unwrap_or(Zxid::ZERO);
         match change.kind {
             ZnodeChangeKind::Created => {
-                self.changes.note_local(znode, LocalChange::Created);
+                self.changes.overtake(znode, LocalChange::Created);
                 let kind = held.map_or(AnnouncedKind::Unknown, AnnouncedKind::of);
-                self.note_existing(znode, Child::created(zxid, kind));
+                self.told_existing(znode, Child::created(zxid, kind));
             }
-            ZnodeChangeKind::Changed => self.announced.note_set(znode, zxid),
+            ZnodeChangeKind::Changed => self.announced.told_set(znode, zxid),
             ZnodeChangeKind::Deleted => {
-                self.changes.note_local(znode, LocalChange::Removed);
-                self.announced.note_deleted(znode);
+                self.changes.overtake(znode, LocalChange::Removed);
+                self.announced.told_deleted(znode);
             }
         }
     }
 
     /// Records the target of a local rename. That may have set the data of a znode whose creation
     /// was still to be reported.
-    pub(crate) fn note_name_taken(&mut self, znode: &str) {
-        self.changes.note_local(znode, LocalChange::Replaced);
+    pub(crate) fn name_taken(&mut self, znode: &str) {
+        self.changes.overtake(znode, LocalChange::Replaced);
         if self.announced.child(znode).is_none() {
-            self.announced.note(znode, Child::default());
+            self.announced.told(znode, Child::default());
         }
     }
 
     /// Records that programs know of a rename that has set the data of its target.
-    pub(crate) fn note_replaced_value(&mut self, znode: &str, zxid: Zxid) {
+    pub(crate) fn replacement_replayed(&mut self, znode: &str, zxid: Zxid) {
         let is_newer = self.announced.child(znode).is_some_and(|known| known.mzxid < zxid);
         if is_newer && !self.changes.is_overtaken(znode) {
-            self.announced.note_set(znode, zxid);
+            self.announced.told_set(znode, zxid);
         }
     }
 
     /// Records what programs know after the replay of a change that has led to the state `now`.
-    pub(crate) fn note_replayed(
+    pub(crate) fn replayed(
         &mut self,
         znode: &str,
         remote: &PendingChange,
@@ -129,35 +129,35 @@ impl Announcer {
         match now {
             // A znode that this mount created after the deletion exists, even if the reply lacks it.
             _ if before.is_some_and(|before| before.czxid > newest) => {}
-            None => self.announced.note_deleted(znode),
+            None => self.announced.told_deleted(znode),
             Some(_) if is_later && replayed.appeared.is_none() => {
-                self.announced.note_replaced(znode)
+                self.announced.told_replaced(znode)
             }
             Some(now) => {
                 let shape = replayed.held.unwrap_or_else(|| now.shape(None));
-                self.note_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
+                self.told_existing(znode, Child::new(&now.stat, AnnouncedKind::of(shape)));
             }
         }
         let Some(now) = now else { return };
         // This mount has set a value after `now` was read. No comparison may report that again.
         if let Some(own) = same.filter(|same| same.mzxid > now.stat.mzxid.max(remote.after)) {
-            self.announced.note_set(znode, own.mzxid);
+            self.announced.told_set(znode, own.mzxid);
         }
         if replayed.has_value {
-            self.changes.note_value_replayed(znode, now.stat.mzxid);
+            self.changes.value_replayed(znode, now.stat.mzxid);
         } else if remote.compared.is_none() && self.announced.missed_of(znode).is_some() {
             // The value may have been set during an outage, so that no event will report it.
-            self.announced.note_set(znode, same.unwrap_or_default().mzxid);
+            self.announced.told_set(znode, same.unwrap_or_default().mzxid);
         }
         if let Some(shape) =
             replayed.appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished())
         {
-            self.announced.note_created(znode, shape);
+            self.announced.told_created(znode, shape);
         }
     }
 
-    /// Like [`Announcer::note_replayed`], if later changes have led to the present state.
-    pub(crate) fn note_past(
+    /// Like [`Announcer::record_replay`], if later changes have led to the present state.
+    pub(crate) fn past_replayed(
         &mut self,
         znode: &str,
         remote: &PendingChange,
@@ -166,16 +166,16 @@ impl Announcer {
         let czxid = remote.zxid.unwrap_or(Zxid::ZERO);
         match appeared.map(AnnouncedKind::of) {
             _ if self.changes.is_overtaken(znode) => {}
-            Some(kind) => self.announced.note(znode, Child::created(czxid, kind)),
-            None if remote.was_there => self.announced.note_replaced(znode),
+            Some(kind) => self.announced.told(znode, Child::created(czxid, kind)),
+            None if remote.was_there => self.announced.told_replaced(znode),
             None => {}
         }
     }
 
-    fn note_existing(&mut self, znode: &str, child: Child) {
-        self.announced.note(znode, child);
+    fn told_existing(&mut self, znode: &str, child: Child) {
+        self.announced.told(znode, child);
         if let Some(parent) = path::parent(znode) {
-            self.announced.note_parent(parent);
+            self.announced.has_child(parent);
         }
     }
 

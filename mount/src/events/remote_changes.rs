@@ -105,7 +105,7 @@ pub(crate) struct ReplayBatch {
 
 /// What the queue knows about a znode beyond one of its changes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sequel {
+pub(crate) struct LaterChanges {
     /// Whether its data is set later, before any deletion.
     pub is_set: bool,
     pub is_deleted: bool,
@@ -120,7 +120,7 @@ pub(crate) struct Sequel {
 
 /// How a change is replayed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum Replay {
     Alone,
     /// It is the last change of a rename, and stands for all of them.
     Rename(Rename),
@@ -181,7 +181,7 @@ fn directory_of(znode: &str) -> &str {
 impl RemoteChanges {
     /// Records a change of a znode after the transaction `after`. Returns false if there is no
     /// space.
-    pub(crate) fn note(
+    pub(crate) fn queue_event(
         &mut self,
         znode: &str,
         kind: ZnodeChangeKind,
@@ -196,23 +196,23 @@ impl RemoteChanges {
     }
 
     /// Records that a value that was set here must be reported.
-    pub(crate) fn note_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
+    pub(crate) fn queue_own_value(&mut self, znode: &str, zxid: Zxid, omits_close: bool) -> bool {
         let set = PendingChange { is_changed: true, omits_close, ..PendingChange::default() };
         self.put(znode, PendingChange { zxid: Some(zxid), after: Zxid(zxid.0 - 1), ..set })
     }
 
     /// Records that a znode's file type may have changed.
-    pub(crate) fn note_shape(&mut self, znode: &str, after: Zxid) -> bool {
+    pub(crate) fn queue_type_change(&mut self, znode: &str, after: Zxid) -> bool {
         self.put(znode, PendingChange { after, ..PendingChange::default() })
     }
 
     /// Records that a znode created here must be reported under its actual name.
-    pub(crate) fn note_suffixed(&mut self, znode: &str, shape: Shape, after: Zxid) -> bool {
+    pub(crate) fn queue_suffixed(&mut self, znode: &str, shape: Shape, after: Zxid) -> bool {
         self.put(znode, PendingChange { suffixed: Some(shape), after, ..PendingChange::default() })
     }
 
     /// Records a difference found by a comparison. Everything up to `reported_up_to` was reported.
-    pub(crate) fn note_compared(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn queue_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         let compared = Some(reported_up_to);
         self.put(
             znode,
@@ -230,13 +230,13 @@ impl RemoteChanges {
     }
 
     /// Records the deletion that completes a rename. Returns false if there is no space.
-    pub(crate) fn note_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
+    pub(crate) fn queue_rename(&mut self, rename: &Rename, after: Zxid) -> bool {
         let Limits { all, exact } = self.limits;
         let has_room = self.changes.len() < all && self.renames.len() < exact;
         if has_room {
             // No change is merged into one before a rename.
             self.renames.insert(self.next_number, rename.clone());
-            self.note(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
+            self.queue_event(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
         }
         has_room
     }
@@ -263,7 +263,7 @@ impl RemoteChanges {
     }
 
     /// Records a local change of a name.
-    pub(crate) fn note_local(&mut self, znode: &str, local: LocalChange) {
+    pub(crate) fn overtake(&mut self, znode: &str, local: LocalChange) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.overtaken_below = self.next_number;
             history.overtaken_by = local;
@@ -357,48 +357,48 @@ impl RemoteChanges {
 
     /// Returns how a change is replayed. That is certain after a reply that was requested after its
     /// event, since all events of a transaction precede it.
-    pub(crate) fn role(&self, number: u64) -> Role {
+    pub(crate) fn role(&self, number: u64) -> Replay {
         let zxid = self.changes.get(&number).and_then(|(_, remote)| remote.zxid);
         match self.renames.range(number..).next() {
-            Some((last, rename)) if *last == number => Role::Rename(rename.clone()),
+            Some((last, rename)) if *last == number => Replay::Rename(rename.clone()),
             Some((_, rename)) if rename.first <= number && zxid == Some(rename.zxid) => {
-                Role::PartOfRename
+                Replay::PartOfRename
             }
-            _ => Role::Alone,
+            _ => Replay::Alone,
         }
     }
 
     /// Returns what happens to a znode after the change with this number.
-    pub(crate) fn sequel(&self, znode: &str, number: u64) -> Sequel {
-        let Some(history) = self.znodes.get(znode) else { return Sequel::default() };
-        let mut sequel = Sequel { replayed: history.replayed, ..Sequel::default() };
-        for later in history.numbers.iter().filter(|later| **later > number) {
-            let (_, remote) = &self.changes[later];
-            sequel.is_suffixed |= remote.suffixed.is_some();
+    pub(crate) fn later_changes(&self, znode: &str, number: u64) -> LaterChanges {
+        let Some(history) = self.znodes.get(znode) else { return LaterChanges::default() };
+        let mut later = LaterChanges { replayed: history.replayed, ..LaterChanges::default() };
+        for next in history.numbers.iter().filter(|next| **next > number) {
+            let (_, remote) = &self.changes[next];
+            later.is_suffixed |= remote.suffixed.is_some();
             match remote.last {
-                None => sequel.is_set |= remote.is_changed && !sequel.is_deleted,
+                None => later.is_set |= remote.is_changed && !later.is_deleted,
                 Some(ZnodeChangeKind::Created) => {
-                    return Sequel { is_deleted: true, is_recreated: true, ..sequel };
+                    return LaterChanges { is_deleted: true, is_recreated: true, ..later };
                 }
-                Some(_) if sequel.is_deleted => {}
+                Some(_) if later.is_deleted => {}
                 Some(_) => {
-                    sequel.is_deleted = true;
-                    sequel.renamed_to = self.renames.get(later).map(|rename| rename.to.clone());
+                    later.is_deleted = true;
+                    later.renamed_to = self.renames.get(next).map(|rename| rename.to.clone());
                 }
             }
         }
-        sequel
+        later
     }
 
     /// Records that a value was reported, so that queued changes that it contains are not.
-    pub(super) fn note_value_replayed(&mut self, znode: &str, mzxid: Zxid) {
+    pub(super) fn value_replayed(&mut self, znode: &str, mzxid: Zxid) {
         if let Some(history) = self.znodes.get_mut(znode) {
             history.replayed = Some(mzxid);
         }
     }
 
     /// Counts a failed attempt to replay a change.
-    pub(crate) fn note_attempt(&mut self, number: u64) {
+    pub(crate) fn count_attempt(&mut self, number: u64) {
         if let Some((_, remote)) = self.changes.get_mut(&number) {
             remote.attempts += 1;
         }
@@ -477,7 +477,7 @@ mod tests {
     fn queue_of(changes: &[(&str, ZnodeChangeKind)]) -> RemoteChanges {
         let mut queue = RemoteChanges::default();
         for (znode, kind) in changes {
-            assert!(queue.note(znode, *kind, None, Zxid::ZERO));
+            assert!(queue.queue_event(znode, *kind, None, Zxid::ZERO));
         }
         queue
     }
@@ -497,8 +497,8 @@ mod tests {
     fn changes_of_data_are_merged_and_those_of_names_are_not() {
         let mut queue =
             queue_of(&[Changed, Changed, Deleted, Created, Changed].map(|kind| ("/a", kind)));
-        let sequel = queue.sequel("/a", 0);
-        assert!(sequel.is_deleted && sequel.is_recreated && !sequel.is_set);
+        let later = queue.later_changes("/a", 0);
+        assert!(later.is_deleted && later.is_recreated && !later.is_set);
         let batch = queue.take(10).unwrap();
         let kinds: Vec<_> = batch.changes.iter().map(|(_, it)| (it.last, it.is_changed)).collect();
         assert_eq!(kinds, [(None, true), (Some(Deleted), false), (Some(Created), true)]);
@@ -532,12 +532,12 @@ mod tests {
     #[test]
     fn a_rename_is_replayed_between_everything_before_and_after_it() {
         let mut queue = queue_of(&[("/x/other", Changed)]);
-        queue.note("/b/to", Created, Some(Zxid(5)), Zxid(4));
+        queue.queue_event("/b/to", Created, Some(Zxid(5)), Zxid(4));
         let (from, to, zxid) = ("/a/from".into(), "/b/to".into(), Zxid(5));
         let rename = Rename { from, to, zxid, keeps_target: false, first: 1 };
-        assert!(queue.note_rename(&rename, Zxid(4)));
-        queue.note("/b/to", Changed, None, zxid);
-        let roles = [Role::Alone, Role::PartOfRename, Role::Rename(rename), Role::Alone];
+        assert!(queue.queue_rename(&rename, Zxid(4)));
+        queue.queue_event("/b/to", Changed, None, zxid);
+        let roles = [Replay::Alone, Replay::PartOfRename, Replay::Rename(rename), Replay::Alone];
         assert_eq!([0, 1, 2, 3].map(|number| queue.role(number)), roles);
         let other = queue.take(10).unwrap();
         assert_eq!(next(&mut queue), ["/b/to"]);
@@ -550,7 +550,7 @@ mod tests {
     fn an_unfinished_change_is_taken_again_before_later_ones() {
         let mut queue = queue_of(&[("/a", Changed)]);
         let batch = queue.take(10).unwrap();
-        queue.note("/a", Changed, None, Zxid::ZERO);
+        queue.queue_event("/a", Changed, None, Zxid::ZERO);
         assert_eq!(queue.take(10), None);
         queue.done(&batch.directory);
         assert_eq!(queue.take(10).unwrap().numbers, [0, 1]);
@@ -560,9 +560,9 @@ mod tests {
     fn memory_is_bounded_and_known_znodes_are_still_merged() {
         let mut queue = RemoteChanges::default();
         for number in 0..ZNODES_MAX {
-            assert!(queue.note(&format!("/d/{number}"), Created, None, Zxid(1)));
+            assert!(queue.queue_event(&format!("/d/{number}"), Created, None, Zxid(1)));
         }
-        assert!(!queue.note("/d/one-more", Created, None, Zxid(1)));
-        assert!(queue.note("/d/1", Deleted, None, Zxid(1)));
+        assert!(!queue.queue_event("/d/one-more", Created, None, Zxid(1)));
+        assert!(queue.queue_event("/d/1", Deleted, None, Zxid(1)));
     }
 }

@@ -31,7 +31,7 @@ impl Rename {
 
 /// What an event means for its transaction.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Finding {
+pub(crate) enum Detected {
     Nothing,
     /// It completes a rename.
     Rename(Rename),
@@ -82,10 +82,10 @@ impl Names {
 
 impl RenameDetector {
     /// Processes a remote change. `number` is the one that the next queued change gets.
-    pub(crate) fn step(&mut self, change: &ZnodeChange, number: u64) -> Finding {
+    pub(crate) fn step(&mut self, change: &ZnodeChange, number: u64) -> Detected {
         use ZnodeChangeKind::{Changed, Created, Deleted};
         let (Some(zxid), znode) = (change.zxid, change.path.as_str()) else {
-            return Finding::Nothing;
+            return Detected::Nothing;
         };
         let is_first = std::mem::replace(&mut self.zxid, zxid) != zxid;
         if is_first {
@@ -94,7 +94,7 @@ impl RenameDetector {
             self.names = Some(Names::default());
         }
         let is_within = path::is_within(znode, &self.target);
-        let mut finding = Finding::Nothing;
+        let mut finding = Detected::Nothing;
         self.stage = match (self.stage, change.kind) {
             (Stage::Start, Deleted) if is_first => Stage::Start,
             (Stage::Start, Created | Changed) if znode == self.target => {
@@ -111,7 +111,7 @@ impl RenameDetector {
                 let first = self.first;
                 let rename = Rename { from, to, zxid, keeps_target: is_kept, first };
                 if self.names.take().is_none_or(|names| names.agree(&rename)) {
-                    finding = Finding::Rename(rename);
+                    finding = Detected::Rename(rename);
                 }
                 Stage::Complete
             }
@@ -120,7 +120,7 @@ impl RenameDetector {
                 Stage::Target { is_kept, below: below - 1 }
             }
             (Stage::Complete, _) => {
-                finding = Finding::Mistake;
+                finding = Detected::Mistake;
                 Stage::Other
             }
             _ => Stage::Other,
@@ -144,9 +144,9 @@ mod tests {
             };
             let change = ZnodeChange { path: word[1..].into(), kind, zxid, after: Zxid::ZERO };
             match renames.step(&change, 0) {
-                Finding::Nothing => {}
-                Finding::Rename(Rename { from, to, .. }) => found = Some(format!("{from} {to}")),
-                Finding::Mistake => found = None,
+                Detected::Nothing => {}
+                Detected::Rename(Rename { from, to, .. }) => found = Some(format!("{from} {to}")),
+                Detected::Mistake => found = None,
             }
         }
         found

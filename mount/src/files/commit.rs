@@ -23,7 +23,7 @@ use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
-use crate::cache::view::moved::follow_queued;
+use crate::cache::view::moved::move_late_inodes;
 use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless};
@@ -59,7 +59,7 @@ impl Occasion<'_> {
 
 /// What a commit tells other mounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum CommitKind {
     /// The file stays open.
     Interim,
     Complete,
@@ -114,7 +114,7 @@ impl Committer {
     }
 
     /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
-    pub(crate) fn note_change(&self, file: &FileHandle, empties: bool) {
+    pub(crate) fn number_change(&self, file: &FileHandle, empties: bool) {
         let number = self.changes.fetch_add(1, Ordering::Relaxed) + 1;
         file.changed.store(number, Ordering::Relaxed);
         file.outdate_times();
@@ -180,7 +180,7 @@ impl Committer {
     }
 
     /// Takes the changes that a trigger commits. It must be the file's turn.
-    fn begin(&self, file: &FileHandle, trigger: Trigger) -> Option<(Commit, Stage)> {
+    fn begin(&self, file: &FileHandle, trigger: Trigger) -> Option<(Commit, CommitKind)> {
         if let Trigger::Timer | Trigger::OtherUse = trigger {
             if !self.is_open(file) {
                 return None;
@@ -192,15 +192,15 @@ impl Committer {
                 _ => state.due_at_once(self.tree.now()),
             };
             let Due::Commit { withheld } = due else { return None };
-            return Some((state.begin_interim_commit(withheld)?, Stage::Interim));
+            return Some((state.begin_interim_commit(withheld)?, CommitKind::Interim));
         }
         let mut state = file.state();
         if trigger == Trigger::Change && state.stream.has_failed {
-            Some((state.begin_interim_commit(0)?, Stage::Interim))
+            Some((state.begin_interim_commit(0)?, CommitKind::Interim))
         } else if trigger.completes() && !state.is_changed() {
-            Some((state.begin_completion()?, Stage::Completion))
+            Some((state.begin_completion()?, CommitKind::Completion))
         } else {
-            Some((state.begin_commit()?, Stage::Complete))
+            Some((state.begin_commit()?, CommitKind::Complete))
         }
     }
 
@@ -241,13 +241,13 @@ impl Committer {
             match self.tree.bound_to(file.needs_session().then_some(session), send).await {
                 Ok(content) => {
                     let stat = content.stat;
-                    self.note_committed(file, &inode, asked, content, &pending);
+                    self.keep_committed(file, &inode, asked, content, &pending);
                     self.conclude(file, &pending, stage, stat).await;
                     return Ok(());
                 }
                 // The timer tries again, after it has found out what has happened.
                 Err(Failure::Server(Error::SessionExpired))
-                    if expiries < EXPIRIES_MAX && stage != Stage::Interim =>
+                    if expiries < EXPIRIES_MAX && stage != CommitKind::Interim =>
                 {
                     expiries += 1
                 }
@@ -255,11 +255,11 @@ impl Committer {
                     // The task of a rename may not have seen its earlier reply yet.
                     drop(self.renaming.write().await);
                     let mut view = self.cache.lock();
-                    follow_queued(&mut view, &inode.path);
+                    move_late_inodes(&mut view, &inode.path);
                     if view.inodes().get(file.inode).is_none_or(|now| {
                         now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
                     }) {
-                        view.note(Outcome::Found(file.inode, None));
+                        view.record(Outcome::Found(file.inode, None));
                         if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
                             break gone(&inode.path);
                         }
@@ -271,22 +271,22 @@ impl Committer {
         let keeps =
             matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
         file.state().fail_commit(keeps.then(|| pending.into_changes()));
-        if stage == Stage::Completion { Ok(()) } else { Err(failure) }
+        if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
     }
 
     /// Cleans up after a commit, and reports it if the kernel's events do not suffice for watchers.
-    async fn conclude(&self, file: &FileHandle, commit: &Commit, stage: Stage, stat: Stat) {
+    async fn conclude(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
         let mut look = file.take_look();
         let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
-        if stage == Stage::Completion && !follows_own {
+        if stage == CommitKind::Completion && !follows_own {
             // It counts as reported, and so do the remote writes and closes that an outage has hidden.
             look = EarlyLook::MaybeAfterClose;
         }
-        if stage != Stage::Interim {
+        if stage != CommitKind::Interim {
             self.remove_marks(file).await;
         }
         let is_closed = match look {
-            _ if file.has_other_name.load(Ordering::Relaxed) => stage != Stage::Interim,
+            _ if file.has_other_name.load(Ordering::Relaxed) => stage != CommitKind::Interim,
             EarlyLook::None => return,
             EarlyLook::AfterModify => false,
             EarlyLook::MaybeAfterClose => !self.is_open(file),
@@ -314,18 +314,18 @@ impl Committer {
             let base = Value { data: Bytes::new(), version: 0 };
             let mut commit = Commit::ReadModify { changes: Changes::truncation(0), base };
             self.rebase(&inode, &mut commit).await?;
-            self.send_with_times(file, &inode.target(), &commit, Stage::Completion).await
+            self.send_with_times(file, &inode.target(), &commit, CommitKind::Completion).await
         };
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
-        self.cache.lock().note(Outcome::Shown(inode.number, &content));
+        self.cache.lock().record(Outcome::Shown(inode.number, &content));
         if file.has_other_name.load(Ordering::Relaxed) {
             self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
         self.remove_marks(file).await;
     }
 
-    fn note_committed(
+    fn keep_committed(
         &self,
         file: &FileHandle,
         inode: &Inode,
@@ -335,7 +335,7 @@ impl Committer {
     ) {
         let value =
             Value { data: content.data.clone().unwrap_or_default(), version: content.stat.version };
-        self.cache.lock().note(Outcome::Committed(asked, inode, content.clone()));
+        self.cache.lock().record(Outcome::Committed(asked, inode, content.clone()));
         for other in self.files.of(file.inode) {
             // Not those that have emptied it since.
             if !std::ptr::eq(&*other, file) && other.was_emptied_before(file) {
@@ -344,7 +344,7 @@ impl Committer {
         }
         file.state().end_commit(value);
         self.commits.fetch_add(1, Ordering::Relaxed);
-        self.cache.lock().note(Outcome::Shown(inode.number, &content));
+        self.cache.lock().record(Outcome::Shown(inode.number, &content));
     }
 
     /// Lets a program write a file that it has created without write permission, as `cp`, tar and
@@ -354,11 +354,11 @@ impl Committer {
         file: &FileHandle,
         target: &Target,
         commit: &Commit,
-        stage: Stage,
+        stage: CommitKind,
     ) -> Result<Content> {
         let result = match stage {
-            Stage::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            Stage::Complete | Stage::Completion => self.send(target, commit).await,
+            CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
+            CommitKind::Complete | CommitKind::Completion => self.send(target, commit).await,
         };
         let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
         if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
@@ -418,7 +418,7 @@ impl Committer {
         }
         let data = Some(Bytes::from(changes.apply(&base.data)));
         let appended_at = changes.is_append().then_some(base.data.len());
-        appended_at.inspect(|length| self.note_append(&target.path, *length));
+        appended_at.inspect(|length| self.count_append(&target.path, *length));
         self.tree.update_data(target, data, base.version, appended_at).await
     }
 

@@ -50,7 +50,7 @@ impl Committer {
     }
 
     /// Records that a thread is about to change an open file. Fails if it has lost a lock.
-    pub(crate) async fn note_writer(&self, file: &Arc<FileHandle>, thread: u32) -> Result<()> {
+    pub(crate) async fn admit_writer(&self, file: &Arc<FileHandle>, thread: u32) -> Result<()> {
         let writer = self.writer(thread);
         // The kernel writes mapped pages back in no process.
         if thread == 0 || file.fences().writer == Some(writer) {
@@ -88,7 +88,7 @@ impl Committer {
 
     /// Makes the truncations that a thread has inherited depend on its new lock, as in
     /// `flock lock job > file`. On a local disk they would have happened before.
-    pub(crate) async fn note_locked(&self, thread: u32, fence: &Arc<Fence>) {
+    pub(crate) async fn fence_truncations(&self, thread: u32, fence: &Arc<Fence>) {
         let is_unfenced = |file: &Arc<FileHandle>| {
             let is_free = file.lock_mark().is_none() && file.fences().all.is_empty();
             let state = file.state();

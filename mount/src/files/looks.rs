@@ -20,23 +20,23 @@ pub(crate) enum EarlyLook {
 
 impl FileHandle {
     /// Records that a program asks for the value of this file's inode.
-    pub(crate) fn note_look(&self) {
+    pub(crate) fn value_seen(&self) {
         let mut state = self.state();
         if state.is_changed() || self.is_committing() {
             state.look = EarlyLook::MaybeAfterClose;
         }
     }
 
-    /// Like [`FileHandle::note_look`] for the attributes, in which the writer sees its own length.
-    pub(crate) fn note_stat(&self, caller: Caller) {
+    /// Like [`FileHandle::value_seen`] for the attributes, in which the writer sees its own length.
+    pub(crate) fn attributes_seen(&self, caller: Caller) {
         let is_writable = self.state().mode().write;
         if is_writable && !caller.belongs_to(self.opening.thread) {
-            self.note_look();
+            self.value_seen();
         }
     }
 
     /// Records that a descriptor is being closed.
-    pub(crate) fn note_flush(&self) {
+    pub(crate) fn closing(&self) {
         let mut state = self.state();
         state.look = state.look.min(EarlyLook::AfterModify);
     }

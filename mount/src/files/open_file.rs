@@ -242,7 +242,7 @@ impl OpenFile {
     }
 
     /// Records that a remote rename has replaced the value.
-    pub(crate) fn note_replaced(&mut self) {
+    pub(crate) fn replaced_by_rename(&mut self) {
         self.is_replaced = !self.mode.write && self.progress == Progress::All;
         self.is_replaced_unread = !self.mode.write && !self.has_read();
         self.is_superseded = !self.mode.write && self.has_read();
@@ -502,10 +502,10 @@ impl OpenFile {
     }
 
     /// Records that the program is at the end of its value without having read it.
-    pub(crate) fn note_skipped(&mut self) {
+    pub(crate) fn skipped_to_end(&mut self) {
         self.progress = Progress::All;
         if std::mem::take(&mut self.is_replaced_unread) {
-            self.note_replaced();
+            self.replaced_by_rename();
         }
     }
 

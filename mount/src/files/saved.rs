@@ -90,7 +90,7 @@ impl Committer {
     pub(crate) fn load_additions(&self, (_, saved): SavedHandles<FileAdditions>) {
         for file in self.files.all() {
             file.state().start_stream(self.tree.now());
-            file.note_look();
+            file.value_seen();
         }
         for (handle, _, added) in saved {
             let Some(file) = self.files.get(handle) else { continue };

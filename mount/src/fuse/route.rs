@@ -71,7 +71,7 @@ impl Router {
             }
         };
         if let Some(name) = absent_name(&call, &answer) {
-            sweeps::note_absent(&mut fs.cache.lock(), inode, name);
+            sweeps::kernel_found_absent(&mut fs.cache.lock(), inode, name);
         }
         match answer {
             Ok(Answer::Listed(Some(outdated))) => {
@@ -92,7 +92,7 @@ impl Router {
         let is_replay = self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread));
         let is_status = status::concerns(inode, call);
         if is_status && !is_replay {
-            fs.cache.lock().note_status_seen();
+            fs.cache.lock().status_looked_up();
         }
         match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
             Some(answer) => Ok(answer?),
@@ -140,7 +140,7 @@ pub(crate) async fn answer_program(
         }
         let Some(reach) = call.reach() else { return answer().await };
         let Some(mutation) = call.mutation(inode) else {
-            return moved::follow(fs, caller, inode, reach, answer).await;
+            return moved::read(fs, caller, inode, reach, answer).await;
         };
         let inodes = match call {
             Call::Rename { new_parent, .. } => &[inode, *new_parent][..],

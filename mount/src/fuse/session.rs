@@ -172,7 +172,7 @@ impl EventStream {
     pub fn deliver(&self, delivery: Delivery<'_>) {
         let Some(filesystem) = self.filesystem() else { return };
         match (self.stale.get(), delivery) {
-            (Some(stale), Delivery::State(_)) => follow_state(&filesystem, stale),
+            (Some(stale), Delivery::State(_)) => track_staleness(&filesystem, stale),
             (Some(stale), _) => stale.deliver(delivery),
             (None, _) => {}
         }
@@ -181,8 +181,8 @@ impl EventStream {
             // Every change of every mount sets a marker.
             Delivery::Event(event) if filesystem.tree.is_marker_change(event) => {
                 // A mount makes no other transaction that looks like a rename.
-                let note = |zxid| moved::note_verdict(&mut filesystem.cache.lock(), zxid, true);
-                return event.zxid.into_iter().for_each(note);
+                let keep = |zxid| moved::keep_verdict(&mut filesystem.cache.lock(), zxid, true);
+                return event.zxid.into_iter().for_each(keep);
             }
             Delivery::Event(event) if event.event_type == ACL_CHANGED => {
                 let zxid = event.zxid.unwrap_or(answered);
@@ -194,12 +194,12 @@ impl EventStream {
             }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());
-                lifetimes::note_event(&filesystem, event);
+                lifetimes::check_locks(&filesystem, event);
                 ViewInput::Reported { event, answered }
             }
             Delivery::Reply { request_id, zxid, result, .. } => {
-                note_progress(&filesystem, zxid);
-                filesystem.cache.note_reply();
+                watch_reached(&filesystem, zxid);
+                filesystem.cache.reply_arrived();
                 let succeeded = match result {
                     Ok(Response::Multi(results)) => {
                         results.iter().all(|result| matches!(result, MultiResult::Ok(..)))
@@ -221,7 +221,7 @@ impl EventStream {
         let mut view = filesystem.cache.lock();
         view.step(input);
         for file in view.take_replaced().into_iter().flat_map(|inode| filesystem.files.of(inode)) {
-            file.state().note_replaced();
+            file.state().replaced_by_rename();
         }
     }
 
@@ -231,11 +231,11 @@ impl EventStream {
         match news {
             FilterNews::Detail(detail) => {
                 let state = filesystem.tree.described(&detail.znode).flatten();
-                attributes::note_detail(&mut filesystem.cache.lock(), detail, state);
+                attributes::expect_detail(&mut filesystem.cache.lock(), detail, state);
             }
-            FilterNews::IsFiltered(false) => filesystem.cache.note_unfiltered(),
+            FilterNews::IsFiltered(false) => filesystem.cache.filter_ended(),
             FilterNews::Overflowed => sweeps::hurry(&mut filesystem.cache.lock()),
-            FilterNews::Progress(zxid) => note_progress(&filesystem, zxid),
+            FilterNews::Progress(zxid) => watch_reached(&filesystem, zxid),
             _ => {}
         }
     }
@@ -253,7 +253,7 @@ impl EventStream {
         // A session has only one file system.
         let _ = self.filesystem.set(Arc::downgrade(filesystem));
         if let Some(stale) = filesystem.tree.stale() {
-            follow_state(filesystem, self.stale.get_or_init(|| stale.clone()));
+            track_staleness(filesystem, self.stale.get_or_init(|| stale.clone()));
         }
     }
 
@@ -310,14 +310,14 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
     attributes::want_attribute_events(&mut filesystem.cache.lock());
 }
 
-fn note_progress(filesystem: &Filesystem, zxid: Zxid) {
-    filesystem.cache.lock().note_progress(zxid);
+fn watch_reached(filesystem: &Filesystem, zxid: Zxid) {
+    filesystem.cache.lock().watch_reached(zxid);
 }
 
 /// The view is locked first, so that it caches no old answer.
-fn follow_state(filesystem: &Filesystem, stale: &Stale) {
+fn track_staleness(filesystem: &Filesystem, stale: &Stale) {
     let mut view = filesystem.cache.lock();
-    view.step(ViewInput::Stale(stale.follow(filesystem.tree.service())));
+    view.step(ViewInput::Stale(stale.session_changed(filesystem.tree.service())));
 }
 
 /// Releases events that wait for a reply that will not arrive.

@@ -102,7 +102,7 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
         sweeps::trim(view, Some(&followed));
         end_renewal(&fs.tree)
     };
-    fs.prefetcher.note_unfollowed();
+    fs.prefetcher.filter_renewed();
     if ended.await.is_ok() && has_overflowed {
         attributes::want_attribute_events(&mut fs.cache.lock());
     }

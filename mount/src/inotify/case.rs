@@ -9,7 +9,7 @@ use super::policy::{
 use crate::cache::Inode;
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::events::echo::ZnodeChangeKind::{Created, Deleted};
-use crate::events::remote_changes::{PendingChange, Sequel};
+use crate::events::remote_changes::{LaterChanges, PendingChange};
 use crate::metadata::Metadata;
 use crate::tree::{Shape, Znode};
 
@@ -17,7 +17,7 @@ use crate::tree::{Shape, Znode};
 pub(super) struct Case<'a> {
     pub znode: &'a str,
     pub remote: PendingChange,
-    pub sequel: Sequel,
+    pub later: LaterChanges,
     pub now: Option<&'a Znode>,
     /// A transaction that `now` includes.
     pub as_of: Zxid,
@@ -29,7 +29,7 @@ impl Case<'_> {
     /// Returns whether later changes in the queue have led to the present state, so that it says
     /// nothing about this one.
     pub(super) fn is_past(&self) -> bool {
-        let Sequel { is_deleted, is_recreated, .. } = self.sequel;
+        let LaterChanges { is_deleted, is_recreated, .. } = self.later;
         match self.remote.last {
             Some(Deleted) => is_recreated,
             _ => is_deleted && self.now.is_none_or(|now| !self.is_old(now.stat.czxid)),
@@ -58,7 +58,7 @@ impl Case<'_> {
             // One transaction can delete a znode and create its successor.
             (Some(zxid), _) if self.remote.last == Some(Deleted) => czxid < zxid,
             (Some(zxid), _) => czxid <= zxid,
-            (None, Some(now)) if self.sequel.is_recreated => czxid < now.stat.czxid,
+            (None, Some(now)) if self.later.is_recreated => czxid < now.stat.czxid,
             (None, _) => true,
         }
     }
@@ -136,8 +136,8 @@ impl Case<'_> {
 
     /// Returns the state of a [past](Case::is_past) change, before which the name had this type.
     pub(super) fn past_state(&self, old: Shape) -> State {
-        let Case { remote, sequel, .. } = self;
-        let is_replayed = sequel.replayed.zip(remote.zxid).is_some_and(|(value, it)| value >= it);
+        let Case { remote, later, .. } = self;
+        let is_replayed = later.replayed.zip(remote.zxid).is_some_and(|(value, it)| value >= it);
         let then = match remote.last == Some(Created) || remote.suffixed.is_some() {
             true => Then::Created,
             false if remote.is_changed && old.is_leaf() && !is_replayed => Then::Written,
@@ -175,7 +175,7 @@ impl Case<'_> {
 
     /// Returns whether a value is complete, and no earlier replay has reported it.
     fn is_new_value(&self, now: &Znode) -> bool {
-        self.sequel.replayed != Some(now.stat.mzxid) && !now.is_unfinished()
+        self.later.replayed != Some(now.stat.mzxid) && !now.is_unfinished()
     }
 
     /// If a comparison has found the change, returns the transaction up to which the znode was

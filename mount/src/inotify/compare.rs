@@ -17,7 +17,7 @@ use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
 use crate::cache::view::{attributes, replays, sweeps};
-use crate::cache::{KernelView, Progress};
+use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};
 use crate::options::limit::Limit;
@@ -70,7 +70,7 @@ impl Replayer {
             self.compare_directories(window, reported_up_to).await?;
         }
         tracing::info!(directories = directories.len(), "searched for missed changes");
-        Ok(self.cache.lock().note_compared(missed))
+        Ok(self.cache.lock().comparison_ended(missed))
     }
 
     /// Returns the znodes that programs may have seen although they do not count as reported.
@@ -177,7 +177,7 @@ impl Replayer {
 
     async fn hand_to_replay(&self, znode: &str, reported_up_to: Zxid) {
         loop {
-            let has_room = self.cache.lock().note_difference(znode, reported_up_to);
+            let has_room = self.cache.lock().difference_found(znode, reported_up_to);
             self.cache.wake_replayer();
             if has_room {
                 return;
@@ -194,16 +194,16 @@ impl Replayer {
             Ok(names) => names,
             Err(failure) => {
                 let is_too_large = failure.errno() == Errno::EFBIG;
-                let failed = Progress::SurveyFailed { directory, ticket, is_too_large };
+                let failed = ReplayProgress::SurveyFailed { directory, ticket, is_too_large };
                 return self.cache.lock().advance(failed);
             }
         };
-        let is_current = replays::note_surveyed(&mut self.cache.lock(), directory, ticket, &names);
+        let is_current = replays::surveyed(&mut self.cache.lock(), directory, ticket, &names);
         if is_current
             && names.len() <= KINDS_MAX.get()
             && let Ok(children) = self.classify(directory, names).await
         {
-            self.cache.lock().advance(Progress::Classified(directory, children));
+            self.cache.lock().advance(ReplayProgress::Classified(directory, children));
         }
     }
 
@@ -223,7 +223,7 @@ impl Replayer {
                 let Some(znode) = znode else { continue };
                 if znode.acl.is_empty() {
                     let as_of = self.tree.service().last_zxid();
-                    attributes::note_unreadable(&mut self.cache.lock(), path, as_of);
+                    attributes::found_unreadable(&mut self.cache.lock(), path, as_of);
                 }
                 let kind = match znode.is_ambiguous() {
                     true => AnnouncedKind::Unknown,
@@ -240,7 +240,7 @@ impl Replayer {
     pub(super) async fn find_concealed(&self, directory: &str) {
         if let Ok((names, stat)) = self.tree.get_children(directory, false).await {
             let view = &mut self.cache.lock();
-            attributes::note_remaining(view, directory, &names, stat.pzxid);
+            attributes::queue_hidden_deletions(view, directory, &names, stat.pzxid);
         }
     }
 }

@@ -8,7 +8,7 @@ use fuser::{Errno, FileType};
 use znodefs::Zxid;
 
 use crate::cache::view::moved;
-use crate::cache::{Dentry, Inode, KernelView, Outcome, Progress, ROOT};
+use crate::cache::{Dentry, Inode, KernelView, Outcome, ROOT, ReplayProgress};
 use crate::events::remote_changes::LocalChange;
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
@@ -31,7 +31,7 @@ pub(crate) enum Intent {
     /// The name disappears.
     Vanish(Vanishing),
     /// The change concerns a znode that is gone, for which the kernel gets an inode of its own.
-    Ghost { shape: Shape, path: Box<str>, appears: bool },
+    Placeholder { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
     /// The name stands for this inode, which was deleted or renamed.
@@ -62,7 +62,7 @@ impl Intent {
         match self {
             Intent::Appear { shape, path, .. }
             | Intent::Modify { shape, path, .. }
-            | Intent::Ghost { shape, path, .. }
+            | Intent::Placeholder { shape, path, .. }
             | Intent::Vanish(Vanishing { shape, path, .. }) => shape.is_name().then_some(path),
             Intent::Arrive(rename) => Some(&rename.to),
             Intent::Late(intent) => intent.znode(),
@@ -142,18 +142,20 @@ impl Intents {
     pub(crate) fn lookup(&mut self, view: &mut KernelView, dentry: Dentry) -> Option<Inode> {
         let intent = self.get(view, as_intended(view, dentry));
         if dentry == Dentry::new(ROOT, OUTSIDE_NAME) {
-            return Some(view.add_ghost(dentry, Shape::Directory, "/"));
+            return Some(view.add_placeholder(dentry, Shape::Directory, "/"));
         }
         let former = view.inodes().find_former(dentry).map(|inode| Intent::Inode(inode.number));
         Some(match (intent.or(former), view.inodes().find(dentry.parent, dentry.name).cloned()) {
             (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
-            | (Some(Intent::Ghost { appears: true, .. }), _)
+            | (Some(Intent::Placeholder { appears: true, .. }), _)
             | (None | Some(Intent::Late(_)), None) => return None,
             (Some(Intent::Reveal { path, znode }), _) => {
                 view.add_lookup(dentry, Shape::Directory, &path, znode)
             }
             (Some(Intent::Inode(number)), _) => view.look_up_again(number)?,
-            (Some(Intent::Ghost { shape, path, .. }), _) => view.add_ghost(dentry, shape, &path),
+            (Some(Intent::Placeholder { shape, path, .. }), _) => {
+                view.add_placeholder(dentry, shape, &path)
+            }
             (Some(Intent::Modify { shape, path, znode }), Some(known)) => {
                 let is_other = known.czxid() != znode.stat.czxid || known.shape != shape;
                 let is_newer = is_other || known.znode.stat.mzxid > znode.stat.mzxid;
@@ -186,8 +188,8 @@ impl Intents {
     ) -> Option<Inode> {
         let (shape, path, znode) = match self.get(view, dentry)? {
             Intent::Appear { shape, path, znode } => (shape, path, znode),
-            Intent::Ghost { shape, path, appears: true } if shape.file_type() == kind => {
-                return Some(view.add_ghost(dentry, shape, &path));
+            Intent::Placeholder { shape, path, appears: true } if shape.file_type() == kind => {
+                return Some(view.add_placeholder(dentry, shape, &path));
             }
             _ => return None,
         };
@@ -205,7 +207,7 @@ impl Intents {
         let dentry = as_intended(view, dentry);
         let meant = match self.get(view, dentry) {
             Some(Intent::Vanish(meant)) => meant,
-            Some(Intent::Ghost { .. } | Intent::Inode(_)) => return Ok(()),
+            Some(Intent::Placeholder { .. } | Intent::Inode(_)) => return Ok(()),
             _ => return Err(Errno::EBUSY),
         };
         // The kernel may still have the name of an inode that the mount has found deleted.
@@ -216,7 +218,7 @@ impl Intents {
             return Err(Errno::EBUSY);
         }
         let lives_on = is_meant && meant.lives_on;
-        view.advance(Progress::Removed { inode: found.number, lives_on });
+        view.advance(ReplayProgress::Removed { inode: found.number, lives_on });
         Ok(())
     }
 
@@ -232,13 +234,13 @@ impl Intents {
         let Some(Intent::Arrive(rename)) = self.get(view, to) else { return Err(Errno::EBUSY) };
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(view, from), source) {
-            (Some(Intent::Ghost { .. }), _) => {}
+            (Some(Intent::Placeholder { .. }), _) => {}
             // After a local change of the name, the kernel would move the entry that it has cached.
             (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
                 moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
             }
             (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
-                view.advance(Progress::LeftBehind(&rename.from, rename.zxid));
+                view.advance(ReplayProgress::LeftBehind(&rename.from, rename.zxid));
             }
             _ => return Err(Errno::EBUSY),
         }
@@ -254,7 +256,7 @@ impl Intents {
             && inode.czxid() == znode.stat.czxid
             && inode.znode.stat.mzxid < znode.stat.mzxid
         {
-            view.note(Outcome::Found(number, Some(znode)));
+            view.record(Outcome::Found(number, Some(znode)));
         }
         view.inodes().get(number).cloned()
     }

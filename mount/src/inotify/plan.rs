@@ -165,7 +165,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
                     });
                 Some(place.step(
                     removal(shape),
-                    Intent::Ghost { shape, path: znode.into(), appears: false },
+                    Intent::Placeholder { shape, path: znode.into(), appears: false },
                 ))
             }
             Step::Move | Step::Refresh => None,
@@ -179,7 +179,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
 
 /// Like [`name_change`] for a znode that is gone.
 fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayStep> {
-    let Case { znode, remote, ref sequel, .. } = *case;
+    let Case { znode, remote, ref later, .. } = *case;
     if view.changes().is_overtaken(znode) {
         return Vec::new();
     }
@@ -190,29 +190,29 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
         .filter(|it| it.shape.is_leaf());
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view, znode, held);
-    let ghost = |shape, appears| Intent::Ghost { shape, path: znode.into(), appears };
+    let placeholder = |shape, appears| Intent::Placeholder { shape, path: znode.into(), appears };
     let command = |&step: &Step| match (step, held) {
         (Step::Create, _) => {
             let seen = held.filter(|_| !remote.was_there).map(|held| held.shape);
-            let written = (remote.is_changed || sequel.is_set).then_some(Shape::File);
+            let written = (remote.is_changed || later.is_set).then_some(Shape::File);
             let shape = remote.suffixed.or(seen).or(case.former_shape).or(written);
             let shape = shape.unwrap_or(view.announced().likely_shape(znode));
             let action = match shape {
-                Shape::File if sequel.is_set && !remote.is_changed => ReplayAction::BeginFile,
+                Shape::File if later.is_set && !remote.is_changed => ReplayAction::BeginFile,
                 _ => creation(shape, !remote.is_changed),
             };
-            place.step(action, ghost(shape, true))
+            place.step(action, placeholder(shape, true))
         }
         (Step::Modify, Some(held)) => {
             let (path, znode) = (znode.into(), held.znode.clone());
             place.step(modification(old), Intent::Modify { shape: old, path, znode })
         }
         (Step::Modify, None) => {
-            let intent = moved.map_or(ghost(old, false), |moved| Intent::Inode(moved.number));
+            let intent = moved.map_or(placeholder(old, false), |moved| Intent::Inode(moved.number));
             place.step(modification(old), intent)
         }
         (_, Some(_)) => place.remove(case, old, held, step),
-        (_, None) => place.step(removal(old), ghost(old, false)),
+        (_, None) => place.step(removal(old), placeholder(old, false)),
     };
     decide(case.past_state(old)).iter().map(command).collect()
 }
@@ -225,17 +225,17 @@ pub(super) fn late_removal(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep
     for place in places(view, case.znode).into_iter().filter(|_| is_due) {
         let held = view.inodes().find(place.parent, &place.name);
         let shape = old_shape(view, case.znode, held);
-        let ghost = |appears| Intent::Ghost { shape, path: case.znode.into(), appears };
-        steps.push(place.step(removal(shape), Intent::Late(ghost(false).into())));
+        let placeholder = |appears| Intent::Placeholder { shape, path: case.znode.into(), appears };
+        steps.push(place.step(removal(shape), Intent::Late(placeholder(false).into())));
         let action =
             if shape == Shape::File { ReplayAction::BeginFile } else { creation(shape, true) };
-        let intent = held.map_or(ghost(true), |held| Intent::Appear {
+        let intent = held.map_or(placeholder(true), |held| Intent::Appear {
             shape,
             path: case.znode.into(),
             znode: held.znode.clone(),
         });
         // The kernel has reported a name with a suffix under that name only.
-        if !case.sequel.is_suffixed {
+        if !case.later.is_suffixed {
             steps.push(place.step(action, Intent::Late(intent.into())));
         }
     }
@@ -315,7 +315,7 @@ pub(super) fn rename(
             lives_on: false,
             gone_before: Zxid::ZERO,
         }),
-        (None, None) => Intent::Ghost { shape, path, appears: false },
+        (None, None) => Intent::Placeholder { shape, path, appears: false },
     };
     let look_up_source = from.step(ReplayAction::LookUp, leaving.clone());
     let action = ReplayAction::RenameFrom { directory: from.directory, name: from.name };
@@ -362,11 +362,11 @@ pub(super) fn look_up(view: &KernelView, path: &str, znode: Znode) -> Option<Rep
 
 /// Returns the steps that report a new value to the watchers of a file that has no name, because
 /// the inode of its rename's target has kept that.
-pub(super) fn modify_strays(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+pub(super) fn modify_nameless(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
-    let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_stray(it);
-    let strays = view.inodes().at_path(case.znode).filter(is_due);
-    as_reported(view, case, strays.map(modify_unnamed).collect())
+    let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_nameless(it);
+    let nameless = view.inodes().at_path(case.znode).filter(is_due);
+    as_reported(view, case, nameless.map(modify_unnamed).collect())
 }
 
 /// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name

@@ -21,10 +21,10 @@ use crate::cache::view::attributes;
 use crate::cache::view::attributes::take_unannounced;
 use crate::cache::view::invalidation::invalidate_more;
 use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::cache::{Cache, KernelView, Progress};
+use crate::cache::{Cache, KernelView, ReplayProgress};
 use crate::events::announcer::Replayed;
 use crate::events::echo::ZnodeChangeKind;
-use crate::events::remote_changes::{PendingChange, ReplayBatch, Role};
+use crate::events::remote_changes::{PendingChange, Replay, ReplayBatch};
 use crate::failure::{Result, Unless};
 use crate::kernel::{Kernel, ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
@@ -124,7 +124,7 @@ impl Replayer {
                     self.tree.sleep(RETRY_PAUSE).await;
                 }
                 drop(slot);
-                self.cache.lock().advance(Progress::BatchDone(&batch.directory));
+                self.cache.lock().advance(ReplayProgress::BatchDone(&batch.directory));
                 self.cache.wake_replayer();
             }
             Task::Status => {
@@ -145,7 +145,7 @@ impl Replayer {
                     self.tree.sleep(RETRY_PAUSE).await;
                 }
                 if compared != Ok(true) {
-                    self.cache.lock().advance(Progress::ComparisonFailed);
+                    self.cache.lock().advance(ReplayProgress::ComparisonFailed);
                     self.cache.wake_replayer();
                 }
             }
@@ -192,20 +192,20 @@ impl Replayer {
             let role = self.cache.lock().changes().role(*number);
             let mut case = self.case(znode, *number, *remote, &reading);
             let is_done = match role {
-                Role::PartOfRename => true,
-                Role::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
-                Role::Alone if self.would_go_unwatched(&case) => return false,
-                Role::Alone => {
+                Replay::PartOfRename => true,
+                Replay::Rename(rename) => self.replay_rename(kernel, &rename, *number, case).await,
+                Replay::Alone if self.would_go_unwatched(&case) => return false,
+                Replay::Alone => {
                     case.former_shape = self.shape_after_rename(&case).await;
                     self.replay_one(kernel, &case).await
                 }
             };
             if !is_done {
-                self.cache.lock().advance(Progress::ChangeFailed(*number));
+                self.cache.lock().advance(ReplayProgress::ChangeFailed(*number));
                 return false;
             }
             self.replay_attributes(kernel, znode, reading.now.as_ref()).await;
-            self.cache.lock().advance(Progress::ChangeDone(znode, *number));
+            self.cache.lock().advance(ReplayProgress::ChangeDone(znode, *number));
         }
         true
     }
@@ -219,12 +219,12 @@ impl Replayer {
         reading: &'a Reading,
     ) -> Case<'a> {
         let view = self.cache.lock();
-        let sequel = view.changes().sequel(znode, number);
+        let later = view.changes().later_changes(znode, number);
         let has_successor =
             |now: &Znode| view.inodes().at_path(znode).any(|it| it.czxid() > now.stat.czxid);
-        let now = reading.now.as_ref().filter(|now| !(sequel.is_deleted && has_successor(now)));
+        let now = reading.now.as_ref().filter(|now| !(later.is_deleted && has_successor(now)));
         let as_of = reading.as_of.max(remote.zxid.unwrap_or(Zxid::ZERO));
-        Case { znode, remote, sequel, now, as_of, former_shape: None }
+        Case { znode, remote, later, now, as_of, former_shape: None }
     }
 
     /// Returns whether a new directory must wait. `inotifywait -r` watches a directory after it has
@@ -238,8 +238,8 @@ impl Replayer {
     /// Returns the type of a new znode that was renamed before the mount could ask.
     async fn shape_after_rename(&self, case: &Case<'_>) -> Option<Shape> {
         let is_new = case.remote.last == Some(ZnodeChangeKind::Created);
-        let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.sequel.is_set;
-        let target = case.sequel.renamed_to.as_ref().filter(|_| is_unknown)?;
+        let is_unknown = is_new && case.is_past() && !case.remote.is_changed && !case.later.is_set;
+        let target = case.later.renamed_to.as_ref().filter(|_| is_unknown)?;
         Some(self.state_to_replay(target, true).await.ok()??.shape(None))
     }
 
@@ -290,7 +290,7 @@ impl Replayer {
         let steps = plan::change(&self.cache.lock(), case);
         let mut lacks_removal = remote.was_there;
         for step in &steps {
-            let is_ghost = matches!(step.intent, Intent::Ghost { .. });
+            let is_placeholder = matches!(step.intent, Intent::Placeholder { .. });
             let creates = matches!(
                 step.command.action,
                 ReplayAction::BeginFile
@@ -300,7 +300,7 @@ impl Replayer {
             // With an old name in its cache, the kernel sends no lookup for the helper.
             let may_have_old_name = self.cache.lock().is_expiring(step.parent);
             // The kernel may have cached the name for a successor.
-            if is_ghost && !case.is_past() {
+            if is_placeholder && !case.is_past() {
                 kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
             }
             let mut result = self.execute(kernel, step).await;
@@ -314,7 +314,7 @@ impl Replayer {
                 Err(ReplayError::Lost) => return false,
                 Err(_) if self.cache.lock().changes().is_overtaken(znode) => {}
                 // The kernel already has a newer state, or nothing to remove.
-                Err(ReplayError::Refused(_)) if is_ghost => {}
+                Err(ReplayError::Refused(_)) if is_placeholder => {}
                 // A program has found the successor since the plan, which changes the state.
                 Err(ReplayError::Refused(Errno::EBUSY))
                     if !creates && remote.compared.is_some() && remote.attempts == 0 =>
@@ -334,7 +334,7 @@ impl Replayer {
                 }
             }
         }
-        note_replayed(&mut self.cache.lock(), case, &steps);
+        record_replay(&mut self.cache.lock(), case, &steps);
         if lacks_removal {
             self.remove_late(kernel, case).await;
         }
@@ -357,8 +357,8 @@ impl Replayer {
     async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
         let Case { znode, remote, .. } = case;
         let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
-        let strays = plan::modify_strays(&self.cache.lock(), case);
-        for step in &strays {
+        let nameless = plan::modify_nameless(&self.cache.lock(), case);
+        for step in &nameless {
             // The kernel forgets most of these inodes meanwhile.
             let _ = self.execute(kernel, step).await;
         }
@@ -366,7 +366,7 @@ impl Replayer {
         let deleted = remote.zxid.filter(|_| remote.last == Some(ZnodeChangeKind::Deleted));
         if remote.was_there || were_events_lost {
             let before = deleted.filter(|_| !were_events_lost).unwrap_or(case.gone_before());
-            self.cache.lock().advance(Progress::Gone(znode, before));
+            self.cache.lock().advance(ReplayProgress::Gone(znode, before));
             self.remove_displaced_within(kernel, znode).await;
         } else {
             self.remove_displaced(kernel, znode).await;
@@ -414,15 +414,15 @@ impl Replayer {
 }
 
 /// Records what programs know after the steps of a change.
-fn note_replayed(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
+fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     let appeared = steps.iter().find_map(|step| match step.intent {
-        Intent::Appear { shape, .. } | Intent::Ghost { shape, appears: true, .. } => {
+        Intent::Appear { shape, .. } | Intent::Placeholder { shape, appears: true, .. } => {
             Some(shape).filter(Shape::is_name)
         }
         _ => None,
     });
     if case.is_past() {
-        return view.advance(Progress::ReplayedPast(case.znode, &case.remote, appeared));
+        return view.advance(ReplayProgress::ReplayedPast(case.znode, &case.remote, appeared));
     }
     // The creation of a directory does not report its data.
     let has_value = steps.iter().any(|step| match step.intent {
@@ -432,5 +432,5 @@ fn note_replayed(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     // The value may be that of a later change, whose close is still to be reported.
     let has_value = has_value && !case.remote.omits_close;
     let replayed = Replayed { appeared, has_value, held: view.inodes().shown_shape(case.znode) };
-    view.advance(Progress::Replayed(case.znode, &case.remote, case.now, replayed));
+    view.advance(ReplayProgress::Replayed(case.znode, &case.remote, case.now, replayed));
 }

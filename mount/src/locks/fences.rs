@@ -248,7 +248,7 @@ impl Locks {
             };
             let mut registry = self.registry();
             if registry.get(id).is_some_and(is_broken) {
-                registry.note_deleted(id);
+                registry.lose_znode(id);
             }
         }
         self.queues.find_broken().await

@@ -165,7 +165,7 @@ impl Queues {
         } else {
             tokio::select! {
                 biased;
-                swept = self.remove_strays(request.waiting.is_some()) => swept?,
+                swept = self.remove_leftovers(request.waiting.is_some()) => swept?,
                 () = interrupted(thread) => return Err(Errno::EINTR.into()),
             }
             let now = self.tree.now();
@@ -284,7 +284,7 @@ impl Queues {
     /// readers. The owner must wait for this: its next request would conflict with the contender
     /// that is not in the table.
     async fn weaken(&self, queue: LockQueue<Tree>, key: LockKey, old: LockTicket) {
-        let Ok(()) = self.remove_strays(false).await else { return };
+        let Ok(()) = self.remove_leftovers(false).await else { return };
         let Ok(new) = queue.entered(queue.enter(LockMode::Shared), || false).await else { return };
         let may = queue.may_replace(&new, &old).await.unwrap_or(false);
         let is_replaced = may && self.table().weakened(key, &old.contender, new.clone());
@@ -351,7 +351,7 @@ impl PendingLock {
         mut result: oneshot::Sender<Result<LockTicket>>,
     ) {
         let tree = self.queues.tree.clone();
-        self.queues.note_place(self.id, &own);
+        self.queues.keep_place(self.id, &own);
         let outcome = tokio::select! {
             biased;
             () = result.closed() => Err(Errno::EINTR.into()),
@@ -390,7 +390,7 @@ impl PendingLock {
         if let Some(held) = shared.and_then(|_| self.queues.table().unlock_all(self.request.key)) {
             self.queues.release(held).await;
         }
-        let waiting = self.queue.wait_and_report(own, |own| self.queues.note_place(self.id, own));
+        let waiting = self.queue.wait_and_report(own, |own| self.queues.keep_place(self.id, own));
         waiting.await.map_err(|error| self.queues.refusal(&self.queue, error))
     }
 }

@@ -194,7 +194,7 @@ impl Registry {
     pub(crate) fn begin(&mut self, lock: Lock, is_fenced: bool) -> Arc<Fence> {
         let earlier = ids(self.at(&lock.path).rev().filter(|_| lock.znode().is_some()));
         for (older, id) in earlier.into_iter().enumerate() {
-            self.note_deleted(id);
+            self.lose_znode(id);
             if older >= OF_PATH_MAX && !self.fenced.contains(&id) {
                 self.end(id);
             }
@@ -297,7 +297,7 @@ impl Registry {
     }
 
     /// Records that a znode is gone although its holder has not removed it.
-    pub(crate) fn note_deleted(&mut self, id: LockId) {
+    pub(crate) fn lose_znode(&mut self, id: LockId) {
         let Some(lock) = self.get(id).filter(|lock| !lock.is_lost()) else { return };
         if lock.znode().is_some_and(|znode| !znode.excludes) {
             // The znode excluded no other process, so open files keep a fence that is not raised.
@@ -310,13 +310,13 @@ impl Registry {
 
     /// Records that the znodes of a path that were created before `zxid` are gone, and returns
     /// their locks.
-    pub(crate) fn note_gone(&mut self, path: &str, zxid: Option<Zxid>) -> Vec<LockId> {
+    pub(crate) fn lose_older(&mut self, path: &str, zxid: Option<Zxid>) -> Vec<LockId> {
         let is_gone = |lock: &&Lock| {
             let czxid = lock.znode().and_then(|znode| znode.czxid);
             !lock.is_leaving && czxid.zip(zxid).is_none_or(|(created, zxid)| created < zxid)
         };
         let gone = ids(self.at(path).filter(is_gone));
-        gone.iter().for_each(|id| self.note_deleted(*id));
+        gone.iter().for_each(|id| self.lose_znode(*id));
         gone
     }
 

@@ -249,7 +249,7 @@ impl Access {
     }
 
     /// Explains once why another host's znode is closed.
-    pub(super) fn note_hidden(&self, path: &str) {
+    pub(super) fn explain_hidden(&self, path: &str) {
         if self.identities.has_role() && !self.is_hiding_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 %path,

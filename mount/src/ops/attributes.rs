@@ -119,7 +119,7 @@ async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> 
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
     let content =
         fs.committer.send(&inode.target(), &Commit::Modify { changes, base: None }).await?;
-    fs.cache.lock().note(Outcome::Shown(number, &content));
+    fs.cache.lock().record(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
         if state.mode().write && caller.belongs_to(state.opener()) {
             state.forget_value();
@@ -150,7 +150,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     // A concurrent change has the same effect.
     if let Some(touched) = fs.tree.update_data(&target, data, stat.version, None).await? {
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
-        fs.cache.lock().note(Outcome::Shown(number, &touched));
+        fs.cache.lock().record(Outcome::Shown(number, &touched));
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ async fn set_ownership(
     let changes_privacy = fs.access.is_private(&before) != fs.access.is_private(&after);
     let is_listable = fs.access.ownership(&before, true).permissions & 0o400 != 0;
     let mut contents = (has_contents && changes_privacy)
-        .then(|| Box::pin(privacy::follow_chmod(fs, &owner.path, [before, after])));
+        .then(|| Box::pin(privacy::adapt_to_chmod(fs, &owner.path, [before, after])));
     // The contents come first if possible, so that an interrupted call can be repeated.
     if let Some(contents) = contents.take_if(|_| is_listable) {
         contents.await?;
@@ -326,6 +326,6 @@ pub(super) async fn set_acl(
     let Some(stat) = fs.tree.update_acl(&inode.target(), &acl, aversion).await? else {
         return Ok(false);
     };
-    fs.cache.lock().note_acl_set(asked, inode, acl, stat);
+    fs.cache.lock().acl_set(asked, inode, acl, stat);
     Ok(true)
 }

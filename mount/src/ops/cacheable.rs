@@ -52,15 +52,15 @@ pub(crate) async fn entry(
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
             let asked = entry.as_of.unwrap_or(asked);
             let number = entry.attributes.ino.0;
-            fs.recent.note(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
-            fs.recent.follow(caller.thread, Act::Repeats, number);
+            fs.recent.record(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
+            fs.recent.redirect(caller.thread, Act::Repeats, number);
             if name.1.to_str().is_some_and(has_suffix) {
-                fs.recent.note(caller.thread, Act::FoundBySuffix, number, asked, fs.tree.now());
+                fs.recent.record(caller.thread, Act::FoundBySuffix, number, asked, fs.tree.now());
             } else {
                 fs.recent.end(caller.thread, Act::FoundBySuffix, number);
             }
             if is_by_old_name {
-                note(fs, caller, Act::FoundByOldName, number);
+                record_act(fs, caller, Act::FoundByOldName, number);
                 return Ok(LookupOutcome::Found(entry, Validity::default()));
             }
             Ok(LookupOutcome::Found(entry, entry_validity(fs, asked, name, number)))
@@ -68,7 +68,7 @@ pub(crate) async fn entry(
         Err(failure) if failure.errno() == Errno::ENOENT => {
             check_name(fs, caller, name.0)?;
             if is_by_old_name {
-                note(fs, caller, Act::FoundByOldName, name.0);
+                record_act(fs, caller, Act::FoundByOldName, name.0);
             }
             check_path(fs, caller, name.0, Reach::Path).await?;
             fs.cache.lock().keep_absence(asked, name.0, name.1);
@@ -111,12 +111,12 @@ pub(crate) fn check_name(fs: &Filesystem, caller: Caller, inode: u64) -> Result<
 /// The kernel repeats a system call only once, whichever of its requests has failed. With
 /// `allow_other`, an open begins with a request for the attributes.
 fn refuse_as_stale(fs: &Filesystem, caller: Caller, inode: u64) -> Failure {
-    note(fs, caller, Act::FoundStale, inode);
+    record_act(fs, caller, Act::FoundStale, inode);
     refuse(fs, caller, &[inode])
 }
 
-fn note(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
-    fs.recent.note(caller.thread, act, inode, fs.cache.moment(), fs.tree.now());
+fn record_act(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
+    fs.recent.record(caller.thread, act, inode, fs.cache.moment(), fs.tree.now());
 }
 
 pub(crate) fn has_lost_its_name(fs: &Filesystem, inode: u64) -> bool {
@@ -161,7 +161,7 @@ pub(crate) async fn known_attributes(
     inode: u64,
     handle: Option<u64>,
 ) -> Option<FileAttr> {
-    fs.files.of(inode).iter().for_each(|file| file.note_stat(caller));
+    fs.files.of(inode).iter().for_each(|file| file.attributes_seen(caller));
     let [opened, looked] = [Act::Opened, Act::LookedUp]
         .map(|act| fs.recent.take(caller.thread, act, inode, fs.tree.now()));
     let is_known = {
@@ -182,9 +182,9 @@ pub(crate) async fn attributes(
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
     let asked = fs.cache.moment();
-    fs.prefetcher.note_lookup(caller.thread, &fs.cache.inode(inode)?.path).map(tokio::spawn);
+    fs.prefetcher.looked_up(caller.thread, &fs.cache.inode(inode)?.path).map(tokio::spawn);
     let attributes = lookup::getattr(fs, inode).await?;
-    files::follow_appends_of(fs, caller, inode).await;
+    files::show_appends_to(fs, caller, inode).await;
     let attributes = seen_by(fs, caller, handle, attributes).await;
     // fstat(2) does not name its file either, and is not repeated.
     if handle.is_none() && has_lost_its_name(fs, inode) && is_by_path(fs, caller, inode).await {
@@ -194,7 +194,7 @@ pub(crate) async fn attributes(
 }
 
 /// Records an open, for the fstat(2) after it. That is independent of the lookup before it.
-async fn note_open<T>(
+async fn end_with_open<T>(
     fs: &Filesystem,
     caller: Caller,
     inode: u64,
@@ -205,7 +205,7 @@ async fn note_open<T>(
     let opened = open.await?;
     // An open ends its system call, so the thread's next request is not a repetition.
     end_repetition(fs, caller);
-    fs.recent.note(caller.thread, Act::Opened, inode, asked, fs.tree.now());
+    fs.recent.record(caller.thread, Act::Opened, inode, asked, fs.tree.now());
     Ok(opened)
 }
 
@@ -223,7 +223,7 @@ pub(crate) async fn open(
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
-            fs.prefetcher.note_read(&file).map(tokio::spawn);
+            fs.prefetcher.file_read(&file).map(tokio::spawn);
         }
         let opened = files::open(fs, caller, inode, flags).await;
         match opened {
@@ -235,7 +235,7 @@ pub(crate) async fn open(
             opened => opened,
         }
     };
-    note_open(fs, caller, inode, open).await
+    end_with_open(fs, caller, inode, open).await
 }
 
 /// `CREATE`. The name and the attributes share one validity.
@@ -261,15 +261,15 @@ pub(crate) async fn opendir(
         let inode = fs.cache.inode(number)?;
         if !fs.tree.is_connected() && !lookup::has_seen_more(fs, &fs.cache.lock(), &inode) {
             // The known state must not answer a getattr after the reconnection.
-            fs.cache.lock().note(Outcome::AnsweredFromMemory);
+            fs.cache.lock().record(Outcome::AnsweredFromMemory);
         } else if fs.cache.lock().may_be_deleted(&inode.path) {
             lookup::getattr(fs, number).await?;
         }
         check_name(fs, caller, number)?;
         crate::failure::require(inode.shape.is_directory(), Errno::ENOTDIR)?;
         fs.access.check(caller, &inode, super::access::want::READ).await?;
-        fs.prefetcher.note_opened(caller.thread, &inode.path);
+        fs.prefetcher.directory_opened(caller.thread, &inode.path);
         Ok(fs.listings.open(&inode))
     };
-    note_open(fs, caller, number, open).await
+    end_with_open(fs, caller, number, open).await
 }

@@ -88,7 +88,13 @@ pub(crate) async fn mkdir(
     let new = NewFile::new(directory, name, mode & 0o7777 | libc::S_IFDIR, None)?;
     let entry = create_unopened(fs, caller, new).await?;
     let number = entry.attributes.ino.0;
-    fs.recent.note(caller.thread, Act::CreatedDirectory, number, fs.cache.moment(), fs.tree.now());
+    fs.recent.record(
+        caller.thread,
+        Act::CreatedDirectory,
+        number,
+        fs.cache.moment(),
+        fs.tree.now(),
+    );
     Ok(entry)
 }
 
@@ -166,7 +172,7 @@ pub(crate) async fn create(
         }
     };
     if let Some(file) = fs.files.get(opened.handle).filter(|_| name != &*inode.name) {
-        file.note_other_name();
+        file.opened_under_other_name();
     }
     Ok((entry, opened))
 }
@@ -245,14 +251,14 @@ async fn create_znode(
         fs.cache.lock().found_existing(&requested);
         return Ok(None);
     };
-    fs.recent.note(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
+    fs.recent.record(caller.thread, Act::CreatedIn, directory.number, asked, fs.tree.now());
     let shown = new.file_name(path::name(&path))?;
     let znode = Znode { stat, acl: request.acl.into(), null_data: Some(data.is_none()) };
     let dentry = Dentry::new(directory.number, &shown);
     let mut view = fs.cache.lock();
-    let (inode, as_of) = view.note_created(asked, dentry, &path, znode, data.clone());
+    let (inode, as_of) = view.created(asked, dentry, &path, znode, data.clone());
     if new.requested != &*shown {
-        view.note_other_name(&inode, fs.tree.service().last_zxid());
+        view.report_under_own_name(&inode, fs.tree.service().last_zxid());
     }
     let entry = LookupReply { as_of, ..entry(fs, &mut view, &inode) };
     drop(view);

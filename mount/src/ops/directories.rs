@@ -82,7 +82,7 @@ impl Listings {
             Some(taken) if !self.is_stale(taken, directory) => ListingValidity::Kept,
             _ => ListingValidity::New,
         };
-        self.cache.lock().note_listing(directory.number, true);
+        self.cache.lock().directory_opened_or_closed(directory.number, true);
         let inode = directory.number;
         let (listing, given) = Default::default();
         (self.open.insert(inode, OpenDirectory { inode, listing, is_kept, given }), validity)
@@ -123,7 +123,7 @@ impl Listings {
             Some(listing) if offset > 0 => listing,
             listing => listing.insert(loop {
                 let listed = self.list(&open, &directory).await?;
-                if !self.follow(&mut directory)? {
+                if !self.has_moved(&mut directory)? {
                     break listed;
                 }
             }),
@@ -134,7 +134,7 @@ impl Listings {
                 let is_small = listing.items.len() <= KINDS_MAX.get();
                 let items = &mut listing.items[unknown];
                 self.find_kinds(&directory, items, is_small).await?;
-                while self.follow(&mut directory)? {
+                while self.has_moved(&mut directory)? {
                     self.find_kinds(&directory, items, is_small).await?;
                 }
             }
@@ -151,16 +151,16 @@ impl Listings {
     }
 
     /// Updates a copy of a directory, and returns whether a rename has moved it meanwhile.
-    fn follow(&self, directory: &mut Inode) -> Result<bool> {
+    fn has_moved(&self, directory: &mut Inode) -> Result<bool> {
         let before = std::mem::replace(directory, self.cache.inode(directory.number)?);
         Ok(directory.was_renamed() && directory.czxid() != before.czxid())
     }
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
-        self.prefetcher.note_listing(&directory.path);
+        self.prefetcher.directory_read(&directory.path);
         let listing = self.request_names(directory).await?;
         *open.given.lock() = listing.taken;
-        self.cache.lock().note(Outcome::Listed(directory.number, listing.taken));
+        self.cache.lock().record(Outcome::Listed(directory.number, listing.taken));
         Ok(listing)
     }
 
@@ -214,7 +214,7 @@ impl Listings {
             item.kind = znode.map_or(EntryKind::Gone, |znode| {
                 let shape = view.inodes().shape_of(directory.number, &item.name, &znode);
                 if is_small && !view.answers().has_changed(asked, path) {
-                    view.note_listed(path, shape, &znode);
+                    view.listed_as(path, shape, &znode);
                 }
                 let number =
                     view.inodes().number(directory.number, &item.name, shape, znode.stat.czxid);
@@ -226,10 +226,10 @@ impl Listings {
 
     pub(crate) fn release(&self, handle: u64) {
         let Some(closed) = self.open.remove(handle) else { return };
-        self.cache.lock().note_listing(closed.inode, false);
+        self.cache.lock().directory_opened_or_closed(closed.inode, false);
         if self.gives_old_listing(&closed) {
             // The kernel may have cached it after a newer one.
-            self.cache.lock().note(Outcome::Listed(closed.inode, None));
+            self.cache.lock().record(Outcome::Listed(closed.inode, None));
         }
     }
 }

@@ -10,7 +10,7 @@ use znodefs::{ErrorCode, path};
 use super::Filesystem;
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
-use super::lookup::{note_found, request_content};
+use super::lookup::{request_content, update_inode};
 use super::moved::refresh;
 use crate::cache::recent::Act;
 use crate::cache::view::moved;
@@ -72,7 +72,7 @@ pub(crate) async fn open(
     if mode.read {
         let occasion = Occasion { trigger: Trigger::Open, thread: caller.thread, named: None };
         let unseen = fs.files.of(number).into_iter().filter(|it| occasion.decide(it).is_none());
-        unseen.for_each(|file| file.note_look());
+        unseen.for_each(|file| file.value_seen());
     }
     fs.barriers.settle(number).await;
     commit(fs, Trigger::Open, caller.thread, number, None).await?;
@@ -89,11 +89,11 @@ pub(crate) async fn open(
     });
     let content = match known {
         _ if mode.truncate => None,
-        Some(known) => Some(note_read(fs, &inode, known)),
+        Some(known) => Some(value_for_reader(fs, &inode, known)),
         None => {
             let (znode, content) = content_to_open(fs, &inode, mode).await?;
             let length = inode.length();
-            inode = note_found(fs, &inode, znode).await.ok_or(Failure::Outdated(number))?;
+            inode = update_inode(fs, &inode, znode).await.ok_or(Failure::Outdated(number))?;
             if inode.length() != length {
                 // The event may arrive later, and fstat must not return the old length until then.
                 fs.cache.lock().forget_attributes(&inode.path);
@@ -117,7 +117,7 @@ pub(crate) async fn open(
         fs.committer.set_fences(&file, fences);
     }
     if mode.write && has_other_name {
-        fs.files.get(opened.handle).inspect(|file| file.note_other_name());
+        fs.files.get(opened.handle).inspect(|file| file.opened_under_other_name());
     }
     Ok(opened)
 }
@@ -129,7 +129,7 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
     }
     let (inode, files) = (fs.cache.live_inode(number)?, fs.files.of(number));
     if files.is_empty() {
-        moved::note_unopened(&mut fs.cache.lock(), number);
+        moved::needs_no_proof(&mut fs.cache.lock(), number);
         return Ok(());
     }
     let found = Box::pin(newest_content(fs, &inode))
@@ -140,7 +140,7 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
     let last = files.iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
     if !moved::confirm(&mut view, number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
-        view.note(Outcome::Found(number, None));
+        view.record(Outcome::Found(number, None));
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: 
     if future == length || fs.files.length_seen_by(caller, None, number, length).await == length {
         fs.cache.extend(number, value).await;
         // A writer's next fstat(2) restores its own length.
-        fs.cache.note_truncated(number, future);
+        fs.cache.truncated(number, future);
     }
 }
 
@@ -215,16 +215,16 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
     let opening = Opening { inode: inode.number, thread: file.opener(), time };
     let file = FileHandle::new(opening, file, fs.tree.own_session(&inode.znode.stat));
     if mode.truncate {
-        fs.committer.note_change(&file, true);
-        fs.cache.note_truncated(inode.number, 0);
+        fs.committer.number_change(&file, true);
+        fs.cache.truncated(inode.number, 0);
     }
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
 }
 
 /// Records the stat of a value that a program reads, so that others see the same length.
-fn note_read(fs: &Filesystem, inode: &Inode, content: Content) -> Value {
+fn value_for_reader(fs: &Filesystem, inode: &Inode, content: Content) -> Value {
     if inode.znode.stat.mzxid < content.stat.mzxid {
-        fs.cache.lock().note(Outcome::Shown(inode.number, &content));
+        fs.cache.lock().record(Outcome::Shown(inode.number, &content));
     }
     Value::of(content)
 }
@@ -237,10 +237,10 @@ pub(crate) async fn read(
 ) -> Result<Bytes> {
     file.check_lock(fs.tree.session_id())?;
     let others = fs.files.of(file.inode).into_iter().filter(|it| !std::ptr::eq(&**it, file));
-    others.for_each(|other| other.note_look());
+    others.for_each(|other| other.value_seen());
     // tail(1) reads only up to the length that it has seen, and so never gets the end of the file.
     if file.state().ends_at(offset) {
-        follow_appends(fs, file, offset).await;
+        read_appends(fs, file, offset).await;
     }
     let mut expiries = 0;
     loop {
@@ -275,11 +275,11 @@ pub(crate) async fn read(
             // Another znode with the same name is another file.
             Ok(Some(content)) if inode.is(&content.stat) => {
                 if !is_replacement(fs, file, offset, &content).await {
-                    let value = note_read(fs, &inode, content);
+                    let value = value_for_reader(fs, &inode, content);
                     file.state().supply(value);
                 }
             }
-            Ok(_) => drop(note_found(fs, &inode, None).await),
+            Ok(_) => drop(update_inode(fs, &inode, None).await),
             Err(Failure::Server(Error::SessionExpired)) if expiries < EXPIRIES_MAX => expiries += 1,
             Err(failure) => return Err(failure),
         }
@@ -298,17 +298,17 @@ async fn is_replacement(fs: &Filesystem, file: &FileHandle, offset: u64, new: &C
     let is_renamed =
         new.stat.czxid != new.stat.mzxid && found.is_some_and(|it| it.stat.pzxid == new.stat.mzxid);
     if is_renamed {
-        file.state().note_replaced();
+        file.state().replaced_by_rename();
     }
     is_renamed
 }
 
 /// Shows changes in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
-pub(super) async fn follow_appends_of(fs: &Filesystem, caller: Caller, inode: u64) {
+pub(super) async fn show_appends_to(fs: &Filesystem, caller: Caller, inode: u64) {
     for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
         let held = file.state().length_held();
         if let Some(length) = held {
-            follow_appends(fs, file, length as u64).await;
+            read_appends(fs, file, length as u64).await;
         }
         // It may have gone to the end with lseek(2), and then has no use for an outdated value.
         let version = fs.cache.inodes().get(inode).map(|inode| inode.znode.stat.version);
@@ -316,13 +316,13 @@ pub(super) async fn follow_appends_of(fs: &Filesystem, caller: Caller, inode: u6
         if let Some(length) = outdated
             && caller.inspect(move |caller| caller.is_at(inode, length as u64)).await
         {
-            file.state().note_skipped();
+            file.state().skipped_to_end();
         }
     }
 }
 
 /// Lets a reader whose value has this length continue with what other machines have appended.
-async fn follow_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
+async fn read_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
     let has_grown = |inode: &&Inode| inode.is_live() && inode.length() as u64 > length;
     let inode = fs.cache.inodes().get(file.inode).filter(has_grown).cloned();
     if let Some(inode) = inode.filter(|_| fs.tree.is_connected())
@@ -356,7 +356,7 @@ pub(crate) async fn write(
         fs.committer.commit_logs(file.inode, Some(file)).await;
         refresh_if_full(fs, file, bytes.len()).await?;
     }
-    fs.committer.note_writer(file, caller.thread).await?;
+    fs.committer.admit_writer(file, caller.thread).await?;
     file.state().set_append(append);
     while !append && file.state().has_appended() {
         fs.committer.commit_named(Trigger::Overwrite, file).await?;
@@ -393,10 +393,10 @@ pub(super) async fn truncate(
     file: &Arc<FileHandle>,
     size: u64,
 ) -> Result<()> {
-    fs.committer.note_writer(file, caller.thread).await?;
+    fs.committer.admit_writer(file, caller.thread).await?;
     fs.committer.commit_named(Trigger::Overwrite, file).await?;
     change(fs, file, size == 0, |state, length_max| state.truncate(size, length_max))?;
-    fs.cache.note_truncated(file.inode, size as usize);
+    fs.cache.truncated(file.inode, size as usize);
     fs.committer.commit_named(Trigger::Change, file).await
 }
 
@@ -410,7 +410,7 @@ fn change(
     require(inode.presence != Presence::Gone || file.outlives(&inode), Errno::ESTALE)?;
     let path = inode.path;
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
-    applied.map(|()| fs.committer.note_change(file, empties)).map_err(|TooLarge| {
+    applied.map(|()| fs.committer.number_change(file, empties)).map_err(|TooLarge| {
         if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }
     })
 }

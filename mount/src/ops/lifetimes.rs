@@ -44,7 +44,7 @@ pub(crate) async fn guard<T>(
     };
     let result = fs.locks.guard(caller.thread, retaken, change).await;
     if let (Err(_), Mutation::Removes(parent, name)) = (&result, mutation) {
-        Box::pin(note_refused_removal(fs, caller, (parent, name))).await;
+        Box::pin(give_back_if_lost(fs, caller, (parent, name))).await;
     }
     result
 }
@@ -78,7 +78,7 @@ async fn give_back(fs: &Filesystem, caller: Caller, path: &str) {
     }
 }
 
-async fn note_refused_removal(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
+async fn give_back_if_lost(fs: &Filesystem, caller: Caller, name: (u64, &OsStr)) {
     // The removal itself may have shown that the lock was lost.
     if fs.tree.is_connected() {
         let _ = fs.locks.verify().await;
@@ -104,7 +104,7 @@ async fn note_refused_removal(fs: &Filesystem, caller: Caller, name: (u64, &OsSt
 /// The kernel sends no removal for an absent name, so a fenced holder in a removing call gets a
 /// stand-in, whose lookup this counts. The next request either removes that, or passes through it
 /// as `rm lock/pid` does. The program gets `ENOENT` in both cases.
-pub(super) async fn note_absent(
+pub(super) async fn find_stand_in(
     fs: &Filesystem,
     caller: Caller,
     (parent, name): (u64, &OsStr),
@@ -132,10 +132,10 @@ pub(super) async fn note_absent(
         }
     };
     Box::pin(fences_at(fs, caller, &path)).await.first()?;
-    Some(fs.cache.lock().add_ghost(Dentry::new(parent, name), shape, ""))
+    Some(fs.cache.lock().add_placeholder(Dentry::new(parent, name), shape, ""))
 }
 
-/// Returns whether an inode is a stand-in of [`note_absent`], which has no path.
+/// Returns whether an inode is a stand-in of [`find_stand_in`], which has no path.
 pub(crate) fn is_stand_in(fs: &Filesystem, inode: u64) -> bool {
     fs.cache.inodes().get(inode).is_some_and(|inode| inode.path.is_empty())
 }
@@ -159,11 +159,11 @@ pub(super) async fn holds(
 }
 
 /// Notices that another client has broken a lock, or that the holder of a lock directory is gone.
-pub(crate) fn note_event(fs: &Arc<Filesystem>, event: &WatchedEvent) {
+pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
     if event.event_type != EventType::NodeDeleted {
         return;
     }
-    fs.locks.note_deleted(&event.path, event.zxid);
+    fs.locks.znode_deleted(&event.path, event.zxid);
     let directory = path::parent(&event.path).filter(|_| path::name(&event.path) == naming::HOLDER);
     let Some(directory) = directory.filter(|_| fs.access.check_writable().is_ok()) else { return };
     let witnessed = fs.cache.inodes().at_path(directory).map(Inode::czxid).max();

@@ -89,7 +89,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
         fs.tree.doubt();
     }
     if is_fenced && excludes {
-        fs.committer.note_locked(thread, &fence).await;
+        fs.committer.fence_truncations(thread, &fence).await;
     }
 }
 
@@ -119,7 +119,7 @@ pub(super) async fn watch(
 
 /// Forgets the caller's lost lock, so that the caller may remove its new znode.
 async fn forget_lost(fs: &Filesystem, thread: u32, new: NewZnode) {
-    let gone = fs.locks.registry().note_gone(&new.path, Some(new.stat.czxid));
+    let gone = fs.locks.registry().lose_older(&new.path, Some(new.stat.czxid));
     for fence in fs.locks.held_by(thread, |_| gone).await {
         fs.locks.registry().end(fence.id);
     }

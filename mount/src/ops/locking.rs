@@ -75,7 +75,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
         fs.committer.set_timer();
     }
     if earlier.is_none() {
-        fs.committer.note_locked(caller.thread, &fence).await;
+        fs.committer.fence_truncations(caller.thread, &fence).await;
     }
     Ok(())
 }
@@ -194,7 +194,7 @@ pub(crate) async fn flush(
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
         committed = fs.committer.commit(close_of(caller, &file).await, vec![file.clone()]).await;
-        file.note_flush();
+        file.closing();
         // Other processes may only have inherited the descriptor.
         let is_abandoned = file.state().is_abandoned;
         if is_abandoned && caller.belongs_to(file.opening.thread) {
@@ -281,7 +281,7 @@ pub(crate) async fn finish_release(
         // A commit of the timer must not reach the znode of the next holder.
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;
-        fs.cache.lock().note(Outcome::Found(file.inode, None));
+        fs.cache.lock().record(Outcome::Found(file.inode, None));
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
         let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);
         tracing::error!(

@@ -10,7 +10,7 @@ use znodefs::{ErrorCode, SessionId, path};
 
 use super::Filesystem;
 use super::access::{Ownership, want};
-use super::lifetimes::{fits, holds, note_absent};
+use super::lifetimes::{find_stand_in, fits, holds};
 use super::moved::{self, Reach};
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
@@ -47,15 +47,15 @@ pub(crate) async fn lookup(
             view.last_known(parent, dentry.name).filter(|it| may_use(fs, &view, memory, it));
         // The owner of an ephemeral znode may no longer be alive.
         let known = known.filter(|known| known.znode.stat.ephemeral_owner == SessionId(0))?.clone();
-        view.note(Outcome::AnsweredFromMemory);
+        view.record(Outcome::AnsweredFromMemory);
         let inode = view.add_lookup(dentry, known.shape, &known.path, known.znode);
         Some(entry(fs, &mut view, &inode))
     };
     let request = || request_entry(fs, caller, parent, name);
     let found =
-        fs.tree.or_known(moved::follow(fs, caller, parent, Reach::Passing, request), known).await;
+        fs.tree.or_known(moved::read(fs, caller, parent, Reach::Passing, request), known).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
-        && let Some(stand_in) = note_absent(fs, caller, (parent, name)).await
+        && let Some(stand_in) = find_stand_in(fs, caller, (parent, name)).await
     {
         let mut reply = entry(fs, &mut fs.cache.lock(), &stand_in);
         // In a sticky directory, the kernel lets only the owner remove it.
@@ -103,10 +103,10 @@ async fn request_entry(
             require(!is_known_absent(fs, caller, parent, &path), Errno::ENOENT)?;
             let known = settled_znode(fs, dentry).await;
             require(!fs.prefetcher.is_absent(caller.thread, &path).await, Errno::ENOENT)?;
-            fs.prefetcher.note_lookup(caller.thread, &path).map(tokio::spawn);
+            fs.prefetcher.looked_up(caller.thread, &path).map(tokio::spawn);
             let znode = fs.prefetcher.fetch(&path, known.as_ref()).await;
             if znode.as_ref().is_err_and(|failure| failure.code() == Some(ErrorCode::NoAuth)) {
-                fs.access.note_hidden(&path);
+                fs.access.explain_hidden(&path);
             }
             let znode = znode?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)
@@ -194,7 +194,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
             // Without the mount's root znode there is nothing to show.
             require(znode.is_some() || !inode.is_root(), Errno::ENOENT)?;
             // A rename may have moved it meanwhile.
-            if note_found(fs, &inode, znode).await.is_some() {
+            if update_inode(fs, &inode, znode).await.is_some() {
                 break;
             }
         }
@@ -203,7 +203,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
     let known = |memory| {
         let mut view = fs.cache.lock();
         view.inodes().get(number).filter(|inode| may_use(fs, &view, memory, inode))?;
-        view.note(Outcome::AnsweredFromMemory);
+        view.record(Outcome::AnsweredFromMemory);
         drop(view);
         cached_attributes(fs, number)
     };
@@ -212,7 +212,7 @@ pub(crate) async fn getattr(fs: &Filesystem, number: u64) -> Result<FileAttr> {
 
 /// Records what a request has found at the path of an inode, and returns the inode if that is
 /// still its znode. The mount's own removal or rename is not the deletion by another client.
-pub(super) async fn note_found(
+pub(super) async fn update_inode(
     fs: &Filesystem,
     inode: &Inode,
     found: Option<Znode>,
@@ -223,7 +223,7 @@ pub(super) async fn note_found(
     let mut view = fs.cache.lock();
     let is_in_place = |now: &&Inode| now.path == inode.path && now.czxid() == inode.czxid();
     view.inodes().get(inode.number).filter(|now| now.is_root() || is_in_place(now))?;
-    view.note(Outcome::Found(inode.number, found));
+    view.record(Outcome::Found(inode.number, found));
     view.inodes().get(inode.number).filter(|now| now.is_live()).cloned()
 }
 
@@ -308,7 +308,7 @@ pub(crate) async fn access(
 pub(crate) async fn readlink(fs: &Filesystem, number: u64) -> Result<Bytes> {
     let inode = fs.cache.inode(number)?;
     require(inode.shape == Shape::Link, Errno::EINVAL)?;
-    fs.prefetcher.note_read(&inode).map(tokio::spawn);
+    fs.prefetcher.file_read(&inode).map(tokio::spawn);
     let known = fs.cache.known_value(&inode, false);
     let target = match known {
         Some(known) => known.data,
@@ -329,7 +329,7 @@ pub(super) async fn request_content(
     let asked = fs.cache.moment();
     let tree = if accepts_stale { &fs.reads } else { &fs.tree };
     let content = Content::from(tree.get_data(&inode.path, false).await?);
-    fs.cache.lock().note(Outcome::Read(asked, inode, content.clone()));
+    fs.cache.lock().record(Outcome::Read(asked, inode, content.clone()));
     Ok(content)
 }
 

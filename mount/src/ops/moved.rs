@@ -9,10 +9,10 @@ use znodefs::ErrorCode::{NoAuth, NoNode};
 
 use super::Filesystem;
 use super::files::prove_rename;
-use super::lookup::{LookupReply, note_found};
+use super::lookup::{LookupReply, update_inode};
 use crate::cache::Inode;
 use crate::cache::recent::Act;
-use crate::cache::view::moved::{follow_queued, unproven};
+use crate::cache::view::moved::{move_late_inodes, unproven};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless};
@@ -35,7 +35,7 @@ pub(crate) enum Reach {
 }
 
 /// Makes a call that changes nothing, and makes it again if it has missed its znode because of a rename.
-pub(crate) async fn follow<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
     fs: &Filesystem,
     caller: Caller,
     inode: u64,
@@ -124,8 +124,8 @@ pub(super) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
         found
     };
     if let Some(found) = found.unless(NoAuth)? {
-        follow_queued(&mut fs.cache.lock(), &copy.path);
-        note_found(fs, copy, found).await;
+        move_late_inodes(&mut fs.cache.lock(), &copy.path);
+        update_inode(fs, copy, found).await;
     }
     // The caller may have lost a lock meanwhile.
     fs.tree.check_binding().await?;
@@ -168,7 +168,7 @@ pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
     }
     let found = lookup.await;
     let inode = found.as_ref().ok().map(|entry| entry.attributes.ino.0);
-    fs.repetitions.note_lookup(caller.thread, inode, fs.tree.now());
+    fs.repetitions.looked_up(caller.thread, inode, fs.tree.now());
     // The time for the repetition does not include the wait for the servers.
     fs.recent.prolong(caller.thread, Act::Repeats, fs.tree.now());
     found
@@ -217,7 +217,7 @@ pub(super) fn end_repetition(fs: &Filesystem, caller: Caller) {
 
 /// Makes the kernel repeat the call of a request about these inodes.
 pub(super) fn refuse(fs: &Filesystem, caller: Caller, inodes: &[u64]) -> Failure {
-    fs.recent.note(caller.thread, Act::Repeats, inodes[0], fs.cache.moment(), fs.tree.now());
+    fs.recent.record(caller.thread, Act::Repeats, inodes[0], fs.cache.moment(), fs.tree.now());
     fs.repetitions.begin(caller.thread, inodes, fs.tree.now());
     Errno::ESTALE.into()
 }

@@ -25,7 +25,11 @@ const WINDOW: Limit = Limit::new(256, 1);
 pub(super) type AclChange = [Arc<[Acl]>; 2];
 
 /// Adapts a subtree, parents first, that moves from one directory to another.
-pub(super) fn follow_rename(fs: &Filesystem, directories: &AclChange, sources: &mut [MovedZnode]) {
+pub(super) fn adapt_to_rename(
+    fs: &Filesystem,
+    directories: &AclChange,
+    sources: &mut [MovedZnode],
+) {
     let is_opened = fs.access.is_private(&directories[0]) || rule::is_ruled(&directories[0]);
     let mut parents: HashMap<String, AclChange> = HashMap::new();
     for source in sources {
@@ -42,7 +46,7 @@ pub(super) fn follow_rename(fs: &Filesystem, directories: &AclChange, sources: &
 }
 
 /// Adapts everything below a directory whose ACL changes. Skips the znodes of other hosts.
-pub(super) async fn follow_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
+pub(super) async fn adapt_to_chmod(fs: &Filesystem, top: &str, change: AclChange) -> Result<()> {
     let mut pending = entries(fs, top, change).await?;
     while !pending.is_empty() {
         let batch = pending.split_off(pending.len().saturating_sub(WINDOW.get()));
@@ -72,7 +76,7 @@ async fn adapt(
                 continue;
             }
             let mut view = fs.cache.lock();
-            view.note(Outcome::AclReplaced(path, &acl));
+            view.record(Outcome::AclReplaced(path, &acl));
             view.forget_attributes(path);
         }
         if !is_directory || rule::is_ruled(&acl) {

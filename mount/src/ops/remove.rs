@@ -39,7 +39,7 @@ pub(crate) async fn unlink(
     if dentry.name == naming::DATA {
         let content = without_name(fs, dentry, || fs.tree.replace_data(&removal.directory, None));
         let content = content.await.map_err(refusal)?;
-        fs.cache.lock().note(Outcome::Shown(parent, &content));
+        fs.cache.lock().record(Outcome::Shown(parent, &content));
         return Ok(());
     }
     let (stat, shape) = match &removal.held {
@@ -132,7 +132,7 @@ fn refusal(failure: Failure) -> Failure {
 }
 
 fn remove_name(fs: &Filesystem, dentry: Dentry) {
-    let unlinked = fs.cache.lock().note_unlinked(dentry);
+    let unlinked = fs.cache.lock().unlinked(dentry);
     fs.committer.detach(unlinked);
 }
 
@@ -300,7 +300,7 @@ impl Removal {
                 true => Failure::Outdated(NO_INODE),
             });
         };
-        fs.cache.lock().note(Outcome::Deleted(asked, &self.path));
+        fs.cache.lock().record(Outcome::Deleted(asked, &self.path));
         if let Some(lock) = ended {
             fs.committer.end_lock(&lock).await;
         }

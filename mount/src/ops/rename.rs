@@ -16,7 +16,7 @@ use super::attributes::store;
 use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
 use super::moved::refresh_all;
-use super::privacy::{AclChange, follow_rename};
+use super::privacy::{AclChange, adapt_to_rename};
 use super::remove::{Removal, save_content};
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
@@ -47,7 +47,7 @@ pub enum RenameKind {
 }
 
 /// A name in a directory with the path of its znode.
-struct Place {
+struct Name {
     parent: u64,
     shown: String,
     path: String,
@@ -56,10 +56,10 @@ struct Place {
     entered: Option<AclChange>,
 }
 
-impl Place {
-    fn new(directory: &Inode, name: &OsStr, znode_name: &str) -> Place {
+impl Name {
+    fn new(directory: &Inode, name: &OsStr, znode_name: &str) -> Name {
         let path = path::join(&directory.path, znode_name);
-        Place {
+        Name {
             parent: directory.number,
             shown: name.to_string_lossy().into_owned(),
             path,
@@ -103,7 +103,7 @@ impl Place {
             require(!is_lock.await?, Errno::EXDEV)?;
         }
         if let Some(directories) = &self.entered {
-            follow_rename(fs, directories, sources);
+            adapt_to_rename(fs, directories, sources);
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl Place {
     /// Caches the value that a rename has given the file, which the next one must save.
     fn remember(&self, fs: &Filesystem, asked: Moment, value: Content) {
         if let Some(inode) = fs.cache.find(self.parent, &self.shown) {
-            fs.cache.lock().note(Outcome::Committed(asked, &inode, value));
+            fs.cache.lock().record(Outcome::Committed(asked, &inode, value));
         }
     }
 
@@ -148,9 +148,9 @@ pub(crate) async fn rename(
     let source = naming::parse(name, old.is_root()).map_err(Errno::from)?;
     let target = parse_new(&new, new_name)?;
     let place = |directory: &Inode, name, parsed: &FileName| match parsed {
-        FileName::Znode(znode_name) => Ok(Place::new(directory, name, znode_name)),
+        FileName::Znode(znode_name) => Ok(Name::new(directory, name, znode_name)),
         FileName::Data if kind != RenameKind::Exchange => {
-            Ok(Place { path: directory.path.to_string(), ..Place::new(directory, name, "") })
+            Ok(Name { path: directory.path.to_string(), ..Name::new(directory, name, "") })
         }
         FileName::Status => Err(Errno::EPERM),
         // mv can copy other shapes of a znode, and creates what a suffix requests when it does.
@@ -174,7 +174,7 @@ pub(crate) async fn rename(
         from.entered = to.entered.clone().map(|[old, new]| [new, old]);
     }
     let moves = |inode: Inode| {
-        let is_within = |place: &Place| path::is_within(&inode.path, &place.path);
+        let is_within = |place: &Name| path::is_within(&inode.path, &place.path);
         is_within(&from) || kind == RenameKind::Exchange && is_within(&to)
     };
     let mut files = fs.files.all();
@@ -204,7 +204,7 @@ pub(crate) async fn rename(
             // The kernel moves its cached names, which no late replay may take for earlier files.
             let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
             for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
-                fs.cache.lock().note(Outcome::NameTaken(&place.path));
+                fs.cache.lock().record(Outcome::NameTaken(&place.path));
             }
             return Ok(());
         }
@@ -218,8 +218,8 @@ pub(crate) async fn rename(
 async fn try_rename(
     fs: &Filesystem,
     caller: Caller,
-    from: &Place,
-    to: &Place,
+    from: &Name,
+    to: &Name,
     kind: RenameKind,
     is_first: bool,
 ) -> Result<bool> {
@@ -281,9 +281,9 @@ async fn try_rename(
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
-        let replaced = view.note_renamed((from.dentry(), to.dentry()), &to.path, &states, acl);
+        let replaced = view.renamed((from.dentry(), to.dentry()), &to.path, &states, acl);
         for (path, acl) in new_acls(&operations) {
-            view.note(Outcome::AclReplaced(path, &acl.into()));
+            view.record(Outcome::AclReplaced(path, &acl.into()));
         }
         replaced
     };
@@ -324,11 +324,7 @@ fn operations_for(
 }
 
 /// Returns the znodes that a rename rests on. It copies the ACLs of its sources.
-fn targets_of(
-    places: [&Place; 2],
-    sources: &[MovedZnode],
-    replaced: Option<Target>,
-) -> Vec<Target> {
+fn targets_of(places: [&Name; 2], sources: &[MovedZnode], replaced: Option<Target>) -> Vec<Target> {
     let mut targets: Vec<_> = places.iter().map(|place| place.directory.clone()).collect();
     targets.dedup();
     targets.extend(sources.iter().map(|source| Target::with_acl(&source.path, &source.stat)));
@@ -396,17 +392,17 @@ async fn restrict_target(
 
 /// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
 /// inode that it has looked up, even if another client has replaced that znode since.
-fn drop_outdated_source(fs: &Filesystem, from: &Place, to: &Place, moved: &MovedZnode) {
+fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZnode) {
     let mut view = fs.cache.lock();
     let source = view.inodes().find(from.parent, &from.shown);
     let same = source.filter(|it| it.czxid() == moved.stat.czxid).map(|it| it.shape);
     if same.is_none_or(|shape| moved.is_directory() && !shape.is_directory()) {
-        view.note_outdated_source(from.dentry(), to.dentry(), same.is_some());
+        view.drop_source(from.dentry(), to.dentry(), same.is_some());
     }
 }
 
 /// Makes requests about the inodes that move or are replaced wait for the rename.
-fn raise_barriers(fs: &Filesystem, sources: &[MovedZnode], to: &Place) -> Vec<Barrier> {
+fn raise_barriers(fs: &Filesystem, sources: &[MovedZnode], to: &Name) -> Vec<Barrier> {
     let paths = sources.iter().map(|source| &source.path).chain([&to.path]);
     paths.flat_map(|path| inodes_at(fs, path)).map(|inode| fs.barriers.raise(inode)).collect()
 }
@@ -424,7 +420,7 @@ fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<S
 }
 
 /// Stores the source's metadata with the znode `kept`, whose data was replaced.
-async fn store_moved(fs: &Filesystem, to: &Place, kept: &Stat, source: &MovedZnode) {
+async fn store_moved(fs: &Filesystem, to: &Name, kept: &Stat, source: &MovedZnode) {
     let change = |znode: &Znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
         let is_opened = fs.access.is_private(&znode.acl) && !source.acl.iter().any(is_masked);
@@ -450,7 +446,7 @@ async fn store_moved(fs: &Filesystem, to: &Place, kept: &Stat, source: &MovedZno
 }
 
 /// Exchanges the data of two files. Returns false after concurrent changes.
-async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<bool> {
+async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> Result<bool> {
     let mut sources = Vec::new();
     let mut shapes = Vec::new();
     let mut znodes = Vec::new();
@@ -462,7 +458,7 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     }
     require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
     for (place, source) in [other, one].into_iter().zip(sources.chunks_mut(1)) {
-        place.entered.iter().for_each(|directories| follow_rename(fs, directories, source));
+        place.entered.iter().for_each(|directories| adapt_to_rename(fs, directories, source));
     }
     let [first, second] = sources.as_slice() else { return Ok(false) };
     require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
@@ -478,9 +474,9 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
     let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
     drop_outdated_source(fs, one, other, first);
     drop_outdated_source(fs, other, one, second);
-    note_exchanged(&mut fs.cache.lock(), [one, other], &znodes, &stats);
+    exchange_inodes(&mut fs.cache.lock(), [one, other], &znodes, &stats);
     for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
-        fs.cache.lock().note(Outcome::AclReplaced(&place.path, &znode.acl));
+        fs.cache.lock().record(Outcome::AclReplaced(&place.path, &znode.acl));
         move_files(fs, &place.path, moved, &stats);
         store_moved(fs, place, &znode.stat, moved).await;
     }
@@ -488,16 +484,16 @@ async fn try_exchange(fs: &Filesystem, one: &Place, other: &Place) -> Result<boo
 }
 
 /// If the inode of one file was outdated, that of the other one moves alone.
-fn note_exchanged(
+fn exchange_inodes(
     view: &mut KernelView,
-    [one, other]: [&Place; 2],
+    [one, other]: [&Name; 2],
     znodes: &[Znode],
     stats: &HashMap<String, Stat>,
 ) {
     let (from, to, kept) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
-        [Some(_), Some(_)] => return view.note(Outcome::Exchanged(one.dentry(), other.dentry())),
+        [Some(_), Some(_)] => return view.record(Outcome::Exchanged(one.dentry(), other.dentry())),
         [Some(_), None] => (one, other, &znodes[1]),
         [None, _] => (other, one, &znodes[0]),
     };
-    view.note_renamed((from.dentry(), to.dentry()), &to.path, stats, Some(kept.acl.clone()));
+    view.renamed((from.dentry(), to.dentry()), &to.path, stats, Some(kept.acl.clone()));
 }

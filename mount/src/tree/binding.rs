@@ -10,7 +10,7 @@ use znodefs::client::Error;
 use znodefs::wire::condition;
 use znodefs::{ErrorCode, SessionId};
 
-use super::target::{compare, has_conditions, note_no_conditions};
+use super::target::{compare, has_conditions, pause_conditions};
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
@@ -56,13 +56,13 @@ fn session() -> Option<SessionId> {
     SESSION.try_with(|session| *session).ok().flatten()
 }
 
-pub(super) fn note_sent() {
+pub(super) fn wake_next_request() {
     let _ = SENT.try_with(|sent| sent.take().map(|sent| sent.send(())));
 }
 
 impl Tree {
     /// Runs `work`, and `next` as soon as a change has passed its checks and was sent with a marker.
-    pub(crate) async fn followed_by<F: Future, N: Future>(
+    pub(crate) async fn send_before<F: Future, N: Future>(
         &self,
         work: F,
         next: impl FnOnce() -> N,
@@ -117,7 +117,7 @@ impl Assumptions<'_> {
                 return Ok(all);
             }
             match compare(self.tree, &all).await? {
-                Some((target, code)) => self.note_failed(target, code)?,
+                Some((target, code)) => self.condition_failed(target, code)?,
                 // The events of that comparison may have changed the binding.
                 None => return self.tree.check_binding().await.map(|_| Vec::new()),
             }
@@ -125,9 +125,9 @@ impl Assumptions<'_> {
     }
 
     /// Processes the error of a condition. Fails unless another attempt may succeed.
-    pub(super) fn note_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
+    pub(super) fn condition_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
         match code {
-            ErrorCode::NoNode => note_no_conditions(self.tree),
+            ErrorCode::NoNode => pause_conditions(self.tree),
             condition::UNMET if self.targets.contains(target) => return Err(target.missing()),
             condition::UNMET => {
                 self.deleted.push(target.clone());

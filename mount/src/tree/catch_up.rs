@@ -31,7 +31,7 @@ pub(crate) fn has_caught_up() -> bool {
 }
 
 /// Records a reply that has come by way of the leader.
-pub(super) fn note_caught_up() {
+pub(super) fn set_caught_up() {
     let _ = HAS_CAUGHT_UP.try_with(|has| has.set(true));
 }
 
@@ -50,7 +50,7 @@ impl Tree {
         async {
             if let Some(synced) = synced {
                 synced.await?;
-                note_caught_up();
+                set_caught_up();
             }
             Ok(())
         }
@@ -69,6 +69,6 @@ impl Tree {
             self.catch_up().await
         };
         let joined = next.lock().clone();
-        joined.get_or_init(send).await.clone().inspect(|()| note_caught_up())
+        joined.get_or_init(send).await.clone().inspect(|()| set_caught_up())
     }
 }

@@ -20,7 +20,7 @@ use znodefs::wire::{Request, Response, WatchedEvent};
 use znodefs::{Acl, CreateMode, Permissions, SessionId, Stat, Zxid};
 
 use super::binding::Assumptions;
-use super::catch_up::note_caught_up;
+use super::catch_up::set_caught_up;
 use super::change::{next_version, unknown_outcome};
 use super::{Target, Tree};
 use crate::failure::{Failure, Result, Unless};
@@ -107,7 +107,7 @@ impl Tree {
                 Err(failure) => {
                     // The change itself may be why its assumptions no longer hold.
                     if was_lost && let Some(stat) = find_applied(self, &marker, operations).await? {
-                        return Ok(Some(note_applied(self, marker, stat, Vec::new())));
+                        return Ok(Some(reuse_marker(self, marker, stat, Vec::new())));
                     }
                     self.shared.markers.0.lock().markers.push(marker);
                     return Err(failure);
@@ -118,7 +118,7 @@ impl Tree {
                     let Some((Response::Stat(stat), records)) = records.split_first() else {
                         return Err(Errno::EIO.into());
                     };
-                    return Ok(Some(note_applied(self, marker, *stat, records.to_vec())));
+                    return Ok(Some(reuse_marker(self, marker, *stat, records.to_vec())));
                 }
                 Err(error) => error,
             };
@@ -129,7 +129,7 @@ impl Tree {
                 _ => false,
             };
             if is_in_doubt && let Some(stat) = find_applied(self, &marker, operations).await? {
-                return Ok(Some(note_applied(self, marker, stat, Vec::new())));
+                return Ok(Some(reuse_marker(self, marker, stat, Vec::new())));
             }
             let Error::MultiFailed { index: 0, code, .. } = error else {
                 self.shared.markers.0.lock().markers.push(marker);
@@ -152,7 +152,7 @@ impl Tree {
 }
 
 /// Keeps a marker for the next change, unless another client has replaced it.
-fn note_applied(tree: &Tree, marker: Marker, stat: Stat, records: Vec<Response>) -> Applied {
+fn reuse_marker(tree: &Tree, marker: Marker, stat: Stat, records: Vec<Response>) -> Applied {
     let applied = Applied { marker: Stat { ephemeral_owner: marker.session, ..stat }, records };
     if stat.czxid == marker.czxid {
         let marker = Marker { version: next_version(marker.version), ..marker };
@@ -204,7 +204,7 @@ async fn send_until_answered(
             Err(Error::MultiFailed { index, code, .. }) if (1..=targets.len()).contains(&index) => {
                 // The marker has passed, so no earlier attempt was applied.
                 *was_lost = false;
-                assumptions.note_failed(&targets[index - 1], code)?;
+                assumptions.condition_failed(&targets[index - 1], code)?;
             }
             Err(Error::RequestTooLarge { limit, .. })
                 if !targets.is_empty() && limit >= tree.service.request_length_max() =>
@@ -232,9 +232,9 @@ async fn send_marked(
     all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
     let request = Request::Multi(all);
     let reply = tree.submit_for(&request, operations);
-    super::binding::note_sent();
+    super::binding::wake_next_request();
     let response = reply.await?.response;
-    note_caught_up();
+    set_caught_up();
     let mut records = multi_records(&request, response)?.into_iter();
     Ok(records.next().into_iter().chain(records.skip(conditions.len())).collect())
 }

@@ -84,7 +84,7 @@ impl Stale {
     }
 
     /// Follows a change of the session's state. Returns whether answers are old from now on.
-    pub(crate) fn follow(&self, service: &dyn Service) -> bool {
+    pub(crate) fn session_changed(&self, service: &dyn Service) -> bool {
         let link = match service.state() {
             SessionState::Connected if service.is_read_only() => Link::ReadOnly,
             SessionState::Connected => Link::Quorum,

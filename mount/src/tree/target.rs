@@ -80,7 +80,7 @@ pub(super) fn has_conditions(tree: &Tree) -> bool {
     tree.shared.refusal.0.lock().is_none_or(|at| tree.now() >= at + REFUSAL_PAUSE)
 }
 
-pub(super) fn note_no_conditions(tree: &Tree) {
+pub(super) fn pause_conditions(tree: &Tree) {
     *tree.shared.refusal.0.lock() = Some(tree.now());
 }
 
@@ -132,7 +132,7 @@ impl Target {
     ) -> Result<Stat> {
         if has_conditions(tree) && self.existed_at.is_some() {
             match self.send_acl(tree, acl, aversion).await {
-                Err(failure) if failure.code() == Some(NoNode) => note_no_conditions(tree),
+                Err(failure) if failure.code() == Some(NoNode) => pause_conditions(tree),
                 result => return result.unless(condition::UNMET)?.ok_or_else(|| self.missing()),
             }
         }

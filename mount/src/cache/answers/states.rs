@@ -16,13 +16,13 @@ impl Answers {
 
     /// Records the request for events about attributes. The ACLs in earlier replies may change
     /// unreported.
-    pub(crate) fn note_attribute_request(&mut self) -> Moment {
+    pub(crate) fn attribute_events_requested(&mut self) -> Moment {
         self.restart_mirror();
         *self.attributes_asked.insert(self.moment())
     }
 
     /// Records that the server has granted the request of that moment.
-    pub(crate) fn note_attribute_events(&mut self, asked: Moment) {
+    pub(crate) fn attribute_events_granted(&mut self, asked: Moment) {
         self.mirror.has_all_events |= self.attributes_asked == Some(asked);
     }
 

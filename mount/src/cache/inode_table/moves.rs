@@ -78,7 +78,7 @@ impl Inode {
 
 impl InodeTable {
     /// Records a deletion, so that no rename of a later znode takes the inodes at its path along.
-    pub(in crate::cache) fn note_deletion(&mut self, path: &str, zxid: Zxid) {
+    pub(in crate::cache) fn deleted(&mut self, path: &str, zxid: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             let inode = self.inodes.get_mut(number).filter(|it| !it.was_deleted_before(zxid));
             inode.into_iter().for_each(|inode| inode.deletion.by = Some(zxid));
@@ -100,7 +100,7 @@ impl InodeTable {
     }
 
     /// Gives an inode at or below the source of a rename its new znode.
-    pub(in crate::cache) fn follow(&mut self, number: u64, rename: &Rename) {
+    pub(in crate::cache) fn move_along(&mut self, number: u64, rename: &Rename) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         let Some(path) = rename.new_path(&inode.path) else { return };
         inode.znode.stat = Knowledge::stat_after(rename, inode.znode.stat);

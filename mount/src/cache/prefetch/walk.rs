@@ -103,7 +103,7 @@ impl Walks {
     }
 
     /// Records that the mount follows only the directories that programs have accessed.
-    pub(super) fn note_unfollowed(&mut self) {
+    pub(super) fn filter_renewed(&mut self) {
         self.unentered.clear();
     }
 

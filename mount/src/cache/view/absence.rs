@@ -62,7 +62,7 @@ impl KernelView {
     pub(crate) fn found_existing(&mut self, znode: &str) {
         self.answers.absent.pop(znode);
         if self.is_absent(znode, Proof::Events) {
-            self.announcer.announced.note(znode, Child::default());
+            self.announcer.announced.told(znode, Child::default());
         }
     }
 }

@@ -72,7 +72,7 @@ impl AttributeEvents {
     pub(super) fn end_own_acl(&mut self, request_id: u64, answers: &mut Answers) {
         for (_, znode) in self.own.extract_if(.., |(id, _)| *id == request_id) {
             if !answers.mirror.has_all_events {
-                answers.journal.note_acl(&znode);
+                answers.journal.acl_set(&znode);
                 answers.mirror.outdate(&znode);
             }
         }
@@ -80,7 +80,7 @@ impl AttributeEvents {
 }
 
 /// Records the rest of the event that a filtered watch reports next, and the state that it describes.
-pub(crate) fn note_detail(view: &mut KernelView, detail: &EventDetail, state: Option<Znode>) {
+pub(crate) fn expect_detail(view: &mut KernelView, detail: &EventDetail, state: Option<Znode>) {
     view.described.expect(detail);
     view.attributes.described = state;
 }
@@ -104,14 +104,14 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
         zxid: Some(zxid),
         after: Zxid(zxid.0.saturating_sub(1)),
     };
-    view.note_event(&change);
+    view.event_arrived(&change);
     announce_acl(view, &change);
     if let Some(state) = &view.attributes.described {
-        view.inodes.note_acl(znode, state);
-        view.answers.journal.note_acl(znode);
+        view.inodes.acl_reported(znode, state);
+        view.answers.journal.acl_set(znode);
         view.attributes.mirror_change(&change, &mut view.answers);
     } else {
-        view.answers.journal.note_deleted(znode);
+        view.answers.journal.deleted(znode);
         view.answers.values.outdate(znode);
         view.answers.mirror.forget(znode);
     }
@@ -144,8 +144,8 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
     let changes = &mut view.announcer.changes;
     let is_queued = match missed {
         [] if !is_visible => return,
-        [] => changes.note_shape(znode, *after),
-        kinds => kinds.iter().all(|kind| changes.note(znode, *kind, *zxid, *after)),
+        [] => changes.queue_type_change(znode, *after),
+        kinds => kinds.iter().all(|kind| changes.queue_event(znode, *kind, *zxid, *after)),
     };
     if is_queued {
         view.attributes.unannounced.insert(znode.as_str().into());
@@ -168,7 +168,7 @@ fn hidden_changes(view: &mut KernelView, znode: &str, now: &Stat) -> &'static [Z
 }
 
 /// Records that a survey has found a znode that the mount may not read.
-pub(crate) fn note_unreadable(view: &mut KernelView, znode: &str, as_of: Zxid) {
+pub(crate) fn found_unreadable(view: &mut KernelView, znode: &str, as_of: Zxid) {
     if view.announced().child(znode).is_some() {
         view.attributes.conceal(znode, Concealed { since: as_of, was_readable: false });
     }
@@ -176,7 +176,7 @@ pub(crate) fn note_unreadable(view: &mut KernelView, znode: &str, as_of: Zxid) {
 
 /// Queues the deletion of the hidden znodes that a listing lacks. `changed` is the last
 /// transaction that has changed it.
-pub(crate) fn note_remaining(
+pub(crate) fn queue_hidden_deletions(
     view: &mut KernelView,
     directory: &str,
     names: &[String],
@@ -193,7 +193,7 @@ pub(crate) fn note_remaining(
         }
         let change = ZnodeChange { path, kind, zxid: Some(changed), after: since };
         view.invalidate_names(&change);
-        if !view.announcer.changes.note(&change.path, kind, change.zxid, change.after) {
+        if !view.announcer.changes.queue_event(&change.path, kind, change.zxid, change.after) {
             view.announcer.miss(change.after);
         }
         view.effects.push(ViewEffect::Wake);

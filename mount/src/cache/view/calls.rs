@@ -31,30 +31,30 @@ pub(crate) enum Outcome<'a> {
 }
 
 impl KernelView {
-    pub(crate) fn note(&mut self, outcome: Outcome<'_>) {
+    pub(crate) fn record(&mut self, outcome: Outcome<'_>) {
         let KernelView { inodes, answers, announcer, .. } = self;
         match outcome {
             Outcome::Found(number, znode) => {
                 inodes.update(number, znode);
-                inodes.note_shown(number, answers.now);
+                inodes.attributes_shown(number, answers.now);
             }
-            Outcome::Shown(number, value) => inodes.note_content(number, value),
+            Outcome::Shown(number, value) => inodes.keep_stat_of(number, value),
             Outcome::Read(asked, inode, value) => {
                 answers.keep_value(asked, inode.path.clone(), value)
             }
             Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
-            Outcome::Deleted(asked, path) => answers.note_absent(asked, path),
+            Outcome::Deleted(asked, path) => answers.keep_deleted(asked, path),
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
-            Outcome::NameTaken(path) => announcer.note_name_taken(path),
+            Outcome::NameTaken(path) => announcer.name_taken(path),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }
 
     /// Records a new znode and counts its lookup. Also returns the moment as of which the znode is
     /// known, unless another client may have changed it.
-    pub(crate) fn note_created(
+    pub(crate) fn created(
         &mut self,
         asked: Moment,
         dentry: Dentry,
@@ -78,7 +78,7 @@ impl KernelView {
     }
 
     /// Records the ACL that a program has set, with the stat of the reply.
-    pub(crate) fn note_acl_set(&mut self, asked: Moment, inode: &Inode, acl: Vec<Acl>, stat: Stat) {
+    pub(crate) fn acl_set(&mut self, asked: Moment, inode: &Inode, acl: Vec<Acl>, stat: Stat) {
         let null_data = self.inodes.get(inode.number).and_then(|known| known.znode.null_data);
         // It is unknown how the servers have expanded an `auth` entry.
         if acl.iter().all(|acl| acl.scheme != "auth") {
@@ -94,13 +94,13 @@ impl KernelView {
     }
 
     /// Records a local removal, and returns the inode that has lost its name.
-    pub(crate) fn note_unlinked(&mut self, dentry: Dentry) -> Option<u64> {
+    pub(crate) fn unlinked(&mut self, dentry: Dentry) -> Option<u64> {
         self.inodes.unlink(dentry.parent, dentry.name)
     }
 
     /// Records a local rename that has created these znodes, and returns the replaced inode. `kept`
     /// is the ACL of a target whose znode remains.
-    pub(crate) fn note_renamed(
+    pub(crate) fn renamed(
         &mut self,
         (from, to): (Dentry, Dentry),
         to_path: &str,
@@ -109,16 +109,16 @@ impl KernelView {
     ) -> Option<u64> {
         // After a lost reply the inode would keep its stat, and pass for a successor of the target.
         if kept.is_some() && !created.contains_key(to_path) {
-            self.note_outdated_source(from, to, false);
+            self.drop_source(from, to, false);
         }
         let replaced = self.inodes.rename(from, to, to_path, created, kept);
-        self.note_moved(to_path);
+        self.moved_to(to_path);
         replaced
     }
 
     /// Records that the kernel gives a new name to an inode that does not show the renamed znode.
     /// With `lives_on`, only the type differs.
-    pub(crate) fn note_outdated_source(&mut self, from: Dentry, to: Dentry, lives_on: bool) {
+    pub(crate) fn drop_source(&mut self, from: Dentry, to: Dentry, lives_on: bool) {
         if let Some(source) = self.inodes.find(from.parent, from.name) {
             self.inodes.vanish(source.number, lives_on);
         }

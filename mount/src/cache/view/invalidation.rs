@@ -32,24 +32,24 @@ impl KernelView {
     /// about it.
     pub(super) fn invalidate(&mut self, change: &ZnodeChange) {
         match change.kind {
-            ZnodeChangeKind::Deleted => self.answers.journal.note_deleted(&change.path),
-            _ => self.answers.journal.note(&change.path),
+            ZnodeChangeKind::Deleted => self.answers.journal.deleted(&change.path),
+            _ => self.answers.journal.written(&change.path),
         }
         self.answers.values.outdate(&*change.path);
-        note_removal(self, change);
+        mark_removed(self, change);
         self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);
             self.answers.save_last_read(&change.path, &self.inodes);
-            change.zxid.into_iter().for_each(|it| self.inodes.note_deletion(&change.path, it));
+            change.zxid.into_iter().for_each(|it| self.inodes.deleted(&change.path, it));
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
         if let Some(parent) = parent {
-            self.directory_times.note(parent, change.zxid, self.answers.now);
+            self.directory_times.entries_changed(parent, change.zxid, self.answers.now);
         }
         let paths = [Some(change.path.as_str()), parent];
         for path in paths.into_iter().flatten() {
-            self.inodes.note_change(path, change.after);
+            self.inodes.changed(path, change.after);
         }
         let touched = paths.into_iter().flatten().flat_map(|path| self.inodes.at_path(path));
         self.effects
@@ -105,9 +105,9 @@ impl KernelView {
 
     /// Records that a znode was created here under another name than requested, so that programs
     /// that watch the directory are notified.
-    pub(crate) fn note_other_name(&mut self, inode: &Inode, answered: Zxid) {
+    pub(crate) fn report_under_own_name(&mut self, inode: &Inode, answered: Zxid) {
         if self.is_announcing
-            && self.announcer.changes.note_suffixed(&inode.path, inode.shape, answered)
+            && self.announcer.changes.queue_suffixed(&inode.path, inode.shape, answered)
         {
             self.effects.push(ViewEffect::Wake);
         }
@@ -119,7 +119,7 @@ impl KernelView {
     /// Reports a local change of a file that the kernel has reported too early or under another name,
     /// and with `is_closed` also its close.
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
-        if self.is_announcing && self.announcer.changes.note_own_value(znode, zxid, !is_closed) {
+        if self.is_announcing && self.announcer.changes.queue_own_value(znode, zxid, !is_closed) {
             self.effects.push(ViewEffect::Wake);
         }
     }
@@ -146,7 +146,7 @@ impl KernelView {
     /// Invalidates the attributes of a znode after a change that no event reports, and replies to
     /// earlier requests.
     pub(crate) fn forget_attributes(&mut self, znode: &str) {
-        self.answers.journal.note(znode);
+        self.answers.journal.written(znode);
         self.described.forget(znode);
         let inodes = self.inodes.at_path(znode);
         self.effects
@@ -181,14 +181,14 @@ impl KernelView {
 
 /// Marks the inodes of a znode whose deletion is not part of a rename. After a gap in the events,
 /// or another deletion, they may be those of a predecessor.
-fn note_removal(view: &mut KernelView, change: &ZnodeChange) {
+fn mark_removed(view: &mut KernelView, change: &ZnodeChange) {
     if change.kind != ZnodeChangeKind::Deleted {
         view.last_written = change.zxid;
     } else if change.zxid > view.last_written
         && view.announced().missed_of(&change.path).is_none()
         && view.changes().deletions(&change.path).next().is_none()
     {
-        view.inodes.note_removed(&change.path);
+        view.inodes.removed(&change.path);
     }
 }
 
@@ -217,7 +217,7 @@ fn invalidate_inodes(view: &mut KernelView, numbers: &[u64]) {
             false => Forget::Attributes(number),
         }));
         if inode.shown_at.is_none() {
-            view.inodes.note_shown(number, Duration::ZERO);
+            view.inodes.attributes_shown(number, Duration::ZERO);
         }
     }
     view.expire(names);

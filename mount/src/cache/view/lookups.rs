@@ -16,9 +16,9 @@ impl KernelView {
         znode: Znode,
     ) -> Inode {
         let mut inode = self.add_replayed_lookup(dentry, shape, path, znode);
-        self.note_accessed(inode.number);
+        self.accessed(inode.number);
         // A renamed inode was accessed in another directory.
-        self.note_accessed(dentry.parent);
+        self.accessed(dentry.parent);
         inode.is_accessed = true;
         inode
     }
@@ -32,18 +32,18 @@ impl KernelView {
         znode: Znode,
     ) -> Inode {
         let inode = self.inodes.add_lookup(dentry, shape, path, znode);
-        if self.is_announcing && note_shown(&mut self.announcer.announced, inode) {
+        if self.is_announcing && tell_seen(&mut self.announcer.announced, inode) {
             self.effects.push(ViewEffect::Wake);
         }
         let inode = inode.clone();
-        self.inodes.note_shown(inode.number, self.answers.now);
+        self.inodes.attributes_shown(inode.number, self.answers.now);
         sweeps::check(self);
         inode
     }
 
     /// Counts the lookup of a name that has no znode.
-    pub(crate) fn add_ghost(&mut self, dentry: Dentry, shape: Shape, path: &str) -> Inode {
-        self.inodes.add_ghost(dentry, shape, path).clone()
+    pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> Inode {
+        self.inodes.add_placeholder(dentry, shape, path).clone()
     }
 
     /// Counts the helper's lookup of an inode that has lost its name.
@@ -53,7 +53,7 @@ impl KernelView {
 
     /// Records the type with which a listing shows a znode, since the survey of its directory may
     /// come only after that has changed.
-    pub(crate) fn note_listed(&mut self, path: &str, shape: Shape, znode: &Znode) {
+    pub(crate) fn listed_as(&mut self, path: &str, shape: Shape, znode: &Znode) {
         if self.is_announcing && shape.is_name() {
             let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
             self.announcer.announced.observe(path, child);
@@ -61,7 +61,7 @@ impl KernelView {
     }
 
     /// Records that a program can reach an inode, and therefore the directories above it.
-    pub(super) fn note_accessed(&mut self, mut number: u64) {
+    pub(super) fn accessed(&mut self, mut number: u64) {
         while let Some(inode) = self.inodes.access(number) {
             if self.is_announcing && inode.is_live() && inode.shape.is_directory() {
                 self.announcer.announced.hold_anew(&inode.path);
@@ -72,14 +72,14 @@ impl KernelView {
     }
 
     /// Records that the inodes at and below a path have moved there.
-    pub(super) fn note_moved(&mut self, path: &str) {
+    pub(super) fn moved_to(&mut self, path: &str) {
         if !self.is_announcing {
             return;
         }
         let moved =
             self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
         for inode in moved {
-            if note_shown(&mut self.announcer.announced, inode) {
+            if tell_seen(&mut self.announcer.announced, inode) {
                 self.effects.push(ViewEffect::Wake);
             }
         }
@@ -87,7 +87,7 @@ impl KernelView {
 }
 
 /// Records that programs see an inode. Returns whether it is a directory to be listed.
-fn note_shown(announced: &mut Announced, inode: &Inode) -> bool {
+fn tell_seen(announced: &mut Announced, inode: &Inode) -> bool {
     if inode.shape == Shape::Data || !inode.is_live() {
         return false;
     }

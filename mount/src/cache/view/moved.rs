@@ -14,7 +14,7 @@ use super::{KernelView, ViewEffect};
 use crate::cache::inode_table::Knowledge;
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::events::rename_detector::{Finding, Rename};
+use crate::events::rename_detector::{Detected, Rename};
 use crate::kernel::Forget;
 use crate::naming::OWN_ZNODE;
 use crate::options::limit::Limit;
@@ -72,14 +72,14 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
         return false;
     }
     match view.renames.step(change, view.announcer.changes.next_number()) {
-        Finding::Nothing => false,
-        Finding::Mistake => {
+        Detected::Nothing => false,
+        Detected::Mistake => {
             view.moves.detected = None;
             view.announcer.changes.cancel_rename(change.zxid);
             false
         }
-        Finding::Rename(rename) if is_disproved(view, &rename) => false,
-        Finding::Rename(rename) => {
+        Detected::Rename(rename) if is_disproved(view, &rename) => false,
+        Detected::Rename(rename) => {
             let kept = view.inodes.at_path(&rename.to).filter(|_| rename.keeps_target);
             view.replaced.extend(kept.map(|inode| inode.number));
             let is_held = !view.inodes.within(&rename.from).is_empty();
@@ -90,7 +90,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             let is_needed = view.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
             let queue = &mut view.announcer.changes;
             let is_queued =
-                (is_needed || queue.is_exact()) && queue.note_rename(&rename, change.after);
+                (is_needed || queue.is_exact()) && queue.queue_rename(&rename, change.after);
             view.moves.detected = Some(rename);
             is_queued
         }
@@ -98,7 +98,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
 }
 
 /// Records whether a transaction moves the values of the znodes that it deletes.
-pub(crate) fn note_verdict(view: &mut KernelView, zxid: Zxid, is_rename: bool) {
+pub(crate) fn keep_verdict(view: &mut KernelView, zxid: Zxid, is_rename: bool) {
     view.moves.verdicts.insert(zxid, is_rename);
     if view.moves.verdicts.len() > VERDICTS_MAX.get() {
         view.moves.verdicts.pop_first();
@@ -132,7 +132,7 @@ pub(crate) fn unproven(view: &KernelView) -> Vec<u64> {
 }
 
 /// Records that a file has no descriptors from before its rename.
-pub(crate) fn note_unopened(view: &mut KernelView, number: u64) {
+pub(crate) fn needs_no_proof(view: &mut KernelView, number: u64) {
     view.moves.unproven.remove(&number);
 }
 
@@ -157,17 +157,17 @@ pub(crate) fn confirm(
 }
 
 /// Moves the inodes at a path that late answers have added after the event of their rename.
-pub(crate) fn follow_queued(view: &mut KernelView, znode: &str) {
+pub(crate) fn move_late_inodes(view: &mut KernelView, znode: &str) {
     let queued = view.changes().renames().filter(|rename| path::is_within(znode, &rename.from));
     for rename in queued.cloned().collect::<Vec<_>>() {
-        follow(view, &rename);
+        move_inodes(view, &rename);
     }
 }
 
 /// Follows the detected rename, unless the `next` event belongs to its transaction.
 pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
     if let Some(rename) = view.moves.detected.take_if(|rename| Some(rename.zxid) != next) {
-        follow(view, &rename);
+        move_inodes(view, &rename);
         if view.changes().renames().next_back() != Some(&rename) {
             forget_move(view, &rename);
         }
@@ -176,7 +176,7 @@ pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
 
 /// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
 /// calls it again for those that late answers have added.
-pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
+pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
     let held = view.inodes.within(&rename.from).into_iter();
     let held = held.filter_map(|number| view.inodes.get(number));
     let moved: Vec<_> = held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
@@ -190,7 +190,7 @@ pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
         if inode.shape.is_leaf() && !view.moves.verdicts.contains_key(&rename.zxid) {
             view.moves.unproven.entry(inode.number).or_insert(inode.length() == 0);
         }
-        view.inodes.follow(inode.number, rename);
+        view.inodes.move_along(inode.number, rename);
         view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
             true => Forget::Listing(inode.number),
             false => Forget::Attributes(inode.number),
@@ -198,7 +198,7 @@ pub(crate) fn follow(view: &mut KernelView, rename: &Rename) {
     }
     if moved.iter().any(|inode| inode.shape.is_directory()) {
         view.moves.of_directories.insert(rename.zxid, rename.clone());
-        view.note_moved(&rename.to);
+        view.moved_to(&rename.to);
     }
     let files = moved.iter().filter(|inode| inode.is_accessed && inode.shape.is_leaf());
     for file in files.filter_map(|file| rename.new_path(&file.path)) {
@@ -221,7 +221,7 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
 }
 
 /// Queues what has happened to a moved file before a filtered watch followed its directory.
-pub(crate) fn note_located(
+pub(crate) fn queue_changes_since_move(
     view: &mut KernelView,
     file: &str,
     moved: Zxid,
@@ -236,7 +236,7 @@ pub(crate) fn note_located(
     let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
     if !is_reported {
         view.forget_attributes(file);
-        view.announcer.changes.note(file, kind, Some(as_of), moved);
+        view.announcer.changes.queue_event(file, kind, Some(as_of), moved);
         view.effects.push(ViewEffect::Wake);
     }
 }
@@ -259,7 +259,7 @@ pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>)
     } else {
         view.inodes.drop_former_name(inode.number);
     }
-    view.note_accessed(to.parent);
+    view.accessed(to.parent);
 }
 
 fn forget_move(view: &mut KernelView, rename: &Rename) {
@@ -276,9 +276,9 @@ pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
     forget_move(view, rename);
     view.inodes.displace_within(&rename.from, rename.zxid);
     view.announcer.announced.release_within(&rename.from);
-    view.note_moved(&rename.from);
+    view.moved_to(&rename.from);
     if has_directories {
-        view.note_moved(&rename.to);
+        view.moved_to(&rename.to);
         // The inodes of late answers have missed these.
         for znode in view.changes().within(&rename.to) {
             let path = znode.to_string();

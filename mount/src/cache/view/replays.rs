@@ -9,7 +9,7 @@ use crate::events::remote_changes::PendingChange;
 use crate::tree::{Shape, Znode};
 
 /// A step of a task. The paths are those of znodes.
-pub(crate) enum Progress<'a> {
+pub(crate) enum ReplayProgress<'a> {
     /// Programs were notified of a change that has led to this state.
     Replayed(&'a str, &'a PendingChange, Option<&'a Znode>, Replayed),
     /// Programs were notified of a change that later ones have outdated, with the type it created.
@@ -39,37 +39,39 @@ pub(crate) enum Progress<'a> {
 }
 
 impl KernelView {
-    pub(crate) fn advance(&mut self, progress: Progress<'_>) {
+    pub(crate) fn advance(&mut self, progress: ReplayProgress<'_>) {
         let KernelView { inodes, announcer, .. } = self;
         match progress {
-            Progress::Replayed(path, change, now, shown) => {
-                announcer.note_replayed(path, change, now, shown)
+            ReplayProgress::Replayed(path, change, now, shown) => {
+                announcer.replayed(path, change, now, shown)
             }
-            Progress::ReplayedPast(path, change, shape) => announcer.note_past(path, change, shape),
-            Progress::Removed { inode, lives_on } => inodes.vanish(inode, lives_on),
-            Progress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
-            Progress::Gone(path, before) => inodes.displace_unreachable(path, before),
-            Progress::ChangeDone(path, number) => announcer.finish(path, number),
-            Progress::ChangeFailed(number) => announcer.changes.note_attempt(number),
-            Progress::BatchDone(directory) => announcer.changes.done(directory),
-            Progress::Replaced(path, zxid) => announcer.note_replaced_value(path, zxid),
-            Progress::Classified(path, found) => announcer.announced.classified(path, found),
-            Progress::SurveyFailed { directory, ticket, is_too_large } => {
+            ReplayProgress::ReplayedPast(path, change, shape) => {
+                announcer.past_replayed(path, change, shape)
+            }
+            ReplayProgress::Removed { inode, lives_on } => inodes.vanish(inode, lives_on),
+            ReplayProgress::LeftBehind(path, zxid) => inodes.displace_within(path, zxid),
+            ReplayProgress::Gone(path, before) => inodes.displace_unreachable(path, before),
+            ReplayProgress::ChangeDone(path, number) => announcer.finish(path, number),
+            ReplayProgress::ChangeFailed(number) => announcer.changes.count_attempt(number),
+            ReplayProgress::BatchDone(directory) => announcer.changes.done(directory),
+            ReplayProgress::Replaced(path, zxid) => announcer.replacement_replayed(path, zxid),
+            ReplayProgress::Classified(path, found) => announcer.announced.classified(path, found),
+            ReplayProgress::SurveyFailed { directory, ticket, is_too_large } => {
                 announcer.announced.survey_failed(directory, ticket, is_too_large)
             }
-            Progress::ComparisonFailed => announcer.compare_again(),
+            ReplayProgress::ComparisonFailed => announcer.compare_again(),
         }
     }
 
     /// Queues a difference that a comparison has found. Returns false if the queue is full; retry
     /// after the next replay.
-    pub(crate) fn note_difference(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
+    pub(crate) fn difference_found(&mut self, znode: &str, reported_up_to: Zxid) -> bool {
         self.announcer.announced.found(znode, reported_up_to);
-        self.announcer.changes.note_compared(znode, reported_up_to)
+        self.announcer.changes.queue_difference(znode, reported_up_to)
     }
 
     /// Records the end of a comparison. Returns false if more changes were missed meanwhile.
-    pub(crate) fn note_compared(&mut self, missed: Missed) -> bool {
+    pub(crate) fn comparison_ended(&mut self, missed: Missed) -> bool {
         self.announcer.announced.caught_up(missed)
     }
 
@@ -85,7 +87,7 @@ pub(crate) fn begin_survey(view: &mut KernelView, directory: &str) -> Option<Tic
 }
 
 /// Records the names that a survey has found. Returns false if they are outdated.
-pub(crate) fn note_surveyed(
+pub(crate) fn surveyed(
     view: &mut KernelView,
     path: &str,
     ticket: Ticket,

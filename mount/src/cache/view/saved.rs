@@ -68,7 +68,7 @@ impl SavedView {
         view.directory_times.load(self.directory_times);
         view.answers.journal = Journal::after(self.moment);
         if self.is_status_seen {
-            view.note_status_seen();
+            view.status_looked_up();
         }
         view.expire(self.expiring);
         moves.load(view);

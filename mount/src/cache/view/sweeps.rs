@@ -75,7 +75,7 @@ pub(super) fn check(view: &mut KernelView) {
 }
 
 /// Records that the kernel has learned that a name is absent.
-pub(crate) fn note_absent(view: &mut KernelView, directory: u64, name: &str) {
+pub(crate) fn kernel_found_absent(view: &mut KernelView, directory: u64, name: &str) {
     if directory != ROOT && !view.sweeps.cannot_prune {
         view.sweeps.absent.insert((directory, name.into()), view.answers.now);
         check(view);

@@ -116,14 +116,14 @@ impl KernelView {
     }
 
     /// Records that a program has opened or closed a directory.
-    pub(crate) fn note_listing(&mut self, directory: u64, is_open: bool) {
+    pub(crate) fn directory_opened_or_closed(&mut self, directory: u64, is_open: bool) {
         let open = self.outdated.open_directories.entry(directory).or_default();
         *open = if is_open { *open + 1 } else { open.saturating_sub(1) };
         if *open == 0 {
             self.outdated.open_directories.remove(&directory);
         }
         if let Some(inode) = self.inodes.get(directory) {
-            self.announcer.announced.note_listing(&inode.path, is_open, self.answers.now);
+            self.announcer.announced.opened_or_closed(&inode.path, is_open, self.answers.now);
         }
     }
 

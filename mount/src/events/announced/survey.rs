@@ -28,7 +28,7 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub(super) fn note_removed(&mut self, name: &str) {
+    pub(super) fn removed_meanwhile(&mut self, name: &str) {
         if let Some((_, removed)) = &mut self.listing {
             removed.insert(name.into());
         }

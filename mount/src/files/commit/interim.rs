@@ -116,7 +116,7 @@ impl Committer {
         let doubts = self.tree.doubts();
         let stored = self.tree.update_acl(target, &acl, Some(stat.aversion)).await?;
         if let Some(stat) = stored {
-            self.note_acl(file.inode, acl, stat);
+            self.acl_stored(file.inode, acl, stat);
         }
         // After a lost reply, an equal mark may be that of another writer.
         Ok(stored.filter(|_| self.tree.doubts() == doubts))
@@ -136,12 +136,12 @@ impl Committer {
     }
 
     /// Records an ACL that was set, unless the inode has another znode or a newer value by now.
-    pub(super) fn note_acl(&self, number: u64, acl: Vec<Acl>, stat: Stat) {
+    pub(super) fn acl_stored(&self, number: u64, acl: Vec<Acl>, stat: Stat) {
         let mut view = self.cache.lock();
         let Some(known) = view.inodes().get(number).map(|inode| &inode.znode) else { return };
         if known.stat.czxid == stat.czxid && known.stat.mzxid <= stat.mzxid {
             let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
-            view.note(Outcome::Found(number, Some(Znode { stat, acl: acl.into(), null_data })));
+            view.record(Outcome::Found(number, Some(Znode { stat, acl: acl.into(), null_data })));
         }
     }
 }

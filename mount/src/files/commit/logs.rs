@@ -30,7 +30,7 @@ struct Debt {
 
 impl Rewrites {
     /// Records an append to a value of this length. Returns whether the excess begins with it.
-    fn note(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
+    fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
         self.0.retain(|_, debt| debt.paid_at > now);
         let debt = self.0.entry(path.clone()).or_insert(Debt { paid_at: now, is_excessive: false });
         // A single append does not make a log busy.
@@ -59,8 +59,8 @@ fn describe(path: &str) -> String {
 
 impl Committer {
     /// Records that an append sends a value of this length again.
-    pub(super) fn note_append(&self, path: &Arc<str>, length: usize) {
-        if self.rewrites.lock().note(path, length, self.tree.now()) {
+    pub(super) fn count_append(&self, path: &Arc<str>, length: usize) {
+        if self.rewrites.lock().count(path, length, self.tree.now()) {
             tracing::warn!("{}", describe(path));
         }
     }
@@ -99,7 +99,7 @@ mod tests {
     /// Appends for a minute, and returns the number of warnings.
     fn warnings(rewrites: &mut Rewrites, length: usize, pause_ms: usize) -> usize {
         let times = (0..60_000).step_by(pause_ms).map(Duration::from_millis);
-        times.filter(|now| rewrites.note(&"/log".into(), length, *now)).count()
+        times.filter(|now| rewrites.count(&"/log".into(), length, *now)).count()
     }
 
     #[test]

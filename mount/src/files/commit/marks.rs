@@ -3,7 +3,7 @@
 
 use znodefs::Permissions;
 
-use super::{Committer, Stage};
+use super::{CommitKind, Committer};
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
@@ -12,8 +12,8 @@ use crate::tree::{Content, Target, Znode};
 
 impl Committer {
     /// Returns whether a commit needs no change of the ACL, so that one may be sent along with it.
-    pub(super) fn leaves_acl_alone(&self, znode: &Znode, stage: Stage) -> bool {
-        stage == Stage::Complete
+    pub(super) fn leaves_acl_alone(&self, znode: &Znode, stage: CommitKind) -> bool {
+        stage == CommitKind::Complete
             && self.identities.rights(&znode.acl).owner.intersects(Permissions::WRITE)
     }
 
@@ -23,7 +23,7 @@ impl Committer {
         file: &FileHandle,
         target: &Target,
         commit: &Commit,
-        stage: Stage,
+        stage: CommitKind,
     ) -> Result<Content> {
         let send = self.send_as_creator(file, target, commit, stage);
         if self.identities.is_empty() {
@@ -36,12 +36,14 @@ impl Committer {
         let acl = Metadata { created: None, ..Metadata::of(&znode.acl) }.stored_in(&znode.acl);
         // It is not repeated after a lost reply, since it could overtake the repeated commit.
         let unmark = || target.send_acl(&self.tree, &acl, Some(znode.stat.aversion));
-        let (sent, unmarked) = self.tree.followed_by(Box::pin(send), unmark).await;
+        let (sent, unmarked) = self.tree.send_before(Box::pin(send), unmark).await;
         if let Some(Ok(stat)) = unmarked {
-            self.note_acl(file.inode, acl, stat);
+            self.acl_stored(file.inode, acl, stat);
             if sent.is_err() {
                 let marked = target.send_acl(&self.tree, &znode.acl, Some(stat.aversion)).await;
-                marked.into_iter().for_each(|it| self.note_acl(file.inode, znode.acl.to_vec(), it));
+                marked
+                    .into_iter()
+                    .for_each(|it| self.acl_stored(file.inode, znode.acl.to_vec(), it));
             }
         }
         sent
@@ -64,7 +66,7 @@ impl Committer {
         let removed =
             Box::pin(self.tree.update_acl(&target, &acl, Some(znode.stat.aversion))).await;
         if let Ok(Some(stat)) = removed {
-            self.note_acl(file.inode, acl, stat);
+            self.acl_stored(file.inode, acl, stat);
         }
     }
 }

@@ -5,7 +5,7 @@
 use fuser::Errno;
 use futures_util::future::join;
 
-use super::{Committer, Stage};
+use super::{CommitKind, Committer};
 use crate::cache::Outcome;
 use crate::failure::Result;
 use crate::files::FileHandle;
@@ -37,7 +37,7 @@ impl Committer {
         file: &FileHandle,
         target: &Target,
         commit: &Commit,
-        stage: Stage,
+        stage: CommitKind,
     ) -> Result<Content> {
         let Some(times) = file.times() else {
             return self.send_and_unmark(file, target, commit, stage).await;
@@ -81,7 +81,7 @@ impl Committer {
             if let Some(stat) = stored.await.ok()? {
                 let null_data = known.null_data.filter(|_| stat.mzxid == known.stat.mzxid);
                 let znode = Znode { stat, acl: acl.into(), null_data };
-                self.cache.lock().note(Outcome::Found(number, Some(znode)));
+                self.cache.lock().record(Outcome::Found(number, Some(znode)));
                 return Some(());
             }
             known = self.tree.fetch(&inode.path, None).await.ok()??;

@@ -7,7 +7,7 @@ use znodefs::{ErrorCode, Zxid, path};
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
 use crate::cache::view::moved;
-use crate::cache::{Inode, Outcome, Progress};
+use crate::cache::{Inode, Outcome, ReplayProgress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::PendingChange;
 use crate::events::rename_detector::Rename;
@@ -32,7 +32,7 @@ impl Replayer {
         number: u64,
         source: Case<'_>,
     ) -> bool {
-        moved::follow(&mut self.cache.lock(), rename);
+        moved::move_inodes(&mut self.cache.lock(), rename);
         let lacks_place = plan::lacks_place(&self.cache.lock(), rename);
         if let Some(directory) = path::parent(&rename.to).filter(|_| lacks_place)
             && self.reveal(kernel, directory).await.is_err()
@@ -43,7 +43,7 @@ impl Replayer {
         let PendingChange { zxid, after, attempts, .. } = source.remote;
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
         let mut target = self.case(&rename.to, number, set, &reading);
-        target.sequel.replayed = None;
+        target.later.replayed = None;
         let closes = self.tree.behavior().close_after_rename;
         let mut plans = 1..PLANS_MAX.get();
         let (steps, moved) = loop {
@@ -68,8 +68,8 @@ impl Replayer {
         } else if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
             return false;
         }
-        let strays = self.cache.lock().transit().stray_directories(&rename.to);
-        for directory in strays {
+        let nameless = self.cache.lock().transit().nameless_directories(&rename.to);
+        for directory in nameless {
             // After an outage, the next lookup of a program gives it its name.
             let _ = self.reveal(kernel, &directory).await;
         }
@@ -86,12 +86,12 @@ impl Replayer {
     ) {
         let steps = {
             let view = &mut self.cache.lock();
-            view.advance(Progress::Replaced(&rename.to, rename.zxid));
+            view.advance(ReplayProgress::Replaced(&rename.to, rename.zxid));
             // The kernel takes the length from the reply to the helper.
             let is_older = |it: &&Inode| target.now.is_some_and(|now| it.czxid() == now.stat.czxid);
             let older = view.inodes().at_path(&rename.to).filter(is_older);
             for number in older.map(|inode| inode.number).collect::<Vec<_>>() {
-                view.note(Outcome::Found(number, target.now.cloned()));
+                view.record(Outcome::Found(number, target.now.cloned()));
             }
             plan::refresh(view, rename, moved)
         };
@@ -120,17 +120,17 @@ impl Replayer {
                 break;
             }
             // A lookup has moved the directory's entry, and rename(2) cannot take it back.
-            self.tree.sleep(RETRY_PAUSE * attempt.min(1)).await;
+            self.tree.sleep(RETRY_PAUSE * u32::from(attempt > 0)).await;
             let _ = self.execute(kernel, &plan.look_up_source).await;
         }
         if let Err(error) = &result {
             tracing::debug!(from = %rename.from, ?error, "the kernel has refused a rename");
         } else {
             let mut view = self.cache.lock();
-            view.advance(Progress::ReplayedPast(source.znode, &source.remote, None));
+            view.advance(ReplayProgress::ReplayedPast(source.znode, &source.remote, None));
             if !rename.keeps_target {
                 let created = PendingChange { zxid: Some(rename.zxid), ..Default::default() };
-                view.advance(Progress::ReplayedPast(&rename.to, &created, Some(plan.shape)));
+                view.advance(ReplayProgress::ReplayedPast(&rename.to, &created, Some(plan.shape)));
             }
         }
         result.is_ok()
@@ -161,7 +161,13 @@ impl Replayer {
         if service.is_filtered()
             && let Ok(found) = self.followed.probe(file).await
         {
-            moved::note_located(&mut self.cache.lock(), file, moved, found, service.last_zxid());
+            moved::queue_changes_since_move(
+                &mut self.cache.lock(),
+                file,
+                moved,
+                found,
+                service.last_zxid(),
+            );
         }
     }
 }

@@ -44,11 +44,11 @@ pub(super) struct Succession {
     waiting: Mutex<BTreeMap<u64, (Waiter, Option<LockTicket>)>>,
     /// The contenders of the predecessor's calls that have not been made again.
     inherited: Mutex<BTreeMap<u64, LockTicket>>,
-    strays: OnceLock<Strays>,
+    leftovers: OnceLock<Leftovers>,
 }
 
 /// All contenders of a session but the `kept` ones.
-struct Strays {
+struct Leftovers {
     session: SessionId,
     kept: HashSet<String>,
     removed: OnceCell<()>,
@@ -77,7 +77,7 @@ impl Queues {
         (Waiting { queues: self, id: waiter.id }, inherited)
     }
 
-    pub(super) fn note_place(&self, id: u64, own: &LockTicket) {
+    pub(super) fn keep_place(&self, id: u64, own: &LockTicket) {
         if let Some((_, place)) = self.shared.succession.waiting.lock().get_mut(&id) {
             *place = Some(own.clone());
         }
@@ -118,37 +118,38 @@ impl Queues {
             self.start_to_guard(queue, key, own);
         }
         if lists_ephemerals {
-            let strays = Strays { session: saved.session, kept, removed: OnceCell::new() };
-            succession.strays.get_or_init(|| strays);
+            let leftovers = Leftovers { session: saved.session, kept, removed: OnceCell::new() };
+            succession.leftovers.get_or_init(|| leftovers);
             let queues = self.clone();
-            tokio::spawn(async move { queues.remove_strays(true).await });
+            tokio::spawn(async move { queues.remove_leftovers(true).await });
         }
         saved.waiting.into_iter().map(|(waiter, _)| waiter).collect()
     }
 
     /// Deletes the contenders that a predecessor has left, once. It must precede each new contender,
     /// which would look like one of them. Fails during an outage, unless it `waits`.
-    pub(super) async fn remove_strays(&self, waits: bool) -> Result<(), Error> {
-        let Some(strays) = self.shared.succession.strays.get() else { return Ok(()) };
+    pub(super) async fn remove_leftovers(&self, waits: bool) -> Result<(), Error> {
+        let Some(leftovers) = self.shared.succession.leftovers.get() else { return Ok(()) };
         loop {
-            match strays.removed.get_or_try_init(|| self.try_to_remove(strays)).await {
+            match leftovers.removed.get_or_try_init(|| self.try_to_remove(leftovers)).await {
                 Err(_) if waits => self.tree.sleep(PAUSE).await,
                 result => return result.map(drop),
             }
         }
     }
 
-    async fn try_to_remove(&self, strays: &Strays) -> Result<(), Error> {
+    async fn try_to_remove(&self, leftovers: &Leftovers) -> Result<(), Error> {
         let queues = format!("/{OWN_ZNODE}/locks");
         let (synced, owned) =
             tokio::join!(biased; self.tree.sync("/"), self.tree.ephemerals(&queues));
         let session = self.tree.session_id();
         let owned = match synced.and(owned) {
-            Ok(owned) if session == strays.session => owned,
+            Ok(owned) if session == leftovers.session => owned,
             Err(error) if error.is_outage() => return Err(error),
             _ => return Ok(()),
         };
-        let mut owned: Vec<_> = owned.into_iter().filter(|it| !strays.kept.contains(it)).collect();
+        let mut owned: Vec<_> =
+            owned.into_iter().filter(|it| !leftovers.kept.contains(it)).collect();
         owned.retain(|it| path::parent(it).and_then(path::parent) == Some(&queues));
         for contender in owned {
             if let Some(mode) = Contender::parse(path::name(&contender)).map(|it| it.mode) {

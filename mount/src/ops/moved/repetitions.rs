@@ -49,7 +49,7 @@ impl Repetitions {
     }
 
     /// Records a lookup that has caught up, with the inode that it has found.
-    pub(crate) fn note_lookup(&self, thread: u32, found: Option<u64>, now: Duration) {
+    pub(crate) fn looked_up(&self, thread: u32, found: Option<u64>, now: Duration) {
         if let Some(Repetition { inodes, until, .. }) = self.0.lock().get_mut(&thread) {
             inodes.push(found.unwrap_or(inodes[0]));
             *until = now + PAUSE_MAX;
@@ -83,9 +83,9 @@ mod tests {
     #[test]
     fn only_refused_and_looked_up_inodes_are_reached_and_none_of_them_is_cached() {
         let repetitions = Repetitions::default();
-        repetitions.note_lookup(1, Some(30), NOW);
+        repetitions.looked_up(1, Some(30), NOW);
         repetitions.begin(1, &[10], NOW);
-        repetitions.note_lookup(1, Some(20), NOW);
+        repetitions.looked_up(1, Some(20), NOW);
         assert_eq!([10, 20, 30].map(|it| repetitions.has_reached(1, it, NOW)), [true, true, false]);
         assert_eq!(
             [10, 20, 30].map(|it| repetitions.allows_caching(it, NOW)),
@@ -102,7 +102,7 @@ mod tests {
         repetitions.begin(1, &[10], NOW);
         for _ in 1..INODES_MAX {
             assert!(repetitions.must_catch_up(1, true, NOW));
-            repetitions.note_lookup(1, None, NOW);
+            repetitions.looked_up(1, None, NOW);
         }
         assert!(!repetitions.must_catch_up(1, true, NOW));
     }

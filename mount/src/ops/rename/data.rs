@@ -3,7 +3,7 @@
 
 use fuser::Errno;
 
-use super::{Place, RenameKind, checked, renamer, targets_of};
+use super::{Name, RenameKind, checked, renamer, targets_of};
 use crate::failure::{Result, require};
 use crate::naming::DATA;
 use crate::ops::Filesystem;
@@ -13,8 +13,8 @@ use crate::tree::{Shape, Target};
 /// Returns false after concurrent changes.
 pub(super) async fn try_move(
     fs: &Filesystem,
-    from: &Place,
-    to: &Place,
+    from: &Name,
+    to: &Name,
     kind: RenameKind,
 ) -> Result<bool> {
     let shape = match from.shown == DATA {
@@ -60,6 +60,6 @@ pub(super) async fn try_move(
         return Ok(false);
     }
     // The kernel gives the new name to the source's inode, which shows another znode.
-    fs.cache.lock().note_outdated_source(from.dentry(), to.dentry(), false);
+    fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
     Ok(true)
 }

@@ -392,7 +392,7 @@ async fn a_comparison_follows_queued_changes_and_does_not_swallow_them() {
     mount.mkdir("/d/lock@eph").await.unwrap();
     // The echo of the creation makes it count as reported.
     let created = Child::created(mount.tree.last_zxid(), AnnouncedKind::Directory);
-    filesystem.cache.announcer().announced.note("/d/lock", created);
+    filesystem.cache.announcer().announced.told("/d/lock", created);
     miss(&mount, &filesystem);
     assert_eq!(filesystem.replayer.compare().await, Ok(true));
     assert!(filesystem.cache.announcer().changes.has_compared("/d/lock"));
@@ -454,7 +454,7 @@ async fn a_file_that_was_renamed_here_and_forgotten_is_reported_when_it_gets_a_c
     let echoed = filesystem.clone();
     mount.tree.before(OpCode::Multi, move |tree| {
         let created = Child::created(Zxid(tree.last_zxid().0 + 1), AnnouncedKind::Unknown);
-        echoed.cache.announcer().announced.note("/d/new", created);
+        echoed.cache.announcer().announced.told("/d/new", created);
     });
     mount.rename("/d/file", "/d/new").await.unwrap();
     filesystem.forget(inode, u64::MAX);
@@ -516,7 +516,7 @@ async fn only_with_stale_a_described_change_is_confirmed_before_its_replay() {
         mount.inode("/file").await;
         mount.tree.delete("/file");
         let detail = EventDetail::new(true, Description::Absent);
-        crate::cache::view::attributes::note_detail(&mut filesystem.cache.lock(), &detail, None);
+        crate::cache::view::attributes::expect_detail(&mut filesystem.cache.lock(), &detail, None);
         change_elsewhere(&mount, filesystem, "/file", EventType::NodeDeleted);
         mount.tree.take_log();
         let reported = replay(filesystem, &next_batch(filesystem).unwrap()).await;

@@ -11,7 +11,7 @@ use znodefs::wire::WatchedEvent;
 use znodefs::wire::filter::{Description, EventDetail};
 
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::events::rename_detector::{Finding, RenameDetector};
+use crate::events::rename_detector::{Detected, RenameDetector};
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
 
 /// The number of events to record. A comparison finds the changes of a longer gap.
@@ -26,7 +26,7 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    pub(super) fn note(&mut self, delivery: Delivery<'_>) {
+    pub(super) fn record(&mut self, delivery: Delivery<'_>) {
         match delivery {
             Delivery::Event(event) if self.events.len() < RECORDED_MAX => {
                 self.events.push(event.clone());
@@ -49,7 +49,7 @@ impl Recording {
             let Some(kind) = ZnodeChangeKind::of(event.event_type) else { continue };
             let change =
                 ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after: Zxid::ZERO };
-            let Finding::Rename(rename) = detector.step(&change, 0) else { continue };
+            let Detected::Rename(rename) = detector.step(&change, 0) else { continue };
             let later = followed.range(rename.from.clone()..);
             let near = later.take_while(|(path, _)| path.starts_with(&*rename.from));
             let moved = near.filter_map(|(path, since)| Some((rename.new_path(path)?, *since)));

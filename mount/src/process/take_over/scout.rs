@@ -43,7 +43,7 @@ impl Scout {
         }
         let recording = Arc::<Mutex<Recording>>::default();
         let recorder = recording.clone();
-        let sink = move |delivery: Delivery<'_>| recorder.lock().note(delivery);
+        let sink = move |delivery: Delivery<'_>| recorder.lock().record(delivery);
         let client = match Client::connect_with_sink(servers, options, sink).await {
             Err(Error::NoServer { .. }) if is_outage => return Ok(None),
             connected => connected?,

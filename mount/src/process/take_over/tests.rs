@@ -97,7 +97,7 @@ fn recording(since: i64, events: &[(&str, Option<i64>)]) -> Recording {
             state: KeeperState::SYNC_CONNECTED,
             path: path.to_string(),
         };
-        recording.note(Delivery::Event(&event));
+        recording.record(Delivery::Event(&event));
     }
     recording
 }
@@ -123,6 +123,6 @@ fn a_recording_that_may_lack_events_is_not_used() {
     assert_eq!(gap(recording(5, &[])), None, "it has begun too late");
     assert_eq!(gap(recording(4, &[("/a", None)])), None, "the servers send no zxids");
     let mut interrupted = recording(4, &[]);
-    interrupted.note(Delivery::State(SessionState::Suspended));
+    interrupted.record(Delivery::State(SessionState::Suspended));
     assert_eq!(gap(interrupted), None);
 }

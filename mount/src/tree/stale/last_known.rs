@@ -281,7 +281,7 @@ impl LastKnown {
                 path::parent(&znode).filter(|_| kind != EventType::NodeDataChanged)
             {
                 let (name, exists) = (path::name(&znode), kind == EventType::NodeCreated);
-                self.update(parent, |entry| entry.note_child(name, exists, zxid));
+                self.update(parent, |entry| entry.child_changed(name, exists, zxid));
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
-use super::follow;
+use super::move_inodes;
 use crate::cache::inode_table::Deletion;
 use crate::cache::{Dentry, Inode, KernelView};
 
@@ -53,7 +53,7 @@ fn resume_queued(view: &mut KernelView) {
         let is_source =
             |it: &&Inode| it.was_renamed() && it.shape.is_name() && it.czxid() == rename.zxid;
         let Some(inode) = view.inodes.at_path(&rename.to).find(is_source).cloned() else {
-            follow(view, &rename);
+            move_inodes(view, &rename);
             continue;
         };
         view.moves.sources.insert(rename.zxid, inode.number);

@@ -92,7 +92,7 @@ impl<'a> Transit<'a> {
     }
 
     /// Returns whether a replayed rename has left an inode that programs may watch without a name.
-    pub(crate) fn is_stray(self, inode: &Inode) -> bool {
+    pub(crate) fn is_nameless(self, inode: &Inode) -> bool {
         inode.was_renamed()
             && inode.is_accessed
             && !self.inodes.is_named(inode)
@@ -100,10 +100,10 @@ impl<'a> Transit<'a> {
     }
 
     /// Returns the paths of such directories at and below a path.
-    pub(crate) fn stray_directories(self, path: &str) -> Vec<Arc<str>> {
+    pub(crate) fn nameless_directories(self, path: &str) -> Vec<Arc<str>> {
         let held = self.inodes.within(path).into_iter().filter_map(|it| self.inodes.get(it));
-        let strays = held.filter(|it| it.shape.is_directory() && self.is_stray(it));
-        strays.map(|inode| inode.path.clone()).collect()
+        let nameless = held.filter(|it| it.shape.is_directory() && self.is_nameless(it));
+        nameless.map(|inode| inode.path.clone()).collect()
     }
 
     /// Returns whether events prove that an inode's znode is one that a rename has deleted.

@@ -190,7 +190,7 @@ impl Entry {
 
     /// Records that a child was created or deleted. A busy directory would never be up to date if
     /// it had to be read again.
-    pub(super) fn note_child(&mut self, name: &str, exists: bool, zxid: Option<Zxid>) {
+    pub(super) fn child_changed(&mut self, name: &str, exists: bool, zxid: Option<Zxid>) {
         let Found::Present(known) = &mut self.found else { return };
         let Present { stat, children, .. } = &mut **known;
         count_child(stat, exists, zxid);
