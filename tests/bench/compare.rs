@@ -14,12 +14,14 @@ mod results;
 mod system;
 mod workload;
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tokio::runtime::Runtime;
 
 use crate::elections::Elections;
+use crate::tls::Certificates;
 use measurements::Measurement;
 use results::{Results, Unit};
 use system::System;
@@ -39,6 +41,8 @@ pub struct Settings {
     pub znodes: usize,
     /// The time between two failures.
     pub failure_interval: Duration,
+    /// Whether clients and servers use TLS. Leaves out what does not depend on it.
+    pub has_tls: bool,
 }
 
 const SHORT: Settings = Settings {
@@ -48,6 +52,7 @@ const SHORT: Settings = Settings {
     sessions: 1000,
     znodes: 100_000,
     failure_interval: Duration::from_secs(4),
+    has_tls: false,
 };
 
 struct Arguments {
@@ -76,6 +81,7 @@ fn arguments() -> Result<Arguments> {
             "--rounds" => settings.rounds = value()?.parse().context("--rounds")?,
             "--znodes" => settings.znodes = value()?.parse().context("--znodes")?,
             "--sessions" => settings.sessions = value()?.parse().context("--sessions")?,
+            "--tls" => settings.has_tls = true,
             "--update-docs" => update_docs = true,
             other if other.starts_with("--jars=") => jars = Some(other["--jars=".len()..].into()),
             other => bail!("unknown argument '{other}', see scripts/bench --help"),
@@ -89,7 +95,8 @@ pub fn run() -> Result<()> {
     let runtime = Runtime::new()?;
     let mut results = Results::default();
     idle_server::measure(&runtime, &settings, &mut results)?;
-    let mut systems = System::start_all(jars, settings.znodes);
+    let tls = settings.has_tls.then(Certificates::create).transpose()?.map(Rc::new);
+    let mut systems = System::start_all(jars, settings.znodes, tls);
     for system in &mut systems {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;
@@ -118,7 +125,7 @@ pub fn run() -> Result<()> {
             }
         }
     }
-    for system in &mut systems {
+    for system in systems.iter_mut().filter(|_| !settings.has_tls) {
         eprintln!("{} znodes, {}", settings.znodes, system.name);
         let elections = Elections::watch(system.addresses());
         measurements::many_znodes(&runtime, &settings, system, &mut results)?;

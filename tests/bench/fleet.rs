@@ -21,7 +21,7 @@ usage: scripts/bench fleet [OPTION]...
   --mounts N,...      numbers of real mounts [default: 2,10,100,1000]; 0 for none
   --sessions N,...    numbers of sessions that behave like mounts [default: 10,10000]; 0 for none
   --waiters N,...     numbers of waiters for one flock [default: 10,500]
-  --systems NAME,...  znoded, zookeeper [default: both]
+  --systems NAME,...  znoded, znoded-tls, zookeeper, zookeeper-tls [default: all]
   --rounds N          how often to measure everything, in turn [default: 3]
   --programs DIR      the directory of znoded and znode-mount [default: this build]";
 
@@ -36,12 +36,16 @@ struct Options {
 /// The results of one system and size: the label and the value of each row, round after round.
 type Column = Vec<(String, f64)>;
 
+fn parse_systems(names: &str) -> Result<Vec<Kind>> {
+    names.split(',').map(Kind::parse).collect()
+}
+
 fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options {
         mounts: vec![2, 10, 100, 1000],
         sessions: vec![10, 10_000],
         waiters: vec![10, 500],
-        systems: vec![Kind::Znoded, Kind::ZooKeeper],
+        systems: parse_systems("znoded,znoded-tls,zookeeper,zookeeper-tls")?,
         rounds: 3,
     };
     while let Some(option) = arguments.next() {
@@ -54,9 +58,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Options> {
             "--mounts" => options.mounts = numbers()?,
             "--sessions" => options.sessions = numbers()?,
             "--waiters" => options.waiters = numbers()?,
-            "--systems" => {
-                options.systems = value.split(',').map(Kind::parse).collect::<Result<_>>()?;
-            }
+            "--systems" => options.systems = parse_systems(&value)?,
             "--rounds" => options.rounds = value.parse()?,
             "--programs" => znodefs_tests::binaries::take_from(PathBuf::from(value)),
             _ => bail!("{USAGE}"),
@@ -95,7 +97,7 @@ fn print_table(
             eprintln!("round {round}: {} {unit}", heading(case));
             let mut rows = Column::new();
             // The harness panics if an overloaded server does not answer.
-            let run = AssertUnwindSafe(|| measure(System::start(*kind), *size, &mut rows));
+            let run = AssertUnwindSafe(|| measure(System::start(*kind)?, *size, &mut rows));
             if let Ok(Err(error)) = catch_unwind(run) {
                 eprintln!("  failed: {error:#}");
             }

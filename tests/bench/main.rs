@@ -9,6 +9,7 @@ mod history;
 mod mount;
 mod sessions;
 mod subtrees;
+mod tls;
 mod write;
 
 use anyhow::{Result, bail};

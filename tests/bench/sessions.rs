@@ -1,5 +1,5 @@
 //! The cost of sessions on one replica with and without TLS, and on an ensemble with and without
-//! local sessions: `scripts/bench sessions [COUNT]`.
+//! local sessions: `scripts/bench sessions [COUNT [DIRECTORY OF PROGRAMS]]`.
 //!
 //! The clients run on the same machine, so the replica's processor time says more than the
 //! duration.
@@ -13,6 +13,8 @@ use znodefs::client::{Client, ClientOptions, ConnectString};
 use znodefs::tls::{ClientFiles, ClientTls};
 use znodefs_tests::{Ensemble, SecureReplica, Spread};
 
+use crate::tls::IDENTITIES;
+
 const ROUNDS: usize = 3;
 
 /// The sessions that are opened at the same time.
@@ -22,6 +24,9 @@ const SETTINGS: &str = "maxClientCnxns=0\nmaxSessionsPerAddress=0\ntickTime=3000
 
 pub fn run() -> Result<()> {
     let count = std::env::args().nth(2).map_or(Ok(10_000), |count| count.parse())?;
+    if let Some(directory) = std::env::args_os().nth(3) {
+        znodefs_tests::binaries::take_from(directory.into());
+    }
     println!("{count} sessions; median and range of {ROUNDS} rounds");
     for with_tls in [false, true] {
         let costs = rounds(|| measure(count, with_tls))?;
@@ -54,13 +59,12 @@ fn rounds<T>(measure: impl AsyncFn() -> Result<T>) -> Result<Vec<T>> {
 /// Opens sessions, and returns them with the time that this took.
 async fn open(
     address: &str,
-    tls: Option<ClientTls>,
+    identities: &[ClientTls],
     count: usize,
     at_once: usize,
 ) -> Result<(Vec<Client>, Duration)> {
     let servers: ConnectString = address.parse()?;
     let options = ClientOptions {
-        tls,
         session_timeout: Duration::from_secs(60),
         connect_timeout: Some(Duration::from_secs(60)),
         ..ClientOptions::default()
@@ -72,7 +76,8 @@ async fn open(
         if number >= at_once {
             clients.push(opening.join_next().await.context("a session")???);
         }
-        let (servers, options) = (servers.clone(), options.clone());
+        let tls = identities.get(number % IDENTITIES).cloned();
+        let (servers, options) = (servers.clone(), ClientOptions { tls, ..options.clone() });
         opening.spawn(async move { Client::connect(&servers, options).await });
     }
     while let Some(client) = opening.join_next().await {
@@ -85,7 +90,7 @@ async fn open(
 async fn rate_at_follower(count: usize, local: bool, at_once: usize) -> Result<f64> {
     let ensemble = Ensemble::start_with(3, 0, &format!("{SETTINGS}localSessionsEnabled={local}\n"));
     let (_clients, duration) =
-        open(&ensemble.address(ensemble.follower()), None, count, at_once).await?;
+        open(&ensemble.address(ensemble.follower()), &[], count, at_once).await?;
     Ok(count as f64 / duration.as_secs_f64())
 }
 
@@ -98,15 +103,19 @@ struct Cost {
 
 async fn measure(count: usize, with_tls: bool) -> Result<Cost> {
     let replica = SecureReplica::start(SETTINGS);
-    let files = ClientFiles {
-        authorities: replica.directory.join("ca.pem"),
-        certificate: Some(replica.client("client")),
-        key: None,
+    let load = |number| {
+        ClientTls::load(ClientFiles {
+            authorities: replica.directory.join("ca.pem"),
+            certificate: Some(replica.client(&format!("client{number}"))),
+            key: None,
+        })
     };
-    let tls = with_tls.then(|| ClientTls::load(files)).transpose()?;
+    let identities =
+        (0..IDENTITIES).filter(|_| with_tls).map(load).collect::<Result<Vec<_>, _>>()?;
     let port = if with_tls { replica.secure } else { replica.plain };
     let (memory, cpu) = (memory(&replica)?, replica.process.cpu_time()?);
-    let (_clients, duration) = open(&format!("localhost:{port}"), tls, count, AT_ONCE).await?;
+    let (_clients, duration) =
+        open(&format!("localhost:{port}"), &identities, count, AT_ONCE).await?;
     let cpu = replica.process.cpu_time()? - cpu;
     let memory = self::memory(&replica)? - memory;
     Ok(Cost {

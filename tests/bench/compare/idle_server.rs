@@ -29,7 +29,7 @@ pub fn measure(runtime: &Runtime, settings: &Settings, results: &mut Results) ->
     });
     let servers = vec![address; 3];
     for reads in [100, 0] {
-        let rate = workload::throughput(runtime, &servers, reads, settings.duration)?;
+        let rate = workload::throughput(runtime, &servers, None, reads, settings.duration)?;
         results.set_generator_limit(reads, rate);
     }
     Ok(())

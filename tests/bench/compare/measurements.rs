@@ -9,7 +9,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use znodefs::CreateMode;
 use znodefs::acl::Acl;
-use znodefs::client::{Client, Delivery, Operations};
+use znodefs::client::{Client, ClientOptions, Delivery, Operations};
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs_tests::WireClient;
@@ -51,11 +51,19 @@ impl Measurement {
             Measurement::Throughput => {
                 for &reads in &settings.reads {
                     let servers = system.addresses();
-                    let rate = workload::throughput(runtime, &servers, reads, settings.duration)?;
+                    let rate = workload::throughput(
+                        runtime,
+                        &servers,
+                        system.tls.as_deref(),
+                        reads,
+                        settings.duration,
+                    )?;
                     results.add_throughput(system, reads, rate);
                 }
                 Ok(())
             }
+            // Its client has no TLS.
+            Measurement::Latency if system.tls.is_some() => Ok(()),
             Measurement::Latency => latency(system, results),
             Measurement::Sessions => runtime.block_on(sessions(settings.sessions, system, results)),
         }
@@ -68,7 +76,13 @@ pub fn warm_up(runtime: &Runtime, system: &System) -> Result<()> {
     let (mut best, mut rounds_without_growth) = (0.0, 0);
     while rounds_without_growth < 3 {
         let servers = system.addresses();
-        let rate = workload::throughput(runtime, &servers, 70, Duration::from_secs(2))?;
+        let rate = workload::throughput(
+            runtime,
+            &servers,
+            system.tls.as_deref(),
+            70,
+            Duration::from_secs(2),
+        )?;
         eprintln!("warming up {}: {rate:.0} requests/s", system.name);
         rounds_without_growth = if rate > best * 1.05 { 0 } else { rounds_without_growth + 1 };
         best = rate.max(best);
@@ -120,6 +134,7 @@ async fn sessions(count: usize, system: &System, results: &mut Results) -> Resul
             clients.push(opening.join_next().await.context("a session")???);
         }
         let (servers, sender) = (servers[number % servers.len()].parse()?, sender.clone());
+        let tls = system.tls.as_ref().map(|tls| tls.client(number));
         opening.spawn(async move {
             let tell = move |delivery: Delivery<'_>| {
                 if matches!(delivery, Delivery::Event(_)) {
@@ -127,7 +142,8 @@ async fn sessions(count: usize, system: &System, results: &mut Results) -> Resul
                     let _ = sender.send(now());
                 }
             };
-            Client::connect_with_sink(&servers, workload::options(), tell).await
+            Client::connect_with_sink(&servers, ClientOptions { tls, ..workload::options() }, tell)
+                .await
         });
     }
     while let Some(client) = opening.join_next().await {

@@ -13,10 +13,9 @@ use crate::compare::failures::Timeline;
 use crate::compare::system::System;
 use crate::compare::{Settings, machine, plots};
 
-/// The page of the guide, and the lines between which its results are.
+/// The page of the guide, and the line that ends a table in it.
 const PAGE: &str = "docs/performance.md";
-const MARKS: [&str; 2] =
-    ["<!-- results: scripts/bench compare --update-docs -->", "<!-- end of results -->"];
+const END: &str = "<!-- end of results -->";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -206,7 +205,11 @@ impl Results {
         timelines: &[Timeline],
         update_docs: bool,
     ) -> Result<()> {
-        let directory = source_directory().join("target/bench");
+        let directory = source_directory().join(if settings.has_tls {
+            "target/bench/tls"
+        } else {
+            "target/bench"
+        });
         fs::create_dir_all(&directory)?;
         let text = format!(
             "Measured on {}:\n\n{}\n{}",
@@ -226,18 +229,21 @@ impl Results {
             "written: compare.md, compare.csv, throughput.svg and failures.svg in {}",
             directory.display()
         );
-        if update_docs {
-            draw(source_directory().join("docs/images"))?;
-            update_page(&text)?;
+        match (update_docs, settings.has_tls) {
+            (false, _) => Ok(()),
+            (true, true) => update_page("compare --tls", &text),
+            (true, false) => {
+                draw(source_directory().join("docs/images"))?;
+                update_page("compare", &text)
+            }
         }
-        Ok(())
     }
 }
 
-fn update_page(results: &str) -> Result<()> {
+fn update_page(command: &str, results: &str) -> Result<()> {
     let path = source_directory().join(PAGE);
     let page = fs::read_to_string(&path)?;
-    let [start, end] = MARKS;
+    let (start, end) = (&format!("<!-- results: scripts/bench {command} --update-docs -->"), END);
     let (before, rest) =
         page.split_once(start).with_context(|| format!("no '{start}' in {PAGE}"))?;
     let (_, after) = rest.split_once(end).with_context(|| format!("no '{end}' in {PAGE}"))?;

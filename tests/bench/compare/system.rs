@@ -1,9 +1,13 @@
 //! The ensembles under comparison, with three servers each.
 
+use std::rc::Rc;
+
 use znodefs_tests::Ensemble;
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
+
+use crate::tls::Certificates;
 
 /// Both have the same limits for clients, all of which come from one address.
 const SETTINGS: &str = "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\n";
@@ -14,24 +18,33 @@ pub struct System {
     /// Its place in the tables.
     pub index: usize,
     pub ensemble: Box<dyn Replicas>,
+    pub tls: Option<Rc<Certificates>>,
 }
 
 impl System {
     /// Starts `znoded`, Debian's ZooKeeper, and the ZooKeeper in `jars`.
-    pub fn start_all(jars: Option<String>, znodes: usize) -> Vec<System> {
+    pub fn start_all(
+        jars: Option<String>,
+        znodes: usize,
+        tls: Option<Rc<Certificates>>,
+    ) -> Vec<System> {
         // The default of the timeout, which `syncLimit` alone would turn off.
-        let settings = format!("{SETTINGS}maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n");
-        let znoded = Box::new(Ensemble::start_with(3, 0, &settings));
-        let mut systems = vec![System { name: "znoded".into(), index: 0, ensemble: znoded }];
+        let mut settings = format!("{SETTINGS}maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n");
+        settings.extend(tls.iter().map(|tls| tls.settings()));
+        let ensemble = Box::new(Ensemble::start_with(3, 0, &settings));
+        let mut systems =
+            vec![System { name: "znoded".into(), index: 0, ensemble, tls: tls.clone() }];
         for jars in [Some(DEBIAN_JARS.to_string()), jars].into_iter().flatten() {
             // The default would be a quarter of the machine's memory for each server.
             let heap_mib = 1024.max(znodes * 4 / 1024);
             let options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
-            let java = Java { jars, options, preload: None };
-            let ensemble = Box::new(ZooKeeperEnsemble::start_with("maxClientCnxns=0\n", java));
+            let mut java = Java { jars, options, preload: None };
+            let mut settings = String::from("maxClientCnxns=0\n");
+            settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
+            let ensemble = Box::new(ZooKeeperEnsemble::start_with(&settings, java));
             let version = version(&ensemble.connect_string());
             let name = format!("ZooKeeper {version}");
-            systems.push(System { name, index: systems.len(), ensemble });
+            systems.push(System { name, index: systems.len(), ensemble, tls: tls.clone() });
         }
         systems
     }

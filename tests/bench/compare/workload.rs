@@ -17,6 +17,7 @@ use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 
 use crate::compare::now;
+use crate::tls::Certificates;
 
 /// The clients of each server.
 const CLIENTS: usize = 4;
@@ -70,11 +71,17 @@ pub async fn prepare(servers: &str) -> Result<()> {
 
 impl Workload {
     /// Starts clients of these servers, each of which may be a list.
-    pub fn start(runtime: &Runtime, servers: &[String], reads_percent: u64) -> Result<Workload> {
+    pub fn start(
+        runtime: &Runtime,
+        servers: &[String],
+        tls: Option<&Certificates>,
+        reads_percent: u64,
+    ) -> Result<Workload> {
         let (counts, stops) = (Arc::new(Counts::default()), Arc::new(AtomicBool::new(false)));
         let connect = |number: usize| {
             let servers = servers[number % servers.len()].parse()?;
-            anyhow::Ok(runtime.block_on(Client::connect(&servers, options()))?)
+            let options = ClientOptions { tls: tls.map(|tls| tls.client(number)), ..options() };
+            anyhow::Ok(runtime.block_on(Client::connect(&servers, options))?)
         };
         let connected: Result<Vec<Client>> = (0..CLIENTS * servers.len()).map(connect).collect();
         let start = |client| {
@@ -104,10 +111,11 @@ impl Workload {
 pub fn throughput(
     runtime: &Runtime,
     servers: &[String],
+    tls: Option<&Certificates>,
     reads_percent: u64,
     duration: Duration,
 ) -> Result<f64> {
-    let workload = Workload::start(runtime, servers, reads_percent)?;
+    let workload = Workload::start(runtime, servers, tls, reads_percent)?;
     // Until all clients are busy.
     pause(duration / 5);
     let (start, before): (Instant, u64) = (now(), workload.count());

@@ -11,6 +11,8 @@ use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
 use znodefs_tests::{Directory, Process, binary, wait_for};
 
+use crate::tls::Certificates;
+
 /// The mounts that start at the same time.
 const AT_ONCE: usize = 8;
 
@@ -46,7 +48,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    pub fn start(servers: &str, count: usize) -> Result<Hosts> {
+    pub fn start(servers: &str, count: usize, tls: Option<&Certificates>) -> Result<Hosts> {
         let directory = Directory::new();
         let mut shell = Command::new("sh");
         shell.args(["-c", CLEANUP, "cleanup"]).arg(&*directory).process_group(0);
@@ -60,6 +62,9 @@ impl Hosts {
             if number < count {
                 let mountpoint = all.directory.subdirectory(&number.to_string());
                 let mut command = Command::new(binary("znode-mount"));
+                if let Some(tls) = tls {
+                    command.args(["-o", &tls.mount_options(number)?]);
+                }
                 command.args(["-f", servers]).arg(&mountpoint);
                 let process = Process::spawn(&mut command, &mountpoint.with_extension("log"));
                 all.hosts.push(Host { process, mountpoint });

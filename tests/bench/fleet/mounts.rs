@@ -34,6 +34,13 @@ struct Fleet {
     mounts: Hosts,
 }
 
+#[derive(Clone, Copy)]
+enum Leader {
+    Stays,
+    HandsOver,
+    Dies,
+}
+
 /// What some work has cost.
 struct Cost {
     events: f64,
@@ -52,7 +59,7 @@ impl Cost {
 pub fn measure(system: System, count: usize, waiters: &[usize], column: &mut Column) -> Result<()> {
     system.create_tree(count);
     let servers = system.servers.connect_string();
-    let mounts = Hosts::start(&servers, count)?;
+    let mounts = Hosts::start(&servers, count, system.tls.as_ref())?;
     let mut fleet = Fleet { mounts, system };
     each(&fleet.mounts, |host, mount| {
         fs::read(mount.join(format!("hosts/{host}/status")))?;
@@ -67,11 +74,14 @@ pub fn measure(system: System, count: usize, waiters: &[usize], column: &mut Col
         let label = format!("`flock` with {waiters} waiters: handovers per second");
         add(column, &label, fleet.handovers(*waiters)?);
     }
-    let requests = fleet.requests()?;
-    let killed = fleet.failover("leader killed", &requests, column)?;
+    fleet.failover("no election", Leader::Stays, &fleet.requests()?, column)?;
+    if fleet.system.kind.is_znoded {
+        fleet.failover("`transfer-leader`", Leader::HandsOver, &fleet.requests()?, column)?;
+    }
+    let killed = fleet.failover("leader killed", Leader::Dies, &fleet.requests()?, column)?;
     fleet.system.servers.start_again(killed);
     let requests = fleet.register_and_read()?;
-    fleet.failover("leader killed while busy", &requests, column).map(drop)
+    fleet.failover("leader killed while busy", Leader::Dies, &requests, column).map(drop)
 }
 
 /// Does something on every mount.
@@ -272,8 +282,14 @@ impl Fleet {
         self.requests_so_far()
     }
 
-    /// Kills the leader, and returns its ID.
-    fn failover(&mut self, label: &str, requests: &[f64], column: &mut Column) -> Result<u8> {
+    /// Publishes a value just after something has happened to the leader. Returns that one's ID.
+    fn failover(
+        &mut self,
+        label: &str,
+        fate: Leader,
+        requests: &[f64],
+        column: &mut Column,
+    ) -> Result<u8> {
         let sessions = || self.mounts.iter().map(|mount| status(mount, "session", "id "));
         let before = sessions().collect::<Result<Vec<_>>>()?;
         let requests_before: f64 = requests.iter().sum();
@@ -293,7 +309,11 @@ impl Fleet {
         set("before\n")?;
         let elections = Elections::watch(vec![survivor.clone()]);
         let start = Instant::now();
-        self.system.servers.kill(leader);
+        match fate {
+            Leader::Stays => {}
+            Leader::HandsOver => self.system.transfer_leader(survivor)?,
+            Leader::Dies => self.system.servers.kill(leader),
+        }
         set("after\n")?;
         each(&self.mounts, |_, mount| {
             let read = || fs::read(mount.join("etc/app")).ok().filter(|value| value == b"after\n");

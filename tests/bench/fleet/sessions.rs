@@ -9,11 +9,13 @@ use anyhow::{Context, Result, ensure};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use znodefs::client::{Client, ClientOptions, ConnectString, Delivery, Operations};
+use znodefs::tls::ClientTls;
 use znodefs::wire::AddWatchMode;
 use znodefs_tests::{Spread, WireClient};
 
 use crate::fleet::system::System;
 use crate::fleet::{Column, add, milliseconds};
+use crate::tls::Certificates;
 
 const PERIOD: Duration = Duration::from_secs(4);
 
@@ -27,7 +29,8 @@ pub fn measure(mut system: System, count: usize, column: &mut Column) -> Result<
     let leader = system.servers.leader();
     let address = system.addresses[usize::from(leader) - 1].clone();
     let (runtime, notified) = (Runtime::new()?, Arc::new(AtomicUsize::new(0)));
-    let clients = runtime.block_on(open_all(address.parse()?, count, &notified))?;
+    let clients =
+        runtime.block_on(open_all(address.parse()?, count, system.tls.as_ref(), &notified))?;
     let mut cpu = || system.cpu(&[leader]).map(milliseconds);
 
     let before = cpu()?;
@@ -84,6 +87,7 @@ pub fn measure(mut system: System, count: usize, column: &mut Column) -> Result<
 async fn open_all(
     servers: ConnectString,
     count: usize,
+    tls: Option<&Certificates>,
     notified: &Arc<AtomicUsize>,
 ) -> Result<Vec<Client>> {
     let (mut opening, mut opened) = (JoinSet::new(), Vec::new());
@@ -91,7 +95,12 @@ async fn open_all(
         if host >= AT_ONCE {
             opened.push(opening.join_next().await.context("a session")???);
         }
-        opening.spawn(open(servers.clone(), host, notified.clone()));
+        opening.spawn(open(
+            servers.clone(),
+            host,
+            tls.map(|tls| tls.client(host)),
+            notified.clone(),
+        ));
     }
     while let Some(client) = opening.join_next().await {
         opened.push(client??);
@@ -104,6 +113,7 @@ async fn open_all(
 async fn open(
     servers: ConnectString,
     host: usize,
+    tls: Option<ClientTls>,
     notified: Arc<AtomicUsize>,
 ) -> Result<(usize, Client)> {
     let sink = move |delivery: Delivery<'_>| {
@@ -111,7 +121,7 @@ async fn open(
             notified.fetch_add(1, Ordering::Relaxed);
         }
     };
-    let options = ClientOptions { connect_timeout: Some(LIMIT), ..ClientOptions::default() };
+    let options = ClientOptions { tls, connect_timeout: Some(LIMIT), ..ClientOptions::default() };
     let client = Client::connect_with_sink(&servers, options, sink).await?;
     client.add_watch("/", AddWatchMode::PersistentRecursive).await?;
     client.filter_watch().await?;

@@ -1,54 +1,77 @@
 //! Three servers of one kind, with the tree of a fleet and their counters.
 
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use znodefs::acl::digest_id;
 use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode};
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::zookeeper::Java;
-use znodefs_tests::{Ensemble, WireClient};
+use znodefs_tests::{Ensemble, WireClient, binary};
+
+use crate::tls::Certificates;
+
+const SUPERUSER: &str = "super:secret";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Znoded,
-    ZooKeeper,
+pub struct Kind {
+    pub is_znoded: bool,
+    has_tls: bool,
 }
 
 impl Kind {
     pub fn parse(name: &str) -> Result<Kind> {
-        match name {
-            "znoded" => Ok(Kind::Znoded),
-            "zookeeper" => Ok(Kind::ZooKeeper),
-            _ => bail!("invalid system '{name}': expected znoded or zookeeper"),
+        let server = name.strip_suffix("-tls").unwrap_or(name);
+        if !["znoded", "zookeeper"].contains(&server) {
+            bail!("invalid system '{name}': expected znoded or zookeeper, with or without -tls");
         }
+        Ok(Kind { is_znoded: server == "znoded", has_tls: server != name })
     }
 
-    pub fn name(self) -> &'static str {
-        if self == Kind::Znoded { "znoded" } else { "ZooKeeper" }
+    pub fn name(self) -> String {
+        let server = if self.is_znoded { "znoded" } else { "ZooKeeper" };
+        format!("{server}{}", if self.has_tls { " with TLS" } else { "" })
     }
 }
 
 pub struct System {
+    pub kind: Kind,
     pub servers: Box<dyn Replicas>,
     pub addresses: Vec<String>,
+    pub tls: Option<Certificates>,
 }
 
 impl System {
-    pub fn start(kind: Kind) -> System {
-        // All clients have one address. The last key has its default, which the harness turns off.
-        let settings = "maxClientCnxns=0\nmaxSessionsPerAddress=0\nquorum.peerTimeout=1000\n";
-        let servers: Box<dyn Replicas> = match kind {
-            Kind::Znoded => Box::new(Ensemble::start_with(3, 0, settings)),
-            Kind::ZooKeeper => {
-                let java = Java { options: vec!["-Xmx1g".into()], ..Java::default() };
-                Box::new(ZooKeeperEnsemble::start_with("maxClientCnxns=0\n", java))
-            }
+    pub fn start(kind: Kind) -> Result<System> {
+        let tls = kind.has_tls.then(Certificates::create).transpose()?;
+        // All clients have one address.
+        let mut settings = String::from("maxClientCnxns=0\n");
+        let servers: Box<dyn Replicas> = if kind.is_znoded {
+            // The timeout has its default, which the harness turns off.
+            settings += "maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n";
+            settings += &format!("superDigest={}\n", digest_id(SUPERUSER));
+            settings.extend(tls.iter().map(Certificates::settings));
+            Box::new(Ensemble::start_with(3, 0, &settings))
+        } else {
+            let mut java = Java { options: vec!["-Xmx1g".into()], ..Java::default() };
+            settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
+            Box::new(ZooKeeperEnsemble::start_with(&settings, java))
         };
         let addresses = servers.connect_string().split(',').map(str::to_string).collect();
-        System { servers, addresses }
+        Ok(System { kind, servers, addresses, tls })
+    }
+
+    /// Makes another replica the leader.
+    pub fn transfer_leader(&self, through: &str) -> Result<()> {
+        let mut znode = Command::new(binary("znode"));
+        znode.args(["-s", through, "--auth", &format!("digest:{SUPERUSER}")]);
+        let ran = znode.args(["ensemble", "transfer-leader"]).output()?;
+        ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+        Ok(())
     }
 
     /// Creates `etc/app`, `lock`, `private`, and for each host `hosts/N/status` and `members/N`.
