@@ -115,7 +115,21 @@ fn short_servers(matches: &ArgMatches) -> Option<ConnectString> {
 
 /// Returns the definition of the command line.
 fn definition() -> clap::Command {
-    with_servers_after_commands(Cli::command())
+    with_servers_after_commands(without_unused_options(Cli::command()))
+}
+
+/// Leaves the options of a connection out of the help of commands that open none. They are still
+/// accepted.
+fn without_unused_options(command: clap::Command) -> clap::Command {
+    let is_unused = |it: &&clap::Arg| it.is_global_set() && it.get_help_heading().is_some();
+    let hidden: Vec<_> =
+        command.get_arguments().filter(is_unused).map(|it| it.clone().hide(true)).collect();
+    command.mut_subcommand("ensemble", |ensemble| {
+        ensemble.mut_subcommands(|command| match command.get_name() {
+            "init" | "renew" | "hosts" => command.args(&hidden),
+            _ => command,
+        })
+    })
 }
 
 fn with_servers_after_commands(command: clap::Command) -> clap::Command {

@@ -342,11 +342,7 @@ impl ConnectionDriver {
                 progress = stream.read_or_writable(&mut input, writes) => match progress {
                     Ok(SocketReady::Writable) => Ok(()),
                     Ok(SocketReady::Read(0)) => Err("server closed the connection".into()),
-                    Ok(SocketReady::Read(_)) if is_tls_alert(&input, &stream) => Err(
-                        "the server requires TLS on this port: use its clientPort, or name its \
-                         authority (tls-ca)"
-                            .into(),
-                    ),
+                    Ok(SocketReady::Read(_)) if is_tls_alert(&input, &stream) => Err(REQUIRES_TLS.into()),
                     Ok(SocketReady::Read(_)) => {
                         self.session.receive(&mut input, self.start.elapsed(), &mut self.handler)
                     }
@@ -440,8 +436,11 @@ async fn found(search: &mut Option<LagSearch>) -> CandidateAddress {
     }
 }
 
+pub(crate) const REQUIRES_TLS: &str =
+    "the server requires TLS on this port: use its clientPort, or name its authority (tls-ca)";
+
 /// Returns whether a server has answered a connection without TLS with a TLS alert. A frame does
 /// not begin like this: its length would be 352 MB.
-fn is_tls_alert(input: &[u8], stream: &Transport) -> bool {
+pub(crate) fn is_tls_alert(input: &[u8], stream: &Transport) -> bool {
     !stream.is_encrypted() && input.starts_with(&[0x15, 0x03])
 }

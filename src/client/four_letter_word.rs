@@ -5,6 +5,7 @@ use std::io;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
+use crate::connection::{REQUIRES_TLS, is_tls_alert};
 use crate::tls::{ClientTls, Transport};
 
 /// The maximum length of an answer in bytes.
@@ -36,6 +37,9 @@ pub(super) async fn ask(
         if transport.read(&mut answer).await? == 0 {
             break;
         }
+    }
+    if is_tls_alert(&answer, &transport) {
+        return Err(io::Error::other(REQUIRES_TLS));
     }
     String::from_utf8(answer.into()).map_err(|error| io::Error::other(error.utf8_error()))
 }

@@ -23,6 +23,19 @@ fn is_refused(machines: &Machines, script: &str, reason: &str) {
 }
 
 #[test]
+fn commands_without_a_connection_accept_its_options_and_do_not_list_them() {
+    let directory = znodefs_tests::Directory::new();
+    let shell = znodefs_tests::Shell::new(&directory);
+    let shell = shell.variable("ZNODE", znodefs_tests::binary("znode").display());
+    let help = |command| shell.sh(&format!("$ZNODE ensemble {command} --help")).ok();
+    for command in ["init", "renew", "hosts"] {
+        assert!(!help(command).contains("--tls-ca"), "{}", help(command));
+    }
+    assert!(help("status").contains("--tls-ca"));
+    shell.sh("$ZNODE --timeout 1s ensemble init prod zk1 --servers other").ok();
+}
+
+#[test]
 fn secrets_are_private_and_settings_are_readable_whatever_the_umask() {
     let Some(machines) = initialized() else { return };
     assert_eq!(machines.sh("admin", "find prod -perm /77").ok(), "");

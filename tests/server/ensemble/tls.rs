@@ -197,6 +197,22 @@ fn the_authority_can_be_replaced_without_a_restart() {
 }
 
 #[test]
+fn the_status_says_why_tls_has_failed() {
+    let replica = znodefs_tests::SecureReplica::start("");
+    replica.client("admin");
+    let status = |options: &str| {
+        let znode = binary("znode");
+        replica.sh(&format!("{} -s 127.0.0.1:$SECURE {options} ensemble status", znode.display()))
+    };
+    let cases =
+        [("--tls-ca ca.pem --tls-cert admin.pem", "is for localhost"), ("", "requires TLS")];
+    for (options, reason) in cases {
+        let output = status(options).output();
+        assert!(output.contains(reason), "{output:?}");
+    }
+}
+
+#[test]
 fn certificates_that_would_fail_at_the_next_election_are_reported() {
     let directory = Directory::new();
     let authority = Authority::new("authority");
