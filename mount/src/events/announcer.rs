@@ -1,6 +1,9 @@
 //! Keeps the [`Announced`] state and the [`RemoteChanges`] in step: each change moves from the
 //! queue to the state when it is replayed, and one that does not fit makes a comparison due.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use znodefs::client::SessionState;
 use znodefs::{Zxid, path};
 
@@ -18,6 +21,9 @@ pub(crate) struct Announcer {
     /// The last transaction of which all events have arrived. A mount that only listens gets no
     /// replies, and would otherwise compare everything that it has heard since the last one.
     heard: Zxid,
+    /// The last transaction with which this mount has set a znode that had changes to replay. Those
+    /// record older values, and no comparison may report this one again.
+    set_here: HashMap<Arc<str>, Zxid>,
 }
 
 /// What the replay of a change has shown to programs.
@@ -28,6 +34,8 @@ pub(crate) struct Replayed {
     pub has_value: bool,
     /// The type of the inode that the kernel now holds under that name.
     pub held: Option<Shape>,
+    /// The state that it has shown includes this transaction.
+    pub as_of: Zxid,
 }
 
 impl Announcer {
@@ -36,7 +44,7 @@ impl Announcer {
         announced.survey_again();
         changes.take_back();
         let is_comparison_due = announced.missed().is_some();
-        Announcer { announced, changes, is_comparison_due, heard: Zxid::ZERO }
+        Announcer { announced, changes, is_comparison_due, ..Announcer::default() }
     }
 
     /// Records an event, and whether it is known to be the last of its transaction.
@@ -76,24 +84,34 @@ impl Announcer {
         let zxid = change.zxid.unwrap_or(Zxid::ZERO);
         match change.kind {
             ZnodeChangeKind::Created => {
-                self.changes.overtake(znode, LocalChange::Created);
+                self.changes.overtake(znode, LocalChange::Created, None);
                 let kind = held.map_or(AnnouncedKind::Unknown, AnnouncedKind::of);
                 self.told_existing(znode, Child::created(zxid, kind));
             }
-            ZnodeChangeKind::Changed => self.announced.told_set(znode, zxid),
+            ZnodeChangeKind::Changed => {
+                self.announced.told_set(znode, zxid);
+                if self.changes.is_pending(znode) {
+                    self.set_here.insert(znode[..].into(), zxid);
+                    self.changes.stop_merging(znode);
+                }
+            }
             ZnodeChangeKind::Deleted => {
-                self.changes.overtake(znode, LocalChange::Removed);
+                self.changes.overtake(znode, LocalChange::Removed, None);
                 self.announced.told_deleted(znode);
             }
         }
     }
 
-    /// Records the target of a local rename. That may have set the data of a znode whose creation
-    /// was still to be reported.
-    pub(crate) fn name_taken(&mut self, znode: &str) {
-        self.changes.overtake(znode, LocalChange::Replaced);
-        if self.announced.child(znode).is_none() {
-            self.announced.told(znode, Child::default());
+    /// Records the target of a local rename that has begun after the transaction `begun`. It may
+    /// have set the data of a znode whose creation was still to be reported.
+    pub(crate) fn name_taken(&mut self, znode: &str, begun: Zxid) {
+        let known = self.announced.child(znode);
+        let last_set = known.map(|known| known.mzxid).max(self.set_here.get(znode).copied());
+        // The events of later changes can arrive before the call ends.
+        self.changes.overtake(znode, LocalChange::Replaced, last_set.filter(|it| *it > begun));
+        // The changes that it has overtaken may have replaced the znode.
+        if known.is_none() || self.changes.is_overtaken(znode) {
+            self.announced.told(znode, Child { czxid: Zxid::ZERO, ..known.unwrap_or_default() });
         }
     }
 
@@ -117,7 +135,7 @@ impl Announcer {
             return;
         }
         let before = self.announced.child(znode);
-        let created = now.map_or(remote.zxid.unwrap_or(remote.after), |now| now.stat.czxid);
+        let created = now.map_or(replayed.as_of.max(remote.after), |now| now.stat.czxid);
         let same = before.filter(|before| before.czxid == created);
         // A znode that was created after the last event is announced by its own event. After an
         // outage only a comparison finds it, so it must not be marked as announced.
@@ -139,16 +157,13 @@ impl Announcer {
             }
         }
         let Some(now) = now else { return };
-        // This mount has set a value after `now` was read. No comparison may report that again.
-        if let Some(own) = same.filter(|same| same.mzxid > now.stat.mzxid.max(remote.after)) {
-            self.announced.told_set(znode, own.mzxid);
-        }
         if replayed.has_value {
             self.changes.value_replayed(znode, now.stat.mzxid);
         } else if remote.compared.is_none() && self.announced.missed_of(znode).is_some() {
             // The value may have been set during an outage, so that no event will report it.
             self.announced.told_set(znode, same.unwrap_or_default().mzxid);
         }
+        self.keep_own_value(znode);
         if let Some(shape) =
             replayed.appeared.filter(|_| now.stat.version == 0 && !now.is_unfinished())
         {
@@ -156,7 +171,7 @@ impl Announcer {
         }
     }
 
-    /// Like [`Announcer::record_replay`], if later changes have led to the present state.
+    /// Like [`Announcer::replayed`], if later changes have led to the present state.
     pub(crate) fn past_replayed(
         &mut self,
         znode: &str,
@@ -170,6 +185,15 @@ impl Announcer {
             None if remote.was_there => self.announced.told_replaced(znode),
             None => {}
         }
+        self.keep_own_value(znode);
+    }
+
+    fn keep_own_value(&mut self, znode: &str) {
+        if let (Some(&own), Some(child)) = (self.set_here.get(znode), self.announced.child(znode))
+            && own > child.mzxid
+        {
+            self.announced.told_set(znode, own);
+        }
     }
 
     fn told_existing(&mut self, znode: &str, child: Child) {
@@ -182,6 +206,11 @@ impl Announcer {
     /// Removes a replayed change from the queue.
     pub(crate) fn finish(&mut self, znode: &str, number: u64) {
         self.changes.finish(number);
+        if self.changes.is_empty() {
+            self.set_here = HashMap::new();
+        } else if self.set_here.contains_key(znode) && !self.changes.is_pending(znode) {
+            self.set_here.remove(znode);
+        }
         if !self.changes.has_compared(znode) {
             self.announced.settle(znode);
         }

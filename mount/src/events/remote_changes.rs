@@ -154,6 +154,9 @@ struct History {
     overtaken_below: u64,
     #[serde(skip)]
     overtaken_by: LocalChange,
+    /// No later change is merged into those below this number, since a local call came in between.
+    #[serde(skip)]
+    merges_from: u64,
 }
 
 /// All changes to replay. They stay here until they are finished.
@@ -262,14 +265,31 @@ impl RemoteChanges {
         }
     }
 
-    /// Records a local change of a name.
-    pub(crate) fn overtake(&mut self, znode: &str, local: LocalChange) {
+    /// Records a local change of a name. Without its transaction, it is newer than the whole queue.
+    pub(crate) fn overtake(&mut self, znode: &str, local: LocalChange, zxid: Option<Zxid>) {
+        let is_later = |number: &u64| {
+            let (_, change) = &self.changes[number];
+            zxid.is_some_and(|zxid| change.after >= zxid || change.zxid > Some(zxid))
+        };
         if let Some(history) = self.znodes.get_mut(znode) {
-            history.overtaken_below = self.next_number;
+            let later = history.numbers.iter().copied().find(is_later);
+            history.overtaken_below = later.unwrap_or(self.next_number);
             history.overtaken_by = local;
         }
         let arriving = self.renames.iter().filter(|(_, rename)| *rename.to == *znode);
-        self.overtaken_targets.extend(arriving.map(|(number, _)| (*number, local)));
+        let earlier = arriving.map(|(number, _)| *number).filter(|number| !is_later(number));
+        self.overtaken_targets.extend(earlier.map(|number| (number, local)));
+    }
+
+    /// Keeps the next changes of a znode apart from the queued ones.
+    pub(crate) fn stop_merging(&mut self, znode: &str) {
+        if let Some(history) = self.znodes.get_mut(znode) {
+            history.merges_from = self.next_number;
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
     }
 
     /// Returns the last local change of a name if it is newer than the next change to replay.
@@ -291,7 +311,11 @@ impl RemoteChanges {
         let taken = self.directories.get(directory).and_then(|queue| queue.taken);
         let fixed = taken.max(self.renames.keys().next_back().copied());
         let last = self.znodes.get(znode).and_then(|history| {
-            history.numbers.back().copied().filter(|last| *last >= history.overtaken_below)
+            history
+                .numbers
+                .back()
+                .copied()
+                .filter(|last| *last >= history.overtaken_below.max(history.merges_from))
         });
         let merges = last > fixed && (remote.last.is_none() || !self.is_exact());
         if let Some((_, known)) = last.filter(|_| merges).and_then(|it| self.changes.get_mut(&it))

@@ -218,28 +218,26 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
 }
 
 /// Returns the steps that report a removal after a program here has created the name again. The
-/// kernel has reported that creation first, so it is repeated to end with the right state.
-pub(super) fn late_removal(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
-    let is_due = view.changes().overtaken_by(case.znode) == Some(LocalChange::Created);
-    let mut steps = Vec::new();
-    for place in places(view, case.znode).into_iter().filter(|_| is_due) {
-        let held = view.inodes().find(place.parent, &place.name);
-        let shape = old_shape(view, case.znode, held);
-        let placeholder = |appears| Intent::Placeholder { shape, path: case.znode.into(), appears };
-        steps.push(place.step(removal(shape), Intent::Late(placeholder(false).into())));
-        let action =
-            if shape == Shape::File { ReplayAction::BeginFile } else { creation(shape, true) };
-        let intent = held.map_or(placeholder(true), |held| Intent::Appear {
-            shape,
-            path: case.znode.into(),
-            znode: held.znode.clone(),
-        });
+/// kernel has reported that creation first, so a step that `appears` repeats it.
+pub(super) fn late_step(view: &KernelView, case: &Case<'_>, appears: bool) -> Vec<ReplayStep> {
+    let is_due = view.changes().overtaken_by(case.znode) == Some(LocalChange::Created)
         // The kernel has reported a name with a suffix under that name only.
-        if !case.later.is_suffixed {
-            steps.push(place.step(action, Intent::Late(intent.into())));
-        }
-    }
-    steps
+        && !(appears && case.later.is_suffixed);
+    let step = |place: Place| {
+        let held = view.inodes().find(place.parent, &place.name);
+        let (shape, path) = (old_shape(view, case.znode, held), case.znode.into());
+        let intent = match held.filter(|_| appears) {
+            Some(held) => Intent::Appear { shape, path, znode: held.znode.clone() },
+            None => Intent::Placeholder { shape, path, appears },
+        };
+        let action = match shape {
+            _ if !appears => removal(shape),
+            Shape::File => ReplayAction::BeginFile,
+            _ => creation(shape, true),
+        };
+        place.step(action, Intent::Late(intent.into()))
+    };
+    places(view, case.znode).into_iter().filter(|_| is_due).map(step).collect()
 }
 
 /// Returns the type under which programs know a name.

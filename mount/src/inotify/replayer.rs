@@ -344,13 +344,22 @@ impl Replayer {
 
     /// Reports a removal if a local creation has overtaken it.
     async fn remove_late(&self, kernel: &dyn Kernel, case: &Case<'_>) {
-        let steps = plan::late_removal(&self.cache.lock(), case);
+        let plan = |appears| plan::late_step(&self.cache.lock(), case, appears);
+        let [removal, creation] = [false, true].map(plan);
+        if self.execute_late(kernel, removal).await && !self.execute_late(kernel, creation).await {
+            // A program has replaced the file since the plan.
+            self.execute_late(kernel, plan(true)).await;
+        }
+    }
+
+    async fn execute_late(&self, kernel: &dyn Kernel, steps: Vec<ReplayStep>) -> bool {
         for step in &steps {
             kernel.expire_names(step.parent, vec![step.command.name.clone()]).await;
             if self.execute(kernel, step).await.is_err() {
-                return;
+                return false;
             }
         }
+        true
     }
 
     /// Replays a change for the inodes that the znode's name does not lead to.
@@ -431,6 +440,11 @@ fn record_replay(view: &mut KernelView, case: &Case<'_>, steps: &[ReplayStep]) {
     });
     // The value may be that of a later change, whose close is still to be reported.
     let has_value = has_value && !case.remote.omits_close;
-    let replayed = Replayed { appeared, has_value, held: view.inodes().shown_shape(case.znode) };
+    let replayed = Replayed {
+        appeared,
+        has_value,
+        held: view.inodes().shown_shape(case.znode),
+        as_of: case.as_of,
+    };
     view.advance(ReplayProgress::Replayed(case.znode, &case.remote, case.now, replayed));
 }

@@ -15,7 +15,7 @@ use super::lock_znode::{self, NewZnode};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use super::moved::{NO_INODE, in_place, refresh};
 use crate::cache::recent::Act;
-use crate::cache::{Dentry, Inode};
+use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::OpenFile;
@@ -159,7 +159,11 @@ pub(crate) async fn create(
     let opener = files::process_of(fs, caller).await;
     let open_mode = fs.access.open_mode(flags);
     let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
-        None => Box::pin(open_existing(fs, caller, &new, flags)).await?,
+        None => {
+            let (entry, inode, opened) = Box::pin(open_existing(fs, caller, &new, flags)).await?;
+            fs.cache.lock().record(Outcome::OpenedAsNew(&inode.path));
+            (entry, inode, opened)
+        }
         Some(NewEntry { entry, inode, znode }) => {
             let file = match new.suffix.sequential {
                 true => OpenFile::sequential(open_mode, opener, &inode.name),

@@ -186,6 +186,7 @@ pub(crate) async fn rename(
     let meant: Vec<_> = [old, new].into_iter().chain(source).collect();
     for attempt in 0..ATTEMPTS_MAX {
         let is_current = has_caught_up() || attempt > 0;
+        let begun = fs.tree.service().last_zxid();
         let result = match kind {
             RenameKind::Exchange => try_exchange(fs, &from, &to).await,
             kind if moves_data => data::try_move(fs, &from, &to, kind).await,
@@ -204,7 +205,7 @@ pub(crate) async fn rename(
             // The kernel moves its cached names, which no late replay may take for earlier files.
             let exchanged = Some(&from).filter(|_| kind == RenameKind::Exchange);
             for place in exchanged.into_iter().chain([&to]).filter(|it| it.shown != naming::DATA) {
-                fs.cache.lock().record(Outcome::NameTaken(&place.path));
+                fs.cache.lock().record(Outcome::NameTaken(&place.path, begun));
             }
             return Ok(());
         }

@@ -182,6 +182,14 @@ fn descriptors_write_to_their_own_file_or_nowhere(hosts: &Hosts) {
     drop(held);
     assert_eq!(hosts.on_a("cat state"), "new\n");
 
+    hosts.on_a("mkdir d");
+    hosts.on_b("true");
+    let empty = File::create(hosts.b.join("d/c")).unwrap();
+    hosts.on_a("echo value > x; ls d/c");
+    hosts.unnoticed(|| hosts.on_a("mv x d/c; mv d e"));
+    drop(empty);
+    assert_eq!(hosts.on_b("cat e/c"), "value\n");
+
     // Other names, and the same name with another value.
     for (old, file, new, input) in [
         ("/job1", "/job1/scratch", "/job2", "/job2/input"),

@@ -12,14 +12,20 @@ fn unmount(place: &Place) {
 }
 
 #[test]
-fn the_directory_is_sealed_although_no_server_answers() {
+fn only_a_mount_that_works_seals_its_directory() {
     if !Feature::ImmutableFiles.is_available() {
         return;
     }
     let place = Place::new();
     let nobody = format!("127.0.0.1:{}", free_port());
-    place.mount(&["-o", "seal,noseal,connect_timeout=100ms", &nobody]).fails(&nobody);
+    place.mount(&["-o", "seal,connect_timeout=100ms", &nobody]).fails(&nobody);
     place.sh("mkdir $MNT/lock && rmdir $MNT/lock").ok();
+    let server = Znoded::start();
+    place.mount(&["-o", "seal,noseal", &server.address()]).ok();
+    unmount(&place);
+    place.sh("mkdir $MNT/lock && rmdir $MNT/lock").ok();
+    place.mount(&["-o", "seal", &server.address()]).ok();
+    unmount(&place);
     place.mount(&["-o", "seal,connect_timeout=100ms", &nobody]).fails(&nobody);
     place.sh("mkdir $MNT/lock").fails("Operation not permitted");
     place.sh("chattr -i $MNT && mkdir $MNT/lock").ok();

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use znodefs::{Acl, Stat};
+use znodefs::{Acl, Stat, Zxid};
 
 use super::KernelView;
 use crate::cache::{Dentry, Inode, Moment};
@@ -24,8 +24,11 @@ pub(crate) enum Outcome<'a> {
     /// The znode at a path has got this ACL from a rename, or from a private directory above it.
     AclReplaced(&'a str, &'a Arc<[Acl]>),
     Exchanged(Dentry<'a>, Dentry<'a>),
-    /// A local rename has ended at this path. No late replay may take it for an earlier file.
-    NameTaken(&'a str),
+    /// A local rename that has begun after this transaction has ended at this path. No late replay
+    /// may take it for an earlier file.
+    NameTaken(&'a str, Zxid),
+    /// The kernel reports an existing file as created, so watchers must also hear of its deletion.
+    OpenedAsNew(&'a str),
     /// Neither this reply nor earlier pending ones may be cached.
     AnsweredFromMemory,
 }
@@ -47,7 +50,8 @@ impl KernelView {
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
-            Outcome::NameTaken(path) => announcer.name_taken(path),
+            Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
+            Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }
@@ -144,6 +148,9 @@ impl KernelView {
 
     pub(crate) fn keep_removed(&mut self, inode: &Inode, content: Bytes) {
         let value = Content { data: Some(content), stat: inode.znode.stat };
-        self.answers.removed.insert(inode.number.into(), value, self.answers.now);
+        // The kernel may have forgotten the inode while its content was requested.
+        if self.inodes.get(inode.number).is_some() {
+            self.answers.removed.insert(inode.number.into(), value, self.answers.now);
+        }
     }
 }

@@ -58,6 +58,24 @@ async fn removals_and_renames_report_who_made_them() {
 }
 
 #[tokio::test]
+async fn a_descriptor_stays_with_its_file_when_a_replacement_loses_the_reply() {
+    let mount = Mount::new();
+    mount.tree.create("/config", Some("old"));
+    mount.tree.create("/new", Some("new"));
+    let [replaced, moved] = [
+        mount.open("/config", libc::O_WRONLY | libc::O_APPEND).await.unwrap(),
+        mount.open("/new", libc::O_WRONLY | libc::O_APPEND).await.unwrap(),
+    ];
+    lose(&mount, OpCode::Multi, true, |_| {});
+    mount.rename("/new", "/config").await.unwrap();
+    let _ = mount.write(replaced, 0, " lost").await;
+    let _ = mount.close(replaced).await;
+    mount.write(moved, 0, " kept").await.unwrap();
+    mount.close(moved).await.unwrap();
+    assert_eq!(mount.tree.data("/config").as_deref(), Some("new kept"));
+}
+
+#[tokio::test]
 async fn a_file_is_readable_after_its_replacement_has_lost_the_reply() {
     let mount = Mount::new();
     mount.tree.create("/config", Some("old"));

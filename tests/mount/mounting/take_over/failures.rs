@@ -74,6 +74,20 @@ fn a_mount_that_cannot_come_to_rest_goes_on() {
 }
 
 #[test]
+fn a_stopped_predecessor_is_named_and_goes_on_later() {
+    let server = Znoded::start();
+    let mut mount = Mount::of(&server.address(), &["-o", "timeout=40"]);
+    mount.sh("mkdir member@eph").ok();
+    let pid = Pid::from_raw(mount.process().pid() as i32);
+    send(pid, Signal::SIGSTOP);
+    let ran = attempt(&mount, &[&server.address()]);
+    send(pid, Signal::SIGCONT);
+    ran.says_only(1, &["does not answer", &format!("kill -CONT {pid}")]);
+    mount.sh("rmdir member@eph").ok();
+    assert_eq!(mount.process().exit_status(), None);
+}
+
+#[test]
 fn a_successor_that_hangs_is_given_up() {
     if !Feature::Tracing.is_available() {
         return;
