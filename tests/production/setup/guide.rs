@@ -11,7 +11,8 @@ use znodefs_tests::binaries::source_directory;
 
 use super::machines::Machines;
 
-const HOSTS: [&str; 10] = ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1"];
+const HOSTS: [&str; 12] =
+    ["zk1", "zk2", "zk3", "zk4", "zk5", "zk6", "zk7", "web1", "web2", "db1", "vm1", "vm2"];
 
 struct Step<'a> {
     host: &'a str,
