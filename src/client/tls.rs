@@ -6,6 +6,7 @@ pub mod certificate;
 #[doc(hidden)]
 pub mod errors;
 mod holder;
+mod ordinary;
 mod restrictions;
 mod signature;
 #[doc(hidden)]

@@ -71,8 +71,7 @@ pub struct ChildCommand {
 impl ChildCommand {
     pub fn start(line: &CommandLine<'_>) -> Result<ChildCommand, Failure> {
         // Makes orphans of the command our children, so that SIGCHLD reports their exit. Kernels
-        // before
-        // 3.4 cannot; polling finds the orphans there.
+        // before 3.4 cannot; polling finds the orphans there.
         let _ = nix::sys::prctl::set_child_subreaper(true);
         let earlier_children = process_tree::own_children();
         let mut terminal = Terminal::open();

@@ -5,7 +5,10 @@
 
 use std::collections::HashSet;
 
+use nix::errno::Errno;
+use nix::sys::prctl::get_child_subreaper;
 use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getpid};
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
@@ -77,7 +80,20 @@ fn members(all: &[ProcessInfo], tree: &ProcessTree, ancestor: Pid) -> Vec<Pid> {
     all.iter().filter(belongs).map(|process| process.pid).collect()
 }
 
+/// Returns whether this process adopts orphans and all its children have exited.
+fn has_no_descendants() -> bool {
+    // Without `WEXITED`, only children that still run count.
+    let flags = WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    get_child_subreaper() == Ok(true)
+        && waitid(Id::All, flags | WaitPidFlag::__WALL) == Err(Errno::ECHILD)
+}
+
+/// Returns the processes of the machine, unless none can be a descendant: reading them takes longer
+/// than taking a lock.
 fn processes() -> Vec<ProcessInfo> {
+    if has_no_descendants() {
+        return Vec::new();
+    }
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let names = entries.flatten().map(|entry| entry.file_name());
     let pids = names.filter_map(|name| name.to_str()?.parse::<i32>().ok());

@@ -78,14 +78,7 @@ pub fn check_host(
     certificate: &CertificateDer<'_>,
     host: &ServerName<'_>,
 ) -> Result<(), CertificateError> {
-    check_parsed_host(&*parse(certificate)?, host)
-}
-
-pub(super) fn check_parsed_host(
-    certificate: &X509Ref,
-    host: &ServerName<'_>,
-) -> Result<(), CertificateError> {
-    let hosts = hosts(certificate);
+    let hosts = hosts(&*parse(certificate)?);
     if hosts.iter().any(|one| one.matches(host)) {
         return Ok(());
     }

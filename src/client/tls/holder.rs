@@ -6,6 +6,7 @@
 use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Decode, Encode, ErrorKind, Result, Tag, Tagged};
 use rustls::pki_types::CertificateDer;
+use sha2::{Digest, Sha256};
 use znodefs_wire::role::Role;
 use znodefs_wire::role::revocation::{Revocable, generation_from_uri};
 use znodefs_wire::role::rule::{GROUPS_MAX, Group};
@@ -44,26 +45,43 @@ fn uris(certificate: &[u8]) -> impl Iterator<Item = &str> {
 /// Returns the SHA-256 of a certificate's `subjectPublicKeyInfo` in hexadecimal; `None` if the
 /// certificate is malformed.
 pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
-    let fields = fields(certificate).ok()?;
-    // The sequences before it are the signature's algorithm, the issuer, the dates and the subject.
-    let key = fields.into_iter().filter(|one| one.tag() == Tag::Sequence).nth(4)?;
-    let hash = openssl::sha::sha256(&key.to_der().ok()?);
+    let hash = Sha256::digest(public_key(certificate)?.to_der().ok()?);
     Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+pub(super) fn public_key(certificate: &[u8]) -> Option<AnyRef<'_>> {
+    sequences(certificate).nth(4)
+}
+
+/// Returns the encoded issuer and subject.
+pub(super) fn names(certificate: &[u8]) -> Vec<Vec<u8>> {
+    let names = sequences(certificate).skip(1).step_by(2).take(2);
+    names.filter_map(|name| name.to_der().ok()).collect()
+}
+
+/// Returns the signature's algorithm, the issuer, the dates, the subject and the key.
+fn sequences(certificate: &[u8]) -> impl Iterator<Item = AnyRef<'_>> {
+    fields(certificate).into_iter().flatten().filter(|one| one.tag() == Tag::Sequence)
 }
 
 /// Returns the encoded value of an extension.
 pub(super) fn extension(certificate: &[u8], wanted: ObjectIdentifier) -> Result<Option<&[u8]>> {
+    let mut all = extensions(certificate)?.into_iter();
+    Ok(all.find(|(kind, _)| kind.value() == wanted.as_bytes()).map(|(_, value)| value))
+}
+
+/// Returns the kind and the encoded value of each extension.
+pub(super) fn extensions(certificate: &[u8]) -> Result<Vec<(AnyRef<'_>, &[u8])>> {
+    let mut all = Vec::new();
     for list in fields(certificate)?.iter().filter(|field| has_tag(field, EXTENSIONS)) {
         for extension in sequence(list.value())? {
             let [kind, .., value] = elements(extension.value())?[..] else {
                 return Err(ErrorKind::Failed.into());
             };
-            if kind.value() == wanted.as_bytes() {
-                return Ok(Some(value.value()));
-            }
+            all.push((kind, value.value()));
         }
     }
-    Ok(None)
+    Ok(all)
 }
 
 /// Returns the signed fields of a certificate.

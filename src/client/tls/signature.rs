@@ -18,6 +18,7 @@ use rustls::{
 };
 
 use super::certificate::parse;
+use super::ordinary;
 use super::store::Credentials;
 
 const RSA_BITS_MIN: u32 = 2048;
@@ -128,6 +129,9 @@ pub(super) fn verify(
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
+    if ordinary::has_signed(certificate, message, signed) {
+        return Ok(HandshakeSignatureValid::assertion());
+    }
     let key = parse(certificate)?.public_key().map_err(|_| CertificateError::BadEncoding)?;
     let kind = KeyKind::of(&key).ok_or_else(unsupported_key)?;
     let scheme = SCHEMES.iter().find(|one| one.name == signed.scheme && one.allows(kind, version));

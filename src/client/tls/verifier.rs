@@ -1,9 +1,11 @@
 //! Verifies the certificates of servers, clients and replicas against a trust store. OpenSSL
 //! validates the chains, because rustls rejects many that Java accepts: version 1, a trusted
-//! certificate that is itself presented, and several algorithms.
+//! certificate that is itself presented, and several algorithms. [Ordinary](super::ordinary) ones
+//! take a shorter way.
 
 use std::ffi::c_int;
 use std::panic::AssertUnwindSafe;
+use std::sync::OnceLock;
 
 use foreign_types::ForeignType;
 use openssl::error::ErrorStack;
@@ -19,10 +21,11 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::certificate::{check_parsed_dates, check_parsed_host, parse};
+use super::certificate::{check_host, check_parsed_dates, parse};
 use super::errors::rejection;
+use super::ordinary::{self, Authority};
 use super::store::{self, StoreFile, TlsError};
-use super::{errors, restrictions, signature};
+use super::{errors, holder, restrictions, signature};
 
 /// OpenSSL's level for 112 bits of security: no SHA-1, and RSA with at least 2048 bits.
 const SECURITY_LEVEL: i32 = 2;
@@ -42,10 +45,40 @@ pub trait Revocations: std::fmt::Debug + Send + Sync {
     fn bars(&self, certificate: &CertificateDer<'_>) -> bool;
 }
 
+/// A certificate of the trust store.
+#[derive(Debug)]
+struct Trusted {
+    encoded: CertificateDer<'static>,
+    ordinary: Option<Authority>,
+    /// A program whose peers are ordinary never starts OpenSSL.
+    parsed: OnceLock<Option<X509>>,
+}
+
+impl Trusted {
+    fn of(encoded: CertificateDer<'static>) -> Option<Trusted> {
+        let trusted =
+            Trusted { ordinary: Authority::of(&encoded), encoded, parsed: OnceLock::new() };
+        (trusted.ordinary.is_some() || trusted.parsed().is_some()).then_some(trusted)
+    }
+
+    fn parsed(&self) -> Option<&X509> {
+        self.parsed.get_or_init(|| parse(&self.encoded).ok()).as_ref()
+    }
+
+    /// Returns its encoded issuer and subject.
+    fn names(&self) -> Vec<Vec<u8>> {
+        if self.ordinary.is_some() {
+            return holder::names(&self.encoded);
+        }
+        let names = self.parsed().into_iter().flat_map(|it| [it.issuer_name(), it.subject_name()]);
+        names.filter_map(|name| name.to_der().ok()).collect()
+    }
+}
+
 /// Accepts the certificates in a trust store, and those that its authorities have signed.
 #[derive(Debug)]
 pub struct Verifier {
-    trusted: Vec<X509>,
+    trusted: Vec<Trusted>,
     /// Java presents a certificate only if its issuer is among these names.
     issuers: Vec<DistinguishedName>,
     /// Whether a server's certificate must be for the dialled host; true at first.
@@ -58,9 +91,8 @@ pub struct Verifier {
 impl Verifier {
     /// Loads a trust store.
     pub fn load(file: &StoreFile) -> Result<Verifier, TlsError> {
-        let trusted = store::trusted(file, |one| parse(&one).ok())?;
-        let names = trusted.iter().flat_map(|one| [one.subject_name(), one.issuer_name()]);
-        let mut names: Vec<Vec<u8>> = names.filter_map(|name| name.to_der().ok()).collect();
+        let trusted = store::trusted(file, Trusted::of)?;
+        let mut names: Vec<Vec<u8>> = trusted.iter().flat_map(Trusted::names).collect();
         names.sort();
         names.dedup();
         let issuers = names.into_iter().map(DistinguishedName::from).collect();
@@ -87,6 +119,10 @@ impl Verifier {
         side: Side,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
+        let mut authorities = self.trusted.iter().filter_map(|one| one.ordinary.as_ref());
+        if intermediates.is_empty() && authorities.any(|it| it.accepts(certificate, side, now)) {
+            return Ok(());
+        }
         self.check_parsed(&parse(certificate)?, intermediates, side, now)
     }
 
@@ -102,7 +138,8 @@ impl Verifier {
             let validated = validate(certificate, intermediates, anchor, side, now);
             validated.unwrap_or(Err(CertificateError::BadEncoding))
         };
-        if self.trusted.contains(certificate) {
+        let trusted = || self.trusted.iter().filter_map(Trusted::parsed);
+        if trusted().any(|one| one == certificate) {
             return validate(certificate, &[]);
         }
         let intermediates = intermediates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
@@ -113,7 +150,7 @@ impl Verifier {
         };
         // One at a time, since OpenSSL would try only the first of two authorities with one name.
         let mut reason = CertificateError::UnknownIssuer;
-        for anchor in self.trusted.iter().filter(is_named) {
+        for anchor in trusted().filter(is_named) {
             match validate(anchor, &intermediates) {
                 Ok(()) => return Ok(()),
                 Err(error) if errors::is_unknown_authority(&error) => {}
@@ -214,10 +251,9 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = parse(certificate)?;
-        self.check_parsed(&certificate, intermediates, Side::Server, now)?;
-        if self.checks_host {
-            check_parsed_host(&certificate, host)?;
+        self.check(certificate, intermediates, Side::Server, now)?;
+        if self.checks_host && !ordinary::names(certificate, host) {
+            check_host(certificate, host)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -287,5 +323,97 @@ impl ClientCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         signature::schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::ExtendedKeyUsagePurpose::{CodeSigning, ServerAuth};
+    use rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyAgreement};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer,
+        KeyPair, NameConstraints, date_time_ymd,
+    };
+
+    use super::*;
+
+    type Change = fn(&mut CertificateParams);
+
+    /// Returns whether the short way and whether OpenSSL accept a client's certificate.
+    fn verdicts(of_authority: Change, of_client: Change, has_other_signer: bool) -> [bool; 2] {
+        let mut authority = CertificateParams::default();
+        authority.distinguished_name.push(DnType::CommonName, "authority");
+        authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        of_authority(&mut authority);
+        let [key, other, own] = [(); 3].map(|()| KeyPair::generate().unwrap());
+        let trusted = Trusted::of(authority.self_signed(&key).unwrap().der().clone()).unwrap();
+        let mut client = CertificateParams::new(["web1".to_string()]).unwrap();
+        client.key_usages = vec![DigitalSignature];
+        client.use_authority_key_identifier_extension = true;
+        of_client(&mut client);
+        let issuer = Issuer::new(authority, if has_other_signer { other } else { key });
+        let client = client.signed_by(&own, &issuer).unwrap();
+        let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
+        let short =
+            trusted.ordinary.as_ref().is_some_and(|it| it.accepts(client.der(), Side::Client, now));
+        let verifier = Verifier {
+            trusted: vec![trusted],
+            issuers: Vec::new(),
+            checks_host: true,
+            requires_certificate: true,
+            revoked: None,
+        };
+        [
+            short,
+            verifier.check_parsed(&parse(client.der()).unwrap(), &[], Side::Client, now).is_ok(),
+        ]
+    }
+
+    fn with_extension(
+        params: &mut CertificateParams,
+        kind: &[u64],
+        value: &[u8],
+        is_critical: bool,
+    ) {
+        let mut extension = CustomExtension::from_oid_content(kind, value.into());
+        extension.set_criticality(is_critical);
+        params.custom_extensions.push(extension);
+    }
+
+    #[test]
+    fn the_short_way_accepts_nothing_that_openssl_rejects() {
+        let same: Change = |_| {};
+        assert_eq!(verdicts(same, same, false), [true, true]);
+        assert_eq!(verdicts(same, same, true), [false, false]);
+        let of_authority: [Change; 6] = [
+            |it| it.is_ca = IsCa::NoCa,
+            |it| it.is_ca = IsCa::ExplicitNoCa,
+            |it| it.key_usages = vec![CrlSign],
+            |it| it.extended_key_usages = vec![CodeSigning],
+            |it| with_extension(it, &[1, 2, 3, 4], b"\x05\x00", true),
+            |it| {
+                let permitted_subtrees = vec![GeneralSubtree::DnsName("example".into())];
+                let excluded_subtrees = Vec::new();
+                it.name_constraints =
+                    Some(NameConstraints { permitted_subtrees, excluded_subtrees });
+            },
+        ];
+        for (number, change) in of_authority.into_iter().enumerate() {
+            assert_eq!(verdicts(change, same, false), [false, false], "authority {number}");
+        }
+        let of_client: [Change; 7] = [
+            |it| it.not_after = date_time_ymd(2020, 1, 1),
+            |it| it.not_before = date_time_ymd(2100, 1, 1),
+            |it| it.key_usages = vec![KeyAgreement],
+            |it| it.extended_key_usages = vec![ServerAuth],
+            |it| with_extension(it, &[1, 2, 3, 4], b"\x05\x00", true),
+            // An nsCertType for servers.
+            |it| with_extension(it, &[2, 16, 840, 1, 113730, 1, 1], b"\x03\x02\x06\x40", false),
+            // A second keyUsage.
+            |it| with_extension(it, &[2, 5, 29, 15], b"\x03\x02\x07\x80", true),
+        ];
+        for (number, change) in of_client.into_iter().enumerate() {
+            assert_eq!(verdicts(same, change, false), [false, false], "client {number}");
+        }
     }
 }
