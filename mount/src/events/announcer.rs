@@ -102,6 +102,29 @@ impl Announcer {
         }
     }
 
+    /// Records that a znode which was created here must be reported under its actual name.
+    pub(crate) fn created_with_suffix(
+        &mut self,
+        znode: &str,
+        shape: Shape,
+        czxid: Zxid,
+        answered: Zxid,
+    ) {
+        if !self.changes.queue_suffixed(znode, shape, answered) {
+            self.announced.told_replaced(znode);
+            self.miss(Zxid(czxid.0 - 1));
+        }
+    }
+
+    /// Records that a value which was set here must be reported again.
+    pub(crate) fn set_unnoticed(&mut self, znode: &str, zxid: Zxid, omits_close: bool) {
+        if !self.changes.queue_own_value(znode, zxid, omits_close) {
+            self.set_here.remove(znode);
+            self.announced.told_set(znode, Zxid::ZERO);
+            self.miss(Zxid(zxid.0 - 1));
+        }
+    }
+
     /// Records the target of a local rename that has begun after the transaction `begun`. It may
     /// have set the data of a znode whose creation was still to be reported.
     pub(crate) fn name_taken(&mut self, znode: &str, begun: Zxid) {
@@ -140,7 +163,8 @@ impl Announcer {
         // A znode that was created after the last event is announced by its own event. After an
         // outage only a comparison finds it, so it must not be marked as announced.
         let is_later = remote.compared.is_none()
-            && remote.zxid.is_some_and(|zxid| created > zxid)
+            && (remote.zxid.is_some_and(|zxid| created > zxid)
+                || remote.last == Some(ZnodeChangeKind::Deleted))
             && same.is_none();
         // One that was announced before a comparison may have given way to a restored one.
         let newest = created.max(remote.compared.unwrap_or(created));

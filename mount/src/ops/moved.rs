@@ -43,6 +43,13 @@ pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
     call: impl Fn() -> F,
 ) -> Result<T> {
     let znode = || fs.cache.inodes().get(inode).map(|it| (it.path.clone(), it.czxid()));
+    // No request shows where a repeated stat(2) has ended.
+    if reach == Reach::Path
+        && caller.thread != 0
+        && fs.repetitions.has_gone_on(caller.thread, inode)
+    {
+        end_repetition(fs, caller);
+    }
     loop {
         check_path(fs, caller, inode, reach).await?;
         let before = znode();

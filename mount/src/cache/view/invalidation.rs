@@ -106,9 +106,8 @@ impl KernelView {
     /// Records that a znode was created here under another name than requested, so that programs
     /// that watch the directory are notified.
     pub(crate) fn report_under_own_name(&mut self, inode: &Inode, answered: Zxid) {
-        if self.is_announcing
-            && self.announcer.changes.queue_suffixed(&inode.path, inode.shape, answered)
-        {
+        if self.is_announcing {
+            self.announcer.created_with_suffix(&inode.path, inode.shape, inode.czxid(), answered);
             self.effects.push(ViewEffect::Wake);
         }
         if self.answers.is_caching {
@@ -119,7 +118,8 @@ impl KernelView {
     /// Reports a local change of a file that the kernel has reported too early or under another name,
     /// and with `is_closed` also its close.
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
-        if self.is_announcing && self.announcer.changes.queue_own_value(znode, zxid, !is_closed) {
+        if self.is_announcing {
+            self.announcer.set_unnoticed(znode, zxid, !is_closed);
             self.effects.push(ViewEffect::Wake);
         }
     }

@@ -26,13 +26,19 @@ struct Repetition {
     until: Duration,
     /// Whether the call is a change, which waits for a server in any case.
     is_change: bool,
+    /// What the last lookup has found.
+    last: Option<Option<u64>>,
 }
 
 impl Repetitions {
     /// Records that a thread's request about these inodes has got `ESTALE`.
     pub(crate) fn begin(&self, thread: u32, inodes: &[u64], now: Duration) {
-        let repetition =
-            Repetition { inodes: inodes.into(), until: now + PAUSE_MAX, is_change: false };
+        let repetition = Repetition {
+            inodes: inodes.into(),
+            until: now + PAUSE_MAX,
+            is_change: false,
+            last: None,
+        };
         self.0.lock().insert(thread, repetition);
     }
 
@@ -50,7 +56,8 @@ impl Repetitions {
 
     /// Records a lookup that has caught up, with the inode that it has found.
     pub(crate) fn looked_up(&self, thread: u32, found: Option<u64>, now: Duration) {
-        if let Some(Repetition { inodes, until, .. }) = self.0.lock().get_mut(&thread) {
+        if let Some(Repetition { inodes, until, last, .. }) = self.0.lock().get_mut(&thread) {
+            *last = Some(found);
             inodes.push(found.unwrap_or(inodes[0]));
             *until = now + PAUSE_MAX;
         }
@@ -60,6 +67,12 @@ impl Repetitions {
     /// or by none.
     pub(crate) fn has_reached(&self, thread: u32, inode: u64, now: Duration) -> bool {
         self.0.lock().get(&thread).is_some_and(|it| now < it.until && it.inodes.contains(&inode))
+    }
+
+    /// Returns whether an open of an inode belongs to a later call, since the repetition would have
+    /// looked it up last.
+    pub(crate) fn has_gone_on(&self, thread: u32, inode: u64) -> bool {
+        self.0.lock().get(&thread).is_some_and(|it| it.last.is_some_and(|last| last != Some(inode)))
     }
 
     /// Returns whether the kernel may cache a name of an inode.
@@ -91,6 +104,7 @@ mod tests {
             [10, 20, 30].map(|it| repetitions.allows_caching(it, NOW)),
             [false, false, true]
         );
+        assert_eq!([10, 20].map(|it| repetitions.has_gone_on(1, it)), [true, false]);
         assert!(!repetitions.has_reached(2, 10, NOW), "another thread");
         assert!(!repetitions.has_reached(1, 10, NOW + PAUSE_MAX));
         assert!(repetitions.allows_caching(10, NOW + PAUSE_MAX));
