@@ -33,31 +33,30 @@ python_packages() {
     target/python/bin/python3 -m pip install --quiet --disable-pip-version-check "${missing[@]}"
 }
 
-# cargo_command NAME: installs the cargo subcommand NAME. Astral publishes binaries on PyPI; where they do not
-# run, cargo builds the subcommand from crates.io.
-cargo_command() {
-    local name=cargo-$1 version
-    PATH=$PATH:$PWD/target/python/bin
-    command -v "$name" >/dev/null && return
-    case $1 in
-        nextest) version=0.9.148 ;;
-        deny) version=0.20.2 ;;
-    esac
-    if [ "$(uname -sm)" = 'Linux x86_64' ]; then
-        python_packages "astral-dev-toolchain-$name==$version" && "$name" --version >/dev/null && return
-    fi
-    say "building $name from crates.io (takes a few minutes)"
-    cargo install --locked "$name"
-}
-
 # cargo_tool NAME VERSION: installs the program NAME from the crate NAME into target/tools. It is built
 # without optimization and debug information, which takes a third of the time.
 cargo_tool() {
-    [ "$(target/tools/bin/"$1" --version 2>/dev/null)" = "$1 $2" ] && return
-    say "building $1 from crates.io into target/tools (takes a minute)"
+    target/tools/bin/"$1" --version 2>/dev/null | grep -qF " $2" && return
+    say "building $1 from crates.io into target/tools (takes a few minutes)"
     cargo install --quiet --locked --debug --config profile.dev.debug=false --config profile.dev.opt-level=0 \
         --root target/tools --version "$2" "$1"
 }
+
+# rust_program NAME VERSION: adds a program to PATH unless it is there. It comes from conda-forge if micromamba is
+# installed, and else from its crate.
+rust_program() {
+    PATH=$PATH:$PWD/target/tools/bin
+    command -v "$1" >/dev/null && return
+    if command -v micromamba >/dev/null; then
+        say "installing from conda-forge into target/tools: $1"
+        micromamba create --quiet --yes --prefix "$PWD/target/tools/$1" --override-channels --channel conda-forge "$1=$2" >&2 &&
+            mkdir -p target/tools/bin && ln -sf "../$1/bin/$1" target/tools/bin && return
+    fi
+    cargo_tool "$1" "$2"
+}
+
+nextest_program() { rust_program cargo-nextest 0.9.132; }
+deny_program() { rust_program cargo-deny 0.19.0; }
 
 # Installs Curator, and kazoo with the libraries of its test suite.
 client_programs() {
@@ -108,22 +107,13 @@ unpack_package() {
 # The programs of `scripts/lint --rest`.
 lint_programs() {
     debian_packages shellcheck libkrb5-dev libclang-dev
-    cargo_command deny
+    deny_program
     python_packages deno==2.9.8 ruff==0.17.8
+    PATH=$PATH:$PWD/target/python/bin
     mdbook_program
 }
 
-# The program that makes a book of the guide: from conda-forge if micromamba is there, else from crates.io.
-mdbook_program() {
-    PATH=$PATH:$PWD/target/tools/bin
-    command -v mdbook >/dev/null && return
-    if command -v micromamba >/dev/null; then
-        say "installing from conda-forge into target/tools: mdbook"
-        micromamba create --quiet --yes --prefix target/tools/mdbook --channel conda-forge mdbook=0.5 >&2 &&
-            mkdir -p target/tools/bin && ln -sf ../mdbook/bin/mdbook target/tools/bin/mdbook && return
-    fi
-    cargo_tool mdbook 0.5.4
-}
+mdbook_program() { rust_program mdbook 0.5.2; }
 
 # debian_system PACKAGE,… TEMPORARY: sets debian_archive to a tar file of a minimal Debian 12 with these packages, which
 # is kept in target/package. Requires root. MIRROR sets the Debian mirror, by default that of apt.

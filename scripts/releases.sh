@@ -17,7 +17,7 @@ extract_release() {
 
 # build_release COMMIT PROFILE PROGRAM…: sets release_programs to a directory with these programs, and builds them once.
 build_release() {
-    local directory=$PWD/target/releases/$1 shared program options=()
+    local directory=$PWD/target/releases/$1 shared program crate options=()
     release_programs=$directory/${2/#dev/debug}
     for program in "${@:3}"; do
         [ -x "$release_programs/$program" ] || options+=(--bin "$program")
@@ -28,6 +28,8 @@ build_release() {
     if [ "$2" = dev ]; then
         sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >"$directory/profile.toml"
         options+=(--config "$directory/profile.toml")
+        # Few tests use these programs, so optimizing them takes longer than it saves.
+        for crate in znodefs{,-server,-mount}; do options+=(--config "profile.dev.package.$crate.opt-level=0"); done
     else
         options+=(--exclude znodefs-tests --exclude znodefs-fuzz)
     fi

@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Compares the public items of two versions: `compare.py OLD NEW`, two directories with the JSON of rustdoc.
+"""Compares public items with those of a release. JSON is a directory with the output of rustdoc.
+
+    compare.py JSON         prints the list of the items: path, hash of the signature, and the members of a closed type
+    compare.py JSON LIST    compares them with the list of a release
 
 - Each old item is still there, under each of its paths, with the same signature and traits.
 - A type that programs can construct or match completely, or a trait that they can implement, has the same members.
@@ -8,8 +11,10 @@
 Unlike cargo-semver-checks, this follows re-exports from one crate to another, and compares the types in signatures.
 """
 
+import hashlib
 import json
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 # The version of the JSON that Rust 1.95 writes.
@@ -146,30 +151,44 @@ class Version:
                     self.signatures[f"{path} as {name} {details}".strip()] = None
 
 
-def findings(old, new):
-    for path, signature in old.signatures.items():
+def digest(signature: object) -> str:
+    return hashlib.sha256(json.dumps(signature, sort_keys=True).encode()).hexdigest()[:8]
+
+
+def lines(version: Version) -> Iterator[str]:
+    for path, signature in sorted(version.signatures.items()):
+        members = ["{" + ",".join(sorted(version.closed[path])) + "}"] if path in version.closed else []
+        yield "\t".join([path, digest(signature), *members])
+
+
+def findings(old: dict[str, list[str]], new: Version) -> Iterator[str]:
+    for path, (signature, *members) in old.items():
         if path not in new.signatures:
             yield f"{path}: removed"
-        elif new.signatures[path] != signature:
+        elif digest(new.signatures[path]) != signature:
             yield f"{path}: signature changed"
-        elif path in old.closed and path not in new.closed:
+        elif members and path not in new.closed:
             yield f"{path}: has become non_exhaustive, or has a private member"
-        elif path in old.closed and (added := new.closed[path] - old.closed[path]):
+        elif members and (added := new.closed[path] - set(members[0][1:-1].split(","))):
             yield f"{path}: new member {', '.join(sorted(added))}"
     for paths in new.aliases.values():
         if all(path.startswith(tuple(new.hidden_modules)) for path in paths):
             continue
-        is_new = not any(path in old.signatures for path in paths)
+        is_new = not any(path in old for path in paths)
         if is_new and paths[0] in new.closed and new.signatures[paths[0]][0] in ("struct", "enum"):
             yield f"{min(paths)}: new type without #[non_exhaustive]"
 
 
-def main():
-    old, new = Version(sys.argv[1]), Version(sys.argv[2])
-    if not old.signatures:
-        sys.exit(f"test-api: no public items in '{sys.argv[1]}'")
+def main() -> None:
+    new = Version(sys.argv[1])
+    if len(sys.argv) == 2:
+        print(*lines(new), sep="\n")
+        return
+    old = {path: rest for path, *rest in (line.split("\t") for line in Path(sys.argv[2]).read_text().splitlines())}
+    if not old:
+        sys.exit(f"test-api: no public items in '{sys.argv[2]}'")
     found = sorted(findings(old, new))
-    print(*found, f"{len(old.signatures)} public items compared, {len(found)} findings", sep="\n")
+    print(*found, f"{len(old)} public items compared, {len(found)} findings", sep="\n")
     sys.exit(bool(found))
 
 

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 
 use crate::feature::skip;
 
-/// Returns the path of one of the project's binaries.
+/// Returns the path of one of the project's binaries, from `ZNODEFS_TEST_PROGRAMS` if that is set.
 ///
 /// # Panics
 ///
 /// If it was not built.
 pub fn binary(name: &str) -> PathBuf {
-    let path = PROGRAMS.get().cloned().unwrap_or_else(build_directory).join(name);
+    let named = || std::env::var_os("ZNODEFS_TEST_PROGRAMS").map(PathBuf::from);
+    let path = PROGRAMS.get().cloned().or_else(named).unwrap_or_else(build_directory).join(name);
     assert!(
         path.exists(),
         "{} is missing: run `cargo build --workspace --bins` first, or scripts/test",
