@@ -34,12 +34,22 @@ impl LastHeard {
     }
 }
 
+/// Where the timeout of a session comes from.
+#[derive(Clone, Copy)]
+enum Source {
+    /// The tree, which has only the timeout with which the session began.
+    Tree,
+    /// A learner, whose connection the client may have given up.
+    Report,
+    /// Its current connection.
+    Connection,
+}
+
 struct Session {
     timeout_ms: u64,
     last_heard: LastHeard,
     closing: bool,
-    /// Whether the timeout is known to be that of its current connection.
-    is_attached: bool,
+    source: Source,
     /// The tick of its current bucket. Earlier buckets may still contain the session, but do not
     /// count.
     bucket: u64,
@@ -74,7 +84,7 @@ impl SessionTracker {
         }
         let last_heard = LastHeard::at(now_ms);
         let session =
-            Session { timeout_ms, last_heard, closing: false, is_attached: false, bucket: 0 };
+            Session { timeout_ms, last_heard, closing: false, source: Source::Tree, bucket: 0 };
         self.sessions.insert(session_id, session);
         self.put_in_bucket(session_id, now_ms + timeout_ms);
     }
@@ -94,7 +104,7 @@ impl SessionTracker {
         let due_ms = last_heard.get() + timeout_ms;
         session.last_heard = last_heard;
         session.timeout_ms = timeout_ms;
-        session.is_attached = true;
+        session.source = Source::Connection;
         if due_ms.div_ceil(self.tick_ms) < session.bucket {
             self.put_in_bucket(session_id, due_ms);
         }
@@ -109,13 +119,15 @@ impl SessionTracker {
     }
 
     /// Like [`touch`](Self::touch), and takes the timeout of a connection that an earlier leader has
-    /// attached. The tree has only the timeout with which the session began.
+    /// attached. Of several such connections, the one with the longest timeout counts.
     pub fn touch_with_timeout(&mut self, session_id: SessionId, timeout_ms: u64, now_ms: u64) {
-        match self.sessions.get(&session_id) {
-            Some(session) if !session.is_attached => {
-                self.attach(session_id, LastHeard::at(now_ms), timeout_ms);
-            }
-            _ => self.touch(session_id, now_ms),
+        match self.sessions.get(&session_id).map(|it| (it.source, it.timeout_ms)) {
+            Some((Source::Tree, _)) => {}
+            Some((Source::Report, known_ms)) if known_ms < timeout_ms => {}
+            _ => return self.touch(session_id, now_ms),
+        }
+        if self.attach(session_id, LastHeard::at(now_ms), timeout_ms) {
+            self.sessions.entry(session_id).and_modify(|it| it.source = Source::Report);
         }
     }
 
@@ -299,6 +311,17 @@ mod tests {
         assert!(tracker.attach(SESSION, LastHeard::at(999), 500));
         tracker.touch_with_timeout(SESSION, 900, 1_000);
         assert_eq!(expired(&mut tracker, 1_500), [SESSION]);
+    }
+
+    #[test]
+    fn a_late_learner_does_not_shorten_the_timeout_that_a_client_has_got_elsewhere() {
+        for timeouts_ms in [[500, 900], [900, 500]] {
+            let mut tracker = SessionTracker::new(100);
+            tracker.add(SESSION, 2_000, 0);
+            timeouts_ms.into_iter().for_each(|it| tracker.touch_with_timeout(SESSION, it, 100));
+            assert_eq!(expired(&mut tracker, 999), []);
+            assert_eq!(expired(&mut tracker, 1_000), [SESSION]);
+        }
     }
 
     #[test]
