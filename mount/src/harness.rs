@@ -106,6 +106,10 @@ pub fn set_limits(fs: &Filesystem, limits: Limits) {
     }
 }
 
+pub fn make_fresh(fs: &Filesystem) {
+    fs.configure(Behavior { fresh: true, ..fs.tree.behavior() });
+}
+
 /// Makes the mount forget what is unused, as it does regularly.
 pub fn schedule_sweep(fs: &Filesystem) {
     sweeps::schedule(&mut fs.cache.lock());
@@ -169,7 +173,6 @@ impl Filesystem {
 impl Filesystem {
     pub fn start_caching(&self) { self.cache.start_caching() }
     pub fn set_nostream(&self, is_set: bool) { self.configure(Behavior { no_stream: is_set, ..self.tree.behavior() }) }
-    pub fn make_fresh(&self) { self.configure(Behavior { fresh: true, ..self.tree.behavior() }) }
     pub fn forget_listing(&self, directory: u64) { self.cache.forget(Forget::Listing(directory)); }
     pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
     pub fn now(&self) -> Duration { self.tree.now() }

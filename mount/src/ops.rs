@@ -140,7 +140,7 @@ impl Filesystem {
 
     /// Applies the options that [`MountOptions`] lacks. Call it before the first request.
     pub(crate) fn configure(&self, behavior: Behavior) {
-        self.tree.set_behavior(behavior);
+        *self.tree.options.write() = behavior;
         sweeps::set_budget(&mut self.cache.lock(), behavior.budget);
     }
 

@@ -123,12 +123,13 @@ pub(crate) struct Tree {
     /// `stale=`, and whether it may answer the reads of this value.
     stale: Option<Arc<stale::Stale>>,
     accepts_stale: bool,
+    /// Set by `Filesystem::configure`.
+    pub options: Arc<RwLock<Behavior>>,
     shared: Arc<Shared>,
 }
 
 #[derive(Default)]
 struct Shared {
-    behavior: RwLock<Behavior>,
     requests_sent: AtomicU64,
     /// How often events may have been missed.
     doubts: AtomicU64,
@@ -152,6 +153,7 @@ impl Tree {
             is_followed: true,
             has_identity: false,
             reads_empty_as_null: false,
+            options: Arc::default(),
             stale: None,
             accepts_stale: false,
             shared,
@@ -168,11 +170,7 @@ impl Tree {
     }
 
     pub(crate) fn behavior(&self) -> Behavior {
-        *self.shared.behavior.read()
-    }
-
-    pub(crate) fn set_behavior(&self, behavior: Behavior) {
-        *self.shared.behavior.write() = behavior;
+        *self.options.read()
     }
 
     /// Returns the same operations with paths from the real root.

@@ -29,7 +29,7 @@ use super::error::Error;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler, UNRELATED_TREE};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
-use crate::tls::{ClientTls, SocketReady, Transport};
+use crate::tls::{ClientTls, REQUIRES_TLS, SocketReady, Transport, is_tls_alert};
 use crate::zxid::SessionId;
 
 const READ_BUFFER_LENGTH: usize = 64 * 1024;
@@ -434,13 +434,4 @@ async fn found(search: &mut Option<LagSearch>) -> CandidateAddress {
         Some(search) => search.found.as_mut().await,
         None => std::future::pending().await,
     }
-}
-
-pub(crate) const REQUIRES_TLS: &str =
-    "the server requires TLS on this port: use its clientPort, or name its authority (tls-ca)";
-
-/// Returns whether a server has answered a connection without TLS with a TLS alert. A frame does
-/// not begin like this: its length would be 352 MB.
-pub(crate) fn is_tls_alert(input: &[u8], stream: &Transport) -> bool {
-    !stream.is_encrypted() && input.starts_with(&[0x15, 0x03])
 }

@@ -5,8 +5,7 @@ use std::io;
 use bytes::BytesMut;
 use tokio::net::TcpStream;
 
-use crate::connection::{REQUIRES_TLS, is_tls_alert};
-use crate::tls::{ClientTls, Transport};
+use crate::tls::{ClientTls, REQUIRES_TLS, Transport, is_tls_alert};
 
 /// The maximum length of an answer in bytes.
 const ANSWER_LENGTH_MAX: usize = 1 << 20;

@@ -179,6 +179,15 @@ impl ClientTls {
     }
 }
 
+pub(crate) const REQUIRES_TLS: &str =
+    "the server requires TLS on this port: use its clientPort, or name its authority (tls-ca)";
+
+/// Returns whether a server has answered a connection without TLS with a TLS alert. A frame does
+/// not begin like this: its length would be 352 MB.
+pub(crate) fn is_tls_alert(input: &[u8], stream: &Transport) -> bool {
+    !stream.is_encrypted() && input.starts_with(&[0x15, 0x03])
+}
+
 fn is_closed(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)

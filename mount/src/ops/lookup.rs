@@ -147,26 +147,36 @@ async fn request_entry(
         FileName::Status | FileName::Creation(..) => return Err(Errno::ENOENT.into()),
     };
     let znode = znode.filter(|znode| !znode.is_abandoned()).ok_or(Errno::ENOENT)?;
-    let shape_of = |view: &KernelView| view.inodes().shape_of(parent, dentry.name, &znode);
+    add_entry(fs, caller, (&directory, dentry), (&path, shape, znode)).await
+}
+
+/// Gives the kernel a name for a znode. Without a shape, the znode decides.
+async fn add_entry(
+    fs: &Filesystem,
+    caller: Caller,
+    (directory, dentry): (&Inode, Dentry<'_>),
+    (path, shape, znode): (&str, Option<Shape>, Znode),
+) -> Result<LookupReply> {
+    let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
     // A filtered watch takes it for a file, and would report only its first child.
     if znode.stat.data_length > 0
         && znode.stat.num_children == 0
         && shape.unwrap_or_else(|| shape_of(&fs.cache.lock())).is_directory()
         && fs.tree.is_connected()
     {
-        fs.tree.follow(&[&path]).await;
+        fs.tree.follow(&[path]).await;
     }
     let mut view = fs.cache.lock();
-    require(!view.transit().has_moved_away(&directory, dentry, &znode.stat), Errno::ENOENT)?;
+    require(!view.transit().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
     let shape = shape.unwrap_or_else(|| shape_of(&view));
     // With two names for one inode, the kernel would end a rename between them itself.
-    if let Some(moved) = view.transit().unexpired_at(&path, shape, &znode.stat)
+    if let Some(moved) = view.transit().unexpired_at(path, shape, &znode.stat)
         && !moved::repeats(fs, caller)
     {
         drop(view);
         return Err(moved::refuse(fs, caller, &[moved]));
     }
-    let inode = view.add_lookup(dentry, shape, &path, znode);
+    let inode = view.add_lookup(dentry, shape, path, znode);
     Ok(entry(fs, &mut view, &inode))
 }
 

@@ -271,13 +271,7 @@ async fn try_rename(
     let rename = fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
-    let mut states = stats.clone();
-    if let Some((kept, _)) = kept.as_ref().filter(|_| !stats.contains_key(&to.path)) {
-        // The reply was lost. Without a stat, the source's open files could not follow.
-        let found = fs.tree.probe(&to.path).await.ok().flatten();
-        states
-            .extend(found.filter(|it| it.czxid == kept.stat.czxid).map(|it| (to.path.clone(), it)));
-    }
+    let states = with_kept_target(fs, &stats, &to.path, kept.as_ref().map(|(kept, _)| kept)).await;
     drop_outdated_source(fs, from, to, source);
     let replaced = {
         let mut view = fs.cache.lock();
@@ -301,6 +295,22 @@ async fn try_rename(
         store_moved(fs, to, &kept.stat, source).await;
     }
     Ok(true)
+}
+
+/// Adds the stat of a target whose data was set, if the reply was lost. Without it, the source's open
+/// files could not follow.
+async fn with_kept_target(
+    fs: &Filesystem,
+    stats: &HashMap<String, Stat>,
+    path: &str,
+    kept: Option<&Znode>,
+) -> HashMap<String, Stat> {
+    let mut all = stats.clone();
+    if let Some(kept) = kept.filter(|_| !stats.contains_key(path)) {
+        let found = fs.tree.probe(path).await.ok().flatten();
+        all.extend(found.filter(|it| it.czxid == kept.stat.czxid).map(|it| (path.into(), it)));
+    }
+    all
 }
 
 /// Returns the operations that move the sources to a path, where `target` may exist.

@@ -63,7 +63,7 @@ impl Process {
         let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
         filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
         if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
-            filesystem.make_fresh();
+            znodefs_mount::harness::make_fresh(&filesystem);
         }
         harness::set_limits(&filesystem, *world.limits.lock());
         filesystem.attach(surroundings.clone());
