@@ -297,7 +297,7 @@ pub struct CacheableRequests(Arc<Filesystem>);
 impl CacheableRequests {
     pub fn new(filesystem: Arc<Filesystem>) -> CacheableRequests { CacheableRequests(filesystem) }
     pub async fn entry(&self, caller: Caller, name: Name<'_>, work: impl Future<Output = Result<LookupReply>>) -> Result<LookupOutcome>
-        { errno(cacheable::entry(&self.0, caller, name, async { Ok(work.await?) }).await) }
+        { errno(cacheable::looked_up(&self.0, caller, name, async { Ok(work.await?) }).await) }
     pub fn known_attributes(&self, caller: Caller, inode: u64, handle: Option<u64>) -> Option<FileAttr>
         { now(cacheable::known_attributes(&self.0, caller, inode, handle))? }
     pub async fn attributes(&self, caller: Caller, inode: u64, handle: Option<u64>) -> Result<(FileAttr, Duration)>

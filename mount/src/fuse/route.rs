@@ -166,7 +166,7 @@ async fn answer_from_tree(
         Call::Lookup(name) => {
             let found =
                 Box::pin(moved::look_up(fs, caller, lookup::lookup(fs, caller, inode, name)));
-            cacheable::entry(fs, caller, (inode, name), found).await.map(Answer::Entry)
+            cacheable::looked_up(fs, caller, (inode, name), found).await.map(Answer::Entry)
         }
         Call::GetAttributes(handle) => {
             cacheable::stat(fs, caller, inode, *handle).await.map(Answer::Attributes)

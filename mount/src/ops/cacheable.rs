@@ -34,7 +34,23 @@ pub enum LookupOutcome {
     Absent,
 }
 
-/// `LOOKUP`, and every request that creates an entry. `work` returns the entry.
+/// `LOOKUP`. Only its `ENOENT` tells about the name: that of a creation concerns the directory, whose
+/// successor may have the name.
+pub(crate) async fn looked_up(
+    fs: &Filesystem,
+    caller: Caller,
+    name: (u64, &OsStr),
+    lookup: impl Future<Output = Result<LookupReply>>,
+) -> Result<LookupOutcome> {
+    let asked = fs.cache.moment();
+    let outcome = entry(fs, caller, name, lookup).await?;
+    if matches!(outcome, LookupOutcome::Absent) {
+        fs.cache.lock().keep_absence(asked, name.0, name.1);
+    }
+    Ok(outcome)
+}
+
+/// A request that finds or creates an entry. `work` returns the entry.
 pub(crate) async fn entry(
     fs: &Filesystem,
     caller: Caller,
@@ -71,7 +87,6 @@ pub(crate) async fn entry(
                 record_act(fs, caller, Act::FoundByOldName, name.0);
             }
             check_path(fs, caller, name.0, Reach::Path).await?;
-            fs.cache.lock().keep_absence(asked, name.0, name.1);
             Ok(LookupOutcome::Absent)
         }
         Err(failure) => Err(failure),
