@@ -96,8 +96,12 @@ impl Changer {
                 return Ok(());
             }
             let differ = wanted.iter().filter(|member| !members.contains(member));
-            let lines: Vec<&str> = differ.map(|(id, _)| ensemble.line(*id)).collect();
-            let joining = lines.join(",");
+            // With TLS, a removed member can only connect once it is an observer again.
+            let line = |&(id, votes): &Member| match members.iter().any(|member| member.0 == id) {
+                false if votes => ensemble.line(id).replace(';', ":observer;"),
+                _ => ensemble.line(id).into(),
+            };
+            let joining = differ.map(line).collect::<Vec<_>>().join(",");
             let request = Request::Reconfig {
                 joining: Some(&joining),
                 leaving: None,
