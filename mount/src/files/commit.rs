@@ -207,7 +207,7 @@ impl Committer {
     async fn commit_alone(&self, file: &FileHandle, trigger: Trigger, blame: Blame) -> Result<()> {
         let _turn = file.committing.lock().await;
         self.resolve_doubt(file).await?;
-        let Some((mut pending, stage)) = self.begin(file, trigger) else { return Ok(()) };
+        let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
         let fences = file.fences().all.clone();
         let mut expiries = 0;
         let failure = loop {
@@ -242,8 +242,14 @@ impl Committer {
                 Ok(content) => {
                     let stat = content.stat;
                     self.keep_committed(file, &inode, asked, content, &pending);
-                    self.conclude(file, &pending, stage, stat).await;
-                    return Ok(());
+                    let is_due = stage == CommitKind::Complete
+                        && Box::pin(self.passes_for_interim(file, &inode.path, &stat)).await;
+                    let seen_as = if is_due { CommitKind::Interim } else { stage };
+                    self.conclude(file, &pending, seen_as, stat).await;
+                    match is_due.then(|| file.state().begin_completion()).flatten() {
+                        Some(again) => (pending, stage) = (again, CommitKind::Completion),
+                        None => return Ok(()),
+                    }
                 }
                 // The timer tries again, after it has found out what has happened.
                 Err(Failure::Server(Error::SessionExpired))

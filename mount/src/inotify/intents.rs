@@ -34,10 +34,8 @@ pub(crate) enum Intent {
     Placeholder { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
-    /// The name stands for this inode, which was deleted or renamed.
+    /// The name stands for this inode, which was deleted, renamed or revealed.
     Inode(u64),
-    /// The directory is looked up for the programs whose files move into it.
-    Reveal { path: Box<str>, znode: Znode },
     /// The intent of a step that makes up for a removal which a local creation has overtaken.
     Late(Box<Intent>),
 }
@@ -66,7 +64,7 @@ impl Intent {
             | Intent::Vanish(Vanishing { shape, path, .. }) => shape.is_name().then_some(path),
             Intent::Arrive(rename) => Some(&rename.to),
             Intent::Late(intent) => intent.znode(),
-            Intent::Inode(_) | Intent::Reveal { .. } => None,
+            Intent::Inode(_) => None,
         }
     }
 
@@ -149,9 +147,6 @@ impl Intents {
             (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
             | (Some(Intent::Placeholder { appears: true, .. }), _)
             | (None | Some(Intent::Late(_)), None) => return None,
-            (Some(Intent::Reveal { path, znode }), _) => {
-                view.add_lookup(dentry, Shape::Directory, &path, znode)
-            }
             (Some(Intent::Inode(number)), _) => view.look_up_again(number)?,
             (Some(Intent::Placeholder { shape, path, .. }), _) => {
                 view.add_placeholder(dentry, shape, &path)

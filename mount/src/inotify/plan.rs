@@ -339,23 +339,24 @@ fn modify_unnamed(file: &Inode) -> ReplayStep {
     place.step(modification(file.shape), Intent::Inode(file.number))
 }
 
-/// Returns whether an inode has moved into a directory that no program has accessed.
-pub(super) fn lacks_place(view: &KernelView, rename: &Rename) -> bool {
-    view.transit().source_of(rename).is_some() && places(view, &rename.to).is_empty()
-}
-
-/// Returns whether the entries of a directory have a place.
-pub(super) fn is_revealed(view: &KernelView, directory: &str) -> bool {
+/// Returns the inode of a directory whose entries have a place.
+pub(super) fn revealed(view: &KernelView, directory: &str) -> Option<u64> {
     let is_shown = |it: &&Inode| it.is_accessed && view.inodes().shown_path(it.number).is_some();
-    view.transit().former_directories(directory).iter().any(is_shown)
+    view.transit().former_directories(directory).into_iter().find(is_shown).map(|it| it.number)
 }
 
-/// Returns the step that makes the kernel hold a directory.
-pub(super) fn look_up(view: &KernelView, path: &str, znode: Znode) -> Option<ReplayStep> {
+/// Counts a lookup of a directory as for a program. Returns its inode, and the step that gives the
+/// kernel its name.
+pub(super) fn look_up(
+    view: &mut KernelView,
+    path: &str,
+    znode: Znode,
+) -> Option<(u64, ReplayStep)> {
     let place = places(view, path).pop().filter(|_| znode.shape(None).is_directory())?;
-    let is_in_place = view.inodes().get(place.parent).map(|it| &*it.path) == path::parent(path);
-    is_in_place
-        .then(|| place.step(ReplayAction::LookUp, Intent::Reveal { path: path.into(), znode }))
+    view.inodes().get(place.parent).filter(|it| Some(&*it.path) == path::parent(path))?;
+    let dentry = Dentry::new(place.parent, &place.name);
+    let number = view.add_lookup(dentry, Shape::Directory, path, znode).number;
+    Some((number, place.step(ReplayAction::LookUp, Intent::Inode(number))))
 }
 
 /// Returns the steps that report a new value to the watchers of a file that has no name, because

@@ -159,11 +159,15 @@ impl Replayer {
                 kernel.expire_names(directory, names).await;
             },
             Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
-            Task::Reveal(directory) => {
-                while Box::pin(self.reveal(&*kernel, &directory)).await.is_err() {
-                    self.tree.sleep(RETRY_PAUSE).await;
+            Task::Reveal(directory) => loop {
+                // A successor must not inherit the pins.
+                let replaying = self.replaying.read().await;
+                if Box::pin(self.reveal(&*kernel, &directory)).await.is_ok() {
+                    return;
                 }
-            }
+                drop(replaying);
+                self.tree.sleep(RETRY_PAUSE).await;
+            },
             Task::Survey(directory) => {
                 Box::pin(self.survey(&directory)).await;
                 drop(slot);

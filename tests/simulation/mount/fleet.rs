@@ -99,6 +99,14 @@ impl World {
         }
     }
 
+    /// Makes a kernel forget what it can, again and again, for about the time of a replay.
+    async fn press_memory(&self, mount: &Mount) {
+        for _ in 0..self.random.pick(&[0, 100]) {
+            mount.machine.shrink();
+            self.clock.sleep_us(self.random.around(50)).await;
+        }
+    }
+
     /// Watches a directory here. The other mount may move it, and then writes a file in it.
     async fn watch_deep(&self, here: &Mount, there: &Mount) {
         const DELIVERY_US: u64 = 5_000_000;
@@ -122,8 +130,11 @@ impl World {
         let unseen = path::join(FLEET, "unseen");
         let is_far = self.random.one_in(2) && there.machine.mkdir(writer, &unseen).await.is_ok();
         let moved = path::join(if is_far { &unseen } else { FLEET }, "moved");
-        if is_moved && there.machine.rename(writer, &directory, &moved).await.is_ok() {
-            directory = moved;
+        if is_moved {
+            let rename = there.machine.rename(writer, &directory, &moved);
+            if tokio::join!(biased; rename, self.press_memory(here)).0.is_ok() {
+                directory = moved;
+            }
         }
         let file = path::join(&directory, "new");
         let is_written = there.machine.write(writer, &file, &self.new_content()).await.is_ok();

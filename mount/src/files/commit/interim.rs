@@ -122,6 +122,19 @@ impl Committer {
         Ok(stored.filter(|_| self.tree.doubts() == doubts))
     }
 
+    /// Returns whether other mounts take a complete value for an interim one. An outage can leave
+    /// a mark without its value, and the close then commits the same bytes.
+    pub(super) async fn passes_for_interim(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        stat: &Stat,
+    ) -> bool {
+        let is_interim = file.state().stream.is_interim;
+        let covers = |acl: &[Acl]| Metadata::of(acl).interim.is_some_and(|mark| mark.covers(stat));
+        is_interim && self.tree.get_acl(path).await.is_ok_and(|(acl, _)| covers(&acl))
+    }
+
     /// Finds out whether an append whose outcome is unknown must be sent again.
     pub(super) async fn resolve_doubt(&self, file: &FileHandle) -> Result<()> {
         let doubt = file.state().stream.doubt.clone();

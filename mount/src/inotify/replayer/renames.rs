@@ -23,6 +23,33 @@ use crate::options::limit::Limit;
 /// the kernel forget the inode that the plan names.
 const PLANS_MAX: Limit = Limit::new(4, 2);
 
+/// Directories that stay in the inode table until this is dropped. No program uses the target of a
+/// rename yet, so the kernel may forget it at any time, and the helper must still find it.
+pub(super) struct Pins<'a> {
+    replayer: &'a Replayer,
+    /// Each has one lookup that the kernel does not know.
+    inodes: Vec<u64>,
+}
+
+impl Pins<'_> {
+    /// Adds a directory if its entries have a place, and returns whether they have.
+    fn add_revealed(&mut self, directory: &str) -> bool {
+        let view = &mut self.replayer.cache.lock();
+        let inode = plan::revealed(view, directory).and_then(|it| view.look_up_again(it));
+        self.inodes.extend(inode.as_ref().map(|inode| inode.number));
+        inode.is_some() || directory == "/"
+    }
+}
+
+impl Drop for Pins<'_> {
+    fn drop(&mut self) {
+        let is_connected = self.replayer.tree.is_connected();
+        for number in &self.inodes {
+            self.replayer.cache.lock().forget(*number, 1, is_connected);
+        }
+    }
+}
+
 impl Replayer {
     /// Replays a rename, whose last change is `source`. Returns false if it must be retried.
     pub(super) async fn replay_rename(
@@ -33,12 +60,9 @@ impl Replayer {
         source: Case<'_>,
     ) -> bool {
         moved::move_inodes(&mut self.cache.lock(), rename);
-        let lacks_place = plan::lacks_place(&self.cache.lock(), rename);
-        if let Some(directory) = path::parent(&rename.to).filter(|_| lacks_place)
-            && self.reveal(kernel, directory).await.is_err()
-        {
-            return false;
-        }
+        let is_held = self.cache.lock().transit().source_of(rename).is_some();
+        let directory = path::parent(&rename.to).filter(|_| is_held).unwrap_or("/");
+        let Ok(_pins) = self.reveal(kernel, directory).await else { return false };
         let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
         let PendingChange { zxid, after, attempts, .. } = source.remote;
         let set = PendingChange { is_changed: true, zxid, after, attempts, ..Default::default() };
@@ -137,21 +161,22 @@ impl Replayer {
     }
 
     /// Looks up a directory and those above it as a program would, as far as they exist.
-    pub(super) async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<()> {
-        let above = ancestry(directory);
-        let mut paths: Vec<_> = above.filter(|it| *it != "/").collect();
-        paths.reverse();
-        for path in paths {
-            if plan::is_revealed(&self.cache.lock(), path) {
+    pub(super) async fn reveal(&self, kernel: &dyn Kernel, directory: &str) -> Result<Pins<'_>> {
+        let mut pins = Pins { replayer: self, inodes: Vec::new() };
+        let mut missing: Vec<_> =
+            ancestry(directory).take_while(|it| !pins.add_revealed(it)).collect();
+        while let Some(path) = missing.pop() {
+            if pins.add_revealed(path) {
                 continue;
             }
             let found = self.followed.fetch(path, None).await.unless(ErrorCode::NoAuth)?.flatten();
-            let step = found.and_then(|found| plan::look_up(&self.cache.lock(), path, found));
-            let Some(step) = step else { break };
-            // If the kernel does not get it, the next name has no place.
+            let step = found.and_then(|found| plan::look_up(&mut self.cache.lock(), path, found));
+            let Some((number, step)) = step else { break };
+            pins.inodes.push(number);
+            // If the kernel does not get it, it asks again on its way to the next name.
             let _ = self.execute(kernel, &step).await;
         }
-        Ok(())
+        Ok(pins)
     }
 
     /// Makes a filtered watch follow the directory into which a file has moved.

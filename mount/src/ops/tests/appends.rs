@@ -1,6 +1,9 @@
 //! Appends while connections are lost or slow.
 
+use znodefs::client::Operations;
+
 use super::*;
+use crate::metadata::Metadata;
 
 #[tokio::test]
 async fn an_append_with_a_lost_reply_is_not_repeated() {
@@ -61,4 +64,23 @@ async fn a_timed_append_happens_once_although_its_session_ends() {
         mount.close(handle).await.unwrap();
         assert_eq!(mount.tree.data("/log").as_deref(), Some("a\nb\nc\n"));
     }
+}
+
+#[tokio::test]
+async fn a_mark_whose_value_was_lost_does_not_hide_the_close() {
+    let mount = Mount::new();
+    mount.tree.create("/log", Some("a\n"));
+    let handle = mount.open("/log", libc::O_WRONLY | libc::O_APPEND).await.unwrap();
+    let (expired, expiry) = tokio::sync::oneshot::channel();
+    mount.tree.lose_request(OpCode::SetData);
+    mount.tree.before(OpCode::SetData, |tree| {
+        tree.renew_session(SessionId(77));
+        expired.send(()).unwrap();
+    });
+    mount.write(handle, 0, "b\n").await.unwrap();
+    expiry.await.unwrap();
+    mount.close(handle).await.unwrap();
+    assert_eq!(mount.tree.data("/log").as_deref(), Some("a\nb\n"));
+    let (acl, _) = mount.filesystem.tree.get_acl("/log").await.unwrap();
+    assert_eq!(Metadata::of(&acl).interim, None);
 }
