@@ -78,9 +78,7 @@ pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
 ) -> Result<T> {
     let is_late = |inode: &u64| {
         let has_lost_its_name = fs.cache.inodes().get(*inode).is_some_and(Inode::has_lost_its_name);
-        take_old_name(fs, caller, *inode)
-            || has_lost_its_name
-            || fs.cache.lock().transit().had_old_name(*inode)
+        may_have_used_old_name(fs, caller, *inode) || has_lost_its_name
     };
     let mut outdated = inodes.iter().copied().find(is_late);
     let mut result = Err(Errno::EBUSY.into());
@@ -181,14 +179,15 @@ pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
     found
 }
 
-/// Fails with `ESTALE`, once, if the kernel may have used an old name that it has not expired yet.
+/// Fails with `ESTALE`, once, if the kernel may have used an old name.
 pub(super) async fn check_path(
     fs: &Filesystem,
     caller: Caller,
     inode: u64,
     reach: Reach,
 ) -> Result<()> {
-    if reach == Reach::Passing || !take_old_name(fs, caller, inode) || repeats(fs, caller) {
+    if reach == Reach::Passing || !may_have_used_old_name(fs, caller, inode) || repeats(fs, caller)
+    {
         return Ok(());
     }
     if reach == Reach::PathOrDescriptor && !is_by_path(fs, caller, inode).await {
@@ -207,6 +206,12 @@ pub(super) async fn is_by_path(fs: &Filesystem, caller: Caller, inode: u64) -> b
 pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
     fs.recent.end(caller.thread, Act::FoundByOldName, inode)
         || fs.cache.lock().transit().has_old_name(inode)
+}
+
+/// Like [`take_old_name`], also for a thread that has lost the processor between the resolution of
+/// its path and its request.
+fn may_have_used_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
+    take_old_name(fs, caller, inode) || fs.cache.lock().transit().had_old_name(inode)
 }
 
 pub(super) fn repeats(fs: &Filesystem, caller: Caller) -> bool {
