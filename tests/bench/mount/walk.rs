@@ -79,6 +79,8 @@ fn walk(znodes: usize, cache_time: Duration, later: Duration) -> Result<[f64; 7]
 
     let before = requests(&mount)?;
     proxy.cut();
+    let is_cut = || status(&mount, "state").ok().filter(|state| state != "connected\n");
+    wait_for(LIMIT, is_cut).context("the mount does not notice the outage")?;
     proxy.mend();
     let reconnection = wait_until_idle(&mount)? - before;
     let file = mount.join("file");
