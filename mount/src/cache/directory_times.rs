@@ -5,9 +5,9 @@
 //! that removes old directories never removes one that has changed recently. That is
 //! at most the time at which a server was first seen to have applied the change.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use lru::LruCache;
 use znodefs::{Stat, Zxid};
 
 use super::journal::hash;
@@ -23,8 +23,10 @@ const SAMPLES_MAX: usize = 1024;
 
 /// The last changes of directories. Durations are times of the monotonic clock.
 pub(crate) struct DirectoryTimes {
-    /// By the hash of the path, since paths can be very long.
-    directories: LruCache<u64, LastChange>,
+    /// By the hash of the path, since paths can be very long, and with the number of the last use.
+    /// They outlive a walk, so an allocation for each would keep its pages from the system.
+    directories: HashMap<u64, (LastChange, u64)>,
+    uses: u64,
     /// Changes before this time may be missing in `directories`.
     complete_since: Duration,
     /// Transactions, each with a time at which it had been applied, in ascending order.
@@ -53,7 +55,8 @@ pub(crate) struct SavedTimes {
 impl DirectoryTimes {
     pub(crate) fn new() -> DirectoryTimes {
         DirectoryTimes {
-            directories: LruCache::unbounded(),
+            directories: HashMap::new(),
+            uses: 0,
             complete_since: Duration::ZERO,
             samples: Vec::new(),
         }
@@ -134,18 +137,33 @@ impl DirectoryTimes {
 
     fn last_change(&mut self, directory: &str) -> &mut LastChange {
         let key = hash(directory);
-        self.directories.promote(&key);
-        if self.directories.len() > DIRECTORIES_MAX.get()
-            && let Some((_, dropped)) = self.directories.pop_lru()
-        {
+        if self.directories.len() >= DIRECTORIES_MAX.get() && !self.directories.contains_key(&key) {
+            self.evict();
+        }
+        self.touch(key)
+    }
+
+    fn touch(&mut self, key: u64) -> &mut LastChange {
+        self.uses += 1;
+        let (last, used) = self.directories.entry(key).or_default();
+        *used = self.uses;
+        last
+    }
+
+    /// Drops the eighth of the directories that was used least recently.
+    fn evict(&mut self) {
+        let mut uses: Vec<_> = self.directories.values().map(|(_, used)| *used).collect();
+        let newest = *uses.select_nth_unstable(self.directories.len() / 8).1;
+        for (_, (dropped, _)) in self.directories.extract_if(|_, (_, used)| *used <= newest) {
             // Times are rounded to milliseconds, which must not make the next one earlier.
             self.complete_since = self.complete_since.max(dropped.at + Duration::from_millis(1));
         }
-        self.directories.get_or_insert_mut(key, LastChange::default)
     }
 
     pub(crate) fn save(&self) -> SavedTimes {
-        let directories = self.directories.iter().rev().map(|(key, last)| (*key, *last)).collect();
+        let mut by_use: Vec<_> = self.directories.iter().collect();
+        by_use.sort_unstable_by_key(|(_, (_, used))| *used);
+        let directories = by_use.into_iter().map(|(key, (last, _))| (*key, *last)).collect();
         SavedTimes {
             directories,
             complete_since: self.complete_since,
@@ -157,7 +175,7 @@ impl DirectoryTimes {
         self.complete_since = saved.complete_since;
         self.samples = saved.samples;
         for (key, last) in saved.directories {
-            self.directories.put(key, last);
+            *self.touch(key) = last;
         }
     }
 }

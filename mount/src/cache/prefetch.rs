@@ -11,6 +11,7 @@ mod walk;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
@@ -66,6 +67,11 @@ impl Prefetcher {
     /// Records that the watch no longer follows the directories that were only read ahead.
     pub(crate) fn filter_renewed(&self) {
         self.walks.lock().filter_renewed();
+    }
+
+    /// Forgets the walks that have ended, whose many small records keep pages from the system.
+    pub(crate) fn trim(&self, age_max: Duration) {
+        self.walks.lock().trim(age_max, self.reader.tree.now());
     }
 
     /// Records that a program reads a directory.

@@ -64,6 +64,8 @@ async fn sweep(fs: &Filesystem, last: &mut Renewal) {
     while sweeps::free(&mut fs.cache.lock()) {
         yield_now().await;
     }
+    let time = sweeps::budget(&fs.cache.lock()).time;
+    fs.prefetcher.trim(time);
     prune(fs).await;
 }
 

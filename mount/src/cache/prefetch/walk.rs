@@ -48,6 +48,7 @@ struct Opened {
     is_listed: bool,
     /// Whether any program has read its entries.
     was_read: bool,
+    at: Duration,
 }
 
 struct Walk {
@@ -104,7 +105,20 @@ impl Walks {
 
     /// Records that the mount follows only the directories that programs have accessed.
     pub(super) fn filter_renewed(&mut self) {
-        self.unentered.clear();
+        self.unentered = HashSet::new();
+    }
+
+    /// Forgets the directories that were opened long ago, unless a walk may still need them.
+    pub(super) fn trim(&mut self, age_max: Duration, now: Duration) {
+        self.walks.retain(|walk| now < walk.time + PAUSE_MAX);
+        if self.walks.is_empty() {
+            let all = std::mem::replace(&mut self.opened, LruCache::unbounded());
+            for (directory, opened) in
+                all.into_iter().filter(|(_, it)| now.saturating_sub(it.at) < age_max)
+            {
+                self.opened.put(directory, opened);
+            }
+        }
     }
 
     /// Records that a thread opens a directory. If it has opened the parent too, a third
@@ -113,7 +127,7 @@ impl Walks {
         let earlier = self.opened.peek(directory);
         let was_read = earlier.is_some_and(|earlier| earlier.was_read);
         let is_listed = earlier.is_some_and(|it| it.thread == thread && it.is_listed);
-        let mut opened = Opened { thread, top: None, is_listed, was_read };
+        let mut opened = Opened { thread, top: None, is_listed, was_read, at: now };
         if let Some(parent) = path::parent(directory)
             && let Some(above) = self.opened.get_mut(parent).filter(|it| it.thread == thread)
         {
@@ -286,6 +300,16 @@ mod tests {
         assert!(!walks.is_walking(WALKER + 1, "/top/a/name", NOW));
         assert!(!walks.is_walking(WALKER, "/other/name", NOW));
         assert!(!walks.is_walking(WALKER, "/top/a/name", NOW + PAUSE_MAX));
+    }
+
+    #[test]
+    fn opened_directories_are_forgotten_once_they_are_old_and_no_walk_goes_on() {
+        let mut walks = descending(false);
+        walks.trim(Duration::ZERO, NOW);
+        walks.trim(2 * PAUSE_MAX, NOW + PAUSE_MAX);
+        assert_eq!(walks.opened.len(), 2);
+        walks.trim(PAUSE_MAX, NOW + PAUSE_MAX);
+        assert_eq!(walks.opened.len(), 0);
     }
 
     /// Python's `rglob` lists each directory twice, and the kernel answers the second time.

@@ -149,6 +149,11 @@ pub(crate) fn trim(view: &mut KernelView, followed: Option<&BTreeSet<Arc<str>>>)
         let is_reported = is_followed(znode) || path::parent(znode).is_some_and(is_followed);
         inodes.has_path(znode) && is_reported
     });
+    let is_held = |znode: &str| path::parent(znode).is_some_and(|it| inodes.has_path(it));
+    let absent = answers.absent.iter().map(|(znode, _)| znode);
+    for znode in absent.filter(|it| !is_held(it)).cloned().collect::<Vec<_>>() {
+        answers.absent.pop(&znode);
+    }
     if followed.is_some() {
         // The pending requests may have followed their directories before the renewal.
         answers.journal.interrupt();
