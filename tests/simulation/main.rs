@@ -174,11 +174,10 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
 
 /// A rename of a name that another mount has renamed away, the first child of a file during an
 /// outage, a lookup that outlasts the old name of its directory, a rename to the source of one
-/// that is being replayed, a second outage before the comparison, and an open that outlasts the old
-/// name of its file.
+/// that is being replayed, and a second outage before the comparison.
 #[test]
 fn mounts_hold_their_invariants_in_rare_races() {
-    assert!(total_of_mounts([13597, 17657, 16403, 6087, 9462, 11657, 12299, 538]).renames > 0);
+    assert!(total_of_mounts([13597, 17657, 16403, 6087, 9462, 11657, 12299]).renames > 0);
 }
 
 #[test]

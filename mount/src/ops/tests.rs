@@ -9,6 +9,7 @@ mod metadata;
 mod once;
 mod privacy;
 mod read_only;
+mod renames;
 mod successors;
 mod unmarked;
 

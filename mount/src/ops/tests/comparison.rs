@@ -179,7 +179,12 @@ async fn a_comparison_lists_only_changed_directories() {
     assert!(!log.iter().any(|line| line.contains("GetData")), "{log:?}");
 }
 
-fn change_elsewhere(mount: &Mount, filesystem: &Filesystem, znode: &str, event_type: EventType) {
+pub(super) fn change_elsewhere(
+    mount: &Mount,
+    filesystem: &Filesystem,
+    znode: &str,
+    event_type: EventType,
+) {
     let zxid = mount.tree.last_zxid();
     let (path, state) = (znode.into(), KeeperState::SYNC_CONNECTED);
     let event = WatchedEvent { event_type, state, path, zxid: Some(zxid) };
