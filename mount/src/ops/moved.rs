@@ -43,10 +43,12 @@ pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
     call: impl Fn() -> F,
 ) -> Result<T> {
     let znode = || fs.cache.inodes().get(inode).map(|it| (it.path.clone(), it.czxid()));
-    // No request shows where a repeated stat(2) has ended.
-    if reach == Reach::Path
-        && caller.thread != 0
+    // No request shows where a repeated stat(2) has ended. On its way it may ask for the attributes
+    // of any directory, but only for those of the file that it has looked up last.
+    let is_file = || fs.cache.inodes().get(inode).is_some_and(|it| it.shape.is_leaf());
+    if caller.thread != 0
         && fs.repetitions.has_gone_on(caller.thread, inode)
+        && (reach == Reach::Path || is_file())
     {
         end_repetition(fs, caller);
     }
