@@ -17,9 +17,6 @@ use crate::tree::Shape;
 use survey::Survey;
 pub(crate) use survey::Ticket;
 
-/// The maximum number of znodes to remember in [`Announced::seen`].
-const SEEN_MAX: Limit = Limit::new(1 << 18, 2);
-
 /// The maximum number of names in a directory whose types are remembered without a lookup.
 pub(crate) const KINDS_MAX: Limit = Limit::new(1 << 12, 2);
 
@@ -121,7 +118,7 @@ const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
-    /// The limit of `seen`.
+    /// The limit of `names` in an earlier release that takes the mount back.
     names_max: usize,
     /// Directories to be listed.
     unsurveyed: VecDeque<Arc<str>>,
@@ -139,7 +136,8 @@ pub(crate) struct Announced {
     /// reported.
     due: HashMap<Box<str>, Zxid>,
     /// Znodes that programs have seen although only a comparison will report their creation. If
-    /// another outage hides their deletion, this may be the only record of them.
+    /// another outage hides their deletion, this may be the only record of them. Each comparison
+    /// replays and removes them.
     seen: HashSet<Arc<str>>,
 }
 
@@ -156,7 +154,7 @@ impl Default for Announced {
         Announced {
             directories: BTreeMap::new(),
             names: 0,
-            names_max: SEEN_MAX.get(),
+            names_max: 1 << 18,
             unsurveyed: VecDeque::new(),
             surveys: 0,
             reported_up_to: None,
@@ -214,7 +212,7 @@ impl Announced {
         }
         let is_announced = self.reported_up_to.is_none_or(|reported| child.czxid <= reported)
             && !self.due.contains_key(znode);
-        let may_go_unreported = self.missed_of(znode).is_some() && self.seen.len() < self.names_max;
+        let may_go_unreported = self.missed_of(znode).is_some();
         let Some((directory, name)) = self.place(znode) else { return };
         match directory.children.get_mut(name) {
             Some(known) if *known == Child::default() && is_announced => *known = child,
