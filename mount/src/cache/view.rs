@@ -344,6 +344,7 @@ impl KernelView {
         for inode in self.inodes.forget(number, lookups) {
             self.answers.removed.remove(&inode.number);
             self.moves.unproven.remove(&inode.number);
+            self.moves.unrepeated.remove(&inode.number);
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
                 self.announcer.announced.release(&inode.path);

@@ -292,7 +292,7 @@ impl Committer {
             self.remove_marks(file).await;
         }
         let is_closed = match look {
-            _ if file.has_other_name.load(Ordering::Relaxed) => stage != CommitKind::Interim,
+            _ if self.has_other_name(file) => stage != CommitKind::Interim,
             EarlyLook::None => return,
             EarlyLook::AfterModify => false,
             EarlyLook::MaybeAfterClose => !self.is_open(file),
@@ -300,6 +300,13 @@ impl Committer {
         if let Ok(inode) = self.cache.live_inode(file.inode) {
             self.cache.lock().announce_own_change(&inode.path, stat.mzxid, is_closed);
         }
+    }
+
+    /// Returns whether the kernel reports the changes of a file under another name than its znode's.
+    fn has_other_name(&self, file: &FileHandle) -> bool {
+        let view = self.cache.lock();
+        file.has_other_name.load(Ordering::Relaxed)
+            || view.inodes().get(file.inode).is_some_and(|it| view.transit().is_misreported(it))
     }
 
     fn is_open(&self, file: &FileHandle) -> bool {
@@ -325,7 +332,7 @@ impl Committer {
         let Ok(content) = Box::pin(finished).await else { return };
         self.files.of(file.inode).iter().for_each(|it| it.state().moved(0, content.stat.version));
         self.cache.lock().record(Outcome::Shown(inode.number, &content));
-        if file.has_other_name.load(Ordering::Relaxed) {
+        if self.has_other_name(file) {
             self.cache.lock().announce_own_change(&inode.path, content.stat.mzxid, true);
         }
         self.remove_marks(file).await;

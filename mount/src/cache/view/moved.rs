@@ -4,7 +4,7 @@
 pub(super) mod saved;
 mod transit;
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use znodefs::wire::filter::Description;
@@ -46,6 +46,9 @@ pub(super) struct Moves {
     verdicts: BTreeMap<Zxid, bool>,
     /// The files that have followed a transaction without a verdict, with whether they were empty.
     pub unproven: BTreeMap<u64, bool>,
+    /// The number of renames of each file that the kernel has not repeated. It goes on reporting the
+    /// writes of older descriptors under the name that it knows.
+    pub unrepeated: HashMap<u64, usize>,
 }
 
 impl KernelView {
@@ -218,6 +221,9 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
     departures.push_back((inode.number, now));
     view.inodes.depart(inode.number);
+    if inode.shape.is_leaf() {
+        *view.moves.unrepeated.entry(inode.number).or_default() += 1;
+    }
 }
 
 /// Queues what has happened to a moved file before a filtered watch followed its directory.
@@ -247,6 +253,7 @@ pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>)
         return;
     };
     let Some(to) = to else { return view.inodes.drop_former_name(inode.number) };
+    view.moves.unrepeated.entry(inode.number).and_modify(|count| *count = count.saturating_sub(1));
     let mut sources = view.moves.sources.range(rename.zxid..).skip(1);
     if sources.any(|(_, source)| *source == inode.number) {
         view.inodes.pass(inode.number, to);

@@ -109,6 +109,7 @@ impl KernelView {
         let mut seen: Vec<_> = held.map(|inode| inode.path.clone()).collect();
         if cursor.is_none() {
             seen.extend(self.changes().within("/"));
+            seen.extend(self.changes().renames().map(|rename| rename.to.clone()));
             seen.extend(self.announced().seen().iter().cloned());
         }
         seen.retain(|znode| self.announced().child(znode).is_none());

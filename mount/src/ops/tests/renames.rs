@@ -1,41 +1,48 @@
-//! Another client moves a directory that a program here uses.
+//! Another client renames what a program here uses.
 
 use znodefs::client::Operations;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, Request};
 
-use super::comparison::{Recorder, announcing, change_elsewhere, next_batch};
+use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
 use super::*;
 use crate::cache::view::moved::keep_verdict;
 use crate::tree::Service;
 
-/// Moves `/d/directory` into a directory that no program has accessed, and returns its inode.
-async fn move_elsewhere(mount: &Mount) -> u64 {
-    let (from, to) = ("/d/directory", "/unseen/moved");
+/// Returns the inode of the source.
+async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
     let (inode, filesystem) = (mount.inode(from).await, &mount.filesystem);
-    let create = CreateRequest::new(to, None, Acl::open(), CreateMode::Persistent, 0);
+    let data = mount.tree.data(from).map(Into::into);
+    let create = CreateRequest::new(to, data, Acl::open(), CreateMode::Persistent, 0);
     let requests = vec![Request::Create(create), Request::Delete { path: from, version: -1 }];
     filesystem.tree.multi(requests).await.unwrap();
     keep_verdict(&mut filesystem.cache.lock(), mount.tree.last_zxid(), true);
     change_elsewhere(mount, filesystem, to, EventType::NodeCreated);
     change_elsewhere(mount, filesystem, from, EventType::NodeDeleted);
-    mount.tree.set("/d/file", "the next transaction");
-    change_elsewhere(mount, filesystem, "/d/file", EventType::NodeDataChanged);
+    mount.tree.set("/d/other", "the next transaction");
+    change_elsewhere(mount, filesystem, "/d/other", EventType::NodeDataChanged);
     inode
+}
+
+/// Returns the actions for a name. This kernel keeps nothing and sends no requests.
+async fn replay(filesystem: &Filesystem, kernel: Recorder, path: &str) -> Vec<ReplayAction> {
+    while let Some(batch) = next_batch(filesystem) {
+        assert!(filesystem.replayer.replay(&kernel, &batch).await);
+        filesystem.cache.announcer().changes.done(&batch.directory);
+    }
+    let replayed = kernel.replayed.into_inner().into_iter();
+    replayed
+        .filter(|it| format!("/{}/{}", it.directory, it.name) == path)
+        .map(|it| it.action)
+        .collect()
 }
 
 #[tokio::test]
 async fn a_rename_reaches_its_target_although_the_kernel_keeps_no_directory() {
     let (mount, filesystem) = announcing().await;
-    let moved = move_elsewhere(&mount).await;
-    let kernel = Recorder::default();
-    while let Some(batch) = next_batch(&filesystem) {
-        assert!(filesystem.replayer.replay(&kernel, &batch).await);
-        filesystem.cache.announcer().changes.done(&batch.directory);
-    }
-    let replayed = kernel.replayed.into_inner();
-    let rename = replayed.iter().find(|it| matches!(it.action, ReplayAction::RenameFrom { .. }));
-    assert_eq!(rename.map(|it| (&*it.directory, &*it.name)), Some(("unseen", "moved")));
+    let moved = move_elsewhere(&mount, "/d/directory", "/unseen/moved").await;
+    let actions = replay(&filesystem, Recorder::default(), "/unseen/moved").await;
+    assert!(matches!(actions[..], [ReplayAction::RenameFrom { .. }, ..]), "{actions:?}");
     filesystem.forget(moved, 1);
     assert_eq!(filesystem.cache.inodes().at_path("/unseen").count(), 0, "it stays pinned");
 }
@@ -43,8 +50,38 @@ async fn a_rename_reaches_its_target_although_the_kernel_keeps_no_directory() {
 #[tokio::test]
 async fn an_open_that_arrives_after_the_expiry_of_the_old_name_is_repeated() {
     let (mount, filesystem) = announcing().await;
-    let (parent, moved) = (mount.inode("/d").await, move_elsewhere(&mount).await);
+    let parent = mount.inode("/d").await;
+    let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
     assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Err(Errno::ESTALE));
     assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Ok(()));
+}
+
+#[tokio::test]
+async fn a_target_that_is_deleted_unnoticed_during_the_replay_of_its_rename_is_reported() {
+    let (mount, filesystem) = announcing().await;
+    move_elsewhere(&mount, "/d/file", "/d/moved").await;
+    filesystem.forget(mount.inode("/d/moved").await, 2);
+    let kernel = Recorder::default();
+    *kernel.program.lock() = Some(Box::pin(async move {
+        miss(&mount, &mount.filesystem);
+        mount.tree.delete("/d/moved");
+        assert_eq!(mount.filesystem.replayer.compare().await, Ok(true));
+    }));
+    let actions = replay(&filesystem, kernel, "/d/moved").await;
+    assert!(
+        matches!(actions[..], [ReplayAction::RenameFrom { .. }, ReplayAction::Unlink]),
+        "{actions:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_write_is_reported_under_the_new_name_if_the_kernel_has_not_repeated_the_rename() {
+    let (mount, filesystem) = announcing().await;
+    let handle = mount.open("/d/file", libc::O_WRONLY).await.unwrap();
+    move_elsewhere(&mount, "/d/file", "/d/moved").await;
+    replay(&filesystem, Recorder::default(), "/d/moved").await;
+    mount.write(handle, 0, "2").await.unwrap();
+    mount.close(handle).await.unwrap();
+    assert_eq!(replay(&filesystem, Recorder::default(), "/d/moved").await, [ReplayAction::Modify]);
 }

@@ -99,7 +99,14 @@ impl<'a> Transit<'a> {
             && !self.is_moving(inode)
     }
 
-    /// Returns the paths of such directories at and below a path.
+    /// Returns whether the kernel may report writes to a file under a name that it has lost, and no
+    /// replay of its rename is to come.
+    pub(crate) fn is_misreported(self, inode: &Inode) -> bool {
+        self.moves.unrepeated.get(&inode.number).is_some_and(|count| *count > 0)
+            && !self.is_moving(inode)
+    }
+
+    /// Returns the paths of the nameless directories at and below a path.
     pub(crate) fn nameless_directories(self, path: &str) -> Vec<Arc<str>> {
         let held = self.inodes.within(path).into_iter().filter_map(|it| self.inodes.get(it));
         let nameless = held.filter(|it| it.shape.is_directory() && self.is_nameless(it));
