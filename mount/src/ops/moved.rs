@@ -4,8 +4,11 @@
 
 pub(super) mod repetitions;
 
+use std::time::Duration;
+
 use fuser::Errno;
 use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::client::Operations;
 
 use super::Filesystem;
 use super::files::prove_rename;
@@ -19,6 +22,9 @@ use crate::failure::{Failure, Result, Unless};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
 const ATTEMPTS_MAX: usize = 100;
+
+/// The waiting thread may itself hold the lock of the directory, which the expiry needs.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Stands for an outdated file that the kernel has not seen.
 pub(super) const NO_INODE: u64 = 0;
@@ -43,14 +49,15 @@ pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
     call: impl Fn() -> F,
 ) -> Result<T> {
     let znode = || fs.cache.inodes().get(inode).map(|it| (it.path.clone(), it.czxid()));
-    // No request shows where a repeated stat(2) has ended. On its way it may ask for the attributes
-    // of any directory, but only for those of the file that it has looked up last.
-    let is_file = || fs.cache.inodes().get(inode).is_some_and(|it| it.shape.is_leaf());
-    if caller.thread != 0
-        && fs.repetitions.has_gone_on(caller.thread, inode)
-        && (reach == Reach::Path || is_file())
-    {
-        end_repetition(fs, caller);
+    if caller.thread != 0 && fs.repetitions.has_gone_on(caller.thread, inode) {
+        // A repeated call also asks for the attributes of the directories on its way.
+        let is_new = || !fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
+        if reach == Reach::Path || has_old_name(fs, inode) && is_new() {
+            end_repetition(fs, caller);
+        }
+    }
+    if reach == Reach::PathOrDescriptor && repeats(fs, caller) {
+        wait_for_expiry(fs, inode).await;
     }
     loop {
         check_path(fs, caller, inode, reach).await?;
@@ -68,6 +75,19 @@ pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
             return Err(refuse(fs, caller, &[inode]));
         }
     }
+}
+
+/// Waits until the kernel cannot reach an inode by an old name. No request shows where a repeated
+/// stat(2) ends, so the thread's next call could not be refused.
+async fn wait_for_expiry(fs: &Filesystem, inode: u64) {
+    let deadline = fs.tree.now() + EXPIRY_WAIT_MAX;
+    while has_old_name(fs, inode) && fs.tree.now() < deadline {
+        fs.tree.sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn has_old_name(fs: &Filesystem, inode: u64) -> bool {
+    fs.cache.lock().transit().has_old_name(inode)
 }
 
 /// Makes a change in or of these inodes, which hits what its path names now.
@@ -206,8 +226,7 @@ pub(super) async fn is_by_path(fs: &Filesystem, caller: Caller, inode: u64) -> b
 
 /// Returns whether the caller may have reached an inode through an old name, and forgets its lookup.
 pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
-    fs.recent.end(caller.thread, Act::FoundByOldName, inode)
-        || fs.cache.lock().transit().has_old_name(inode)
+    fs.recent.end(caller.thread, Act::FoundByOldName, inode) || has_old_name(fs, inode)
 }
 
 /// Like [`take_old_name`], also for a thread that has lost the processor between the resolution of
