@@ -123,6 +123,8 @@ impl Case<'_> {
             Some(_) => Known::Yes,
             None if self.remote.was_there => Known::Yes,
             None if self.remote.last == Some(Created) => Known::Maybe,
+            // Its creation may have overtaken the removal of a predecessor.
+            None if self.remote.suffixed.is_some() => Known::Maybe,
             None if announced.seen().contains(self.znode) => Known::Maybe,
             None => announced.child(self.znode).map_or(Known::No, |_| Known::Maybe),
         };

@@ -17,6 +17,8 @@ impl KernelView {
     ) -> Inode {
         let mut inode = self.add_replayed_lookup(dentry, shape, path, znode);
         self.accessed(inode.number);
+        // Merged with its deletion, a creation would give no event, although a program has seen it.
+        self.announcer.changes.stop_merging(path);
         // A renamed inode was accessed in another directory.
         self.accessed(dentry.parent);
         inode.is_accessed = true;
@@ -57,6 +59,7 @@ impl KernelView {
         if self.is_announcing && shape.is_name() {
             let child = Child::new(&znode.stat, AnnouncedKind::of(shape));
             self.announcer.announced.observe(path, child);
+            self.announcer.changes.stop_merging(path);
         }
     }
 
