@@ -586,3 +586,26 @@ async fn the_release_of_a_log_reports_a_close_that_an_outage_has_hidden() {
         assert_eq!(reported, Vec::from_iter(closed));
     }
 }
+
+#[tokio::test]
+async fn a_long_queue_keeps_the_deletion_of_a_new_file_that_a_program_has_seen() {
+    let (mount, filesystem) = announcing().await;
+    filesystem.cache.announcer().changes.limits.exact = 0;
+    mount.tree.create("/d/new", Some("1"));
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeCreated);
+    filesystem.forget(mount.inode("/d/new").await, 1);
+    mount.tree.delete("/d/new");
+    change_elsewhere(&mount, &filesystem, "/d/new", EventType::NodeDeleted);
+    let last = replay_all(&filesystem).await.pop().map(|(_, action)| action);
+    assert!(matches!(last, Some(ReplayAction::Unlink | ReplayAction::RemoveDirectory)), "{last:?}");
+}
+
+#[tokio::test]
+async fn a_name_that_was_created_with_a_suffix_and_deleted_unnoticed_is_reported() {
+    let (mount, filesystem) = announcing().await;
+    filesystem.forget(mount.mkdir("/d/new@eph").await.unwrap().attributes.ino.0, 1);
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/new");
+    let last = replay_all(&filesystem).await.pop().map(|(_, action)| action);
+    assert!(matches!(last, Some(ReplayAction::Unlink | ReplayAction::RemoveDirectory)), "{last:?}");
+}

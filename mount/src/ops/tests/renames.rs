@@ -1,5 +1,6 @@
 //! Another client renames what a program here uses.
 
+use futures_util::FutureExt;
 use znodefs::client::Operations;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, Request};
@@ -84,4 +85,18 @@ async fn a_write_is_reported_under_the_new_name_if_the_kernel_has_not_repeated_t
     mount.write(handle, 0, "2").await.unwrap();
     mount.close(handle).await.unwrap();
     assert_eq!(replay(&filesystem, Recorder::default(), "/d/moved").await, [ReplayAction::Modify]);
+}
+
+#[tokio::test]
+async fn a_repeated_stat_ends_only_after_the_old_name_has_expired() {
+    let (mount, filesystem) = announcing().await;
+    filesystem.cache.attach(Arc::new(Recorder::default()));
+    filesystem.cache.start_caching();
+    let parent = mount.inode("/d").await;
+    let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
+    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Err(Errno::ESTALE));
+    let mut stat = std::pin::pin!(mount.call(moved, Call::GetAttributes(None)));
+    assert!(stat.as_mut().now_or_never().is_none());
+    while filesystem.cache.lock().take_expiring(parent).is_some() {}
+    assert_eq!(stat.await.map(drop), Ok(()));
 }
