@@ -242,11 +242,7 @@ impl Committer {
                 Ok(content) => {
                     let stat = content.stat;
                     self.keep_committed(file, &inode, asked, content, &pending);
-                    let is_due = stage == CommitKind::Complete
-                        && Box::pin(self.passes_for_interim(file, &inode.path, &stat)).await;
-                    let seen_as = if is_due { CommitKind::Interim } else { stage };
-                    self.conclude(file, &pending, seen_as, stat).await;
-                    match is_due.then(|| file.state().begin_completion()).flatten() {
+                    match self.conclude(file, &inode.path, &pending, stage, stat).await {
                         Some(again) => (pending, stage) = (again, CommitKind::Completion),
                         None => return Ok(()),
                     }
@@ -280,8 +276,23 @@ impl Committer {
         if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
     }
 
+    /// Ends a commit. Returns its completion if other mounts take it for an interim one.
+    async fn conclude(
+        &self,
+        file: &FileHandle,
+        path: &str,
+        commit: &Commit,
+        stage: CommitKind,
+        stat: Stat,
+    ) -> Option<Commit> {
+        let is_due = stage == CommitKind::Complete
+            && Box::pin(self.passes_for_interim(file, path, &stat)).await;
+        self.report(file, commit, if is_due { CommitKind::Interim } else { stage }, stat).await;
+        is_due.then(|| file.state().begin_completion())?
+    }
+
     /// Cleans up after a commit, and reports it if the kernel's events do not suffice for watchers.
-    async fn conclude(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
+    async fn report(&self, file: &FileHandle, commit: &Commit, stage: CommitKind, stat: Stat) {
         let mut look = file.take_look();
         let follows_own = commit.base().is_some_and(|it| next_version(it.version) == stat.version);
         if stage == CommitKind::Completion && !follows_own {
