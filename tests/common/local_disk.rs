@@ -175,6 +175,8 @@ pub struct Oracle {
     values: usize,
     /// The name of the last command, about which the next is most likely to be wrong.
     last_name: Name,
+    /// The host whose lock the last round has broken. It acts next, before it has heard of that.
+    loser: Option<usize>,
 }
 
 /// A command with its result so far.
@@ -200,6 +202,7 @@ impl Oracle {
             oldest: [0; HOSTS],
             values: 0,
             last_name: NAMES[0],
+            loser: None,
         }
     }
 
@@ -215,7 +218,8 @@ impl Oracle {
 
     /// Chooses a round. Report its end before the next.
     pub fn next_round(&mut self) -> Round {
-        let host = self.random.between(0, HOSTS as u64) as usize;
+        let any = self.random.between(0, HOSTS as u64) as usize;
+        let host = self.loser.take().unwrap_or(any);
         let first = (host, self.command(host));
         match self.random.between(0, 10) {
             0 => Round::Transaction(self.transaction()),
@@ -291,6 +295,8 @@ impl Oracle {
 
     /// Records a transaction of [`Oracle::next_round`].
     pub fn note_transaction(&mut self, operations: &[Operation]) {
+        let breaks_lock = matches!(operations, [Operation::Delete(LOCK)]);
+        self.loser = self.present[0].holder.filter(|_| breaks_lock);
         self.present = self.present.iter().filter_map(|disk| disk.after(operations)).collect();
         self.past.extend([Vec::new(), self.present.clone()]);
     }

@@ -13,7 +13,7 @@ pub(super) struct Disk {
     names: BTreeMap<Name, (usize, Entry)>,
     last_inode: usize,
     shells: [Shell; HOSTS],
-    holder: Option<usize>,
+    pub(super) holder: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
