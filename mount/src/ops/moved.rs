@@ -208,8 +208,12 @@ pub(super) async fn check_path(
     inode: u64,
     reach: Reach,
 ) -> Result<()> {
-    if reach == Reach::Passing || !may_have_used_old_name(fs, caller, inode) || repeats(fs, caller)
-    {
+    // In an outage the repetition would find old names again, and the call has no third attempt.
+    let is_doubtful = || match fs.tree.is_connected() {
+        true => may_have_used_old_name(fs, caller, inode),
+        false => take_old_name(fs, caller, inode),
+    };
+    if reach == Reach::Passing || !is_doubtful() || repeats(fs, caller) {
         return Ok(());
     }
     if reach == Reach::PathOrDescriptor && !is_by_path(fs, caller, inode).await {

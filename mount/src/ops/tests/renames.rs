@@ -1,13 +1,14 @@
 //! Another client renames what a program here uses.
 
 use futures_util::FutureExt;
-use znodefs::client::Operations;
+use znodefs::client::{Operations, SessionState};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{EventType, Request};
 
 use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
 use super::*;
 use crate::cache::view::moved::keep_verdict;
+use crate::ops::moved::{Reach, check_path};
 use crate::tree::Service;
 
 /// Returns the inode of the source.
@@ -99,4 +100,14 @@ async fn a_repeated_stat_ends_only_after_the_old_name_has_expired() {
     assert!(stat.as_mut().now_or_never().is_none());
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
     assert_eq!(stat.await.map(drop), Ok(()));
+}
+
+#[tokio::test]
+async fn an_outage_keeps_the_only_repetition_for_a_name_that_is_certainly_old() {
+    let (mount, filesystem) = announcing().await;
+    let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
+    mount.tree.enter(SessionState::Suspended);
+    assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_ok());
+    mount.tree.enter(SessionState::Connected);
+    assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_err());
 }
