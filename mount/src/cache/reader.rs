@@ -2,6 +2,7 @@
 //! from the servers, whose answers it keeps.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
@@ -15,6 +16,16 @@ use crate::tree::{Tree, Znode};
 
 /// The number of names from which a round trip is worth the chance of not listing them again.
 const LARGE: Limit = Limit::new(256, 2);
+
+/// Why the names of a directory are needed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    First,
+    /// The kernel asks for an unchanged listing that it may keep, however old the ACL is. It has
+    /// freed the pages, or caches no listing of the directory any more: that happens for good if
+    /// one is invalidated while it has only a part of it.
+    Again,
+}
 
 #[derive(Clone)]
 pub(crate) struct Reader {
@@ -96,16 +107,28 @@ impl Reader {
 
     /// Returns the children of a directory in the order of their names, and its stat.
     pub(crate) async fn names(&self, directory: &str) -> Result<(Vec<String>, Stat)> {
+        self.names_for(directory, Reading::First).await
+    }
+
+    /// Like [`Reader::names`], for a listing that the kernel may have got before.
+    pub(crate) async fn names_for(
+        &self,
+        directory: &str,
+        reading: Reading,
+    ) -> Result<(Vec<String>, Stat)> {
         let recall = || {
             let answers = &mut *self.cache.answers();
-            let known = answers.mirror.names(directory, answers.now)?;
+            // No ACL has expired at the beginning of time.
+            let now = if reading == Reading::Again { Duration::ZERO } else { answers.now };
+            let known = answers.mirror.names(directory, now)?;
             self.tree.may_skip(Read::Children, directory).then_some(known)
         };
         if let Some(known) = recall() {
             return Ok(known);
         }
         let _turn = self.turn(directory).await;
-        if self.cache.answers().mirror.listed(directory) >= Some(LARGE.get()) {
+        let listed = self.cache.answers().mirror.listed(directory);
+        if listed.is_some_and(|names| reading == Reading::Again || names >= LARGE.get()) {
             self.fetch(directory, None).await?;
         }
         if let Some(known) = recall() {

@@ -11,7 +11,7 @@ use znodefs::{ErrorCode, path};
 
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::Prefetcher;
-use crate::cache::reader::Reader;
+use crate::cache::reader::{Reader, Reading};
 use crate::cache::{Cache, Inode, Moment, Outcome};
 use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
@@ -158,15 +158,20 @@ impl Listings {
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
         self.prefetcher.directory_read(&directory.path);
-        let listing = self.request_names(directory).await?;
+        let is_unchanged = |taken| self.cache.lock().answers().may_keep(taken, &directory.path);
+        let reading = match open.is_kept && directory.listed.is_some_and(is_unchanged) {
+            true => Reading::Again,
+            false => Reading::First,
+        };
+        let listing = self.request_names(directory, reading).await?;
         *open.given.lock() = listing.taken;
         self.cache.lock().record(Outcome::Listed(directory.number, listing.taken));
         Ok(listing)
     }
 
-    async fn request_names(&self, directory: &Inode) -> Result<DirectoryListing> {
+    async fn request_names(&self, directory: &Inode, reading: Reading) -> Result<DirectoryListing> {
         let taken = Some(self.cache.moment());
-        let listed = self.reader.names(&directory.path).await;
+        let listed = self.reader.names_for(&directory.path, reading).await;
         let (mut children, stat) = listed.unless(ErrorCode::NoNode)?.unwrap_or_default();
         let view = self.cache.lock();
         children.retain(|name| !view.is_hidden(&directory.path, name));

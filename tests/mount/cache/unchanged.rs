@@ -11,6 +11,7 @@ use crate::{LIMIT, sent_when_quiet, statistic};
 
 on_every_backend!(steady;
     repeated_reads_and_listings_send_no_requests,
+    a_listing_that_the_kernel_no_longer_caches_sends_no_requests,
     attributes_are_requested_at_most_once_a_second,
     changes_by_another_mount_invalidate_the_cache,
     modes_follow_a_changed_acl,
@@ -52,6 +53,17 @@ fn assert_request_rate(mount: &Path, per_second: u64, access: impl Fn()) {
 fn repeated_reads_and_listings_send_no_requests(world: &World) {
     prepare(world);
     assert_request_rate(&world.mount, 0, || look(&world.mount));
+}
+
+/// The kernel gives up on a directory that changes after a program has read only a part of it.
+fn a_listing_that_the_kernel_no_longer_caches_sends_no_requests(world: &World) {
+    world.sh("mkdir d; for n in $(seq -f %0250.0f 1 200); do : > d/$n; done").ok();
+    let list = || fs::read_dir(world.path("d")).unwrap();
+    list().next().unwrap().unwrap();
+    world.sh(": > d/new").ok();
+    assert_request_rate(&world.mount, 0, || assert_eq!(list().count(), 201));
+    world.mount_again(&[]).sh("rm d/new").ok();
+    wait_until("the removal is seen", LIMIT, || list().count() == 200);
 }
 
 fn attributes_are_requested_at_most_once_a_second(world: &World) {
