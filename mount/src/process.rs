@@ -77,6 +77,7 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
         Err(error) => return readiness.failed(&format!("cannot start logging: {error}")),
     };
     descriptors::raise_limit();
+    memory::limit_unused_ends();
     memory::keep_returning();
     // A take-over may give up root's rights. A new mount seals once it works, so that a failed one
     // changes nothing.

@@ -28,6 +28,21 @@ pub fn keep_returning() {
     }
 }
 
+/// Limits the unused memory at the end of each thread's heap, which [`return_all`] does not reach.
+/// Otherwise glibc raises that limit to as much as 64 MiB when a large table is freed.
+pub fn limit_unused_ends() {
+    #[cfg(target_env = "gnu")]
+    {
+        // Setting one threshold fixes both. Values of the usual maximum size must need no mapping.
+        const MAPPED_MIN: libc::c_int = 2 << 20;
+        // SAFETY: thread-safe, without preconditions.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_MIN);
+            libc::mallopt(libc::M_TRIM_THRESHOLD, 2 * MAPPED_MIN);
+        }
+    }
+}
+
 /// Returns all unused memory now. It locks the heap for a time that grows with its size.
 pub fn return_all() {
     // SAFETY: thread-safe, without preconditions.
