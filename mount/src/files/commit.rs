@@ -285,8 +285,8 @@ impl Committer {
         stage: CommitKind,
         stat: Stat,
     ) -> Option<Commit> {
-        let is_due = stage == CommitKind::Complete
-            && Box::pin(self.passes_for_interim(file, path, &stat)).await;
+        let may_be_marked = stage == CommitKind::Complete && file.state().stream.is_interim;
+        let is_due = may_be_marked && Box::pin(self.passes_for_interim(path, &stat)).await;
         self.report(file, commit, if is_due { CommitKind::Interim } else { stage }, stat).await;
         is_due.then(|| file.state().begin_completion())?
     }

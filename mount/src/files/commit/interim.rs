@@ -124,15 +124,9 @@ impl Committer {
 
     /// Returns whether other mounts take a complete value for an interim one. An outage can leave
     /// a mark without its value, and the close then commits the same bytes.
-    pub(super) async fn passes_for_interim(
-        &self,
-        file: &FileHandle,
-        path: &str,
-        stat: &Stat,
-    ) -> bool {
-        let is_interim = file.state().stream.is_interim;
+    pub(super) async fn passes_for_interim(&self, path: &str, stat: &Stat) -> bool {
         let covers = |acl: &[Acl]| Metadata::of(acl).interim.is_some_and(|mark| mark.covers(stat));
-        is_interim && self.tree.get_acl(path).await.is_ok_and(|(acl, _)| covers(&acl))
+        self.tree.get_acl(path).await.is_ok_and(|(acl, _)| covers(&acl))
     }
 
     /// Finds out whether an append whose outcome is unknown must be sent again.
