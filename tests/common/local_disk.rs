@@ -6,7 +6,7 @@
 
 mod disk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use libc::ENOENT;
 use znodefs::Acl;
@@ -435,7 +435,15 @@ impl Oracle {
             _ => self.oldest[read.host],
         };
         let mut states = self.past[oldest..].iter().flatten().chain(passed);
-        states.any(|disk| disk.explains(read.host, read.command, read.reply))
+        // `cat` opens a name, and then reads the file wherever it is by now.
+        let mut opened = BTreeSet::new();
+        states.any(|disk| match (read.command, read.reply) {
+            (Command::Read(name), Ok(value)) => {
+                opened.extend(disk.inode(name));
+                opened.iter().any(|inode| disk.value_of(*inode) == Some(value))
+            }
+            _ => disk.explains(read.host, read.command, read.reply),
+        })
     }
 }
 

@@ -60,6 +60,10 @@ impl Disk {
         self.names.get(name).map(|(inode, _)| *inode)
     }
 
+    pub(super) fn value_of(&self, inode: usize) -> Option<&String> {
+        self.names.values().find(|(number, _)| *number == inode)?.1.value.as_ref()
+    }
+
     pub(super) fn has_descriptor(&self, host: usize) -> bool {
         self.shells[host].held.is_some()
     }
