@@ -15,7 +15,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
-use super::system_call::{has_path_argument, is_removing, removal_call, wants_process_lock};
+use super::system_call::{
+    has_path_argument, is_removing, only_creates, removal_call, wants_process_lock,
+};
 use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
 use super::{mounts, stat_of, status_of, warn_invisible};
 use crate::kernel::Waiting;
@@ -127,6 +129,10 @@ impl Processes for Proc {
 
     fn has_path_argument(&self, thread: u32) -> bool {
         has_path_argument(thread)
+    }
+
+    fn only_creates(&self, thread: u32) -> Option<bool> {
+        only_creates(thread)
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {

@@ -79,6 +79,12 @@ pub trait Processes: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a thread waits in a call that creates a name without opening it, such as
+    /// mkdir(2), if that can be seen.
+    fn only_creates(&self, _thread: u32) -> Option<bool> {
+        None
+    }
+
     /// Returns whether a thread's command line shows that it removes a name.
     fn is_removing(&self, thread: u32, name: &str) -> bool;
 

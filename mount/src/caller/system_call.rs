@@ -48,6 +48,16 @@ impl SystemCall {
         }
     }
 
+    fn only_creates(&self) -> bool {
+        match self.number {
+            libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat | libc::SYS_linkat => true,
+            libc::SYS_bind => true,
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink | libc::SYS_link => true,
+            _ => false,
+        }
+    }
+
     /// Covers the calls whose requests are the same with a descriptor.
     fn has_path_argument(&self) -> bool {
         let argument = |index: usize| self.arguments.get(index).copied().unwrap_or_default();
@@ -68,6 +78,10 @@ impl SystemCall {
 
 pub(super) fn has_path_argument(thread: u32) -> bool {
     SystemCall::of(thread).is_some_and(|call| call.has_path_argument())
+}
+
+pub(super) fn only_creates(thread: u32) -> Option<bool> {
+    SystemCall::of(thread).map(|call| call.only_creates())
 }
 
 pub(super) fn wants_process_lock(thread: u32) -> bool {

@@ -164,9 +164,12 @@ async fn answer_from_tree(
     let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
     match call {
         Call::Lookup(name) => {
-            let found =
-                Box::pin(moved::look_up(fs, caller, lookup::lookup(fs, caller, inode, name)));
-            cacheable::looked_up(fs, caller, (inode, name), found).await.map(Answer::Entry)
+            let attempt = || {
+                let found =
+                    Box::pin(moved::look_up(fs, caller, lookup::lookup(fs, caller, inode, name)));
+                cacheable::looked_up(fs, caller, (inode, name), found)
+            };
+            moved::spare_creations(fs, caller, inode, attempt).await.map(Answer::Entry)
         }
         Call::GetAttributes(handle) => {
             cacheable::stat(fs, caller, inode, *handle).await.map(Answer::Attributes)

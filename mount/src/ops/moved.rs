@@ -11,6 +11,7 @@ use znodefs::ErrorCode::{NoAuth, NoNode};
 use znodefs::client::Operations;
 
 use super::Filesystem;
+use super::cacheable::LookupOutcome;
 use super::files::prove_rename;
 use super::lookup::{LookupReply, update_inode};
 use crate::cache::Inode;
@@ -199,6 +200,38 @@ pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
     // The time for the repetition does not include the wait for the servers.
     fs.recent.prolong(caller.thread, Act::Repeats, fs.tree.now());
     found
+}
+
+/// Makes a lookup in a directory, and takes back its refusal if the program would get that: the
+/// kernel does not repeat mkdir(2) and its like after the lookup of their new name. It does after
+/// the request for the creation, which is refused instead.
+pub(crate) async fn spare_creations<F: Future<Output = Result<LookupOutcome>>>(
+    fs: &Filesystem,
+    caller: Caller,
+    directory: u64,
+    attempt: impl Fn() -> F,
+) -> Result<LookupOutcome> {
+    match attempt().await {
+        Err(failure) if failure.errno() == Errno::ESTALE => {
+            let creates = inspect(&fs.locks.processes, move |it| it.only_creates(caller.thread));
+            // A refusal that is only a precaution must not fail a call that cannot be seen.
+            let is_precaution = || {
+                let view = fs.cache.lock();
+                view.transit().had_old_name(directory) && !view.transit().has_old_name(directory)
+            };
+            if !creates.await.unwrap_or_else(is_precaution) {
+                return Err(failure);
+            }
+        }
+        outcome => return outcome,
+    }
+    let outcome = attempt().await;
+    end_repetition(fs, caller);
+    if let Ok(LookupOutcome::Absent) = outcome {
+        let (moment, now) = (fs.cache.moment(), fs.tree.now());
+        fs.recent.record(caller.thread, Act::FoundByOldName, directory, moment, now);
+    }
+    outcome
 }
 
 /// Fails with `ESTALE`, once, if the kernel may have used an old name.

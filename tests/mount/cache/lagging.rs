@@ -64,6 +64,7 @@ macro_rules! on_all {
 
 on_all![
     changes_hit_what_a_name_is_now: "rw",
+    creations_succeed_in_a_directory_that_was_just_renamed: "rw",
     a_lost_lock_neither_writes_nor_removes_the_next: "rw",
     descriptors_write_to_their_own_file_or_nowhere: "rw",
     attributes_that_are_known_to_be_old_are_not_shown: "timeout=30",
@@ -142,6 +143,16 @@ fn changes_hit_what_a_name_is_now(hosts: &Hosts) {
         // ZooKeeper does not report the ACL.
         let modes = || hosts.on_a("cd row; stat -c '%n %a' *").trim().replace('\n', " ");
         wait_until(&format!("{on_a}, then {on_b}: {expected}"), LIMIT, || modes() == expected);
+    }
+}
+
+/// The kernel would not repeat these calls after `ESTALE` for the lookup of their name.
+fn creations_succeed_in_a_directory_that_was_just_renamed(hosts: &Hosts) {
+    for create in ["mkdir", "ln -sT target"] {
+        let on_b = format!("{create} d/first; {create} e/second; {create} d/third");
+        hosts.row("mkdir d", "mv d e; mkdir d", &on_b);
+        let found = hosts.on_a("cd row; echo */*");
+        assert_eq!(found, "d/first d/third e/second\n", "{create}");
     }
 }
 

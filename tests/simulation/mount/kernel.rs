@@ -8,6 +8,7 @@
 //! - A listing is cached if the mount permits it and it was not invalidated while being read.
 //! - Contents are not cached.
 //! - After `ESTALE`, a call with a path is repeated once, and each of its names is looked up again.
+//!   That does not hold for the lookup of the new name in mkdir(2).
 
 mod changes;
 mod file_events;

@@ -10,17 +10,19 @@ use super::{EntryEvent, Machine, NEVER, Name, OpenFile, Origin, split};
 impl Machine {
     /// mkdir(2).
     pub async fn mkdir(&self, caller: Caller, path: &str) -> Result<(), Errno> {
-        self.processes.resolve_path(caller, || self.mkdir_once(caller, path)).await
+        self.processes.create_at_path(caller, || self.mkdir_once(caller, path)).await
     }
 
-    async fn mkdir_once(&self, caller: Caller, path: &str) -> Result<(), Errno> {
+    async fn mkdir_once(&self, caller: Caller, path: &str) -> Result<Result<(), Errno>, Errno> {
         let (mut held, by) = (self.held(), Origin::Program(caller));
         let (directory, name) = split(path);
         let parent = self.walk(by, directory, &mut held).await?;
         let lock = self.lock_of(parent);
         let _alone = lock.write().await;
-        if self.look_up(by, parent, name, true, true).await?.is_some() {
-            return Err(Errno::EEXIST);
+        match self.look_up(by, parent, name, true, true).await {
+            Ok(None) => {}
+            Ok(Some(_)) => return Err(Errno::EEXIST),
+            Err(errno) => return Ok(Err(errno)),
         }
         let version = self.caches.lock().version;
         let place = (parent, OsStr::new(name));
@@ -31,7 +33,7 @@ impl Machine {
         self.directory_changed(parent);
         self.notify_entry(parent, EntryEvent::Create, name);
         self.announce(parent, name);
-        Ok(())
+        Ok(Ok(()))
     }
 
     /// chmod(2).

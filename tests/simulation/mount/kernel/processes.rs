@@ -40,6 +40,8 @@ pub struct ProcessTree {
     ahead: Mutex<Duration>,
     /// The threads in a call with a path, and whether the kernel is repeating it.
     path_calls: Mutex<BTreeMap<u32, bool>>,
+    /// The threads in mkdir(2).
+    creating: Mutex<BTreeSet<u32>>,
     mutation: Option<Mutation>,
 }
 
@@ -51,6 +53,7 @@ impl ProcessTree {
             running,
             ahead: Mutex::default(),
             path_calls: Mutex::default(),
+            creating: Mutex::default(),
             mutation,
         }
     }
@@ -107,6 +110,19 @@ impl ProcessTree {
         }
         self.path_calls.lock().remove(&caller.thread);
         result
+    }
+
+    /// Like [`ProcessTree::resolve_path`]. The inner error is that of the lookup of the new name,
+    /// after which Linux repeats nothing.
+    pub async fn create_at_path<F: Future<Output = Result<Result<(), Errno>, Errno>>>(
+        &self,
+        caller: Caller,
+        call: impl Fn() -> F,
+    ) -> Result<(), Errno> {
+        self.creating.lock().insert(caller.thread);
+        let result = self.resolve_path(caller, call).await;
+        self.creating.lock().remove(&caller.thread);
+        result?
     }
 
     /// Returns whether a caller's lookups bypass the kernel's cache.
@@ -184,6 +200,10 @@ impl Processes for ProcessTree {
     fn has_path_argument(&self, thread: u32) -> bool {
         self.mutation != Some(Mutation::UseLostNames)
             && self.path_calls.lock().contains_key(&thread)
+    }
+
+    fn only_creates(&self, thread: u32) -> Option<bool> {
+        Some(self.creating.lock().contains(&thread))
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {
