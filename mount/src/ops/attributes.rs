@@ -30,8 +30,12 @@ pub(crate) async fn setattr(
     change: AttributeChange,
 ) -> Result<FileAttr> {
     fs.access.check_writable()?;
-    if fs.cache.inode(number)?.is_live() {
+    if let Ok(followed) = fs.cache.live_inode(number) {
         files::prove_rename(fs, number).await?;
+        // If that was no rename, a path means the new file.
+        if handle.is_none() {
+            in_place(fs, &followed)?;
+        }
     }
     let meant = &fs.cache.inode(number)?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
