@@ -195,6 +195,13 @@ fn mounts_act_like_a_local_disk_for_a_fixed_set_of_seeds() {
     }
 }
 
+/// A removal during a `cat` or `stat` of a file that was just renamed, and a `chmod` of a file whose
+/// creation has looked like a rename.
+#[test]
+fn fresh_mounts_act_like_a_local_disk_in_rare_races() {
+    assert!(total_at(Level::Fresh, [850, 2490, 2574, 4744, 2026, 2746]).changes > 0);
+}
+
 #[test]
 fn one_seed_is_one_run_of_mounts() {
     for (level, seed) in Level::ALL.into_iter().flat_map(|it| (0..10).map(move |seed| (it, seed))) {

@@ -233,8 +233,8 @@ pub(crate) async fn open(
     flags: i32,
 ) -> Result<Opened> {
     let open = async {
-        let is_repeated = fs.recent.end(caller.thread, Act::FoundStale, inode)
-            || fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
+        let was_stale = fs.recent.end(caller.thread, Act::FoundStale, inode);
+        let was_reached = fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
@@ -245,7 +245,13 @@ pub(crate) async fn open(
             Err(failure) if failure.errno() != Errno::ESTALE => Err(failure),
             // It was renamed.
             Err(failure) if fs.cache.live_inode(inode).is_ok() => Err(failure),
-            Err(_) if is_repeated => files::open_removed(fs, caller, inode, flags).await,
+            // It was removed since its lookup, and what was last read of it may be old.
+            Err(_) if was_reached && !was_stale && fs.tree.behavior().fresh => {
+                Err(Errno::ENOENT.into())
+            }
+            Err(_) if was_stale || was_reached => {
+                files::open_removed(fs, caller, inode, flags).await
+            }
             Err(_) => Err(refuse_as_stale(fs, caller, inode)),
             opened => opened,
         }

@@ -267,9 +267,10 @@ pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool
 }
 
 /// Like [`take_old_name`], also for a thread that has lost the processor between the resolution of
-/// its path and its request.
+/// its path and its request. With `-o fresh`, each name of that path was right during the call.
 fn may_have_used_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
-    take_old_name(fs, caller, inode) || fs.cache.lock().transit().had_old_name(inode)
+    take_old_name(fs, caller, inode)
+        || !fs.tree.behavior().fresh && fs.cache.lock().transit().had_old_name(inode)
 }
 
 pub(super) fn repeats(fs: &Filesystem, caller: Caller) -> bool {

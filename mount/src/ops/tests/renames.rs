@@ -9,6 +9,7 @@ use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch
 use super::*;
 use crate::cache::view::moved::keep_verdict;
 use crate::ops::moved::{Reach, check_path};
+use crate::options::Behavior;
 use crate::tree::Service;
 
 /// Returns the inode of the source.
@@ -110,4 +111,15 @@ async fn an_outage_keeps_the_only_repetition_for_a_name_that_is_certainly_old() 
     assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_ok());
     mount.tree.enter(SessionState::Connected);
     assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_err());
+}
+
+/// A removal at the same time needs the kernel's only repetition.
+#[tokio::test]
+async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
+    let (mount, filesystem) = announcing().await;
+    let parent = mount.inode("/d").await;
+    let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
+    while filesystem.cache.lock().take_expiring(parent).is_some() {}
+    filesystem.configure(Behavior { fresh: true, ..filesystem.tree.behavior() });
+    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Ok(()));
 }
