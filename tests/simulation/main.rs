@@ -141,8 +141,8 @@ fn all_other_mutations_are_caught() {
 /// The number of seeds to run with mounts.
 const MOUNT_SEEDS: u64 = 100;
 
-/// The first of them, which include each kind of servers and options.
-const FEW_MOUNT_SEEDS: u64 = 12;
+/// The first of them, for the short suite, whose build is not optimized.
+const FEW_MOUNT_SEEDS: u64 = 3;
 
 fn total_of_mounts(seeds: impl IntoIterator<Item = u64>) -> mount::Counts {
     total_at(Level::Mount, seeds)
