@@ -32,12 +32,25 @@ fn has_running_thread(pid: u32) -> bool {
     !states.into_iter().all(|state| "TtZX".contains(state))
 }
 
+fn text_of(file: &Path) -> String {
+    String::from_utf8_lossy(&std::fs::read(file).unwrap_or_default()).into_owned()
+}
+
+/// Returns the finished lines of a file that is still being written. A reader can see a part of a
+/// single write(2), because the file grows page by page.
+pub fn finished_lines(file: &Path) -> String {
+    let mut text = text_of(file);
+    text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
+    text
+}
+
 /// A running process with its output file.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
     name: String,
     log: PathBuf,
+    has_ended: bool,
 }
 
 impl Process {
@@ -51,7 +64,7 @@ impl Process {
         die_with_this_thread(command);
         let started = command.stdin(Stdio::null()).stdout(output).stderr(errors).spawn();
         let child = started.unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Process { child, name, log: log.to_path_buf() }
+        Process { child, name, log: log.to_path_buf(), has_ended: false }
     }
 
     /// Returns the PID.
@@ -76,15 +89,16 @@ impl Process {
         threads.into_iter().flatten().flatten().filter_map(of_thread).sum()
     }
 
-    /// Returns the output so far.
+    /// Returns the finished lines of the output, or all of it once the process is known to have ended.
     pub fn log_text(&self) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(&text).into_owned()
+        if self.has_ended { text_of(&self.log) } else { finished_lines(&self.log) }
     }
 
     /// Returns the exit status, or `None` while the process is running.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("the state of a child")
+        let status = self.child.try_wait().expect("the state of a child");
+        self.has_ended = status.is_some();
+        status
     }
 
     /// Waits for the process to exit, for at most `limit`.
@@ -111,7 +125,7 @@ impl Process {
     /// Kills the process with SIGKILL and waits for it.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.has_ended = self.child.wait().is_ok();
     }
 
     /// Stops the process with SIGTERM and waits for it.
@@ -175,4 +189,22 @@ pub fn fill(mut pipe: impl AsFd + Write) {
     }
     // The child's descriptor shares this flag.
     fcntl(pipe.as_fd(), FcntlArg::F_SETFL(flags)).expect("the same");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Directory, wait_until};
+
+    #[test]
+    fn half_a_line_is_shown_only_after_the_end() {
+        let directory = Directory::new();
+        let log = directory.join("log");
+        let script = r"printf 'one\ntw'; exec sleep 60";
+        let mut process = Process::spawn(Command::new("sh").args(["-c", script]), &log);
+        wait_until("it has written", Duration::from_secs(20), || text_of(&log) == "one\ntw");
+        assert_eq!(process.log_text(), "one\n");
+        process.kill();
+        assert_eq!(process.log_text(), "one\ntw");
+    }
 }

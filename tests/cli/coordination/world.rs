@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
+use znodefs_tests::process::finished_lines;
 use znodefs_tests::{
     Directory, Process, Ran, Server, Shell, WireClient, binary, wait_for, wait_until,
 };
@@ -62,7 +63,7 @@ impl Shells {
     /// Waits until a file in the test's directory contains this line.
     #[track_caller]
     pub fn wait_for_line(&self, name: &str, line: &str) {
-        let has_line = || self.read(name).lines().any(|found| found == line);
+        let has_line = || finished_lines(&self.path(name)).lines().any(|found| found == line);
         if wait_for(SOON, || has_line().then_some(())).is_none() {
             panic!("not within {SOON:?}: '{line}' in {name}, which has:\n{}", self.read(name));
         }

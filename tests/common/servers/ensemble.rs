@@ -8,6 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use crate::deadline::wait_until;
+use crate::process::finished_lines;
 use crate::server::{STOP_LIMIT, four_letter_word_to, probe};
 use crate::{Directory, Network, Process, binary, free_port};
 
@@ -311,9 +312,9 @@ impl Ensemble {
         self.directory.join(format!("{id}.log"))
     }
 
-    /// Returns the text of a member's log.
+    /// Returns the finished lines of a member's log.
     pub fn log_text(&self, id: u8) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.log_file(id)).unwrap_or_default()).into_owned()
+        finished_lines(&self.log_file(id))
     }
 }
 

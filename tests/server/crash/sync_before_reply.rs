@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use znodefs_tests::process::finished_lines;
 use znodefs_tests::{
     Directory, Feature, Process, WireClient, Znoded, free_port, server, wait_until,
 };
@@ -52,7 +53,7 @@ fn the_log_is_synced_before_the_reply_is_sent() {
     let mut client = WireClient::connect(&address);
     client.create("/marked", Some(MARK.as_bytes()));
     client.create("/replied-to", Some(b""));
-    let written = || std::fs::read_to_string(&trace).unwrap_or_default();
+    let written = || finished_lines(&trace);
     wait_until("the trace is written", Duration::from_secs(10), || {
         written().matches("/replied-to").count() >= 2
     });

@@ -7,6 +7,7 @@ use serde_json::Value;
 use znodefs::wire::Request;
 use znodefs::wire::request::{CreateRequest, put_request};
 use znodefs::{Acl, CreateMode, Permissions};
+use znodefs_tests::process::finished_lines;
 use znodefs_tests::{
     Directory, Ensemble, Feature, Server, SmallDisk, WireClient, Znoded, wait_until,
 };
@@ -18,9 +19,8 @@ fn settings(file: &Path) -> String {
 }
 
 fn entries(file: &Path) -> Vec<Value> {
-    let text = std::fs::read_to_string(file).unwrap_or_default();
     let entry = |line: &str| serde_json::from_str(line).unwrap_or_else(|_| panic!("JSON: {line}"));
-    text.split_inclusive('\n').filter(|line| line.ends_with('\n')).map(entry).collect()
+    finished_lines(file).lines().map(entry).collect()
 }
 
 /// Returns operation, path, result and error of an entry.
