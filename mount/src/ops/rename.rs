@@ -254,6 +254,7 @@ async fn try_rename(
     let operations = operations_for(fs, (&sources, shape), &to.path, target.as_ref())?;
     // If the target's data is set, its znode remains the same.
     let mut replaced = target.as_ref().map(|(target, _)| Target::new(&*to.path, &target.stat));
+    let target_stat = target.as_ref().map(|(target, _)| target.stat);
     let mut kept =
         target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
     if let Some((target, Shape::File)) = &mut kept {
@@ -273,6 +274,7 @@ async fn try_rename(
     saved.await;
     let states = with_kept_target(fs, &stats, &to.path, kept.as_ref().map(|(kept, _)| kept)).await;
     drop_outdated_source(fs, from, to, source);
+    drop_outdated_target(fs, to, target_stat);
     let replaced = {
         let mut view = fs.cache.lock();
         let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
@@ -409,6 +411,17 @@ fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZn
     let same = source.filter(|it| it.czxid() == moved.stat.czxid).map(|it| it.shape);
     if same.is_none_or(|shape| moved.is_directory() && !shape.is_directory()) {
         view.drop_source(from.dentry(), to.dentry(), same.is_some());
+    }
+}
+
+/// An inode that does not show the replaced znode has lost its name to another client. Its file may
+/// live on elsewhere, so it must not count as removed here, where changes succeed without an effect.
+fn drop_outdated_target(fs: &Filesystem, to: &Name, replaced: Option<Stat>) {
+    let mut view = fs.cache.lock();
+    let held = view.inodes().find(to.parent, &to.shown);
+    if let Some(outdated) = held.filter(|it| !replaced.is_some_and(|stat| it.is(&stat))) {
+        let number = outdated.number;
+        view.record(Outcome::Gone(number));
     }
 }
 

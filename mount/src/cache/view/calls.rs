@@ -14,6 +14,8 @@ use crate::tree::{Content, Shape, Znode};
 pub(crate) enum Outcome<'a> {
     /// A reply has shown the state of an inode's znode, or its absence.
     Found(u64, Option<Znode>),
+    /// A local change has shown that another client has removed an inode's name.
+    Gone(u64),
     /// A program has read or written this value of an inode.
     Shown(u64, &'a Content),
     Read(Moment, &'a Inode, Content),
@@ -41,6 +43,7 @@ impl KernelView {
                 inodes.update(number, znode);
                 inodes.attributes_shown(number, answers.now);
             }
+            Outcome::Gone(number) => inodes.vanish(number, false),
             Outcome::Shown(number, value) => inodes.keep_stat_of(number, value),
             Outcome::Read(asked, inode, value) => {
                 answers.keep_value(asked, inode.path.clone(), value)

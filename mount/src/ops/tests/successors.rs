@@ -106,3 +106,15 @@ async fn a_deletion_removes_the_inode_that_a_late_answer_brings_but_not_a_succes
         assert_eq!(removed(kernel), ["file"]);
     }
 }
+
+/// The file may live on under another name, so a write must not succeed without an effect.
+#[tokio::test]
+async fn a_rename_to_a_name_that_another_client_has_freed_does_not_remove_its_file() {
+    let (mount, _) = announcing().await;
+    let handle = mount.open("/d/file", libc::O_WRONLY).await.unwrap();
+    mount.tree.delete("/d/file");
+    report(&mount, "/d/file", EventType::NodeDeleted);
+    mount.rename("/d/other", "/d/file").await.unwrap();
+    let written = mount.write(handle, 0, "2").await;
+    assert_eq!(written.and(mount.close(handle).await), Err(Errno::ESTALE));
+}
