@@ -195,11 +195,11 @@ fn mounts_act_like_a_local_disk_for_a_fixed_set_of_seeds() {
     }
 }
 
-/// A removal during a `cat` or `stat` of a file that was just renamed, and a `chmod` of a file whose
-/// creation has looked like a rename.
+/// A removal during a `cat`, `stat` or `fchmod` of a file that was just renamed, a `chmod` of a file
+/// whose creation has looked like a rename, and a rename back to the name of an open file.
 #[test]
 fn fresh_mounts_act_like_a_local_disk_in_rare_races() {
-    assert!(total_at(Level::Fresh, [850, 2490, 2574, 4744, 2026, 2746]).changes > 0);
+    assert!(total_at(Level::Fresh, [850, 2490, 2574, 4744, 6964, 2026, 2746, 7484]).changes > 0);
 }
 
 #[test]

@@ -9,7 +9,9 @@ use fuser::{Errno, FileAttr};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
-use super::moved::{Reach, check_path, end_repetition, is_by_path, refuse, take_old_name};
+use super::moved::{
+    Reach, check_path, end_repetition, is_by_path, record_act, refuse, take_old_name,
+};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
@@ -128,10 +130,6 @@ pub(crate) fn check_name(fs: &Filesystem, caller: Caller, inode: u64) -> Result<
 fn refuse_as_stale(fs: &Filesystem, caller: Caller, inode: u64) -> Failure {
     record_act(fs, caller, Act::FoundStale, inode);
     refuse(fs, caller, &[inode])
-}
-
-fn record_act(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
-    fs.recent.record(caller.thread, act, inode, fs.cache.moment(), fs.tree.now());
 }
 
 pub(crate) fn has_lost_its_name(fs: &Filesystem, inode: u64) -> bool {

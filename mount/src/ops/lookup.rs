@@ -231,8 +231,7 @@ pub(super) async fn update_inode(
         fs.barriers.settle(inode.number).await;
     }
     let mut view = fs.cache.lock();
-    let is_in_place = |now: &&Inode| now.path == inode.path && now.czxid() == inode.czxid();
-    view.inodes().get(inode.number).filter(|now| now.is_root() || is_in_place(now))?;
+    view.inodes().get(inode.number).filter(|now| now.is_root() || now.is_in_place_of(inode))?;
     view.record(Outcome::Found(inode.number, found));
     view.inodes().get(inode.number).filter(|now| now.is_live()).cloned()
 }

@@ -171,8 +171,7 @@ pub(super) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()>
 /// Like [`refresh`], with what the mount knows.
 pub(super) fn in_place(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
     let now = fs.cache.inode(copy.number)?;
-    let is_same = now.czxid() == copy.czxid() || copy.is(&now.znode.stat);
-    match now.is_root() || is_same && now.path == copy.path && now.is_live() == copy.is_live() {
+    match now.is_root() || now.is_in_place_of(copy) && now.is_live() == copy.is_live() {
         true => Ok(now),
         false => Err(Failure::Outdated(copy.number)),
     }
@@ -228,8 +227,7 @@ pub(crate) async fn spare_creations<F: Future<Output = Result<LookupOutcome>>>(
     let outcome = attempt().await;
     end_repetition(fs, caller);
     if let Ok(LookupOutcome::Absent) = outcome {
-        let (moment, now) = (fs.cache.moment(), fs.tree.now());
-        fs.recent.record(caller.thread, Act::FoundByOldName, directory, moment, now);
+        record_act(fs, caller, Act::FoundByOldName, directory);
     }
     outcome
 }
@@ -288,7 +286,11 @@ pub(super) fn end_repetition(fs: &Filesystem, caller: Caller) {
 
 /// Makes the kernel repeat the call of a request about these inodes.
 pub(super) fn refuse(fs: &Filesystem, caller: Caller, inodes: &[u64]) -> Failure {
-    fs.recent.record(caller.thread, Act::Repeats, inodes[0], fs.cache.moment(), fs.tree.now());
+    record_act(fs, caller, Act::Repeats, inodes[0]);
     fs.repetitions.begin(caller.thread, inodes, fs.tree.now());
     Errno::ESTALE.into()
+}
+
+pub(super) fn record_act(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
+    fs.recent.record(caller.thread, act, inode, fs.cache.moment(), fs.tree.now());
 }

@@ -74,6 +74,11 @@ impl Inode {
         }
         found.czxid == self.czxid()
     }
+
+    /// Returns whether it has the znode of an earlier copy, at the same path.
+    pub(crate) fn is_in_place_of(&self, copy: &Inode) -> bool {
+        self.path == copy.path && (self.czxid() == copy.czxid() || copy.is(&self.znode.stat))
+    }
 }
 
 impl InodeTable {
