@@ -94,6 +94,11 @@ impl Process {
         if self.has_ended { text_of(&self.log) } else { finished_lines(&self.log) }
     }
 
+    /// Returns whether the output ends with this text, which may be a part of a line.
+    pub fn log_ends_with(&self, text: &str) -> bool {
+        text_of(&self.log).ends_with(text)
+    }
+
     /// Returns the exit status, or `None` while the process is running.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.child.try_wait().expect("the state of a child");
@@ -202,7 +207,7 @@ mod tests {
         let log = directory.join("log");
         let script = r"printf 'one\ntw'; exec sleep 60";
         let mut process = Process::spawn(Command::new("sh").args(["-c", script]), &log);
-        wait_until("it has written", Duration::from_secs(20), || text_of(&log) == "one\ntw");
+        wait_until("it has written", Duration::from_secs(20), || process.log_ends_with("tw"));
         assert_eq!(process.log_text(), "one\n");
         process.kill();
         assert_eq!(process.log_text(), "one\ntw");

@@ -20,10 +20,12 @@ fn tail_follows_a_log_whose_close_is_reported_once(mounts: &mut TwoMounts) {
     let mut daemon = Daemon::start(&mounts.here, ">> log");
     daemon.say("first\n");
     wait_for_value(&mounts.there, "log", "first\n");
-    let tails = both.map(|mount| Background::start(mount, "exec tail -f log"));
+    let mut tails = both.map(|mount| Background::start(mount, "exec tail -f log"));
     for text in ["second\n", "third\n", "no end"] {
         daemon.say(text);
-        tails.iter().for_each(|tail| tail.wait_for(text.trim()));
+        for tail in &mut tails {
+            wait_until(text, LIMIT, || tail.process().log_ends_with(&format!("\n{text}")));
+        }
     }
     assert_eq!(closes(), [0, 0]);
     daemon.end();
