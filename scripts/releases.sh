@@ -27,9 +27,10 @@ build_release() {
     extract_release "$1" "$directory/sources"
     if [ "$2" = dev ]; then
         sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >"$directory/profile.toml"
-        options+=(--config "$directory/profile.toml")
+        # --config overrides the environment, and with another level no dependency could be shared.
+        options+=(--config "$directory/profile.toml" --config "profile.dev.opt-level=${CARGO_PROFILE_DEV_OPT_LEVEL:-0}")
         # Few tests use these programs, so optimizing them takes longer than it saves.
-        for crate in znodefs{,-server,-mount}; do options+=(--config "profile.dev.package.$crate.opt-level=0"); done
+        for crate in znodefs{,-client,-server,-mount}; do options+=(--config "profile.dev.package.$crate.opt-level=0"); done
     else
         options+=(--exclude znodefs-tests --exclude znodefs-fuzz)
     fi
