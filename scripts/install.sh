@@ -16,7 +16,7 @@ run() {
 build_for_tests() { cargo build --workspace --locked --bins "$@"; }
 
 # Makes later debug builds optimize the programs a little, which pays off in long runs.
-optimize() { export CARGO_PROFILE_DEV_OPT_LEVEL=1; }
+optimize() { export CARGO_PROFILE_DEV_OPT_LEVEL=1 RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/unoptimized-tests; }
 
 # python_packages NAME==VERSION…: installs packages from PyPI into target/python.
 python_packages() {
