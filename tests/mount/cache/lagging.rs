@@ -67,6 +67,7 @@ on_all![
     creations_succeed_in_a_directory_that_was_just_renamed: "rw",
     a_lost_lock_neither_writes_nor_removes_the_next: "rw",
     descriptors_write_to_their_own_file_or_nowhere: "rw",
+    a_moved_file_gets_every_acknowledged_write_although_its_name_is_reused: "rw",
     attributes_that_are_known_to_be_old_are_not_shown: "timeout=30",
     a_script_ends_as_it_has_begun: "rw",
     a_log_is_read_and_appended_to_in_order: "rw",
@@ -217,6 +218,34 @@ fn descriptors_write_to_their_own_file_or_nowhere(hosts: &Hosts) {
         assert_eq!(shell.code(), 0);
         assert_eq!(hosts.on_a(&format!("rm go; cat .{input}")), "b\n");
         hosts.on_b("true");
+    }
+}
+
+fn a_moved_file_gets_every_acknowledged_write_although_its_name_is_reused(hosts: &Hosts) {
+    let rows = [
+        ("mv d/f g", "mv x d/f", "g"),
+        ("mv d/f g", "echo 3 > d/f; rm d/f", "g"),
+        ("mv d/f g; echo 2 > d/f", "mv x d/f", "g"),
+        ("mv d/f g; echo 2 > d/f", "rm -f d/f", "g"),
+        ("mv d e", "mv -T y d; rm d/f", "e/f"),
+    ];
+    for ((on_a, on_b, moved), lags) in rows.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        hosts.on_a("rm -rf row; mkdir -p row/{d,y}; cd row; echo old | tee x y/f > d/f");
+        hosts.on_b("true");
+        let mut held = File::options().write(true).open(hosts.b.join("row/d/f")).unwrap();
+        let move_away = || hosts.on_a(&format!("cd row; {on_a}"));
+        match lags {
+            true => hosts.unnoticed(move_away),
+            false => move_away(),
+        };
+        hosts.b.shell().sh(&format!("cd row; {on_b}")).ok();
+        let expected = match held.write_all(b"new").and_then(|()| held.sync_all()) {
+            Ok(()) => "new\n",
+            Err(error) if error.raw_os_error() == Some(libc::ESTALE) => "old\n",
+            Err(error) => panic!("{on_a}, then {on_b}: {error}"),
+        };
+        drop(held);
+        assert_eq!(hosts.on_a(&format!("cat row/{moved}")), expected, "{on_a}, then {on_b}");
     }
 }
 
