@@ -41,8 +41,8 @@ fn with_an_option_a_renamed_file_is_closed_too(mounts: &mut TwoMounts) {
 
 fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir jobs").ok();
-    let worker = "cd jobs; inotifywait -m -e close_write --format %f . |
-        while read -r f; do mv $f $f.done || true; done";
+    let worker = "cd jobs; exec inotifywait -m -e close_write --format %f . \
+        > >(while read -r f; do mv $f $f.done || true; done)";
     mounts.here.sh("sync .").ok();
     let workers = [&mounts.here, &mounts.there].map(|mount| Background::start(mount, worker));
     workers.iter().for_each(|worker| worker.wait_for("Watches established."));
