@@ -15,6 +15,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::process::die_with_this_thread;
+use znodefs_tests::process::finished_lines;
 use znodefs_tests::{Production, Shell, wait_for, wait_until};
 
 use crate::demo::{LIMIT, Place};
@@ -93,9 +94,8 @@ fn comparable(line: &str) -> String {
 
 /// Returns the complete lines of output, without the shell's reports of killed jobs.
 fn shown(screen: &Path) -> Vec<String> {
-    let text = std::fs::read_to_string(screen).unwrap();
-    let lines = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
-    lines.filter(|line| !line.contains(" Killed ")).map(comparable).collect()
+    let text = finished_lines(screen);
+    text.split_inclusive('\n').filter(|line| !line.contains(" Killed ")).map(comparable).collect()
 }
 
 fn follow(place: &Place, steps: &[Step]) {
