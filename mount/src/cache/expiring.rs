@@ -28,6 +28,11 @@ impl Expiring {
         self.names.contains_key(&directory)
     }
 
+    /// Returns the number of directories with such names.
+    pub(crate) fn directories(&self) -> usize {
+        self.names.len()
+    }
+
     /// Returns a directory that no task is working on; give it to [`Expiring::take`].
     pub(crate) fn next(&mut self) -> Option<u64> {
         self.waiting.pop()

@@ -329,12 +329,13 @@ impl KernelView {
     }
 
     /// Returns the sizes of the tables, for `@status/stats`.
-    pub(crate) fn sizes(&self) -> [(&'static str, usize); 4] {
+    pub(crate) fn sizes(&self) -> [(&'static str, usize); 5] {
         [
             ("cached_value_bytes", self.answers.values.size()),
             ("removed_value_bytes", self.answers.removed.size()),
             ("announced_names", self.announced().len()),
             ("cached_names", self.answers.mirror.len()),
+            ("queued_changes", self.backlog()),
         ]
     }
 

@@ -288,6 +288,10 @@ impl RemoteChanges {
         }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }

@@ -85,6 +85,13 @@ impl KernelView {
         None
     }
 
+    /// Returns how many changes the kernel is still to be told of. Those of an outage count as one
+    /// until they are found.
+    pub(super) fn backlog(&self) -> usize {
+        let missed = usize::from(self.announced().missed().is_some());
+        self.changes().len().max(self.expiring.directories()) + missed
+    }
+
     /// Returns the names of a directory to expire now. `None` ends [`Task::ExpireNames`].
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.expiring.take(directory);
