@@ -31,11 +31,11 @@ use znodefs::program::log::{self, LogEnd, LogOptions, LogTarget};
 use znodefs::program::output::print_usage;
 use znodefs::program::packaging::{self, Manual};
 
-use arguments::parse_servers_after_command;
+use arguments::{mounted, parse_servers_after_command};
 use commands::Command;
-use completion::with_znode_paths;
+use completion::{PATH_ARGUMENTS, with_znode_paths};
 use connector::Given;
-use failure::Failure;
+use failure::{Failure, print_message};
 
 /// Read and modify the znodes of a ZooKeeper ensemble
 #[derive(Debug, Parser)]
@@ -51,6 +51,12 @@ struct Cli {
     options: GlobalOptions,
     #[command(subcommand)]
     command: Command,
+    /// The arguments that name znodes.
+    #[arg(skip)]
+    znodes: Vec<String>,
+    /// Whether the command goes on if they do not exist, so that no failure shows a wrong path.
+    #[arg(skip)]
+    accepts_missing: bool,
 }
 
 const EXAMPLES: &str = "\
@@ -81,7 +87,29 @@ fn parse_command_line<T: Into<OsString> + Clone>(
     }
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     cli.short_servers = short_servers(&matches);
+    cli.znodes = znode_arguments(&matches);
+    cli.accepts_missing = matches!(
+        matches.subcommand_name(),
+        Some(
+            "create"
+                | "import"
+                | "lock"
+                | "locks"
+                | "elect"
+                | "register"
+                | "wait"
+                | "watch"
+                | "access"
+        )
+    );
     Ok(cli)
+}
+
+fn znode_arguments(matches: &ArgMatches) -> Vec<String> {
+    let levels = std::iter::successors(Some(matches), |outer| Some(outer.subcommand()?.1));
+    let arguments = levels.flat_map(|level| PATH_ARGUMENTS.map(|id| level.try_get_raw(id)));
+    let values = arguments.filter_map(|values| values.ok()?).flatten();
+    values.map(|value| value.to_string_lossy().into_owned()).collect()
 }
 
 /// Rejects a misspelled option that the command would store as its argument DATA.
@@ -196,7 +224,15 @@ pub fn main() -> ExitCode {
 
 async fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let servers = cli.short_servers.or(cli.options.servers);
-    cli.command.run(Given { servers, options: cli.options.connection }).await
+    let print_hints = || mounted::hints(&cli.znodes).iter().for_each(|hint| print_message(hint));
+    if cli.accepts_missing {
+        print_hints();
+    }
+    let result = cli.command.run(Given { servers, options: cli.options.connection }).await;
+    if !cli.accepts_missing && matches!(result, Err(Failure::Failed(_))) {
+        print_hints();
+    }
+    result
 }
 
 /// Starts the log on standard error. RUST_LOG overrides `-v`.

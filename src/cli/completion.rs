@@ -14,7 +14,7 @@ use super::GlobalOptions;
 use super::connector::{self, Given};
 
 /// The names of arguments that are paths of existing znodes.
-const PATH_ARGUMENTS: [&str; 2] = ["path", "paths"];
+pub const PATH_ARGUMENTS: [&str; 2] = ["path", "paths"];
 /// Directories with more children are completed without looking for children of their own.
 const CHILDREN_LOOKED_AT_MAX: usize = 1000;
 /// A user who presses Tab does not wait longer for a server, unless the line says so.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use procfs_core::process::MountInfo;
+use znodefs::program::mount_table::unescape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MountEntry {
@@ -130,17 +131,6 @@ fn parse(text: &str) -> Vec<MountEntry> {
         })
     };
     text.lines().filter_map(entry).collect()
-}
-
-/// The kernel escapes spaces, tabs, newlines and backslashes as three octal digits.
-fn unescape(word: &str) -> String {
-    let mut parts = word.split('\\');
-    let mut text = parts.next().unwrap_or_default().to_owned();
-    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
-        text.extend(u8::from_str_radix(digits, 8).map(char::from));
-        text.push_str(rest);
-    }
-    text
 }
 
 #[cfg(test)]

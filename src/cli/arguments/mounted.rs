@@ -1,0 +1,52 @@
+//! Notices a path on a mount where a command expects a znode, as in `znode get /mnt/zk/f`. Reads only
+//! the table of mounts, so a mount that hangs delays no command.
+
+use std::path::Path;
+
+use procfs_core::process::MountInfo;
+use znodefs::path;
+use znodefs::program::mount_table::unescape;
+
+/// Returns a message for each of the paths that lies on a mount, and is another znode there.
+pub fn hints(paths: &[String]) -> Vec<String> {
+    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let table = String::from_utf8_lossy(&table);
+    paths.iter().filter_map(|given| hint(&table, &path::clean(given))).collect()
+}
+
+fn hint(table: &str, given: &str) -> Option<String> {
+    let ours = table.lines().filter(|line| line.contains(" - fuse.znodefs "));
+    ours.rev().find_map(|line| {
+        let mount = MountInfo::from_line(line).ok()?;
+        let mountpoint = unescape(mount.mount_point.to_str()?);
+        let below = Path::new(given).strip_prefix(&mountpoint).ok()?.to_str()?;
+        let source = unescape(mount.mount_source.as_deref()?);
+        let chroot = source.find('/').map_or("", |slash| &source[slash..]);
+        let znode = path::clean(&format!("{chroot}{}/{below}", unescape(&mount.root)));
+        (znode != given).then(|| {
+            format!(
+                "{given} is a path on the mount {mountpoint}, but this command takes a znode (did \
+                 you mean '{znode}'?)"
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_znode_includes_the_chroot_and_the_source_of_a_bind_mount() {
+        let table = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
+                     2 1 0:5 / /mnt/zk rw - fuse.znodefs a:1,b:2 rw\n\
+                     3 1 0:6 /db /my\\040db rw - fuse.znodefs a:1/app rw\n\
+                     4 1 0:6 / /app rw - fuse.znodefs a:1/app rw\n";
+        for (given, znode) in [("/mnt/zk/f", "/f"), ("/mnt/zk", "/"), ("/my db/f", "/app/db/f")] {
+            assert!(hint(table, given).unwrap().ends_with(&format!("'{znode}'?)")), "{given}");
+        }
+        for given in ["/mnt", "/mnt/zkx", "/app/f"] {
+            assert_eq!(hint(table, given), None);
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The words of proc_pid_mountinfo(5), which `procfs_core` leaves escaped.
+
+/// The kernel escapes spaces, tabs, newlines and backslashes as three octal digits.
+pub fn unescape(word: &str) -> String {
+    let mut parts = word.split('\\');
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for (digits, rest) in parts.filter_map(|part| part.split_at_checked(3)) {
+        text.extend(u8::from_str_radix(digits, 8).map(char::from));
+        text.push_str(rest);
+    }
+    text
+}
