@@ -16,8 +16,11 @@ const SUFFIX: &str = ":x";
 /// The fields of the times, with the versions for which they hold.
 const TIMES: [&str; 4] = ["mtime", "atime", "version", "cversion"];
 const CREATED: &str = "created";
-/// The marks of a new file, of a lock directory and of a file that is still open.
-const MARKS: [&str; 3] = [CREATED, "lock", "interim"];
+/// The marks of a new file, of a lock and of a file that is still open.
+const MARKS: [&str; 4] = [CREATED, "lock", "holder", "interim"];
+
+/// The field of a lock area. It is an extended attribute, which older mounts keep in a `chmod`.
+const LOCK_AREA: &str = "xattr.user.znode.locks=1";
 
 /// The field of a znode that a mount has created exclusively with a time to live, as in
 /// `mkdir lock@ttl=1h`. The protocol does not show that a znode has one.
@@ -43,6 +46,24 @@ pub fn is_link(acl: &[Acl]) -> bool {
 /// Returns whether the ACL has the [`TTL_LOCK_MARK`].
 pub fn has_ttl_lock_mark(acl: &[Acl]) -> bool {
     Fields::of(acl).0.contains(&TTL_LOCK_MARK)
+}
+
+/// Returns whether mounts treat exclusive creations in the directory with this ACL as locks.
+pub fn is_lock_area(acl: &[Acl]) -> bool {
+    Fields::of(acl).0.contains(&LOCK_AREA)
+}
+
+/// Returns the ACL that makes a directory a lock area.
+pub fn as_lock_area(acl: &[Acl], stat: &Stat) -> Vec<Acl> {
+    let mut fields = Fields::of(acl).unless_copied(stat).without(&[name(LOCK_AREA)]);
+    fields.0.push(LOCK_AREA);
+    fields.stored_in(acl)
+}
+
+/// Returns `HOST:PID:PROGRAM` of the process for which a mount has created the znode as a lock.
+pub fn holder(acl: &[Acl]) -> Option<String> {
+    let encoded = Fields::of(acl).get("holder")?;
+    Some(percent_encoding::percent_decode_str(encoded).decode_utf8_lossy().into_owned())
 }
 
 /// Returns the ACL of a symbolic link that is open to everyone.

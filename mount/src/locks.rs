@@ -8,6 +8,7 @@ pub(crate) mod queues;
 pub(crate) mod registry;
 pub(crate) mod saved;
 pub(crate) mod table;
+pub(crate) mod warnings;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
@@ -16,6 +17,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use fuser::Errno;
 use parking_lot::{Mutex, MutexGuard};
 use znodefs::client::Operations;
+use znodefs::program::log::Limiter;
 use znodefs::{Stat, Zxid};
 
 use crate::caller::processes::{Opening, ProcessId, Processes};
@@ -45,6 +47,7 @@ pub(crate) struct Locks {
     /// Each task that a successor cannot continue has a clone.
     chores: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
+    warnings: Mutex<Limiter<(warnings::Topic, String)>>,
 }
 
 impl Locks {
@@ -66,6 +69,7 @@ impl Locks {
             verified: AtomicU64::new(0),
             chores: Arc::default(),
             deletions: Mutex::default(),
+            warnings: Mutex::new(Limiter::once_per_minute()),
         }
     }
 
@@ -193,17 +197,20 @@ impl Locks {
     }
 
     /// Moves the locks of a rename, which returns the new stats. With `keeps_target`, the source's
-    /// data moves into the znode of the target.
+    /// data moves into the znode of the target. With `ends_source`, it becomes an ordinary znode.
     pub(crate) async fn rename(
         self: &Arc<Self>,
         thread: u32,
         (from, to): (&str, &str),
         keeps_target: bool,
+        ends_source: bool,
         rename: impl Future<Output = Result<Option<HashMap<String, Stat>>>>,
     ) -> Result<Option<HashMap<String, Stat>>> {
         let renamed = self.leave(thread, to, self.leave(thread, from, rename)).await?;
         let ((Some(stats), source), target) = renamed else { return Ok(None) };
-        self.removed(if keeps_target { source } else { target });
+        self.locked_files(from).iter().for_each(|(_, path)| self.warn_renamed(path));
+        self.removed(source.filter(|_| keeps_target || ends_source));
+        self.removed(target.filter(|_| !keeps_target));
         self.registry().moved(from, to, &stats);
         // Another process has moved the lock out of the way.
         self.removed(source.filter(|(_, is_holder)| !is_holder));

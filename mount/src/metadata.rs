@@ -30,6 +30,8 @@ const PREFIX: &str = "znodefs;";
 /// authenticate as this identity. Servers show the same text to clients that may not see hashes.
 const SUFFIX: &str = ":x";
 
+const AREA_LOCK_MARK: &str = "lock=area";
+
 /// The maximum length of all extended attributes of a znode, as on ext4.
 pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 
@@ -56,6 +58,10 @@ pub(crate) struct Metadata {
     pub interim: Option<Interim>,
     /// Whether a mount has created the znode exclusively with a time to live.
     pub has_ttl_lock_mark: bool,
+    /// Whether it is a lock because it was created in a lock area, without a suffix.
+    pub has_area_lock_mark: bool,
+    /// `HOST:PID:PROGRAM` of the process for which it was created as a lock.
+    pub holder: Option<String>,
 }
 
 /// Distinguishes a new file from a znode of zero bytes that another client has created. It has no
@@ -95,6 +101,7 @@ impl Metadata {
         let fields = acl.iter().find_map(fields).unwrap_or_default();
         metadata.has_lock_mark = fields.split(';').any(|field| field == MARK);
         metadata.has_ttl_lock_mark = fields.split(';').any(|field| field == TTL_LOCK_MARK);
+        metadata.has_area_lock_mark = fields.split(';').any(|field| field == AREA_LOCK_MARK);
         let mut times = Times { modified: 0, accessed: 0, version: 0, cversion: 0 };
         let (mut has_times, mut accessed) = (false, None);
         for (name, value) in fields.split(';').filter_map(|field| field.split_once('=')) {
@@ -108,6 +115,7 @@ impl Metadata {
                 "created" if value == "open" => metadata.created = Some(Created::Open),
                 "created" => metadata.created = Some(Created::Empty),
                 "interim" => metadata.interim = Interim::parse(value),
+                "holder" => metadata.holder = znodefs::metadata::holder(acl),
                 "atime" => accessed = value.parse().ok(),
                 "version" => times.version = value.parse().unwrap_or(-1),
                 "cversion" => times.cversion = value.parse().unwrap_or(-1),
@@ -166,6 +174,10 @@ impl Metadata {
         fields.extend(self.has_lock_mark.then(|| MARK.into()));
         fields.extend(self.interim.map(|interim| format!("interim={interim}")));
         fields.extend(self.has_ttl_lock_mark.then(|| TTL_LOCK_MARK.into()));
+        fields.extend(self.has_area_lock_mark.then(|| AREA_LOCK_MARK.into()));
+        fields.extend(
+            self.holder.iter().map(|it| format!("holder={}", percent_encode(it.as_bytes()))),
+        );
         fields.join(";")
     }
 
@@ -296,6 +308,8 @@ mod tests {
                 has_lock_mark,
                 interim: None,
                 has_ttl_lock_mark: !has_lock_mark,
+                has_area_lock_mark: has_lock_mark,
+                holder: uid.map(|pid| format!("web1:{pid}:a;b=%")),
             })
     }
 

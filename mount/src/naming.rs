@@ -7,6 +7,7 @@
 //! name is shown with one more `@`.
 
 pub(crate) mod flags;
+pub(crate) mod misspelling;
 pub(crate) mod suffix;
 
 use std::ffi::OsStr;

@@ -3,6 +3,7 @@
 //! helper's requests do not get here. No lock of a table is held across an await.
 
 pub(crate) mod access;
+mod area;
 pub(crate) mod attributes;
 pub(crate) mod cacheable;
 pub(crate) mod create;
@@ -44,6 +45,7 @@ use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
 use access::Access;
 use directories::Listings;
+use locking::pitfalls::OpenedDirectories;
 use moved::repetitions::Repetitions;
 
 /// A tree as a file system.
@@ -66,6 +68,7 @@ pub struct Filesystem {
     recent: Recent,
     repetitions: Repetitions,
     flag_users: FlagUsers,
+    opened_directories: OpenedDirectories,
 }
 
 impl Filesystem {
@@ -124,6 +127,7 @@ impl Filesystem {
             recent: Recent::default(),
             repetitions: Repetitions::default(),
             flag_users: FlagUsers::default(),
+            opened_directories: OpenedDirectories::default(),
             reads: tree.accepting_stale(),
             reader: Reader::new(tree.clone(), cache.clone()),
             prefetcher,

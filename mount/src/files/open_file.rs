@@ -329,7 +329,7 @@ impl OpenFile {
     }
 
     /// Returns the value with this file's changes.
-    fn content(&self) -> Bytes {
+    pub(crate) fn content(&self) -> Bytes {
         let value = self.value.as_ref().map(|value| value.data.clone()).unwrap_or_default();
         let committed = match &self.committing {
             Some(changes) => changes.apply(&value).into(),

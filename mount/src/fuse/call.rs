@@ -67,6 +67,9 @@ impl Call {
                 Some(Mutation::Other)
             }
             Call::Unlink(name) | Call::Rmdir(name) => Some(Mutation::Removes(inode, name)),
+            Call::Create { name, flags, .. } if flags & libc::O_EXCL == 0 => {
+                Some(Mutation::OpensOrCreates(inode, name))
+            }
             _ => self.created_name().map(|name| Mutation::Creates(inode, name)),
         }
     }

@@ -73,6 +73,9 @@ impl Router {
         if let Some(name) = absent_name(&call, &answer) {
             sweeps::kernel_found_absent(&mut fs.cache.lock(), inode, name);
         }
+        if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
+            locking::pitfalls::directory_opened(&self.filesystem, caller, handle);
+        }
         match answer {
             Ok(Answer::Listed(Some(outdated))) => {
                 reply.send(Answer::Done);

@@ -104,8 +104,12 @@ impl Queues {
 
     fn queue_at(&self, path: String, who: &str) -> LockQueue<Tree> {
         let events = self.tree.service().events().clone();
-        let identifier = format!("{}:{who}", self.shared.host);
-        LockQueue::new(self.tree.clone(), events, path, identifier).in_container()
+        LockQueue::new(self.tree.clone(), events, path, self.identifier(who)).in_container()
+    }
+
+    /// Returns how other hosts see a process that is described as `PID:PROGRAM`.
+    pub(crate) fn identifier(&self, who: &str) -> String {
+        format!("{}:{who}", self.shared.host)
     }
 
     async fn queue_of(&self, znode_path: &str, process: u32) -> LockQueue<Tree> {

@@ -208,7 +208,27 @@ impl Registry {
         fence
     }
 
-    /// Returns a channel that closes when a lock ends.
+    /// Makes the lock of a znode that of a process, as if it had been created with `@pid=N`.
+    pub(crate) fn bind(&mut self, id: LockId, process: ProcessId, holder: Holder, now: Duration) {
+        let Some(lock) = self.locks.get_mut(&id) else { return };
+        let LockKind::Znode(znode) = &mut lock.kind else { return };
+        (znode.process, lock.holder, lock.since) = (Some(process), holder, now);
+        self.generation += 1;
+        self.fenced.insert(id);
+        self.save(id);
+    }
+
+    /// Leaves the lock of a znode to the session, as if it had been created with `@eph`.
+    pub(crate) fn unbind(&mut self, id: LockId) {
+        let held = self.get_mut(id).filter(|lock| !lock.is_lost());
+        if let Some(Lock { kind: LockKind::Znode(znode), .. }) = held {
+            znode.process = None;
+            self.tasks.remove(&id);
+            self.unfence(id);
+        }
+    }
+
+    /// Returns a channel that closes when a lock ends, or leaves its process.
     pub(crate) fn ended(&mut self, id: LockId) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.tasks.extend(self.locks.contains_key(&id).then_some((id, sender)));

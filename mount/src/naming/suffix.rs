@@ -52,7 +52,7 @@ pub(crate) enum SuffixError {
 /// The longest TTL that servers store: 40 bits of milliseconds.
 const TIME_TO_LIVE_MS_MAX: u64 = (1 << 40) - 1;
 
-const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
+pub(super) const KEYS: [&str; 6] = ["eph", "seq", "fd", "pid", "ttl", "container"];
 
 /// Returns whether a text is a list of suffixes, possibly with invalid values.
 pub(crate) fn is_suffix(text: &str) -> bool {

@@ -9,7 +9,7 @@ use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
 use super::moved::{in_place, is_by_path, refresh};
-use super::{Filesystem, lookup, privacy};
+use super::{Filesystem, area, lookup, privacy};
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
@@ -38,6 +38,7 @@ pub(crate) async fn setattr(
         }
     }
     let meant = &fs.cache.inode(number)?;
+    area::check_inode(fs, number).await?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
         // The file may live on under a name that the mount has not learnt.
         let is_lost = meant.presence == Presence::Gone && !is_by_path(fs, caller, number).await;

@@ -5,24 +5,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
+use znodefs::metadata::is_lock_area;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, Stat, path};
 
-use super::Filesystem;
 use super::files::{self, Opened};
 use super::lifetimes::suffix_within;
 use super::lock_znode::{self, NewZnode};
 use super::lookup::{LookupReply, directory_to_change, entry, lookup};
 use super::moved::{NO_INODE, in_place, refresh};
+use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::OpenFile;
+use crate::locks::warnings::Topic;
 use crate::metadata::{Created, Metadata};
-use crate::naming::suffix::Suffix;
+use crate::naming::misspelling::{self, Misspelling};
+use crate::naming::suffix::{Suffix, SuffixError};
 use crate::naming::{self, FileName, NameError, flags};
-use crate::tree::{Content, Shape, Znode};
+use crate::tree::{Content, Shape, Target, Znode};
 
 /// A requested znode.
 struct NewFile<'a> {
@@ -37,6 +40,10 @@ struct NewFile<'a> {
     exclusive: bool,
     /// Whether the program goes on to write it.
     is_written: bool,
+    /// Whether `suffix` comes from a lock area.
+    is_area_lock: bool,
+    /// The directory, as the condition of the creation.
+    parent: Target,
 }
 
 impl NewFile<'_> {
@@ -55,9 +62,30 @@ impl NewFile<'_> {
             FileName::Status => return Err(Errno::EEXIST.into()),
         };
         require(znode_name != naming::HOLDER, Errno::EPERM)?;
-        let exclusive = true;
-        let is_written = false;
-        Ok(NewFile { directory, requested, znode_name, suffix, mode, data, exclusive, is_written })
+        let parent = directory.target();
+        Ok(NewFile {
+            directory,
+            requested,
+            znode_name,
+            suffix,
+            mode,
+            data,
+            exclusive: true,
+            is_written: false,
+            is_area_lock: false,
+            parent,
+        })
+    }
+
+    fn is_directory(&self) -> bool {
+        self.mode & libc::S_IFMT == libc::S_IFDIR
+    }
+
+    /// Makes an exclusive creation without a suffix a lock if its directory is a lock area.
+    fn follow(&mut self, directory: &Znode) {
+        self.is_area_lock = is_lock_area(&directory.acl);
+        self.suffix.ephemeral = self.is_area_lock;
+        self.suffix.container = self.is_area_lock && self.is_directory();
     }
 
     fn file_name(&self, znode_name: &str) -> Result<String> {
@@ -127,12 +155,19 @@ pub(crate) async fn symlink(
     create_unopened(fs, caller, NewFile::new(directory, name, mode, Some(target))?).await
 }
 
-async fn create_unopened(fs: &Filesystem, caller: Caller, new: NewFile<'_>) -> Result<LookupReply> {
+async fn create_unopened(
+    fs: &Filesystem,
+    caller: Caller,
+    mut new: NewFile<'_>,
+) -> Result<LookupReply> {
     if new.suffix.file_descriptor {
         return Err(invalid(&new.directory, new.requested, "@fd requires an open file"));
     }
-    let created = create_znode(fs, caller, &new).await?.ok_or(Errno::EEXIST)?;
+    let created = create_in_place(fs, caller, &mut new).await?.ok_or(Errno::EEXIST)?;
     lock_znode::register(fs, caller.thread, created.znode, None).await;
+    if let Some(target) = &new.data {
+        area::note_value(fs, caller.thread, &created.inode, target).await;
+    }
     Ok(created.entry)
 }
 
@@ -158,7 +193,7 @@ pub(crate) async fn create(
     }
     let opener = files::process_of(fs, caller).await;
     let open_mode = fs.access.open_mode(flags);
-    let (entry, inode, opened) = match create_znode(fs, caller, &new).await? {
+    let (entry, inode, opened) = match create_in_place(fs, caller, &mut new).await? {
         None => {
             let (entry, inode, opened) = Box::pin(open_existing(fs, caller, &new, flags)).await?;
             fs.cache.lock().record(Outcome::OpenedAsNew(&inode.path));
@@ -214,6 +249,55 @@ struct NewEntry {
     znode: NewZnode,
 }
 
+/// Refuses a name that was certainly meant to have a suffix, and logs one that may have been.
+fn check_spelling(fs: &Filesystem, NewFile { directory, requested, .. }: &NewFile) -> Result<()> {
+    let name = requested.to_string_lossy();
+    match misspelling::find(&name) {
+        Some(Misspelling::Certain) => {
+            return Err(invalid(directory, requested, SuffixError::Unknown));
+        }
+        Some(Misspelling::Possible(key)) => {
+            let path = path::join(&directory.path, &name);
+            if fs.locks.is_due(Topic::MisspelledSuffix, &path) {
+                tracing::warn!(
+                    %path,
+                    "not a suffix, so the znode is an ordinary one with this name (did you mean \
+                     @{key}? the suffixes are eph, seq, fd, pid=N, ttl=TIME and container)"
+                );
+            }
+        }
+        None => {}
+    }
+    Ok(())
+}
+
+/// Like [`create_znode`], for a directory that may be a lock area. The mount may not have heard of
+/// that yet, so the creation is conditional on the directory's ACL.
+async fn create_in_place(
+    fs: &Filesystem,
+    caller: Caller,
+    new: &mut NewFile<'_>,
+) -> Result<Option<NewEntry>> {
+    let is_plain = new.suffix == Suffix::default();
+    if is_plain {
+        check_spelling(fs, new)?;
+    }
+    if is_plain && new.exclusive {
+        let reported = fs.cache.reported_state(&new.directory.path);
+        let known = reported.filter(|it| new.directory.is(&it.stat));
+        let known = known.unwrap_or_else(|| new.directory.znode.clone());
+        new.follow(&known);
+        new.parent = Target::with_acl(&new.directory.path, &known.stat);
+        if let Some(created) = create_znode(fs, caller, new).await.unless(ErrorCode::BadVersion)? {
+            return Ok(created);
+        }
+        let present = Box::pin(refresh(fs, &new.directory)).await?;
+        new.follow(&present.znode);
+        (new.parent, new.directory) = (present.target(), present);
+    }
+    create_znode(fs, caller, new).await
+}
+
 /// Returns `None` if the znode exists.
 async fn create_znode(
     fs: &Filesystem,
@@ -222,7 +306,7 @@ async fn create_znode(
 ) -> Result<Option<NewEntry>> {
     let NewFile { directory, znode_name, suffix, data, .. } = new;
     let requested = path::join(&directory.path, znode_name);
-    let is_directory = new.mode & libc::S_IFMT == libc::S_IFDIR;
+    let is_directory = new.is_directory();
     if suffix.is_lock_directory() && !is_directory {
         return Err(invalid(directory, new.requested, "only mkdir creates a lock directory"));
     }
@@ -234,6 +318,11 @@ async fn create_znode(
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
+    let mut holder = None;
+    if suffix.is_ephemeral() && !suffix.sequential && new.exclusive {
+        let named = process.as_ref().map(|(process, _)| process.pid);
+        holder = Some(lock_znode::describe_holder(fs, caller, named).await);
+    }
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
     let mode = kind.create_mode();
     let ttl_ms = kind.time_to_live_ms();
@@ -243,7 +332,11 @@ async fn create_znode(
         // A lock directory ends with the session that holds it.
         let session = (kind != *suffix).then(|| fs.tree.live_session());
         loop {
-            match fs.tree.bound_to(session, create_marked(fs, new, &mut request)).await? {
+            match fs
+                .tree
+                .bound_to(session, create_marked(fs, new, holder.clone(), &mut request))
+                .await?
+            {
                 None if !suffix.sequential && Box::pin(fs.tree.reap(&requested, None)).await? => {}
                 created => return Result::<_>::Ok(created),
             }
@@ -302,16 +395,25 @@ pub(super) async fn current_acl(fs: &Filesystem, directory: &Inode) -> Result<Ar
 async fn create_marked(
     fs: &Filesystem,
     new: &NewFile<'_>,
+    holder: Option<String>,
     request: &mut CreateRequest<'_>,
 ) -> Result<Option<(String, Stat)>> {
     let is_file = new.mode & libc::S_IFMT == libc::S_IFREG;
     let has_lock_mark = new.suffix.is_lock_directory();
     let has_ttl_lock_mark = request.ttl_ms > 0 && new.exclusive && !new.suffix.sequential;
-    if (is_file || has_lock_mark || has_ttl_lock_mark) && fs.access.stores_metadata() {
+    let has_area_lock_mark = new.is_area_lock;
+    let has_marks = is_file || has_lock_mark || has_ttl_lock_mark || holder.is_some();
+    if has_marks && fs.access.stores_metadata() || has_area_lock_mark {
         let created =
             is_file.then_some(if new.is_written { Created::Open } else { Created::Empty });
-        let metadata =
-            Metadata { created, has_lock_mark, has_ttl_lock_mark, ..Metadata::of(&request.acl) };
+        let metadata = Metadata {
+            created,
+            has_lock_mark,
+            has_ttl_lock_mark,
+            has_area_lock_mark,
+            holder,
+            ..Metadata::of(&request.acl)
+        };
         let marked = metadata.stored_in(&request.acl);
         let plain = std::mem::replace(&mut request.acl, marked);
         match send(fs, new, request).await.unless(ErrorCode::InvalidAcl)? {
@@ -327,12 +429,11 @@ async fn send(
     new: &NewFile<'_>,
     request: &CreateRequest<'_>,
 ) -> Result<Option<(String, Stat)>> {
-    let directory = new.directory.target();
     if !new.suffix.is_lock_directory() {
-        return fs.tree.create_new(&directory, request, new.exclusive).await;
+        return fs.tree.create_new(&new.parent, request, new.exclusive).await;
     }
     let stat =
-        Box::pin(fs.tree.create_lock_directory(&directory, request.path, &request.acl)).await?;
+        Box::pin(fs.tree.create_lock_directory(&new.parent, request.path, &request.acl)).await?;
     Ok(stat.map(|stat| (request.path.into(), stat)))
 }
 

@@ -65,6 +65,10 @@ impl Listings {
         self.open.len()
     }
 
+    pub(super) fn inode_of(&self, handle: u64) -> Option<u64> {
+        self.open.get(handle).map(|open| open.inode)
+    }
+
     /// Returns the handle, and how the kernel may cache listings from now on.
     pub(super) fn open(&self, directory: &Inode) -> (u64, ListingValidity) {
         self.tree.keep_readable(Read::Children, &directory.path);

@@ -7,11 +7,11 @@ use fuser::Errno;
 use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, path};
 
-use super::Filesystem;
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
 use super::lookup::{request_content, update_inode};
 use super::moved::refresh;
+use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::view::moved;
 use crate::cache::{Inode, Outcome, Presence};
@@ -83,6 +83,10 @@ pub(crate) async fn open(
     }
     // A request for an ephemeral file must not write that of another holder.
     require(!(mode.write && is_of_other_holder(&inode)), Errno::EEXIST)?;
+    // `O_RDWR` may only be for a file lock, so its writes are refused instead.
+    if mode.truncate || !mode.read {
+        area::check_inode(fs, number).await?;
+    }
     let known = fs.cache.known_value(&inode, false).filter(|known| match mode.is_plain_read() {
         true => known.stat.aversion <= inode.znode.stat.aversion,
         false => known.stat.mzxid == inode.znode.stat.mzxid,
@@ -352,6 +356,7 @@ pub(crate) async fn write(
     bytes: &[u8],
     append: bool,
 ) -> Result<()> {
+    area::check_inode(fs, file.inode).await?;
     if append {
         fs.committer.commit_logs(file.inode, Some(file)).await;
         refresh_if_full(fs, file, bytes.len()).await?;
@@ -362,6 +367,7 @@ pub(crate) async fn write(
         fs.committer.commit_named(Trigger::Overwrite, file).await?;
     }
     buffer(fs, file, offset, bytes)?;
+    area::note_write(fs, caller.thread, file, offset).await;
     fs.committer.commit_named(Trigger::Change, file).await
 }
 

@@ -9,7 +9,8 @@ use fuser::Errno;
 use znodefs::wire::{EventType, WatchedEvent};
 use znodefs::{Stat, path};
 
-use super::Filesystem;
+use super::locking::pitfalls;
+use super::{Filesystem, area};
 use crate::cache::{Dentry, Inode};
 use crate::caller::Caller;
 use crate::caller::processes::{Opening, RemovalCall, inspect};
@@ -24,6 +25,8 @@ use crate::tree::{Shape, Znode};
 #[derive(Clone, Copy)]
 pub(crate) enum Mutation<'a> {
     Creates(u64, &'a OsStr),
+    /// `O_CREAT` without `O_EXCL`.
+    OpensOrCreates(u64, &'a OsStr),
     Removes(u64, &'a OsStr),
     Other,
 }
@@ -37,7 +40,10 @@ pub(crate) async fn guard<T>(
     change: impl Future<Output = Result<T>>,
 ) -> Result<T> {
     let retaken = match mutation {
-        Mutation::Creates(parent, name) if name.to_str().is_some_and(naming::has_suffix) => {
+        Mutation::Creates(parent, name) if area::is_area(fs, parent) => path_of(fs, (parent, name)),
+        Mutation::Creates(parent, name) | Mutation::OpensOrCreates(parent, name)
+            if name.to_str().is_some_and(naming::has_suffix) =>
+        {
             path_of(fs, (parent, name))
         }
         _ => None,
@@ -164,6 +170,7 @@ pub(crate) fn check_locks(fs: &Arc<Filesystem>, event: &WatchedEvent) {
         return;
     }
     fs.locks.znode_deleted(&event.path, event.zxid);
+    pitfalls::znode_deleted(fs, &event.path);
     let directory = path::parent(&event.path).filter(|_| path::name(&event.path) == naming::HOLDER);
     let Some(directory) = directory.filter(|_| fs.access.check_writable().is_ok()) else { return };
     let witnessed = fs.cache.inodes().at_path(directory).map(Inode::czxid).max();
@@ -208,13 +215,14 @@ pub(super) async fn suffix_within(
     let path = &*directory.path;
     let stat = &directory.znode.stat;
     let refuse = |errno, reason| Err(Failure::explained(errno, path, reason));
+    let is_held = || fs.locks.registry().held(path, stat).is_some();
     if stat.ephemeral_owner.0 != 0 {
         let reason = "an ephemeral directory cannot hold files: create it as NAME@eph,container or \
-                      NAME@pid=N,container";
+                      NAME@pid=N,container, and not inside a lock";
         refuse(Errno::EPERM, reason)
     } else if !is_lock_directory(fs, directory).await? {
         Ok(suffix)
-    } else if fs.locks.registry().held(path, stat).is_none() {
+    } else if !is_held() && !Box::pin(area::admits_files(fs, directory)).await? {
         let is_late = fs.locks.registry().has_earlier(path, stat);
         let errno = if is_late { Errno::ESTALE } else { Errno::EPERM };
         refuse(errno, "only the mount that holds a lock directory creates files in it")

@@ -51,6 +51,15 @@ pub(super) async fn lineage(fs: &Filesystem, thread: u32, suffix: Suffix) -> Vec
     inspect(&fs.locks.processes, move |processes| processes.lineage(thread)).await
 }
 
+/// Returns `HOST:PID:PROGRAM` for a lock that a caller creates, perhaps with `@pid=N`.
+pub(super) async fn describe_holder(fs: &Filesystem, caller: Caller, named: Option<u32>) -> String {
+    let who = match named.map(Caller::of_thread) {
+        Some(named) => Some(named.inspect(|it| format!("{}:{}", it.thread, it.command())).await),
+        None => caller.inspect(|caller| caller.script()).await,
+    };
+    fs.locks.queues.identifier(who.as_deref().unwrap_or("0:"))
+}
+
 /// Records a znode, with the thread and the open file that have created it.
 pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle: Option<u64>) {
     if !is_lock(new.suffix) {
@@ -133,17 +142,19 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
     tokio::spawn(async move {
         tokio::select! {
             biased;
-            () = ended => drop(expire(&locks, &committer, id).await),
             _ = dropped => {}
+            () = ended => drop(expire(&locks, &committer, id).await),
         }
     });
 }
 
 async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option<()> {
     let chore = locks.begin_chore();
-    let holder = locks.registry().get(id)?.holder.clone();
+    let process_of = |lock: &Lock| lock.znode()?.process;
+    let (holder, ended) = locks.registry().get(id).map(|it| (it.holder.clone(), process_of(it)))?;
     let goes_on = inspect(&locks.processes, move |processes| holder.runs(processes)).await;
-    let lock = locks.registry().get(id)?.clone();
+    // A daemon may have written its own PID into the lock meanwhile.
+    let lock = locks.registry().get(id).filter(|lock| process_of(lock) == ended)?.clone();
     let znode = lock.own_znode()?;
     if goes_on {
         // A subshell outlives the script that its lock names, and so loses it.

@@ -1,6 +1,8 @@
 //! File locks and closes: `SETLK`, `GETLK`, `FLUSH` and `RELEASE`. Writes are committed before a
 //! lock is released, and reads after acquiring it return new data.
 
+pub(crate) mod pitfalls;
+
 use std::sync::Arc;
 
 use fuser::Errno;

@@ -8,10 +8,10 @@ use fuser::{Errno, FileAttr, FileType};
 use znodefs::client::Operations;
 use znodefs::{ErrorCode, SessionId, path};
 
-use super::Filesystem;
 use super::access::{Ownership, want};
 use super::lifetimes::{find_stand_in, fits, holds};
 use super::moved::{self, Reach};
+use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
@@ -107,6 +107,7 @@ async fn request_entry(
             let znode = fs.prefetcher.fetch(&path, known.as_ref()).await;
             if znode.as_ref().is_err_and(|failure| failure.code() == Some(ErrorCode::NoAuth)) {
                 fs.access.explain_hidden(&path);
+                require(!area::is_taking_lock(fs, caller.thread, parent).await, Errno::ENOENT)?;
             }
             let znode = znode?;
             if known.zip(znode.as_ref()).is_some_and(|(old, new)| old.stat.czxid != new.stat.czxid)

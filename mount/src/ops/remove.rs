@@ -9,10 +9,10 @@ use znodefs::client::Operations;
 use znodefs::recipe::lock_directory::{is_lock_directory, may_be_lock_directory};
 use znodefs::{ErrorCode, Stat, path};
 
-use super::Filesystem;
 use super::lifetimes::{holds, is_of_other_holder};
 use super::lookup::{directory_to_change, settled_znode};
 use super::moved::{NO_INODE, refresh};
+use super::{Filesystem, area};
 use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
@@ -169,6 +169,7 @@ pub(super) struct Removal {
     name: String,
     path: String,
     directory: Target,
+    parent: u64,
     /// The inode that the kernel has looked up, unless that is known to be outdated.
     held: Option<Inode>,
     suffix: Option<Suffix>,
@@ -208,13 +209,16 @@ impl Removal {
         let held = fs.cache.find(directory.number, &name);
         // The known state may be that of an earlier znode.
         let known = held.as_ref().map(|held| held.znode.stat).unwrap_or_default();
-        let directory = directory.target();
-        let mut removal = Removal { name, path, directory, held, suffix, caller };
+        let (parent, directory) = (directory.number, directory.target());
+        let mut removal = Removal { name, path, directory, parent, held, suffix, caller };
         let has_earlier = fs.locks.registry().has_earlier(&removal.path, &known);
         if has_earlier || !removal.is_own(fs, &known).await {
             let found = fs.tree.stat(&removal.path, false).await?;
             removal.check_again(fs, &found).await?;
             removal.held.take_if(|held| !held.is(&found));
+        }
+        if let Some(held) = &removal.held {
+            area::check_change(fs, parent, &removal.path, &held.znode).await?;
         }
         Ok(removal)
     }
@@ -230,6 +234,7 @@ impl Removal {
             }
         };
         self.check_again(fs, &znode.stat).await?;
+        area::check_change(fs, self.parent, &self.path, &znode).await?;
         Ok((znode.stat, shape.unwrap_or_else(|| znode.shape(None))))
     }
 

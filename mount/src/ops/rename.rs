@@ -11,13 +11,13 @@ use znodefs::recipe::lock_directory::is_lock_directory;
 use znodefs::wire::role::rule;
 use znodefs::{ErrorCode, Stat, path};
 
-use super::Filesystem;
 use super::attributes::store;
 use super::create::{current_acl, parse_new};
 use super::lookup::{directory_to_change, settled_znode};
 use super::moved::refresh_all;
 use super::privacy::{AclChange, adapt_to_rename};
 use super::remove::{Removal, save_content};
+use super::{Filesystem, area};
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
@@ -78,6 +78,7 @@ impl Name {
         let Some(znode) = fs.reader.fetch_exactly(&self.path, known.as_ref()).await? else {
             return Ok(None);
         };
+        area::check_change(fs, self.parent, &self.path, &znode).await?;
         let shape = fs.cache.inodes().shape_of(self.parent, &self.shown, &znode);
         Ok(Some((znode, shape)))
     }
@@ -94,13 +95,14 @@ impl Name {
 
     /// Keeps what moves into a private directory private.
     async fn confine(&self, fs: &Filesystem, sources: &mut [MovedZnode]) -> Result<()> {
-        for source in &*sources {
+        for (index, source) in sources.iter().enumerate() {
             // Not even an administrator's copy would have the rule.
             require(!rule::is_top(&source.acl, &fs.tree.absolute(&source.path)), Errno::EPERM)?;
             // Its copy would not end with its holder.
             let is_lock =
                 is_lock_directory(&fs.tree, &source.path, &source.stat, Some(&source.acl));
-            require(!is_lock.await?, Errno::EXDEV)?;
+            let stays_one = || index == 0 && area::may_move_directory(fs, source, self.parent);
+            require(!is_lock.await? || stays_one(), Errno::EXDEV)?;
         }
         if let Some(directories) = &self.entered {
             adapt_to_rename(fs, directories, sources);
@@ -241,6 +243,8 @@ async fn try_rename(
     let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
     let Some(mut sources) = sources else { return Ok(false) };
     to.confine(fs, &mut sources).await?;
+    let (parents, replaced) = ([from.parent, to.parent], target.as_ref().map(|it| &it.0));
+    let ends = area::adapt_lifetime(fs, parents, &mut sources[0], replaced).await?;
     let source = &sources[0];
     if !meant.is(&source.stat) {
         return Ok(false);
@@ -269,7 +273,8 @@ async fn try_rename(
     let barriers = raise_barriers(fs, &sources, to);
     let asked = fs.cache.moment();
     let rename = fs.tree.rename(&operations, &targets, Some((source, &to.path)));
-    let rename = fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), rename);
+    let rename =
+        fs.locks.rename(caller.thread, (&from.path, &to.path), kept.is_some(), ends, rename);
     let Some(stats) = rename.await? else { return Ok(false) };
     saved.await;
     let states = with_kept_target(fs, &stats, &to.path, kept.as_ref().map(|(kept, _)| kept)).await;
@@ -296,6 +301,7 @@ async fn try_rename(
         }
         store_moved(fs, to, &kept.stat, source).await;
     }
+    area::note_renamed(fs, caller.thread, to.dentry(), source).await;
     Ok(true)
 }
 

@@ -8,7 +8,8 @@ use znodefs::{Acl, Stat};
 
 use super::attributes::{set_acl, store};
 use super::moved::refresh;
-use super::{Filesystem, lookup};
+use super::{Filesystem, area, lookup};
+use crate::cache::Inode;
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, require};
 use crate::metadata::permission::is_masked;
@@ -22,8 +23,11 @@ const UNKNOWN_TO_SERVERS: &str = "rejected by the servers: unknown scheme, inval
 /// The prefix of the names.
 const PREFIX: &str = "user.znode.";
 
-/// The only one that can be set.
+/// The only one of the znode's own attributes that can be set.
 const ACL: &str = "acl";
+
+/// Makes a directory a lock area. It is stored and listed like the attributes of programs.
+const LOCK_AREA: &str = "user.znode.locks";
 
 /// Returns an attribute of the stat as text.
 fn of_stat(name: &str, stat: &Stat) -> Option<String> {
@@ -57,6 +61,9 @@ pub(crate) async fn get(
     number: u64,
     name: &OsStr,
 ) -> Result<Vec<u8>> {
+    if name == LOCK_AREA {
+        lookup::getattr(fs, number).await?;
+    }
     let Some(own) = own_name(name) else {
         let value = name.to_str().and_then(|name| stored(fs, number).xattrs.remove(name));
         return Ok(value.ok_or(missing(name))?);
@@ -88,6 +95,7 @@ pub(crate) async fn set(
     value: Option<&[u8]>,
     flags: i32,
 ) -> Result<()> {
+    area::check_inode(fs, number).await?;
     let must_create = flags & libc::XATTR_CREATE != 0;
     let must_exist = flags & libc::XATTR_REPLACE != 0;
     let name = match (own_name(name), name.to_str(), value) {
@@ -104,6 +112,9 @@ pub(crate) async fn set(
     if inode.is_live() && is_storable(OsStr::new(name)) {
         inode = refresh(fs, &inode).await?;
     }
+    if name == LOCK_AREA {
+        check_area(fs, caller, &inode, value).await?;
+    }
     fs.access.check_owner_or_writer(caller, &inode).await?;
     let changed = |acl: &[Acl]| {
         let mut metadata = Metadata::of(acl);
@@ -118,6 +129,27 @@ pub(crate) async fn set(
     require(existed || value.is_some() && !must_exist, Errno::ENODATA)?;
     require(metadata.xattrs_length() <= XATTRS_LENGTH_MAX, Errno::ENOSPC)?;
     store(fs, &inode, |znode| changed(&znode.acl).0.stored_in(&znode.acl)).await
+}
+
+/// Checks a change of [`LOCK_AREA`]. It affects the files of all users, so only the owner makes it.
+async fn check_area(
+    fs: &Filesystem,
+    caller: Caller,
+    inode: &Inode,
+    value: Option<&[u8]>,
+) -> Result<()> {
+    let Inode { path, znode, shape, .. } = inode;
+    require(fs.access.owns(caller, znode).await, Errno::EPERM)?;
+    let Some(value) = value else { return Ok(()) };
+    require(shape.is_directory(), Errno::ENOTDIR)?;
+    let reason = if value != b"1" {
+        "expected the value 1 (to end a lock area, remove the attribute)".into()
+    } else if znode.stat.ephemeral_owner.0 != 0 || fs.tree.is_lock_directory(path, znode).await? {
+        format!("a lock cannot be an area ({})", area::NESTING)
+    } else {
+        return Ok(());
+    };
+    Err(Failure::explained(Errno::EINVAL, path, format!("{LOCK_AREA}: {reason}")))
 }
 
 async fn set_acl_text(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) -> Result<()> {
@@ -156,5 +188,5 @@ fn missing(name: &OsStr) -> Errno {
 }
 
 fn own_name(name: &OsStr) -> Option<&str> {
-    name.to_str()?.strip_prefix(PREFIX)
+    name.to_str().filter(|name| *name != LOCK_AREA)?.strip_prefix(PREFIX)
 }

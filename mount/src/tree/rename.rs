@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use znodefs::recipe::lock_directory::{VERSION, is_marked};
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request, Response};
 use znodefs::{Acl, CreateMode, SessionId, Stat, Zxid, path};
@@ -85,6 +86,11 @@ pub(crate) enum RenameOperation {
         acl: Vec<Acl>,
         ephemeral: bool,
     },
+    /// Creates a container, which a later [`RenameOperation::Set`] gives the stat of a lock directory.
+    CreateLockDirectory {
+        path: String,
+        acl: Vec<Acl>,
+    },
     /// Sets data with this version.
     Set {
         path: String,
@@ -105,6 +111,9 @@ impl RenameOperation {
                 let mode = if *ephemeral { CreateMode::Ephemeral } else { CreateMode::Persistent };
                 Request::Create(CreateRequest::new(path, data.clone(), acl.clone(), mode, 0))
             }
+            RenameOperation::CreateLockDirectory { path, acl } => Request::Create(
+                CreateRequest::new(path, None, acl.clone(), CreateMode::Container, 0),
+            ),
             RenameOperation::Set { path, data, version } => {
                 Request::SetData { path, data: data.clone(), version: *version }
             }
@@ -122,6 +131,7 @@ impl RenameOperation {
     pub(crate) fn path(&self) -> &str {
         match self {
             RenameOperation::Create { path, .. }
+            | RenameOperation::CreateLockDirectory { path, .. }
             | RenameOperation::Set { path, .. }
             | RenameOperation::Delete { path, .. } => path,
         }
@@ -133,6 +143,7 @@ impl RenameOperation {
         const OVERHEAD: usize = 64;
         let (data, acl): (&Option<Bytes>, &[Acl]) = match self {
             RenameOperation::Create { data, acl, .. } => (data, acl),
+            RenameOperation::CreateLockDirectory { acl, .. } => (&None, acl),
             RenameOperation::Set { data, .. } => (data, &[]),
             RenameOperation::Delete { .. } => (&None, &[]),
         };
@@ -174,6 +185,13 @@ pub(crate) fn move_subtree(
             },
             ephemeral: is_ephemeral(&source.stat, renamer.session)?,
         });
+    }
+    if is_marked(&root.stat, &root.acl) {
+        let top = &mut operations[usize::from(replaced.is_some())];
+        if let RenameOperation::Create { acl, .. } = top {
+            *top = RenameOperation::CreateLockDirectory { path: to.into(), acl: acl.clone() };
+        }
+        operations.push(RenameOperation::Set { path: to.into(), data: None, version: 0 });
     }
     for source in sources.iter().rev() {
         let (path, version) = (source.path.clone(), source.stat.version);
@@ -229,7 +247,10 @@ fn fits(operations: Vec<RenameOperation>) -> Result<Vec<RenameOperation>, NotAto
 /// Returns the ACL of each created znode by path.
 pub(crate) fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (&str, &[Acl])> {
     operations.iter().filter_map(|operation| match operation {
-        RenameOperation::Create { path, acl, .. } => Some((path.as_str(), acl.as_slice())),
+        RenameOperation::Create { path, acl, .. }
+        | RenameOperation::CreateLockDirectory { path, acl } => {
+            Some((path.as_str(), acl.as_slice()))
+        }
         _ => None,
     })
 }
@@ -253,6 +274,10 @@ pub(crate) fn new_stats(
                 data_length: data.as_ref().map_or(0, |data| data.len() as i32),
                 ..Stat::default()
             },
+            (RenameOperation::CreateLockDirectory { .. }, _) => {
+                let new = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ..Stat::default() };
+                Stat { version: VERSION, cversion: 1, num_children: 1, ..new }
+            }
             _ => return None,
         };
         Some((operation.path().to_string(), stat))
@@ -277,6 +302,7 @@ mod tests {
         let word = |operation: &RenameOperation| match operation {
             RenameOperation::Create { path, ephemeral: true, .. } => format!("create -e {path}"),
             RenameOperation::Create { path, .. } => format!("create {path}"),
+            RenameOperation::CreateLockDirectory { path, .. } => format!("create -c {path}"),
             RenameOperation::Set { path, version, .. } => format!("set {path} {version}"),
             RenameOperation::Delete { path, version } => format!("delete {path} {version}"),
         };

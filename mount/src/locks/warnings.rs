@@ -1,0 +1,46 @@
+//! Warnings about locks that do not do what a script expects. Scripts repeat their calls, so each
+//! warning appears once a minute for a path.
+
+use znodefs::path::is_within;
+
+use super::Locks;
+use super::registry::LockKind;
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Topic {
+    /// A change of another mount's lock in an area.
+    ForeignLock,
+    /// A creation inside such a lock.
+    ForeignDirectory,
+    MisspelledSuffix,
+    LockedDirectory,
+    RenamedFile,
+}
+
+impl Locks {
+    /// Counts a warning, and returns whether to log it.
+    pub(crate) fn is_due(&self, topic: Topic, path: &str) -> bool {
+        self.warnings.lock().admit_with_count((topic, path.into()), self.tree.now()).is_some()
+    }
+
+    /// Returns the inodes and paths of the file locks at and below a path.
+    pub(crate) fn locked_files(&self, top: &str) -> Vec<(u64, String)> {
+        let registry = self.registry();
+        let within = registry.fenced().filter(|it| is_within(&it.path, top) && !it.is_lost());
+        let files = within.filter_map(|lock| match lock.kind {
+            LockKind::File(key, _) => Some((key.inode, lock.path.clone())),
+            LockKind::Znode(_) => None,
+        });
+        files.collect()
+    }
+
+    pub(crate) fn warn_renamed(&self, path: &str) {
+        if self.is_due(Topic::RenamedFile, path) {
+            tracing::warn!(
+                %path,
+                "a locked file was renamed: the lock stays with the old name, and does not exclude \
+                 a lock of the new name (lock a separate file that is never renamed)"
+            );
+        }
+    }
+}

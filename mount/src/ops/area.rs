@@ -1,0 +1,131 @@
+//! Lock areas: directories in which an exclusive creation takes a lock without a suffix, and in which
+//! other mounts leave that lock alone. The lock is an `@eph` file or an `@eph,container` directory,
+//! which [`pid_file`] may turn into an `@pid=` lock.
+
+mod pid_file;
+mod renames;
+
+use fuser::Errno;
+use znodefs::metadata::is_lock_area;
+use znodefs::{Stat, path};
+
+use super::Filesystem;
+use crate::cache::Inode;
+use crate::caller::processes::inspect;
+use crate::failure::{Failure, Result};
+use crate::locks::warnings::Topic;
+use crate::metadata::Metadata;
+use crate::naming::HOLDER;
+use crate::tree::Znode;
+use crate::tree::lock_directory::may_be_lock_directory;
+pub(super) use pid_file::{note_value, note_write};
+pub(super) use renames::{adapt_lifetime, may_move_directory, note_renamed};
+
+/// The remedy for a directory that was not meant as a lock.
+pub(super) const NESTING: &str = "mkdir in a lock area takes a lock: for an area inside an area, \
+                                  remove the lock and run 'znode locks --create-area PATH'";
+
+/// Whose session keeps a znode alive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keeper {
+    ThisMount,
+    OtherMount,
+    /// The lock has ended.
+    None,
+}
+
+pub(super) fn is_area(fs: &Filesystem, directory: u64) -> bool {
+    fs.cache.inodes().get(directory).is_some_and(|it| is_lock_area(&it.znode.acl))
+}
+
+/// Returns whether a thread is seen to create a lock. Its lookup must not fail with `EACCES` for the
+/// private lock of another host, so that the creation can fail with `EEXIST`.
+pub(super) async fn is_taking_lock(fs: &Filesystem, thread: u32, directory: u64) -> bool {
+    is_area(fs, directory)
+        && inspect(&fs.locks.processes, move |it| it.only_creates(thread)).await == Some(true)
+}
+
+fn may_end_with_session(stat: &Stat) -> bool {
+    stat.ephemeral_owner.0 != 0 || may_be_lock_directory(stat)
+}
+
+/// Returns the path and the metadata of the lock of an area that a znode is, or is a file of.
+fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(String, Metadata)> {
+    if !may_end_with_session(&znode.stat) {
+        return None;
+    }
+    // The mark is enough, since this mount may not have heard yet that the directory is an area.
+    let metadata = Metadata::of(&znode.acl);
+    if metadata.has_area_lock_mark || is_area(fs, parent) {
+        return Some((path.into(), metadata));
+    }
+    let directory = fs.cache.inode(parent).ok().filter(|it| !it.is_root())?;
+    lock_of(fs, directory.parent, &directory.path, &directory.znode)
+}
+
+/// Needs no transaction, since a script that is refused may try again without a pause.
+async fn keeper_of(fs: &Filesystem, path: &str, stat: &Stat) -> Result<Keeper> {
+    if fs.locks.holds(path, stat, None) {
+        return Ok(Keeper::ThisMount);
+    }
+    let ephemeral = if may_be_lock_directory(stat) { &path::join(path, HOLDER) } else { path };
+    let (caught_up, found) = (fs.tree.catch_up(), fs.tree.probe(ephemeral));
+    caught_up.await?;
+    // The czxid is 0 if an ACL hides the stat.
+    Ok(match found.await?.filter(|found| found.czxid <= stat.czxid) {
+        Some(found) if fs.tree.own_session(&found).is_some() => Keeper::ThisMount,
+        Some(_) => Keeper::OtherMount,
+        None => Keeper::None,
+    })
+}
+
+fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Metadata), remedy: &str) -> Failure {
+    let (path, Metadata { holder, .. }) = lock;
+    if !fs.locks.is_due(topic, &path) {
+        return Errno::EPERM.into();
+    }
+    let holder = znodefs::escape::foreign(holder.as_deref().unwrap_or("a process"));
+    let reason = format!("{holder} holds this lock on another mount ({remedy})");
+    Failure::explained(Errno::EPERM, &path, reason)
+}
+
+/// Fails if a znode in the directory `parent` belongs to a lock that another mount holds in an area.
+/// The change must have this znode as its target, since a successor is not checked.
+pub(super) async fn check_change(
+    fs: &Filesystem,
+    parent: u64,
+    path: &str,
+    znode: &Znode,
+) -> Result<()> {
+    let Some(lock) = lock_of(fs, parent, path, znode) else { return Ok(()) };
+    if Box::pin(keeper_of(fs, path, &znode.stat)).await? != Keeper::OtherMount {
+        return Ok(());
+    }
+    let remedy = "it ends with its host; to break it, use 'znode rm -r'";
+    Err(refusal(fs, Topic::ForeignLock, lock, remedy))
+}
+
+/// Like [`check_change`], for the znode of an inode.
+pub(super) async fn check_inode(fs: &Filesystem, number: u64) -> Result<()> {
+    let Some(inode) = possible_lock(fs, number) else { return Ok(()) };
+    check_change(fs, inode.parent, &inode.path, &inode.znode).await
+}
+
+/// Returns an inode unless it is an ordinary one, whose writes must not pay for areas.
+fn possible_lock(fs: &Filesystem, number: u64) -> Option<Box<Inode>> {
+    let inodes = fs.cache.inodes();
+    let inode = inodes.get(number).filter(|it| may_end_with_session(&it.znode.stat))?;
+    inode.is_live().then(|| Box::new(inode.clone()))
+}
+
+/// Returns whether a lock directory is one that this mount keeps in an area, even if a local process
+/// has taken it from its holder. Fails if another mount keeps it there.
+pub(super) async fn admits_files(fs: &Filesystem, directory: &Inode) -> Result<bool> {
+    let Inode { parent, path, znode, .. } = directory;
+    let Some(lock) = lock_of(fs, *parent, path, znode) else { return Ok(false) };
+    match keeper_of(fs, path, &znode.stat).await? {
+        Keeper::ThisMount => Ok(true),
+        Keeper::OtherMount => Err(refusal(fs, Topic::ForeignDirectory, lock, NESTING)),
+        Keeper::None => Err(Errno::ENOENT.into()),
+    }
+}

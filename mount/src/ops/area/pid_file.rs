@@ -1,0 +1,143 @@
+//! Binds a lock of an area to the process whose PID is written into it. A wrong binding would end the
+//! lock too early, so any doubt leaves the lock to its mount.
+
+use super::possible_lock;
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::caller::processes::{ProcessId, Processes, inspect};
+use crate::files::FileHandle;
+use crate::locks::holder::Holder;
+use crate::locks::registry::Lock;
+use crate::metadata::Metadata;
+use crate::ops::{Filesystem, lock_znode};
+
+/// The maximum length of a line with a PID and its padding.
+const LINE_LENGTH_MAX: usize = 64;
+
+/// What the name of a file says about a number in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    /// The lock itself, or its file `pid`: the number names the holder.
+    Main,
+    /// A file such as `backup.pid` or `owner`. It may also name a worker of the holder.
+    Other,
+}
+
+impl Place {
+    fn in_directory(name: &str) -> Option<Place> {
+        const WORDS: [&str; 7] =
+            ["pid", "pidfile", "lockpid", "lock", "owner", "holder", "process"];
+        let name = name.to_ascii_lowercase();
+        let mut words = name.split(|letter: char| !letter.is_alphabetic());
+        let place = if name == "pid" { Place::Main } else { Place::Other };
+        words.any(|word| WORDS.contains(&word)).then_some(place)
+    }
+}
+
+/// Returns the number that fills the first line of a value.
+fn parse(value: &[u8]) -> Option<u32> {
+    let line = value.split(|byte| matches!(byte, b'\n' | 0)).next()?;
+    let digits = (line.len() <= LINE_LENGTH_MAX).then(|| line.trim_ascii())?;
+    str::from_utf8(digits).ok().filter(|_| digits.iter().all(u8::is_ascii_digit))?.parse().ok()
+}
+
+#[derive(Default)]
+enum Binding {
+    #[default]
+    Unchanged,
+    Process(ProcessId, Holder),
+    Mount,
+}
+
+/// Decides what follows from a number that a thread has written into a lock.
+fn decide(processes: &dyn Processes, lock: &Lock, thread: u32, pid: u32, place: Place) -> Binding {
+    let Holder::Nearest(creators) = &lock.holder else { return Binding::Unchanged };
+    let bound = lock.znode().and_then(|znode| znode.process);
+    let named = processes.find(Caller::of_thread(thread), pid).ok();
+    if named == bound {
+        return Binding::Unchanged;
+    }
+    let writers = processes.lineage(thread);
+    let holder = creators.iter().find(|one| processes.runs(**one));
+    let is_by_holder = holder.is_some_and(|holder| writers.contains(holder));
+    // Process 1 is an ancestor of every writer, and 1 is also a count or a flag.
+    let candidates = if pid == 1 { &writers[..writers.len().min(1)] } else { &writers };
+    match named.filter(|process| candidates.contains(process)) {
+        Some(process) if is_by_holder && creators.contains(&process) => {
+            Binding::Process(process, Holder::of_creator(creators.clone(), named))
+        }
+        Some(process) if place == Place::Main && (is_by_holder || bound.is_some()) => {
+            Binding::Process(process, Holder::of_creator(writers, named))
+        }
+        // After `daemon & echo $! > lock/pid`, the lock must outlive the script.
+        _ => Binding::Mount,
+    }
+}
+
+/// Returns the lock that this mount holds without a suffix, and of which a file may have the PID.
+fn lock_with(fs: &Filesystem, file: &Inode) -> Option<(Lock, Place)> {
+    let held = |Inode { path, znode, .. }: &Inode| {
+        let lock = fs.locks.registry().held(path, &znode.stat).cloned();
+        lock.filter(|_| Metadata::of(&znode.acl).has_area_lock_mark)
+    };
+    match held(file) {
+        Some(lock) => Some((lock, Place::Main)),
+        None => held(&fs.cache.inode(file.parent).ok()?).zip(Place::in_directory(&file.name)),
+    }
+}
+
+/// Follows a write at an offset. At the commit, the writer might have exited.
+pub(crate) async fn note_write(fs: &Filesystem, thread: u32, file: &FileHandle, offset: u64) {
+    if offset <= LINE_LENGTH_MAX as u64
+        && let Some(inode) = possible_lock(fs, file.inode)
+    {
+        let value = file.state().content();
+        Box::pin(note_value(fs, thread, &inode, &value)).await;
+    }
+}
+
+/// Follows the value that a thread has given to a file or link.
+pub(crate) async fn note_value(fs: &Filesystem, thread: u32, file: &Inode, value: &[u8]) {
+    let Some(pid) = parse(value) else { return };
+    let Some((lock, place)) = lock_with(fs, file) else { return };
+    let (processes, fence) = (&fs.locks.processes, lock.fence.clone());
+    let watched = match inspect(processes, move |it| decide(it, &lock, thread, pid, place)).await {
+        Binding::Unchanged => return,
+        Binding::Process(process, holder) => {
+            inspect(processes, move |it| Some((process, holder, it.watch(process).ok()?))).await
+        }
+        Binding::Mount => None,
+    };
+    let Some((process, holder, ended)) = watched else {
+        return fs.locks.registry().unbind(fence.id);
+    };
+    fs.locks.registry().bind(fence.id, process, holder, processes.now());
+    lock_znode::end_with(fs, fence.id, ended);
+    fs.committer.fence_truncations(thread, &fence).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pid_fills_the_first_line() {
+        for value in ["42", "42\n", "        42\n", "0042\r\n", "42\nweb1\n", "42\0"] {
+            assert_eq!(parse(value.as_bytes()), Some(42), "{value:?}");
+        }
+        for value in ["", "\n42", "+42", "42 files", "42.5", "web1:42", "99999999999"] {
+            assert_eq!(parse(value.as_bytes()), None, "{value:?}");
+        }
+    }
+
+    #[test]
+    fn only_some_names_announce_a_pid() {
+        assert_eq!(Place::in_directory("PID"), Some(Place::Main));
+        for name in ["backup.pid", "pid.tmp", ".owner", "lock_pid"] {
+            assert_eq!(Place::in_directory(name), Some(Place::Other), "{name}");
+        }
+        for name in ["count", "ppid", "rapid", "blocks"] {
+            assert_eq!(Place::in_directory(name), None, "{name}");
+        }
+    }
+}

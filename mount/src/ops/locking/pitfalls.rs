@@ -1,0 +1,72 @@
+//! Notices file locks that exclude less than on a disk, and for which the mount gets no request that
+//! it could refuse: that of a directory, and that of a file which another host renames.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use znodefs::client::Operations;
+
+use crate::caller::{Caller, exists};
+use crate::locks::warnings::Topic;
+use crate::ops::Filesystem;
+
+/// The time before the first look. Most directories are closed by then, and a rename is recognized.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The directories that were opened since the last look, by opener and handle. They share one task.
+#[derive(Default)]
+pub(crate) struct OpenedDirectories(Mutex<Vec<(Caller, u64)>>);
+
+/// Warns if the caller goes on to lock a directory that it has opened.
+pub(crate) fn directory_opened(fs: &Arc<Filesystem>, caller: Caller, handle: u64) {
+    let mut opened = fs.opened_directories.0.lock();
+    opened.push((caller, handle));
+    if opened.len() > 1 {
+        return;
+    }
+    let fs = fs.clone();
+    tokio::spawn(async move {
+        fs.tree.sleep(PAUSE_MIN).await;
+        let mut opened = std::mem::take(&mut *fs.opened_directories.0.lock());
+        opened.retain(|(_, handle)| fs.listings.inode_of(*handle).is_some());
+        for (caller, handle) in opened {
+            tokio::spawn(watch_directory(Arc::downgrade(&fs), caller, handle));
+        }
+    });
+}
+
+async fn watch_directory(fs: Weak<Filesystem>, opener: Caller, handle: u64) -> Option<()> {
+    let tree = fs.upgrade()?.tree.clone();
+    let mut pause = PAUSE_MIN;
+    let inode = loop {
+        let inode = fs.upgrade()?.listings.inode_of(handle).filter(|_| exists(opener.thread))?;
+        if opener.inspect(move |opener| opener.has_local_lock(inode)).await {
+            break inode;
+        }
+        tree.sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    };
+    let fs = fs.upgrade()?;
+    let path = fs.cache.inode(inode).ok()?.path;
+    fs.locks.is_due(Topic::LockedDirectory, &path).then(|| {
+        tracing::warn!(
+            %path,
+            "flock on a directory is local: it excludes no other host (lock a file instead)"
+        );
+    })
+}
+
+/// Warns if the deletion of a znode turns out to be the rename of a file that is locked here.
+pub(crate) fn znode_deleted(fs: &Arc<Filesystem>, path: &str) {
+    for (inode, path) in fs.locks.locked_files(path) {
+        let fs = fs.clone();
+        tokio::spawn(async move {
+            fs.tree.sleep(PAUSE_MIN).await;
+            if fs.cache.live_inode(inode).is_ok_and(|now| *now.path != *path) {
+                fs.locks.warn_renamed(&path);
+            }
+        });
+    }
+}
