@@ -18,13 +18,17 @@ use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
+use znodefs::client::{Client, ClientOptions};
 
-use super::connector::four_letter_word;
+use super::connector::{close, four_letter_word};
 use super::failure::{Failure, print_message};
+use super::tree::locks::area;
 use directory::Directory;
 use files::{MOUNTS, REPLICAS};
 
 pub use files::Ports;
+
+const LOCK_AREA: &str = "/run";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -72,6 +76,7 @@ impl Demo {
         self.directory.write("env", &environment)?;
         let started = async {
             self.start_replicas().await?;
+            self.create_lock_area().await?;
             self.start_mounts().await
         };
         timeout(START_LIMIT, started).await.map_err(|_| {
@@ -98,6 +103,18 @@ impl Demo {
                 self.pause_during_start().await?;
             }
         }
+        Ok(())
+    }
+
+    /// An earlier demo may have left something else under that name, which then stays.
+    async fn create_lock_area(&self) -> Result<(), Failure> {
+        let servers = self.servers().parse().map_err(Failure::connecting)?;
+        let connected = Client::connect(&servers, ClientOptions::default());
+        let client = connected.await.map_err(Failure::connecting)?;
+        if let Err(failure) = area::create(&client, LOCK_AREA).await {
+            print_message(failure.message());
+        }
+        close(&client).await;
         Ok(())
     }
 

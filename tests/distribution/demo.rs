@@ -88,6 +88,8 @@ fn the_instructions_work_and_the_data_stays_for_the_next_start() {
     // A reader is slower than the replication.
     let printed = place.sh(&commands.join(" && sync b && ")).ok();
     assert!(printed.starts_with("hello\n"), "{printed}");
+    let steal = "cd znodefs-demo && mkdir a/run/job && sync b && rmdir b/run/job";
+    place.sh(steal).fails("Operation not permitted");
     assert_eq!(printed.matches(" follower ").count(), 2, "{printed}");
 
     let second = place.run(&binary("znode"));

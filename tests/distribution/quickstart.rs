@@ -63,6 +63,7 @@ fn quickstart_mounts_a_tree_and_keeps_its_data() {
         assert!(first.contains(shown), "'{shown}' is not in:\n{first}");
     }
     assert_eq!(newcomer.shell.sh("cat mnt/app/greeting").ok(), "hello, tree\n");
+    assert_eq!(newcomer.shell.sh("getfattr --only-values -n user.znode.locks mnt/run").ok(), "1");
     let second = newcomer.quickstart(&[]);
     assert!(second.stderr.contains("already mounted"), "{second:#?}");
     newcomer.quickstart(&["--stop"]).ok();

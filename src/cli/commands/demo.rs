@@ -20,6 +20,8 @@ Examples:
   . znodefs-demo/env                    in another shell: go there, and set ZNODE_SERVERS and PATH
   znode demo --port 21821 /tmp/second   start another one
 
+The directory run of the tree is a lock area: mkdir a/run/job takes a lock that ends with mount a.
+
 DIR also has the configuration, data, log and PID of each replica, such as replica1.cfg. A replica
 that you kill stays down until the next start. znoded and znode-mount must be in the directory of
 znode. The replicas listen on 127.0.0.1, where every user of this machine can reach the tree.")]

@@ -23,6 +23,7 @@ use super::sleep_until;
 use super::watchdog::{Escalation, Watchdog, boot_time};
 use crate::cli::connector::{Connector, close};
 use crate::cli::failure::{Failure, print_message};
+use crate::cli::tree::locks::place;
 
 /// Extra time after the deadline for the last answer to arrive.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
@@ -113,7 +114,12 @@ impl LockAttempt<'_> {
             client.abandon_writes_on_slow_servers();
             reacquire = true;
             *current_client = Some(client.clone());
-            match self.wait_in_session(client, hub, deadline).await {
+            let held = match place::objection(&client, self.path).await {
+                Ok(None) => self.wait_in_session(client, hub, deadline).await,
+                Ok(Some(objection)) => return Err(Failure::failed(objection)),
+                Err(error) => Err(error.into()),
+            };
+            match held {
                 Ok(held) => return Ok(Acquisition::Acquired(Box::new(held))),
                 Err(LockError::Held { holder, .. }) => {
                     return Ok(Acquisition::Unavailable(format!(

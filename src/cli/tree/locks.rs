@@ -1,5 +1,8 @@
 //! Finds the holders of locks and those who wait for them: the file locks of mounts, the queues of
-//! `znode lock`, `znode elect`, kazoo and Curator, and ephemeral directories.
+//! `znode lock`, `znode elect`, kazoo and Curator, and the znodes that mounts create as locks.
+
+pub mod area;
+pub mod place;
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use znodefs::recipe::LockMode;
 use znodefs::recipe::contender::Contender;
 use znodefs::recipe::lock_directory::HOLDER;
 use znodefs::wire::role::rule::LOCKS_PATH;
-use znodefs::{ErrorCode, SessionId, Stat, path};
+use znodefs::{ErrorCode, SessionId, Stat, metadata, path};
 
 use super::walk::TreeWalk;
 use super::{if_exists, is_reserved, pipeline};
@@ -34,6 +37,8 @@ pub enum LockKind {
     Queue,
     /// An ephemeral znode with null data, as `mkdir NAME@eph` creates it, or a lock directory.
     Directory,
+    /// An ephemeral file that a mount has created exclusively, or such a link.
+    Exclusive,
 }
 
 /// A client that holds a lock or waits for it.
@@ -69,7 +74,7 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
     for (mut walk, is_optional) in [(below, false), (files, true)] {
         loop {
             match walk.next().await {
-                Ok(Some(visit)) if may_be_claim(&visit.path, &visit.stat) => {
+                Ok(Some(visit)) if may_be_claim(&visit.stat) => {
                     candidates.push(visit.path);
                 }
                 Ok(Some(_)) => {}
@@ -86,11 +91,9 @@ pub async fn find(client: &Client, top: &str) -> Result<Locks, (String, Error)> 
     Ok(locks)
 }
 
-/// Returns whether a znode may hold a lock or wait for one. Only its data can tell for sure.
-pub fn may_be_claim(path: &str, stat: &Stat) -> bool {
-    let name = path::name(path);
+/// Returns whether a znode may hold a lock or wait for one. Only its data and ACL tell for sure.
+pub fn may_be_claim(stat: &Stat) -> bool {
     stat.ephemeral_owner.0 != 0
-        && (stat.data_length == 0 || name == HOLDER || contender(name).is_some())
 }
 
 /// Parses the name of a contender of znodefs, kazoo or Curator.
@@ -109,7 +112,25 @@ pub async fn read_claims(
     client: &Client,
     candidates: Vec<String>,
 ) -> Result<Vec<Claim>, (String, Error)> {
-    let mut claims = Vec::new();
+    let (mut candidates, others): (Vec<_>, _) =
+        candidates.into_iter().partition(|path| contender(path::name(path)).is_some());
+    let (mut claims, mut owners) = (Vec::new(), BTreeMap::new());
+    let read = |path: &String| client.get_acl(lock_of(path));
+    pipeline(others, read, |path, reply| {
+        let (acl, stat) = match reply {
+            Err(error) if matches!(error.code(), Some(ErrorCode::NoNode | ErrorCode::NoAuth)) => {
+                return Ok(());
+            }
+            reply => reply.map_err(|error| (path.clone(), error))?,
+        };
+        let owner = metadata::holder(&acl);
+        if owner.is_some() || stat.data_length == 0 {
+            owners.extend(owner.map(|owner| (path.clone(), owner)));
+            candidates.push(path);
+        }
+        Ok(())
+    })
+    .await?;
     let mut queues = BTreeMap::<String, BTreeMap<String, _>>::new();
     let read = |path: &String| client.get_data(path, false);
     pipeline(candidates, read, |path, reply| {
@@ -122,11 +143,10 @@ pub async fn read_claims(
             let owner = owner.map(|data| String::from_utf8_lossy(&data).into_owned());
             let queue = queues.entry(path::parent(&path).unwrap_or("/").into()).or_default();
             queue.insert(name.to_string(), (stat, owner));
-        } else if name == HOLDER {
-            let directory = path::parent(&path).unwrap_or("/").into();
-            claims.push(Claim::holder(directory, LockKind::Directory, &stat));
-        } else if data.is_none() {
-            claims.push(Claim::holder(path, LockKind::Directory, &stat));
+        } else if data.is_none() || owners.contains_key(&path) {
+            let kind = if data.is_none() { LockKind::Directory } else { LockKind::Exclusive };
+            let owner = owners.remove(&path);
+            claims.push(Claim { owner, ..Claim::holder(lock_of(&path).into(), kind, &stat) });
         }
         Ok(())
     })
@@ -135,6 +155,11 @@ pub async fn read_claims(
     mark_waiting_leases(&mut claims);
     claims.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
     Ok(claims)
+}
+
+/// Returns the lock that an ephemeral znode keeps: its lock directory, or itself.
+fn lock_of(znode: &str) -> &str {
+    path::parent(znode).filter(|_| path::name(znode) == HOLDER).unwrap_or(znode)
 }
 
 /// Corrects the claims of Curator's semaphores. A client creates its lease while it is first in the
@@ -184,6 +209,7 @@ impl Claim {
                 LockKind::File => "flock",
                 LockKind::Queue => "queue",
                 LockKind::Directory => "mkdir",
+                LockKind::Exclusive => "file",
             },
             mode: if self.mode == LockMode::Shared { "shared" } else { "exclusive" },
             state: if self.holds { "holds" } else { "waits" },

@@ -22,7 +22,11 @@ fn holders_and_waiters_are_listed(server: &mut dyn Server) {
         running.push(service.start(&format!("exec {command} sleep 1000")));
         service.wait_for_children(queue, length);
     }
-    mount.sh("mkdir job@eph pid@eph,container plain; echo 1 > pid/file; touch member@eph").ok();
+    let script = "mkdir job@eph pid@eph,container plain; echo 1 > pid/file; touch member@eph
+        echo -n $(uname -n):$$:bash";
+    let owner = mount.sh(script).ok();
+    let unmarked = Mount::of(&service.server.address(), &["-o", "nometadata"]);
+    unmarked.sh("mkdir app/unmarked@eph").ok();
     // Leaves out time and session, and all of HOST:PID:PROGRAM but the program.
     let list = |arguments: &str| {
         let normalize = r"sed -E 's/ +/ /g; s/ [0-9T:.-]+Z 0x[0-9a-f]+//; s/[^ ]+:[0-9]+://'";
@@ -32,7 +36,8 @@ fn holders_and_waiters_are_listed(server: &mut dyn Server) {
         /app/a file flock shared holds flock\n/app/a file flock shared holds flock\n\
         /app/a file flock exclusive waits flock\n\
         /app/e queue exclusive holds ann\\u{1b}\n/app/e queue exclusive waits bob\n\
-        /app/job mkdir exclusive holds 127.0.0.1\n/app/pid mkdir exclusive holds 127.0.0.1\n";
+        /app/job mkdir exclusive holds bash\n/app/pid mkdir exclusive holds bash\n\
+        /app/unmarked mkdir exclusive holds 127.0.0.1\n";
     assert_eq!(list("locks /app"), expected);
     assert_eq!(list("-s $ZNODE_SERVERS/app locks"), expected.replace("/app", ""));
     assert_eq!(list("locks"), format!("{expected}/apple/other queue exclusive holds sleep\n"));
@@ -42,7 +47,7 @@ fn holders_and_waiters_are_listed(server: &mut dyn Server) {
         service.sh("znode locks --json /app/job").ok(),
         format!(
             "{{\"path\":\"/app/job\",\"kind\":\"mkdir\",\"mode\":\"exclusive\",\"state\":\"holds\",\
-             \"since\":{since},\"session\":\"{session}\",\"owner\":\"127.0.0.1\"}}\n"
+             \"since\":{since},\"session\":\"{session}\",\"owner\":\"{owner}\"}}\n"
         )
     );
     running.drain(..3);

@@ -17,7 +17,8 @@ use crate::cli::supervise::signals::{self, Signals};
 /// Works like flock(1), but across machines. PATH is a znode, which is created if it does not
 /// exist. Contenders form a queue of ephemeral znodes below PATH, and each one watches only its
 /// predecessor. The Lock, ReadLock and WriteLock recipes of kazoo use the same queue (Lock ignores
-/// shared holders).
+/// shared holders). flock(1) on a mount is another lock, so PATH must not be a file there, or a lock
+/// of mkdir.
 ///
 /// The command runs in its own process group, with the terminal if there is one. INT, TERM, HUP,
 /// QUIT, USR1, USR2, WINCH and TSTP are passed on to it. The lock is released after the command and

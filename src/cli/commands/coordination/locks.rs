@@ -18,15 +18,18 @@ use crate::cli::tree::locks::{self, ClaimRow};
 Examples:
   znode locks
   znode locks --json /app | jq -r 'select(.state == \"holds\") | .owner'
+  znode locks --create-area /run
 
 Columns:
   KIND      flock: flock or fcntl on a mount
             queue: znode lock and elect, the locks of kazoo, and the locks, leader elections and
                    semaphores of Curator; with --limit N, the first N hold the lock
-            mkdir: an ephemeral directory, as from mkdir NAME@eph; its waiters are unknown
+            mkdir: an ephemeral directory, as from mkdir NAME@eph or mkdir in a lock area; its
+                   waiters are unknown
+            file:  the same for a file that was created exclusively, or a symbolic link
   STATE     holds or waits
   SINCE     when the client asked for the lock
-  OWNER     usually HOST:PID:PROGRAM. For mkdir, the address from which the session is connected,
+  OWNER     usually HOST:PID:PROGRAM. If the client has stored none, the address of its session,
             if the servers have cons in 4lw.commands.whitelist; otherwise -")]
 pub struct LocksCommand {
     /// Top of the subtree to search
@@ -36,11 +39,20 @@ pub struct LocksCommand {
     /// 1970), session and owner
     #[arg(long)]
     json: bool,
+    /// Instead of listing, make PATH a lock area: a directory in which mkdir, noclobber and ln -s on
+    /// a mount take locks that end with their host. Creates PATH if it is missing
+    #[arg(long, requires = "path", conflicts_with = "json")]
+    create_area: bool,
 }
 
 impl LocksCommand {
     pub async fn run(self, connector: &Connector<'_>) -> Result<(), Failure> {
         let top = connector.path_from_root(&self.path);
+        if self.create_area {
+            return connector
+                .with_root_session(async |it| locks::area::create(it, &top).await)
+                .await;
+        }
         let found = connector.with_root_session(async |client| {
             let found = locks::find(client, &top).await;
             let mut found =

@@ -5,7 +5,7 @@ import { badge, card, empty, h, link, table, text, time, update } from "./dom.js
 
 /** @import {Claim, Page} from "./api.js" */
 
-const KINDS = "This page knows flock, fcntl and lock directories of mounts; znode lock and znode elect; " +
+const KINDS = "This page knows flock, fcntl, lock directories and lock files of mounts; znode lock and znode elect; " +
   "the locks of kazoo; and the locks, leader elections and semaphores of Curator. Other locks are not shown.";
 
 /** @param {Claim[]} claims The claims of one lock. */
