@@ -47,6 +47,7 @@ install_needs() {
     need 'posix_shell_script' shellcheck
     need '::a_mapped_file_' default-jdk-headless
     need 'sqlite|::a_database_' sqlite3
+    need '::rsnapshot_and_dehydrated_' rsnapshot dehydrated
     need 'logrotate' logrotate
     need '::watchers_that_read_' nodejs
     need '::vim_' vim

@@ -227,6 +227,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     fleet::modes::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     run_lock_files(&world, &idle, &mounts).await;
     scripts::outputs::run(&world, &idle, &mounts).await;
+    scripts::areas::run(&world, &idle, &mounts).await;
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
     }

@@ -1,11 +1,14 @@
-//! flock and fcntl locks on several mounts of a tree.
+//! flock, fcntl and lock areas on several mounts of a tree.
 
+mod areas;
 mod cut;
 mod exclusion;
 mod herd;
+mod idioms;
 mod kazoo;
 mod libraries;
 mod loss;
+mod mistakes;
 mod processes;
 mod protected;
 mod waiting;

@@ -13,6 +13,7 @@ use super::history::Node;
 use super::kernel::OpenFile;
 use super::kernel::processes::{INIT, INVISIBLE};
 use super::programs::Mount;
+use super::scripts::areas;
 use super::{Program, World};
 
 pub const DIRECTORY: &str = "/jobs";
@@ -46,6 +47,8 @@ enum Kind {
     Descriptor,
     /// `lock@pid=N`, followed by this text.
     Directory(&'static str),
+    /// `(set -C; echo $$ > lock)` in a lock area.
+    PidFile,
 }
 
 /// A line that was written in a session.
@@ -78,9 +81,17 @@ struct Taken<'a> {
 
 impl Jobs {
     pub fn new(world: Arc<World>) -> Arc<Jobs> {
-        let kinds =
-            [Kind::Flock, Kind::Descriptor, Kind::Directory(""), Kind::Directory(",container")];
+        let kinds = [
+            Kind::Flock,
+            Kind::Descriptor,
+            Kind::Directory(""),
+            Kind::Directory(",container"),
+            Kind::PidFile,
+        ];
         let kind = world.random.pick(&kinds);
+        if kind == Kind::PidFile {
+            areas::create(&world, DIRECTORY);
+        }
         let (promised, of_bystanders, dropped) = Default::default();
         Arc::new(Jobs { world, kind, promised, of_bystanders, dropped })
     }
@@ -156,6 +167,14 @@ impl Jobs {
                     let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
                     let opened = machine.open(job, &format!("{LOCK}@fd"), flags).await;
                     opened.map(|file| taken.file = Some(file))
+                }
+                Kind::PidFile => {
+                    (taken.name, taken.may_exit) = (LOCK.into(), named == job);
+                    let subshell = machine.processes.fork(job);
+                    let flags = libc::O_CREAT | libc::O_EXCL;
+                    let written = areas::write_pid(mount, [subshell, named], LOCK, flags).await;
+                    machine.processes.exit(subshell);
+                    written
                 }
                 Kind::Directory(more) => {
                     taken.name = format!("{LOCK}@pid={}{more}", named.thread);

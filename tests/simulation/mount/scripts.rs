@@ -1,6 +1,7 @@
 //! A script on each mount that creates directories and takes a lock while its connection breaks, and the promises
 //! that it relies on.
 
+pub mod areas;
 mod lock_files;
 pub mod outputs;
 
