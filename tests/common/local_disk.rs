@@ -392,6 +392,10 @@ impl Oracle {
             let is_move = matches!(command, Command::Move(..));
             let is_stale = **reply == Err(libc::ESTALE)
                 && disk.may_be_stale(*host, command, progress, self.promises.follows_renames);
+            let hit = disk.after_hitting_successor(*host, command, self.promises.follows_renames);
+            if let Some(hit) = hit.filter(|_| reply.is_ok()) {
+                self.explore(&hit, &[&rest[..index], &rest[index + 1..]].concat(), passed, ends);
+            }
             if is_stale {
                 next.note_failure(*host, command);
                 rest.remove(index);

@@ -13,6 +13,7 @@
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
 mod moves;
+pub(crate) mod retired;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
+use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use moves::Knowledge;
 
@@ -95,6 +97,14 @@ pub(crate) struct Inode {
     changed_after: Option<Zxid>,
     #[serde(skip)]
     pub deletion: Deletion,
+    #[serde(skip)]
+    openings: retired::Openings,
+    /// The last remote rename onto its path.
+    #[serde(skip)]
+    replacement: Option<retired::Replacement>,
+    /// Whether it keeps a file that a remote rename has certainly replaced.
+    #[serde(skip)]
+    pub is_superseded: bool,
     /// Whether a reply has shown its deletion before the replay could remove it by its name.
     is_displaced: bool,
     /// Whether its state is from an earlier session, so that a restore may have undone it.
@@ -121,6 +131,9 @@ impl Inode {
             is_accessed: number == ROOT,
             changed_after: None,
             deletion: Deletion::default(),
+            openings: Default::default(),
+            replacement: None,
+            is_superseded: false,
             is_displaced: false,
             may_go_back: false,
             lookups: 0,
@@ -212,6 +225,8 @@ pub(crate) struct InodeTable {
     sorted_paths: BTreeSet<Arc<str>>,
     /// By directory and name, the inodes whose [`moves`] from there are still to be replayed.
     former: FastMap<(u64, Arc<str>), u64>,
+    /// The inodes that are [`retired`].
+    retired: BTreeSet<u64>,
 }
 
 impl InodeTable {
@@ -358,16 +373,21 @@ impl InodeTable {
     /// Records that the znodes at and below a path were deleted no later than a transaction.
     pub(crate) fn displace_within(&mut self, path: &str, zxid: Zxid) {
         self.displace_older(self.within(path), zxid);
+        retired::displace(self, path, zxid);
     }
 
-    /// Like [`InodeTable::displace_within`], except for the inodes that the path's names lead to.
+    /// Like [`InodeTable::displace_within`], except for the inodes that a replay removes by name.
     pub(crate) fn displace_unreachable(&mut self, path: &str, zxid: Zxid) {
         let is_reachable = |it: &Inode| {
-            *it.path == *path && it.shape != Shape::Data && self.shown_path(it.number).is_some()
+            *it.path == *path
+                && it.shape != Shape::Data
+                && !has_suffix(&it.name)
+                && self.shown_path(it.number).is_some()
         };
         let mut numbers = self.within(path);
         numbers.retain(|number| !self.get(*number).is_some_and(is_reachable));
         self.displace_older(numbers, zxid);
+        retired::displace(self, path, zxid);
     }
 
     fn displace_older(&mut self, numbers: Vec<u64>, zxid: Zxid) {
@@ -522,13 +542,16 @@ impl InodeTable {
     }
 
     fn remove_unused(&mut self, number: u64) -> Option<Inode> {
-        self.get(number).filter(|inode| inode.lookups == 0 && !inode.is_root())?;
+        self.get(number)
+            .filter(|inode| inode.lookups == 0 && !inode.is_root())
+            .filter(|inode| !retired::is_any_in(self, inode))?;
         if self.names.contains_key(&number) || self.former.keys().any(|(it, _)| *it == number) {
             return None;
         }
         self.detach(number, Presence::Live);
         let forgotten = self.inodes.remove(&number)?;
         self.unindex(number, &forgotten.path);
+        self.retired.remove(&number);
         Some(forgotten)
     }
 
@@ -599,8 +622,9 @@ impl InodeTable {
     fn detach(&mut self, number: u64, presence: Presence) {
         self.drop_former_name(number);
         let Some(inode) = self.inodes.get_mut(&number) else { return };
-        if inode.is_live() && number != ROOT {
+        if inode.is_live() && number != ROOT && presence != Presence::Live {
             inode.presence = presence;
+            self.retired.remove(&number);
         }
         let Some(names) = self.names.get_mut(&inode.parent) else { return };
         if names.get(&inode.name) == Some(&number) {
@@ -655,7 +679,7 @@ impl InodeTable {
     /// Records the ACL in a state of a znode, unless a newer one is known.
     pub(super) fn acl_reported(&mut self, path: &str, state: &Znode) {
         for number in self.paths.get(path).into_iter().flatten() {
-            if let Some(Inode { znode, .. }) = self.inodes.get_mut(number)
+            if let Some(Inode { znode, presence: Presence::Live, .. }) = self.inodes.get_mut(number)
                 && znode.stat.czxid == state.stat.czxid
                 && znode.stat.aversion < state.stat.aversion
             {

@@ -9,11 +9,13 @@
 pub(crate) mod absence;
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
+pub(crate) mod aliases;
 pub(crate) mod attributes;
 pub(super) mod calls;
 pub(crate) mod invalidation;
 mod lookups;
 pub(crate) mod moved;
+pub(crate) mod replaced;
 pub(crate) mod replays;
 pub(crate) mod saved;
 pub(crate) mod sweeps;
@@ -101,8 +103,7 @@ pub(crate) struct KernelView {
     expiring: Expiring,
     outdated: invalidation::Outdated,
     sweeps: sweeps::Sweeps,
-    /// The inodes of files that remote renames have just given another value.
-    replaced: Vec<u64>,
+    relays: aliases::Relays,
     /// The inodes that the kernel has forgotten since the connection was lost, by directory and
     /// name.
     forgotten: HashMap<(u64, Arc<str>), Inode>,
@@ -147,7 +148,7 @@ impl KernelView {
             expiring: Expiring::default(),
             outdated: Default::default(),
             sweeps: Default::default(),
-            replaced: Vec::new(),
+            relays: Default::default(),
             forgotten: HashMap::new(),
             last_written: None,
             unreachable: BTreeSet::new(),
@@ -246,6 +247,9 @@ impl KernelView {
             // The kernel has reported it as part of the operation.
             self.announcer.changed_here(&decided.change, self.inodes.shown_shape(znode));
             self.invalidate_other_names(&decided.change);
+            if *kind == ZnodeChangeKind::Changed {
+                aliases::relay(self, znode, aliases::Relayed::Write);
+            }
         } else if decided.was_uncertain {
             self.invalidate_names(&decided.change);
         }

@@ -64,6 +64,8 @@ pub(crate) struct RenameDetector {
     /// `None` in a transaction whose first events a predecessor has seen.
     #[serde(skip)]
     names: Option<Names>,
+    #[serde(skip)]
+    deletion: Option<u64>,
 }
 
 /// The paths that a transaction has created below its target, and those that it has deleted since.
@@ -81,6 +83,11 @@ impl Names {
 }
 
 impl RenameDetector {
+    /// Returns the number of the change with which the latest rename has deleted its target.
+    pub(crate) fn deletion_of_target(&self) -> Option<u64> {
+        self.deletion
+    }
+
     /// Processes a remote change. `number` is the one that the next queued change gets.
     pub(crate) fn step(&mut self, change: &ZnodeChange, number: u64) -> Detected {
         use ZnodeChangeKind::{Changed, Created, Deleted};
@@ -92,6 +99,7 @@ impl RenameDetector {
             self.stage = Stage::Start;
             znode.clone_into(&mut self.target);
             self.names = Some(Names::default());
+            self.deletion = (change.kind == Deleted).then_some(number);
         }
         let is_within = path::is_within(znode, &self.target);
         let mut finding = Detected::Nothing;

@@ -23,6 +23,8 @@ use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
+use crate::cache::inode_table::retired;
+use crate::cache::view::aliases::{Relayed, relay};
 use crate::cache::view::moved::move_late_inodes;
 use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
@@ -301,6 +303,9 @@ impl Committer {
         }
         if stage != CommitKind::Interim {
             self.remove_marks(file).await;
+            if let Ok(inode) = self.cache.live_inode(file.inode) {
+                relay(&mut self.cache.lock(), &inode.path, Relayed::Close);
+            }
         }
         let is_closed = match look {
             _ if self.has_other_name(file) => stage != CommitKind::Interim,
@@ -317,6 +322,7 @@ impl Committer {
     fn has_other_name(&self, file: &FileHandle) -> bool {
         let view = self.cache.lock();
         file.has_other_name.load(Ordering::Relaxed)
+            || retired::contains(view.inodes(), file.inode)
             || view.inodes().get(file.inode).is_some_and(|it| view.transit().is_misreported(it))
     }
 
@@ -382,7 +388,9 @@ impl Committer {
     ) -> Result<Content> {
         let result = match stage {
             CommitKind::Interim => Box::pin(self.send_interim(file, target, commit)).await,
-            CommitKind::Complete | CommitKind::Completion => self.send(target, commit).await,
+            CommitKind::Complete | CommitKind::Completion => {
+                self.send(file.inode, target, commit).await
+            }
         };
         let is_denied = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NoAuth));
         if !is_denied || self.identities.is_empty() || !file.state().overrides_mode() {
@@ -393,7 +401,7 @@ impl Committer {
         let Some(widened) = self.tree.update_acl(target, &wider, Some(stat.aversion)).await? else {
             return result;
         };
-        let result = self.send(target, commit).await;
+        let result = self.send(file.inode, target, commit).await;
         let restored = self.tree.update_acl(target, &acl, Some(widened.aversion)).await;
         if let Err(error) = restored.unless(ErrorCode::NoNode) {
             tracing::error!(
@@ -407,10 +415,16 @@ impl Committer {
 
     /// Sets the data of a znode. Changes that do not depend on what was read are applied to the
     /// newest value, again after concurrent changes.
-    pub(crate) async fn send(&self, target: &Target, commit: &Commit) -> Result<Content> {
+    pub(crate) async fn send(
+        &self,
+        inode: u64,
+        target: &Target,
+        commit: &Commit,
+    ) -> Result<Content> {
         let path = &*target.path;
         let (changes, mut base) = match commit {
             Commit::Replace(data) => {
+                self.check_not_replaced(inode, target)?;
                 return self.tree.replace_data(target, Some(data.clone())).await;
             }
             Commit::Modify { changes, base } => (changes, base.clone()),
@@ -421,9 +435,10 @@ impl Committer {
                 Some(base) => base,
                 None => Value::of(self.tree.content_of(target).await?),
             };
-            if let Some(content) = self.apply(target, changes, base).await? {
+            if let Some(content) = self.apply(inode, target, changes, base).await? {
                 return Ok(content);
             }
+            self.check_not_replaced(inode, target)?;
             if let Commit::ReadModify { .. } = commit {
                 let reason = "the value has changed since it was read";
                 return Err(Failure::explained(Errno::ESTALE, path, reason));
@@ -431,12 +446,25 @@ impl Committer {
         }
     }
 
+    /// A replaced file may have the znode of its successor, which no condition tells apart. But the
+    /// events of that rename precede each reply with the successor's version.
+    fn check_not_replaced(&self, inode: u64, target: &Target) -> Result<()> {
+        self.cache
+            .inodes()
+            .get(inode)
+            .filter(|it| it.is_live())
+            .map(drop)
+            .ok_or_else(|| target.missing())
+    }
+
     async fn apply(
         &self,
+        inode: u64,
         target: &Target,
         changes: &Changes,
         base: Value,
     ) -> Result<Option<Content>> {
+        self.check_not_replaced(inode, target)?;
         if changes.length(base.data.len()) > self.tree.value_length_max(&target.path) {
             return Err(self.too_large(&target.path));
         }

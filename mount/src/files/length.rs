@@ -2,9 +2,6 @@
 //! that has opened the file for reading sees that of the value that it reads. Others see the
 //! committed length, except while a program reads and writes the file: the kernel has only one
 //! length for all, and such a program relies on it.
-//!
-//! A file that a remote rename replaces is rewritten in place. A thread that waits at its end, like
-//! tail(1), sees the truncation once, and so reads the new value from its start.
 
 use super::OpenFiles;
 use super::open_file::OpenMode;
@@ -56,19 +53,12 @@ impl OpenFiles {
         own.filter_map(|file| file.held).max().unwrap_or(length)
     }
 
-    /// Returns whether a caller's stat(2) is the one that must show a truncation. It is not while
-    /// the thread has opened the file again.
-    pub(crate) fn take_truncation(&self, caller: Caller, inode: u64) -> bool {
-        let newest = self.of(inode).into_iter().rfind(|it| it.state().opener() == caller.thread);
-        newest.is_some_and(|file| caller.thread != 0 && file.state().take_replaced())
-    }
-
     /// Returns whether a process that has an inode open may see another length.
     pub(crate) fn has_own_length(&self, inode: u64, length: usize) -> bool {
         let differs =
             |file: &Lengths| file.pending.is_some() || file.held.is_some_and(|held| held != length);
         self.lengths(inode, length).iter().any(differs)
-            || self.of(inode).iter().any(|file| file.is_committing() || file.state().is_replaced())
+            || self.of(inode).iter().any(|file| file.is_committing())
     }
 
     /// Returns the length with pending changes, or that of a deleted file that is still open.

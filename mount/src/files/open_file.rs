@@ -3,9 +3,10 @@
 
 pub(crate) mod stream;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use znodefs::Stat;
 
 use super::changes::Changes;
 use super::looks::EarlyLook;
@@ -175,16 +176,14 @@ pub(crate) struct OpenFile {
     /// Whether this open created or emptied the file, and this mount has not changed a part of it
     /// since. A commit that writes from the start then replaces the value.
     starts_empty: bool,
+    /// Unused, but a part of the format of a take-over.
     is_replaced: bool,
     /// Whether a new value has turned out too large, so that no part of it may be committed.
     #[serde(skip)]
     pub is_abandoned: bool,
-    /// Whether a rename has put another file in the place of the one that a program reads.
+    /// When its process may have learnt the length of a value that it has not read yet.
     #[serde(skip)]
-    is_superseded: bool,
-    /// Whether a rename has replaced the value before the first read.
-    #[serde(skip)]
-    is_replaced_unread: bool,
+    pub promised_at: Option<Duration>,
     #[serde(skip)]
     pub stream: Stream,
     #[serde(skip)]
@@ -241,27 +240,10 @@ impl OpenFile {
         self.is_new && self.mode.write
     }
 
-    /// Records that a remote rename has replaced the value.
-    pub(crate) fn replaced_by_rename(&mut self) {
-        self.is_replaced = !self.mode.write && self.progress == Progress::All;
-        self.is_replaced_unread = !self.mode.write && !self.has_read();
-        self.is_superseded = !self.mode.write && self.has_read();
-    }
-
-    /// Returns whether a read at an offset would continue an older value with this one.
-    pub(crate) fn would_continue(&self, offset: u64, new: &Stat) -> bool {
-        let is_other = self.value.as_ref().is_some_and(|value| value.version != new.version);
-        is_other && offset > 0 && self.has_read() && !self.mode.write
-    }
-
-    /// Returns whether the program has read to the end of a value that a rename has replaced, and
-    /// has neither learned of that nor read since.
-    pub(crate) fn is_replaced(&self) -> bool {
-        self.is_replaced
-    }
-
-    pub(crate) fn take_replaced(&mut self) -> bool {
-        std::mem::take(&mut self.is_replaced)
+    /// Returns the value of a readable file that the program has neither read nor changed.
+    pub(crate) fn unread_value(&self) -> Option<&Value> {
+        let is_used = self.has_read() || self.is_changed() || self.committing.is_some();
+        self.value.as_ref().filter(|_| self.mode.read && !is_used && !self.detached)
     }
 
     /// Records a chmod on this mount, which does not affect open files.
@@ -312,7 +294,7 @@ impl OpenFile {
         if self.detached || !self.depends_on_value() {
             return false;
         }
-        let anew = (offset == 0 && self.has_read()) || self.take_anew && !self.is_superseded;
+        let anew = (offset == 0 && self.has_read()) || self.take_anew;
         self.value.is_none() || (anew && self.changes.is_empty() && self.committing.is_none())
     }
 
@@ -320,7 +302,7 @@ impl OpenFile {
     /// one first.
     pub(crate) fn ends_at(&self, offset: u64) -> bool {
         let is_end = self.value.as_ref().is_some_and(|value| value.data.len() as u64 == offset);
-        is_end && offset > 0 && !self.take_anew && !self.mode.write && !self.is_superseded
+        is_end && offset > 0 && !self.take_anew && !self.mode.write
     }
 
     /// Returns whether the content depends on the znode's value.
@@ -343,8 +325,6 @@ impl OpenFile {
         self.value = Some(value);
         self.progress = Progress::Nothing;
         self.take_anew = false;
-        self.is_replaced = false;
-        self.is_superseded = false;
     }
 
     /// Records that the server has caught up: unless reading has begun, the next read takes a new
@@ -504,9 +484,6 @@ impl OpenFile {
     /// Records that the program is at the end of its value without having read it.
     pub(crate) fn skipped_to_end(&mut self) {
         self.progress = Progress::All;
-        if std::mem::take(&mut self.is_replaced_unread) {
-            self.replaced_by_rename();
-        }
     }
 
     pub(crate) fn is_written_through(&self) -> bool {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use znodefs::SessionId;
+use znodefs::{SessionId, Zxid};
 
 use super::commit::Committer;
 use super::commit::times::PendingTimes;
@@ -16,6 +16,7 @@ use super::looks::EarlyLook;
 use super::open_file::OpenFile;
 use super::open_file::stream::Stream;
 use super::{FileHandle, LockMark};
+use crate::cache::view::replaced::file_opened;
 use crate::caller::processes::Opening;
 use crate::locks::registry::{Fence, Registry};
 
@@ -114,6 +115,9 @@ impl Committer {
         let mut files = self.files.all();
         files.sort_by_key(|file| (file.last_change(), file.opening.time));
         for file in &files {
+            let is_write_only = !file.state().mode().read;
+            file_opened(&mut self.cache.lock(), file.inode, Zxid::ZERO, is_write_only);
+            file.state().promised_at = Some(self.tree.now());
             file.lock_mark().iter_mut().for_each(|mark| share(&mut mark.fence));
             let mut fences = file.fences().clone();
             fences.all.iter_mut().for_each(&mut share);

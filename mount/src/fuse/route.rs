@@ -218,7 +218,9 @@ async fn answer_from_tree(
         }
         Call::Open(flags) => cacheable::open(fs, caller, inode, *flags).await.map(Answer::Opened),
         Call::Read { handle, offset, length } => {
-            files::read(fs, &*file(handle)?, *offset, *length).await.map(Answer::Data)
+            let file = file(handle)?;
+            files::unread::renew(fs, caller, &file).await;
+            files::read(fs, &file, *offset, *length).await.map(Answer::Data)
         }
         Call::Write { handle, offset, data, append } => {
             files::write(fs, caller, &file(handle)?, *offset, data, *append).await.map(done)
@@ -237,7 +239,11 @@ async fn answer_from_tree(
             fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)
         }
         // All changes of a directory are already durable.
-        Call::FsyncDirectory => Ok(fs.tree.sync(&fs.cache.inode(inode)?.path).await.map(done)?),
+        Call::FsyncDirectory => {
+            fs.tree.sync(&fs.cache.inode(inode)?.path).await?;
+            files::unread::synced(fs);
+            Ok(Answer::Done)
+        }
         Call::ReleaseDirectory(handle) => {
             fs.listings.release(*handle);
             Ok(Answer::Done)

@@ -218,11 +218,7 @@ impl EventStream {
                 ViewInput::Session { state, answered }
             }
         };
-        let mut view = filesystem.cache.lock();
-        view.step(input);
-        for file in view.take_replaced().into_iter().flat_map(|inode| filesystem.files.of(inode)) {
-            file.state().replaced_by_rename();
-        }
+        filesystem.cache.lock().step(input);
     }
 
     /// Handles what the client learns from a filtered watch.

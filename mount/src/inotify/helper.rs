@@ -97,14 +97,22 @@ fn perform(
         }
         ReplayAction::CreateDirectory => mkdirat(&directory, name, Mode::S_IRWXU),
         ReplayAction::CreateLink => symlinkat(".", &directory, name),
-        ReplayAction::Modify => {
-            report_modification(&open_below(&directory, name, OFlag::O_WRONLY)?)
-        }
+        ReplayAction::Modify => match open_below(&directory, name, OFlag::O_WRONLY) {
+            // It is a running program.
+            Err(Errno::ETXTBSY) => report_write(&directory, name),
+            opened => report_modification(&opened?),
+        },
         ReplayAction::Close => open_below(&directory, name, OFlag::O_WRONLY).map(drop),
         ReplayAction::ModifyLink => touch(&directory, name),
         ReplayAction::Write => report_write(&directory, name),
         ReplayAction::RenameFrom { directory: from, name: old_name } => {
-            match renameat(enter(from)?, old_name.as_str(), &directory, name) {
+            let other = (*from != command.directory).then(|| enter(from)).transpose()?;
+            match renameat(
+                other.as_ref().unwrap_or(&directory),
+                old_name.as_str(),
+                &directory,
+                name,
+            ) {
                 // The two directories are in different bind mounts.
                 Err(Errno::EXDEV) => Err(Errno::EINVAL),
                 result => result,

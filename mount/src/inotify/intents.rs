@@ -34,6 +34,8 @@ pub(crate) enum Intent {
     Placeholder { shape: Shape, path: Box<str>, appears: bool },
     /// The name is the target of a rename.
     Arrive(Rename),
+    /// The name is the target of a rename that only the watchers of an alias see.
+    Vacant,
     /// The name stands for this inode, which was deleted, renamed or revealed.
     Inode(u64),
     /// The intent of a step that makes up for a removal which a local creation has overtaken.
@@ -64,7 +66,7 @@ impl Intent {
             | Intent::Vanish(Vanishing { shape, path, .. }) => shape.is_name().then_some(path),
             Intent::Arrive(rename) => Some(&rename.to),
             Intent::Late(intent) => intent.znode(),
-            Intent::Inode(_) => None,
+            Intent::Inode(_) | Intent::Vacant => None,
         }
     }
 
@@ -144,7 +146,7 @@ impl Intents {
         }
         let former = view.inodes().find_former(dentry).map(|inode| Intent::Inode(inode.number));
         Some(match (intent.or(former), view.inodes().find(dentry.parent, dentry.name).cloned()) {
-            (Some(Intent::Appear { .. } | Intent::Arrive(_)), _)
+            (Some(Intent::Appear { .. } | Intent::Arrive(_) | Intent::Vacant), _)
             | (Some(Intent::Placeholder { appears: true, .. }), _)
             | (None | Some(Intent::Late(_)), None) => return None,
             (Some(Intent::Inode(number)), _) => view.look_up_again(number)?,
@@ -226,7 +228,11 @@ impl Intents {
     ) -> Result<(), Errno> {
         let from = as_intended(view, from);
         let to = as_intended(view, to);
-        let Some(Intent::Arrive(rename)) = self.get(view, to) else { return Err(Errno::EBUSY) };
+        let rename = match self.get(view, to) {
+            Some(Intent::Arrive(rename)) => rename,
+            Some(Intent::Vacant) => return Ok(()),
+            _ => return Err(Errno::EBUSY),
+        };
         let source = view.inodes().find(from.parent, from.name).map(|inode| inode.number);
         match (self.get(view, from), source) {
             (Some(Intent::Placeholder { .. }), _) => {}

@@ -7,6 +7,8 @@ use znodefs::{Zxid, path};
 use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Course, State, Step, Target, decide};
+use crate::cache::inode_table::retired;
+use crate::cache::view::aliases::{Relayed, aliases};
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::AnnouncedKind;
 use crate::events::remote_changes::LocalChange;
@@ -136,7 +138,8 @@ pub(super) fn attributes(view: &KernelView, znode: &str, now: &Znode) -> Vec<Rep
     let root = || Place { parent: ROOT, directory: String::new(), name: ".".into() };
     let places = places(view, znode).into_iter().chain((znode == "/").then(root));
     let intent = Intent::Modify { shape: now.shape(None), path: znode.into(), znode: now.clone() };
-    places.map(|place| place.step(ReplayAction::Touch, intent.clone())).collect()
+    let named = places.map(|place| place.step(ReplayAction::Touch, intent.clone()));
+    named.chain(aliases(view, znode).map(|alias| relay(alias, Relayed::Attributes))).collect()
 }
 
 /// Returns the steps for a znode's own name and for `NAME@dir`.
@@ -287,7 +290,7 @@ pub(super) fn rename(
                 && view.announced().missed_of(&rename.from).is_none()
         }
         None => {
-            !view.inodes().has_other_directory(&rename.from, inode)
+            !(shape.is_directory() && view.inodes().has_other_directory(&rename.from, inode))
                 && !left.is_some_and(Inode::is_accessed_directory)
         }
     };
@@ -325,12 +328,9 @@ pub(super) fn rename(
 /// Returns the steps of [`Step::Refresh`], for the files at a rename's target other than its source.
 pub(super) fn refresh(view: &KernelView, rename: &Rename, source: Option<u64>) -> Vec<ReplayStep> {
     let is_replaced = |it: &&Inode| {
-        it.is_accessed
-            && it.shape.is_leaf()
-            && it.czxid() < rename.zxid
-            && Some(it.number) != source
+        it.is_accessed && it.is_replaced_since(rename.zxid) && Some(it.number) != source
     };
-    view.inodes().at_path(&rename.to).filter(is_replaced).map(modify_unnamed).collect()
+    retired::linked_at(view.inodes(), &rename.to).filter(is_replaced).map(modify_unnamed).collect()
 }
 
 /// Returns the step that reports a new value to the watchers of a file, but not of its directory.
@@ -359,13 +359,34 @@ pub(super) fn look_up(
     Some((number, place.step(ReplayAction::LookUp, Intent::Inode(number))))
 }
 
-/// Returns the steps that report a new value to the watchers of a file that has no name, because
-/// the inode of its rename's target has kept that.
-pub(super) fn modify_nameless(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
+/// Returns the steps that report a new value to the watchers of a file's aliases.
+pub(super) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
     let is_set = case.remote.is_changed || case.remote.compared.is_some();
-    let is_due = |it: &&Inode| is_set && it.shape.is_leaf() && view.transit().is_nameless(it);
-    let nameless = view.inodes().at_path(case.znode).filter(is_due);
-    as_reported(view, case, nameless.map(modify_unnamed).collect())
+    // With a backlog, a rename that deletes its target is replayed as its operations.
+    let is_replaced = |alias: &Inode| {
+        case.remote.was_there && case.remote.zxid.is_some_and(|it| alias.is_replaced_since(it))
+    };
+    let is_due = |alias: &&Inode| !alias.shape.is_directory() && (is_set || is_replaced(alias));
+    as_reported(view, case, aliases(view, case.znode).filter(is_due).map(modify_unnamed).collect())
+}
+
+/// Returns the step that reports a change to the watchers of an alias, but not of its directory.
+pub(super) fn relay(alias: &Inode, change: Relayed) -> ReplayStep {
+    // A replay may use the plain number meanwhile.
+    let place = Place::outside(format!("{}-{change:?}", alias.number));
+    let intent = Intent::Inode(alias.number);
+    let action = match change {
+        Relayed::Write => ReplayAction::Write,
+        Relayed::Close => ReplayAction::Close,
+        Relayed::Attributes => ReplayAction::Touch,
+        Relayed::Removal => removal(alias.shape),
+        Relayed::Move => {
+            let action = ReplayAction::RenameFrom { directory: place.directory, name: place.name };
+            let step = Place::outside("moved".into()).step(action, Intent::Vacant);
+            return ReplayStep { source: Some((OUTSIDE, intent)), ..step };
+        }
+    };
+    place.step(action, intent)
 }
 
 /// Returns the step that gives watchers of a deleted inode their `IN_DELETE_SELF` although its name

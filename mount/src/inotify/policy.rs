@@ -143,7 +143,7 @@ pub(super) enum Step {
     Retire,
     /// Renames. The other steps of a rename remove its source, and create or modify its target.
     Move,
-    /// Reports a new value only to the watchers of the file that a rename has replaced.
+    /// Reports a new value only to the watchers of the file that a rename has replaced, if any.
     Refresh,
 }
 
@@ -192,8 +192,8 @@ pub(super) fn decide(state: State) -> &'static [Step] {
         },
         State::Renamed { course, target, closes } => match (course, target) {
             (Course::Clear, Target::NewFile | Target::Kept) if closes => &[Move, Modify],
-            (Course::Clear, Target::NewDirectory | Target::NewFile) => &[Move],
-            (Course::Clear, Target::Kept) => &[Move, Refresh],
+            (Course::Clear, Target::NewDirectory) => &[Move],
+            (Course::Clear, Target::NewFile | Target::Kept) => &[Move, Refresh],
             (Course::Overtaken | Course::Blocked, Target::Kept) => &[Remove, Modify],
             (Course::Overtaken | Course::Blocked, _) => &[Remove, Create],
         },

@@ -17,6 +17,7 @@ use super::case::Case;
 use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
+use crate::cache::view::aliases::take_relay;
 use crate::cache::view::attributes;
 use crate::cache::view::attributes::take_unannounced;
 use crate::cache::view::invalidation::invalidate_more;
@@ -158,6 +159,7 @@ impl Replayer {
                 let Some(names) = self.cache.lock().take_expiring(directory) else { return };
                 kernel.expire_names(directory, names).await;
             },
+            Task::Relay => Box::pin(self.relay(&*kernel)).await,
             Task::Locate(file, moved) => Box::pin(self.locate(&file, moved)).await,
             Task::Reveal(directory) => loop {
                 // A successor must not inherit the pins.
@@ -174,6 +176,14 @@ impl Replayer {
                 self.cache.wake_replayer();
             }
             Task::FindConcealed(directory) => Box::pin(self.find_concealed(&directory)).await,
+        }
+    }
+
+    async fn relay(&self, kernel: &dyn Kernel) {
+        loop {
+            let _replaying = self.replaying.read().await;
+            let Some((alias, change)) = take_relay(&mut self.cache.lock()) else { return };
+            self.execute_patiently(kernel, &plan::relay(&alias, change)).await;
         }
     }
 
@@ -250,6 +260,9 @@ impl Replayer {
     async fn read(&self, path: &str, was_deleted: bool) -> Result<Reading> {
         let before = self.tree.service().last_zxid();
         let now = self.state_to_replay(path, was_deleted).await?;
+        if let Some(now) = &now {
+            self.reader.notice_replacement(path, &now.stat).await;
+        }
         let as_of = now.as_ref().map_or(before, |now| now.stat.mzxid.max(before));
         Ok(Reading { now, as_of })
     }
@@ -282,7 +295,10 @@ impl Replayer {
         let result = kernel.replay(step.command.clone()).await;
         self.intents().end(step);
         // While the kernel keeps this further name of a file, it withholds IN_DELETE_SELF.
-        if let (OUTSIDE, Intent::Inode(number), None) = (step.parent, &step.intent, &step.source) {
+        if let (OUTSIDE, Intent::Inode(number), None)
+        | (OUTSIDE, _, Some((OUTSIDE, Intent::Inode(number)))) =
+            (step.parent, &step.intent, &step.source)
+        {
             kernel.prune(vec![*number]).await;
         }
         result
@@ -370,8 +386,8 @@ impl Replayer {
     async fn replay_unnamed(&self, kernel: &dyn Kernel, case: &Case<'_>) {
         let Case { znode, remote, .. } = case;
         let were_events_lost = self.cache.lock().announced().missed_of(znode).is_some();
-        let nameless = plan::modify_nameless(&self.cache.lock(), case);
-        for step in &nameless {
+        let steps = plan::modify_aliases(&self.cache.lock(), case);
+        for step in &steps {
             // The kernel forgets most of these inodes meanwhile.
             let _ = self.execute(kernel, step).await;
         }

@@ -55,6 +55,7 @@ const NO_ATTRIBUTES: FileAttr = FileAttr {
 };
 
 /// The owner, group and permission bits of a file, as shown.
+#[derive(PartialEq, Eq)]
 pub(super) struct Ownership {
     pub uid: u32,
     pub gid: u32,
@@ -113,6 +114,11 @@ impl Access {
     /// Returns whether a chmod may have no effect, since it could not exclude other clients anyway.
     pub(super) fn may_drop_modes(&self) -> bool {
         !self.has_credentials() && !self.options.strict_chmod
+    }
+
+    /// Returns whether an ACL may give the mount a permission.
+    pub(super) fn is_granted(&self, acl: &[Acl], permission: Permissions) -> bool {
+        self.identities.rights(acl).owner.intersects(permission)
     }
 
     pub(super) fn is_own_read_only(&self, acl: &[Acl]) -> bool {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
-use znodefs::Acl;
+use znodefs::{Acl, Permissions};
 
 use super::access::want;
 use super::create::current_acl;
 use super::files::{self, commit};
 use super::moved::{in_place, is_by_path, refresh};
 use super::{Filesystem, area, lookup, privacy};
+use crate::cache::view::aliases::{Relayed, relay};
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
@@ -123,7 +124,7 @@ async fn truncate(fs: &Filesystem, caller: Caller, meant: &Inode, size: u64) -> 
     fs.access.check(caller, &inode, want::WRITE).await?;
     let changes = Changes::truncation(usize::try_from(size).unwrap_or(usize::MAX));
     let content =
-        fs.committer.send(&inode.target(), &Commit::Modify { changes, base: None }).await?;
+        fs.committer.send(number, &inode.target(), &Commit::Modify { changes, base: None }).await?;
     fs.cache.lock().record(Outcome::Shown(number, &content));
     for mut state in fs.files.of(number).iter().map(|file| file.state()) {
         if state.mode().write && caller.belongs_to(state.opener()) {
@@ -152,12 +153,33 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     }
     let target = inode.target();
     let Content { data, stat } = fs.tree.content_of(&target).await?;
+    in_place(fs, &inode)?;
+    let set = Box::pin(fs.tree.update_data(&target, data, stat.version, None));
+    let touched = match acl_to_repeat(fs, &inode) {
+        Some(Znode { acl, stat, .. }) => {
+            let repeat = || target.send_acl(&fs.tree, &acl, Some(stat.aversion));
+            fs.tree.send_before(set, repeat).await.0
+        }
+        None => set.await,
+    };
     // A concurrent change has the same effect.
-    if let Some(touched) = fs.tree.update_data(&target, data, stat.version, None).await? {
+    if let Some(touched) = touched? {
+        relay(&mut fs.cache.lock(), &inode.path, Relayed::Attributes);
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
         fs.cache.lock().record(Outcome::Shown(number, &touched));
     }
     Ok(())
+}
+
+/// Returns the state of a touched znode, if setting its ACL again makes other mounts raise `IN_ATTRIB`
+/// and has no other effect.
+fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
+    fs.cache.reported_state(&inode.path).filter(|Znode { acl, stat, .. }| {
+        inode.is(stat)
+            && fs.access.stores_metadata()
+            && fs.access.is_granted(acl, Permissions::ADMIN)
+            && !Metadata::of(acl).times.is_some_and(|times| times.are_copied(stat))
+    })
 }
 
 /// `chmod` and `chown`. With credentials, the ACL follows the mode.

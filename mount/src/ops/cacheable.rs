@@ -157,14 +157,10 @@ pub(crate) async fn stat(
     inode: u64,
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
-    let (found, validity) = match known_attributes(fs, caller, inode, handle).await {
-        Some(known) => (known, Duration::ZERO),
-        None => attributes(fs, caller, inode, handle).await?,
-    };
-    Ok(match handle.is_none() && fs.files.take_truncation(caller, inode) {
-        true => (FileAttr { size: 0, blocks: 0, ..found }, Duration::ZERO),
-        false => (found, validity),
-    })
+    match known_attributes(fs, caller, inode, handle).await {
+        Some(known) => Ok((known, Duration::ZERO)),
+        None => attributes(fs, caller, inode, handle).await,
+    }
 }
 
 /// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the reply.

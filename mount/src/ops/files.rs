@@ -1,11 +1,13 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
+pub(crate) mod unread;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
 use znodefs::client::{Error, Operations};
-use znodefs::{ErrorCode, path};
+use znodefs::{ErrorCode, Zxid};
 
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
@@ -13,7 +15,7 @@ use super::lookup::{request_content, update_inode};
 use super::moved::refresh;
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::view::moved;
+use crate::cache::view::{moved, replaced};
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
@@ -61,6 +63,30 @@ pub(crate) async fn open(
     flags: i32,
 ) -> Result<Opened> {
     let has_other_name = fs.recent.end(caller.thread, Act::FoundBySuffix, number);
+    let writes = fs.access.open_mode(flags).write;
+    unread::reopened(fs, caller, number, writes);
+    loop {
+        let (opened, found) = try_open(fs, caller, number, flags).await?;
+        // A rename since then has found no open file, and has left the inode to the new file.
+        let is_overtaken = |now: &Inode| now.is_live() && now.replaced_at() > found;
+        if fs.cache.inodes().get(number).is_some_and(is_overtaken) {
+            fs.files.remove(opened.handle).inspect(|file| closed(fs, file));
+            continue;
+        }
+        if writes && has_other_name {
+            fs.files.get(opened.handle).inspect(|file| file.opened_under_other_name());
+        }
+        return Ok(opened);
+    }
+}
+
+/// Also returns the last transaction that the open file includes.
+async fn try_open(
+    fs: &Filesystem,
+    caller: Caller,
+    number: u64,
+    flags: i32,
+) -> Result<(Opened, Zxid)> {
     let mode = fs.access.open_mode(flags);
     if mode.write {
         fs.access.check_writable()?;
@@ -93,7 +119,15 @@ pub(crate) async fn open(
     });
     let content = match known {
         _ if mode.truncate => None,
-        Some(known) => Some(value_for_reader(fs, &inode, known)),
+        Some(known) if known.stat.mzxid == inode.znode.stat.mzxid => Some(Value::of(known)),
+        Some(known) => {
+            fs.reader.notice_replacement(&inode.path, &known.stat).await;
+            fs.cache.live_inode(number)?;
+            let mzxid = known.stat.mzxid;
+            let value = value_for_reader(fs, &inode, known);
+            inode.znode.stat.mzxid = mzxid;
+            Some(value)
+        }
         None => {
             let (znode, content) = content_to_open(fs, &inode, mode).await?;
             let length = inode.length();
@@ -120,10 +154,7 @@ pub(crate) async fn open(
     if let Some((file, fences)) = fs.files.get(opened.handle).zip(fences) {
         fs.committer.set_fences(&file, fences);
     }
-    if mode.write && has_other_name {
-        fs.files.get(opened.handle).inspect(|file| file.opened_under_other_name());
-    }
-    Ok(opened)
+    Ok((opened, inode.existed_at().max(meant.replaced_at())))
 }
 
 /// Ends the doubt about a rename that an inode has followed, before a call acts on its new znode.
@@ -210,7 +241,8 @@ pub(crate) async fn open_removed(
     Ok(add(fs, &inode, file))
 }
 
-pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
+pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened {
+    file.promised_at = Some(fs.tree.now());
     let is_stream = file.has_cursor();
     let mode = file.mode();
     // Any close by a process releases its fcntl(2) locks on the file.
@@ -222,7 +254,14 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, file: OpenFile) -> Opened {
         fs.committer.number_change(&file, true);
         fs.cache.truncated(inode.number, 0);
     }
+    replaced::file_opened(&mut fs.cache.lock(), inode.number, inode.existed_at(), !mode.read);
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
+}
+
+/// Ends what [`add`] has begun, after the file's last commit.
+pub(crate) fn closed(fs: &Filesystem, file: &FileHandle) {
+    let is_write_only = !file.state().mode().read;
+    replaced::file_closed(&mut fs.cache.lock(), file.inode, is_write_only);
 }
 
 /// Records the stat of a value that a program reads, so that others see the same length.
@@ -255,6 +294,8 @@ pub(crate) async fn read(
         let inode = fs.cache.inode(file.inode)?;
         if !inode.is_live() {
             let content = fs.cache.lock().removed_content(file.inode);
+            let has_value = content.is_some() || file.state().last_value().is_some();
+            require(has_value || inode.length() == 0, Errno::ESTALE)?;
             file.state().detach(content);
             continue;
         }
@@ -263,7 +304,7 @@ pub(crate) async fn read(
         let synced = synced.then(|| fs.tree.sync(&inode.path));
         let known = fs.cache.known_value(&inode, false).filter(|_| synced.is_none());
         if let Some(known) = known {
-            if !is_replacement(fs, file, offset, &known).await {
+            if !is_replacement(fs, &inode, &known).await {
                 file.state().supply(Value::of(known));
             }
             continue;
@@ -278,7 +319,7 @@ pub(crate) async fn read(
         match content {
             // Another znode with the same name is another file.
             Ok(Some(content)) if inode.is(&content.stat) => {
-                if !is_replacement(fs, file, offset, &content).await {
+                if !is_replacement(fs, &inode, &content).await {
                     let value = value_for_reader(fs, &inode, content);
                     file.state().supply(value);
                 }
@@ -290,21 +331,11 @@ pub(crate) async fn read(
     }
 }
 
-/// Returns whether a reader must end with its old value, because a rename has brought the new one.
-/// Without a zxid in events, only the directory shows that: the same transaction has changed it.
-async fn is_replacement(fs: &Filesystem, file: &FileHandle, offset: u64, new: &Content) -> bool {
-    let continues = file.state().would_continue(offset, &new.stat);
-    let inode = fs.cache.inode(file.inode).ok().filter(|_| continues && fs.tree.is_connected());
-    let Some(directory) = inode.as_ref().and_then(|it| path::parent(&it.path)) else {
-        return false;
-    };
-    let found = Box::pin(fs.reader.fetch(directory, None)).await.ok().flatten();
-    let is_renamed =
-        new.stat.czxid != new.stat.mzxid && found.is_some_and(|it| it.stat.pzxid == new.stat.mzxid);
-    if is_renamed {
-        file.state().replaced_by_rename();
-    }
-    is_renamed
+/// Returns whether a value of an inode's znode belongs to a file that has replaced it.
+async fn is_replacement(fs: &Filesystem, inode: &Inode, new: &Content) -> bool {
+    fs.reader.notice_replacement(&inode.path, &new.stat).await;
+    let is_gone = |now: &Inode| !now.is_live() && now.existed_at() < new.stat.mzxid;
+    fs.cache.inodes().get(inode.number).is_some_and(is_gone)
 }
 
 /// Shows changes in the fstat(2) of a thread that has not read to the end, as with `tail -n0 -f`.
@@ -323,6 +354,7 @@ pub(super) async fn show_appends_to(fs: &Filesystem, caller: Caller, inode: u64)
             file.state().skipped_to_end();
         }
     }
+    Box::pin(unread::renew_own(fs, caller, inode)).await;
 }
 
 /// Lets a reader whose value has this length continue with what other machines have appended.
@@ -331,7 +363,6 @@ async fn read_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
     let inode = fs.cache.inodes().get(file.inode).filter(has_grown).cloned();
     if let Some(inode) = inode.filter(|_| fs.tree.is_connected())
         && let Ok(Some(content)) = newest_content(fs, &inode).await
-        && !is_replacement(fs, file, length, &content).await
     {
         file.state().other_committed(&Value::of(content), false);
     }
@@ -344,7 +375,8 @@ async fn newest_content(fs: &Filesystem, inode: &Inode) -> Result<Option<Content
         Some(known) => Some(known),
         None => Box::pin(request_content(fs, inode, false)).await.unless(ErrorCode::NoNode)?,
     };
-    Ok(content.filter(|content| inode.is(&content.stat)))
+    let Some(content) = content.filter(|content| inode.is(&content.stat)) else { return Ok(None) };
+    Ok((!is_replacement(fs, inode, &content).await).then_some(content))
 }
 
 /// Writes at an offset, or at the end with `append`, which fcntl(2) can change.
@@ -428,12 +460,13 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     let trigger = Trigger::Fsync { has_written: file.last_change() != 0 };
     commit(fs, trigger, 0, file.inode, Some(&file)).await?;
     let inode = fs.cache.inode(file.inode)?;
-    // Writes to a removed log succeed, but nothing may confirm that they are stored.
+    // Writes to a removed log or a replaced file succeed, but nothing may confirm that they are stored.
     let is_lost = inode.presence == Presence::Gone && file.outlives(&inode);
     require(!(is_lost && file.last_change() != 0), Errno::ESTALE)?;
     if inode.is_live() {
         fs.tree.sync(&inode.path).await?;
         file.state().synced();
+        fs.files.of(file.inode).iter().for_each(|other| other.state().promised_at = None);
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use fuser::Errno;
 use znodefs::recipe::{LockMode, LockTicket};
 
 use super::Filesystem;
-use super::files::commit;
+use super::files::{self, commit};
 use crate::cache::Outcome;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
@@ -65,7 +65,8 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
         release_after_close(fs, key, process);
     }
     // The value read at open may be older than the last holder's changes.
-    for other in fs.files.of(key.inode) {
+    let is_live = fs.cache.live_inode(key.inode).is_ok();
+    for other in fs.files.of(key.inode).into_iter().filter(|_| is_live) {
         let mut state = other.state();
         if Arc::ptr_eq(&file, &other) || process != 0 && state.opener() == process {
             state.forget_value()
@@ -269,6 +270,9 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
     let is_due = changes || !ended.is_empty();
+    if !is_due {
+        files::closed(fs, &file);
+    }
     is_due.then_some(Closing { file, ended, barrier, held })
 }
 
@@ -293,6 +297,7 @@ pub(crate) async fn finish_release(
         );
     }
     fs.committer.finish_empty(&file).await;
+    files::closed(fs, &file);
     drop(barrier);
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
     end_locks(fs, file.inode, process, held).await;

@@ -12,6 +12,7 @@ use super::access::{Ownership, want};
 use super::lifetimes::{find_stand_in, fits, holds};
 use super::moved::{self, Reach};
 use super::{Filesystem, area};
+use crate::cache::inode_table::retired;
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
@@ -159,6 +160,7 @@ async fn add_entry(
     (path, shape, znode): (&str, Option<Shape>, Znode),
 ) -> Result<LookupReply> {
     let shape_of = |view: &KernelView| view.inodes().shape_of(dentry.parent, dentry.name, &znode);
+    fs.reader.notice_replacement(path, &znode.stat).await;
     // A filtered watch takes it for a file, and would report only its first child.
     if znode.stat.data_length > 0
         && znode.stat.num_children == 0
@@ -228,6 +230,9 @@ pub(super) async fn update_inode(
     inode: &Inode,
     found: Option<Znode>,
 ) -> Option<Inode> {
+    if let Some(found) = &found {
+        fs.reader.notice_replacement(&inode.path, &found.stat).await;
+    }
     if found.as_ref().is_none_or(|found| found.stat.czxid != inode.czxid()) {
         fs.barriers.settle(inode.number).await;
     }
@@ -273,7 +278,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
     let ctime =
         natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
     let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
-    let nlink = inode.is_live().into();
+    let nlink = (inode.is_live() || retired::contains(view.inodes(), inode.number)).into();
     let attributes =
         FileAttr { perm, nlink, uid, gid, mtime, atime, ctime, crtime: ctime, ..plain };
     LookupReply { attributes, generation: inode.generation, as_of: None }

@@ -1,6 +1,8 @@
 //! `RENAME`: a single multi, or `EXDEV` so that mv(1) copies.
 
 mod data;
+mod exchange;
+mod permissions;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -19,7 +21,7 @@ use super::privacy::{AclChange, adapt_to_rename};
 use super::remove::{Removal, save_content};
 use super::{Filesystem, area};
 use crate::cache::view::absence::Proof;
-use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
+use crate::cache::{Dentry, Inode, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::barriers::Barrier;
@@ -30,8 +32,7 @@ use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::{self, FileName};
 use crate::tree::catch_up::has_caught_up;
 use crate::tree::rename::{
-    MovedZnode, NotAtomic, RenameOperation, Renamer, exchange_files, move_subtree, new_acls,
-    replace_file,
+    MovedZnode, NotAtomic, RenameOperation, Renamer, move_subtree, new_acls, replace_file,
 };
 use crate::tree::{Content, Shape, Target, Znode};
 
@@ -190,7 +191,7 @@ pub(crate) async fn rename(
         let is_current = has_caught_up() || attempt > 0;
         let begun = fs.tree.service().last_zxid();
         let result = match kind {
-            RenameKind::Exchange => try_exchange(fs, &from, &to).await,
+            RenameKind::Exchange => exchange::try_exchange(fs, &from, &to).await,
             kind if moves_data => data::try_move(fs, &from, &to, kind).await,
             kind => try_rename(fs, caller, &from, &to, kind, attempt == 0).await,
         };
@@ -255,14 +256,17 @@ async fn try_rename(
         return Ok(false);
     }
     let saved = save_content(fs, to.dentry());
-    let operations = operations_for(fs, (&sources, shape), &to.path, target.as_ref())?;
+    let operations = operations_for(fs, (&sources, shape), to, target.as_ref())?;
     // If the target's data is set, its znode remains the same.
-    let mut replaced = target.as_ref().map(|(target, _)| Target::new(&*to.path, &target.stat));
+    let mut replaced = target.as_ref().map(|(target, _)| match shape {
+        Shape::File => Target::with_acl(&to.path, &target.stat),
+        _ => Target::new(&*to.path, &target.stat),
+    });
     let target_stat = target.as_ref().map(|(target, _)| target.stat);
     let mut kept =
         target.take().filter(|_| operations.first().is_some_and(RenameOperation::is_set));
     if let Some((target, Shape::File)) = &mut kept {
-        if !restrict_target(fs, &to.path, target, source).await? {
+        if !permissions::restrict_target(fs, &to.path, target, source).await? {
             return Ok(false);
         }
         replaced = Some(Target::with_acl(&to.path, &target.stat));
@@ -325,15 +329,25 @@ async fn with_kept_target(
 fn operations_for(
     fs: &Filesystem,
     (sources, shape): (&[MovedZnode], Shape),
-    to: &str,
+    place: &Name,
     target: Option<&(Znode, Shape)>,
 ) -> Result<Vec<RenameOperation>> {
-    let renamer = renamer(fs);
+    let (renamer, to) = (renamer(fs), &*place.path);
     let operations = match target {
         // Our own read-only files are deleted instead, since their ACL forbids a `setData`.
         Some((target, same))
             if shape.is_leaf() && *same == shape && !fs.access.is_own_read_only(&target.acl) =>
         {
+            let successor = permissions::successor(fs, &sources[0], target);
+            if shape == Shape::File
+                && successor.stat.ephemeral_owner == target.stat.ephemeral_owner
+                && permissions::differ(fs, &successor, target)
+                && permissions::may_recreate(fs, place, target)
+            {
+                // Any value may be replaced.
+                let (sources, target) = ([successor], Stat { version: -1, ..target.stat });
+                return checked(move_subtree(&sources, to, Some(&target), renamer), &sources);
+            }
             replace_file(&sources[0], to, &target.stat, renamer)
         }
         Some((target, _)) => move_subtree(sources, to, Some(&target.stat), renamer),
@@ -380,35 +394,6 @@ fn check_kinds(source: Shape, target: Shape, stat: &Stat) -> Result<()> {
     }
 }
 
-/// Removes the permissions that the source lacks from a target before it gets the source's data. A
-/// multi cannot change an ACL, and a later change would let other users read a secret first.
-/// Returns false if the source has changed.
-async fn restrict_target(
-    fs: &Filesystem,
-    path: &str,
-    target: &mut Znode,
-    source: &MovedZnode,
-) -> Result<bool> {
-    let [before, wanted] = [&*target.acl, &source.acl]
-        .map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
-    let is_secret = fs.access.is_private(&source.acl) && !fs.access.is_private(&target.acl);
-    let wanted = if is_secret { 0o600 } else { wanted };
-    if (is_secret || before & !wanted & 0o044 != 0) && !target.acl.is_empty() {
-        // The target stays restricted if the rename fails.
-        if !Target::with_acl(&source.path, &source.stat).is_current(&fs.tree).await? {
-            return Ok(false);
-        }
-        let acl = fs.access.with_mode(&target.acl, &[], libc::S_IFREG | before & (wanted | 0o700));
-        let acl = fs.access.storable(acl, &target.acl);
-        // If the mode cannot be stored, `store_moved` logs that.
-        let znode = Target::new(path, &target.stat);
-        if let Ok(Some(stat)) = fs.tree.update_acl(&znode, &acl, Some(target.stat.aversion)).await {
-            (target.acl, target.stat.aversion) = (acl.into(), stat.aversion);
-        }
-    }
-    Ok(true)
-}
-
 /// Expires the new name if the source's inode is outdated. The kernel gives the new name to the
 /// inode that it has looked up, even if another client has replaced that znode since.
 fn drop_outdated_source(fs: &Filesystem, from: &Name, to: &Name, moved: &MovedZnode) {
@@ -453,8 +438,7 @@ fn move_files(fs: &Filesystem, path: &str, moved: &MovedZnode, stats: &HashMap<S
 async fn store_moved(fs: &Filesystem, to: &Name, kept: &Stat, source: &MovedZnode) {
     let change = |znode: &Znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
-        let is_opened = fs.access.is_private(&znode.acl) && !source.acl.iter().any(is_masked);
-        let acl = if is_opened { &source.acl } else { &*znode.acl };
+        let acl = permissions::entries(fs, source, &znode.acl);
         source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(acl)
     };
     let stored = async {
@@ -473,57 +457,4 @@ async fn store_moved(fs: &Filesystem, to: &Name, kept: &Stat, source: &MovedZnod
         // The rename has succeeded and cannot be rolled back.
         tracing::info!(path = %source.path, %error, "renamed without mode and times");
     }
-}
-
-/// Exchanges the data of two files. Returns false after concurrent changes.
-async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> Result<bool> {
-    let mut sources = Vec::new();
-    let mut shapes = Vec::new();
-    let mut znodes = Vec::new();
-    for place in [one, other] {
-        let (znode, shape) = place.fetch(fs).await?.ok_or(Errno::ENOENT)?;
-        znodes.push(znode);
-        shapes.push(shape);
-        sources.extend(place.read(fs, Shape::File).await?.unwrap_or_default());
-    }
-    require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
-    for (place, source) in [other, one].into_iter().zip(sources.chunks_mut(1)) {
-        place.entered.iter().for_each(|directories| adapt_to_rename(fs, directories, source));
-    }
-    let [first, second] = sources.as_slice() else { return Ok(false) };
-    require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
-    let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
-    for ((place, moved), target) in [(one, second), (other, first)].into_iter().zip(&mut znodes) {
-        if shapes[0] == Shape::File && !restrict_target(fs, &place.path, target, moved).await? {
-            return Ok(false);
-        }
-    }
-    let mut targets = targets_of([one, other], &[], None);
-    let places = [one, other].into_iter().zip(&znodes);
-    targets.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
-    let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
-    drop_outdated_source(fs, one, other, first);
-    drop_outdated_source(fs, other, one, second);
-    exchange_inodes(&mut fs.cache.lock(), [one, other], &znodes, &stats);
-    for ((place, moved), znode) in [(one, second), (other, first)].into_iter().zip(&znodes) {
-        fs.cache.lock().record(Outcome::AclReplaced(&place.path, &znode.acl));
-        move_files(fs, &place.path, moved, &stats);
-        store_moved(fs, place, &znode.stat, moved).await;
-    }
-    Ok(true)
-}
-
-/// If the inode of one file was outdated, that of the other one moves alone.
-fn exchange_inodes(
-    view: &mut KernelView,
-    [one, other]: [&Name; 2],
-    znodes: &[Znode],
-    stats: &HashMap<String, Stat>,
-) {
-    let (from, to, kept) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
-        [Some(_), Some(_)] => return view.record(Outcome::Exchanged(one.dentry(), other.dentry())),
-        [Some(_), None] => (one, other, &znodes[1]),
-        [None, _] => (other, one, &znodes[0]),
-    };
-    view.renamed((from.dentry(), to.dentry()), &to.path, stats, Some(kept.acl.clone()));
 }

@@ -30,6 +30,8 @@ struct Descriptor {
     inode: usize,
     /// How often other hosts have renamed the file since the last write.
     renames: usize,
+    /// The file that a rename of another host has put in its place.
+    successor: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,10 +117,35 @@ impl Disk {
             _ => redirected.filter(|_| *progress == Progress::Open),
         };
         // The guide: two quick renames can look like a removal.
-        let is_lost = |Descriptor { inode, renames }| {
+        let is_lost = |Descriptor { inode, renames, .. }| {
             self.name_of(inode).is_none() || renames > usize::from(follows_renames)
         };
         *is_fenced || descriptor.is_some_and(is_lost)
+    }
+
+    /// Returns the state after a command has changed the successor of its replaced file, if it may.
+    /// The guide: a whole value or a mode that is sent before the mount has heard of the rename, and
+    /// any change if the mount cannot recognize renames.
+    pub(super) fn after_hitting_successor(
+        &self,
+        host: usize,
+        command: &Command,
+        follows_renames: bool,
+    ) -> Option<Disk> {
+        let (mut disk, own) = (self.clone(), self.shells[host].held);
+        let Shell { held, redirected, is_fenced } = &mut disk.shells[host];
+        let open = match command {
+            _ if *is_fenced => return None,
+            Command::Write(..) => redirected.as_mut()?,
+            Command::ChmodHeld(_) => held.as_mut()?,
+            Command::Append(..) if !follows_renames => redirected.as_mut()?,
+            Command::WriteHeld(_) if !follows_renames => held.as_mut()?,
+            _ => return None,
+        };
+        open.inode = open.successor?;
+        disk.finish(host, command).ok()?;
+        (disk.shells[host].held, disk.shells[host].redirected) = (own, None);
+        Some(disk)
     }
 
     /// Records what a command without an effect on the tree does to its shell.
@@ -248,7 +275,7 @@ impl Disk {
         }
         let (inode, entry) = &self.names[name];
         entry.value.as_ref().ok_or(EISDIR)?;
-        Ok(Descriptor { inode: *inode, renames: 0 })
+        Ok(Descriptor { inode: *inode, renames: 0, successor: None })
     }
 
     /// The data of a removed file goes nowhere.
@@ -291,12 +318,12 @@ impl Disk {
             moved.push(file.0);
             self.names.extend(new.map(|new| (new, file)));
         }
-        let others = self.shells.iter_mut().enumerate().filter(|(other, _)| *other != host);
-        for open in others.flat_map(|(_, it)| it.held.iter_mut().chain(&mut it.redirected)) {
-            open.renames += usize::from(moved.contains(&open.inode));
-            // The guide: other hosts see a replaced file as rewritten in place.
-            if target == Some((open.inode, false)) {
-                open.inode = source;
+        for (other, shell) in self.shells.iter_mut().enumerate() {
+            for open in shell.held.iter_mut().chain(&mut shell.redirected) {
+                open.renames += usize::from(other != host && moved.contains(&open.inode));
+                if other != host && target == Some((open.successor.unwrap_or(open.inode), false)) {
+                    open.successor = Some(source);
+                }
             }
         }
         Ok(())

@@ -52,5 +52,7 @@ programs! {
     make_rebuilds_only_what_has_changed: "build.sh",
     pip_installs_into_a_virtual_environment: "python.sh",
     nginx_reloads_a_replaced_configuration: "nginx.sh",
+    nginx_serves_whole_files_from_its_cache_of_descriptors: "nginx-cache.sh",
+    sqlite_and_running_programs_keep_files_that_are_replaced: "replaced.sh",
     npm_installs_commands: "npm.sh",
 }

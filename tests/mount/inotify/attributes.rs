@@ -1,8 +1,28 @@
 //! `IN_ATTRIB` for remote changes of modes, owners, times and extended attributes.
 
-use crate::fixture::{Inotifywait, TwoMounts, on_steady_znoded};
+use znodefs_tests::wait_until;
 
-on_steady_znoded![each_change_of_attributes_is_reported_once_on_every_mount];
+use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_steady_znoded};
+
+on_steady_znoded![
+    each_change_of_attributes_is_reported_once_on_every_mount,
+    each_touch_is_a_change_of_attributes
+];
+
+fn each_touch_is_a_change_of_attributes(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p top/d; touch top/restart.txt; echo x > top/f").ok();
+    mounts.znode(&["create", "/top/foreign", "x"]).ok();
+    mounts.here.sh("sync .").ok();
+    let watching = Inotifywait::without_subdirectories(&mounts.here.join("top"));
+    let names = ["restart.txt", "f", "restart.txt", "foreign"];
+    for (earlier, name) in names.iter().enumerate() {
+        mounts.there.sh(&format!("touch top/{name}")).ok();
+        wait_until(name, LIMIT, || watching.names_of("ATTRIB").len() > earlier);
+    }
+    mounts.there.sh("echo x > top/f; touch top/d").ok();
+    watching.wait_for("ATTRIB,ISDIR d");
+    assert_eq!(watching.names_of("ATTRIB"), names);
+}
 
 fn each_change_of_attributes_is_reported_once_on_every_mount(mounts: &mut TwoMounts) {
     if !znodefs_tests::Feature::Root.is_available() {

@@ -1,5 +1,7 @@
 //! Remote changes are reported, whoever made them and whatever the kernel has cached.
 
+mod suffixes;
+
 use std::path::Path;
 use std::process::Command;
 

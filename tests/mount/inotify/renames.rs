@@ -1,5 +1,7 @@
 //! Remote renames are reported as such by servers that send a zxid with their events.
 
+mod replaced;
+
 use std::process::Command;
 
 use znodefs_tests::{Background, DebianZooKeeper, Directory, Process, wait_until};
@@ -73,6 +75,15 @@ fn one_end_of_a_rename_may_be_unknown_here(mounts: &mut TwoMounts) {
     watching.expect(&expected);
 }
 
+fn the_source_may_have_the_name_of_a_removed_directory(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p d/t; echo 0 > d/old").ok();
+    let watching = Inotifywait::without_subdirectories(&mounts.here.join("d"));
+    let _held = std::fs::File::open(mounts.here.join("d/t")).unwrap();
+    mounts.there.sh("cd d; rmdir t; echo 1 > t; mv t old; echo 2 > t; mv t new; mkdir end").ok();
+    watching.wait_for("CREATE,ISDIR end");
+    assert_eq!(watching.names_of("MOVED_TO"), ["old", "new"]);
+}
+
 fn watches_follow_a_moved_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p a/sub; echo old > a/sub/f").ok();
     let watching = Inotifywait::of(&mounts.here);
@@ -121,6 +132,7 @@ on_steady_znoded![
     one_end_of_a_rename_may_be_unknown_here,
     watches_follow_a_moved_directory,
     tail_prints_each_published_value,
+    the_source_may_have_the_name_of_a_removed_directory,
     with_an_option_a_renamed_file_is_closed_too,
     a_job_that_two_hosts_claim_by_renaming_runs_once,
 ];

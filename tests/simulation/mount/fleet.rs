@@ -3,6 +3,7 @@
 //! the changes in a directory that a program watches.
 
 pub mod modes;
+mod replacement;
 mod rotation;
 pub mod watchers;
 
@@ -45,6 +46,7 @@ pub async fn run(world: &Arc<World>, idle: &Idle, [here, there]: [&Arc<Mount>; 2
     let (world, here, there) = mounts();
     run(Box::pin(async move {
         world.write_rotated_log(&here, &there).await;
+        world.hold_replaced_file(&here, &there).await;
     }))
     .await;
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use znodefs::{Stat, Zxid};
 
-use super::{Deletion, Dentry, Inode, InodeTable};
+use super::{Deletion, Dentry, Inode, InodeTable, retired};
 use crate::events::rename_detector::Rename;
 use crate::tree::Shape;
 
@@ -137,6 +137,7 @@ impl InodeTable {
 
     fn set_name(&mut self, number: u64, dentry: Dentry) -> Arc<str> {
         self.vanish(number, true);
+        self.retired.remove(&number);
         let name: Arc<str> = dentry.name.into();
         if let Some(inode) = self.inodes.get_mut(&number) {
             inode.parent = dentry.parent;
@@ -148,7 +149,10 @@ impl InodeTable {
     /// Returns the departed inode of a znode that a lookup has found.
     pub(in crate::cache) fn departed(&self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
         let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
-        self.at_path(path).filter(fits).find(|it| !self.is_named(it)).map(|it| it.number)
+        self.at_path(path)
+            .filter(fits)
+            .find(|it| !self.is_named(it) && !retired::contains(self, it.number))
+            .map(|it| it.number)
     }
 
     /// Returns the inode that had a name before the renames that are still to be replayed.

@@ -126,7 +126,8 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
     let held = view.inodes.at_path(znode).next().map(|inode| &inode.znode);
     let before = view.answers.mirror.entry(znode).map(|entry| &entry.znode).or(held);
     let is_visible = match &view.attributes.described {
-        Some(now) => before.is_none_or(|before| shown(&before.acl) != shown(&now.acl)),
+        // `touch` sets the same ACL again.
+        Some(now) => before.is_none_or(|it| it.acl == now.acl || shown(&it.acl) != shown(&now.acl)),
         // The replay of a hidden znode needs its last state.
         None => held.is_some(),
     };

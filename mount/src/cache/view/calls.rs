@@ -7,6 +7,8 @@ use bytes::Bytes;
 use znodefs::{Acl, Stat, Zxid};
 
 use super::KernelView;
+use super::aliases::{Relayed, relay, relay_rename};
+use crate::cache::inode_table::retired;
 use crate::cache::{Dentry, Inode, Moment};
 use crate::tree::{Content, Shape, Znode};
 
@@ -25,6 +27,8 @@ pub(crate) enum Outcome<'a> {
     Listed(u64, Option<Moment>),
     /// The znode at a path has got this ACL from a rename, or from a private directory above it.
     AclReplaced(&'a str, &'a Arc<[Acl]>),
+    /// An exchange has created the znode at a path again.
+    Recreated(&'a str, Stat),
     Exchanged(Dentry<'a>, Dentry<'a>),
     /// A local rename that has begun after this transaction has ended at this path. No late replay
     /// may take it for an earlier file.
@@ -49,9 +53,13 @@ impl KernelView {
                 answers.keep_value(asked, inode.path.clone(), value)
             }
             Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
-            Outcome::Deleted(asked, path) => answers.keep_deleted(asked, path),
+            Outcome::Deleted(asked, path) => {
+                answers.keep_deleted(asked, path);
+                relay(self, path, Relayed::Removal);
+            }
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
+            Outcome::Recreated(path, stat) => retired::set_stat(inodes, path, stat),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
@@ -98,6 +106,7 @@ impl KernelView {
             self.inodes.update(inode.number, Some(znode));
         }
         self.forget_attributes(&inode.path);
+        relay(self, &inode.path, Relayed::Attributes);
     }
 
     /// Records a local removal, and returns the inode that has lost its name.
@@ -117,6 +126,10 @@ impl KernelView {
         // After a lost reply the inode would keep its stat, and pass for a successor of the target.
         if kept.is_some() && !created.contains_key(to_path) {
             self.drop_source(from, to, false);
+        }
+        relay(self, to_path, Relayed::Removal);
+        if let Some(source) = self.inodes.find(from.parent, from.name).map(|it| it.path.clone()) {
+            relay_rename(self, &source);
         }
         let replaced = self.inodes.rename(from, to, to_path, created, kept);
         self.moved_to(to_path);
@@ -145,7 +158,11 @@ impl KernelView {
     pub(crate) fn last_content(&mut self, inode: &Inode) -> Option<Bytes> {
         self.removed_content(inode.number).or_else(|| {
             let value = self.answers.values.last(&inode.path)?;
-            (value.stat.czxid == inode.czxid()).then(|| value.data.unwrap_or_default())
+            // The znode of a replaced file has the value of its successor.
+            let is_own = value.stat.czxid == inode.czxid()
+                && (value.stat.mzxid <= inode.existed_at()
+                    || !inode.is_replaced_since(inode.existed_at()));
+            is_own.then(|| value.data.unwrap_or_default())
         })
     }
 

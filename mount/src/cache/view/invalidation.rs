@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use znodefs::{SessionId, Zxid, path};
 
-use super::{KernelView, ViewEffect, sweeps};
+use super::{KernelView, ViewEffect, replaced, sweeps};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
 use crate::cache::mirror::ACL_VALIDITY;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
@@ -37,6 +37,9 @@ impl KernelView {
         }
         self.answers.values.outdate(&*change.path);
         mark_removed(self, change);
+        if change.kind == ZnodeChangeKind::Deleted && replaced::is_special(self, &change.path) {
+            self.moves.special_deletion = change.zxid;
+        }
         self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);

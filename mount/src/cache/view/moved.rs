@@ -10,13 +10,14 @@ use std::time::Duration;
 use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
-use super::{KernelView, ViewEffect};
-use crate::cache::inode_table::Knowledge;
+use super::aliases::{Relayed, relay_to};
+use super::{KernelView, ViewEffect, replaced};
+use crate::cache::inode_table::{Knowledge, retired};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
 use crate::kernel::Forget;
-use crate::naming::OWN_ZNODE;
+use crate::naming::{OWN_ZNODE, has_suffix};
 use crate::options::limit::Limit;
 use crate::tree::Shape;
 use transit::Transit;
@@ -32,6 +33,10 @@ const LATE_REQUEST: Duration = Duration::from_secs(1);
 pub(super) struct Moves {
     /// The latest transaction, if it is a rename so far. A further event would disprove that.
     pub detected: Option<Rename>,
+    /// Whether that rename replaces a file.
+    replaces: bool,
+    /// The last transaction that has deleted a [special](replaced::is_special) znode.
+    pub special_deletion: Option<Zxid>,
     /// The inode of the source of each rename that is still to be replayed.
     sources: BTreeMap<Zxid, u64>,
     /// Those of these renames that have moved directories.
@@ -56,11 +61,6 @@ impl KernelView {
         let KernelView { moves, inodes, answers, announcer, .. } = self;
         Transit { moves, inodes, answers, announcer }
     }
-
-    /// Returns the inodes that remote renames have given another value since the last call.
-    pub(crate) fn take_replaced(&mut self) -> Vec<u64> {
-        std::mem::take(&mut self.replaced)
-    }
 }
 
 /// Returns whether a change may be a part of a rename, as opposed to the bookkeeping of mounts.
@@ -82,9 +82,11 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             false
         }
         Detected::Rename(rename) if is_disproved(view, &rename) => false,
-        Detected::Rename(rename) => {
-            let kept = view.inodes.at_path(&rename.to).filter(|_| rename.keeps_target);
-            view.replaced.extend(kept.map(|inode| inode.number));
+        Detected::Rename(mut rename) => {
+            let is_of_files = view.moves.special_deletion < Some(rename.zxid);
+            let deletion = view.renames.deletion_of_target().filter(|_| is_of_files);
+            rename.first = deletion.unwrap_or(rename.first);
+            view.moves.replaces = rename.keeps_target || deletion.is_some();
             let is_held = !view.inodes.within(&rename.from).is_empty();
             if !(is_held || view.concerns(&rename.from) || view.concerns(&rename.to)) {
                 return false;
@@ -170,6 +172,11 @@ pub(crate) fn move_late_inodes(view: &mut KernelView, znode: &str) {
 /// Follows the detected rename, unless the `next` event belongs to its transaction.
 pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
     if let Some(rename) = view.moves.detected.take_if(|rename| Some(rename.zxid) != next) {
+        if view.moves.replaces {
+            let is_proven = view.moves.verdicts.contains_key(&rename.zxid)
+                && view.announced().missed_of(&rename.to).is_none();
+            replaced::replace_target(view, &rename, is_proven);
+        }
         move_inodes(view, &rename);
         if view.changes().renames().next_back() != Some(&rename) {
             forget_move(view, &rename);
@@ -182,12 +189,17 @@ pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
 pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
     let held = view.inodes.within(&rename.from).into_iter();
     let held = held.filter_map(|number| view.inodes.get(number));
-    let moved: Vec<_> = held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
+    let mut moved: Vec<_> =
+        held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
     if !moved.iter().any(|inode| inode.is_accessed) {
         return;
     }
+    // The helper renames the first one.
+    moved.sort_by_key(|inode| retired::contains(&view.inodes, inode.number));
     for inode in &moved {
-        if inode.path == rename.from && inode.shape.is_name() {
+        if inode.path == rename.from && has_suffix(&inode.name) {
+            relay_to(view, inode.number, Relayed::Move);
+        } else if inode.path == rename.from && inode.shape.is_name() {
             depart(view, inode, rename);
         }
         if inode.shape.is_leaf() && !view.moves.verdicts.contains_key(&rename.zxid) {

@@ -27,6 +27,8 @@ pub(crate) enum Task {
     ExpireNames(u64),
     /// Follow the directory into which a transaction has moved a file.
     Locate(String, Zxid),
+    /// Repeat changes for [`aliases`](super::aliases).
+    Relay,
     /// Look up this directory and those above it.
     Reveal(String),
     /// Find out whether the znodes that ACLs have hidden in this directory still exist.
@@ -54,6 +56,9 @@ impl KernelView {
         }
         if let Some((file, moved)) = self.moves.unfollowed.pop() {
             return Some(Task::Locate(file, moved));
+        }
+        if self.relays.needs_task() {
+            return Some(Task::Relay);
         }
         if let Some(directory) = self.unreachable.pop_first() {
             return Some(Task::Reveal(directory));

@@ -33,10 +33,11 @@ impl Committer {
         loop {
             let Some((acl, stat, base)) = self.read_base(target, &changes, known.take()).await?
             else {
-                return self.send(target, commit).await;
+                return self.send(file.inode, target, commit).await;
             };
+            self.check_not_replaced(file.inode, target)?;
             if base.version != stat.version && matches!(commit, Commit::ReadModify { .. }) {
-                return self.send(target, commit).await;
+                return self.send(file.inode, target, commit).await;
             }
             if let Commit::ReadModify { base, .. } = commit {
                 known = Some(base.clone());
@@ -63,7 +64,7 @@ impl Committer {
                 }
                 overtaken = Some(mark);
             }
-            match self.apply(target, &changes, base.clone()).await {
+            match self.apply(file.inode, target, &changes, base.clone()).await {
                 Ok(Some(content)) => return Ok(content),
                 Ok(None) => {}
                 Err(failure) => {

@@ -72,23 +72,24 @@ impl Committer {
 }
 
 impl FileHandle {
-    /// Returns whether it stays writable although another client has deleted its znode, as a log
-    /// does after `mv log log.1; gzip log.1`. If that may have been a rename, its writer must learn
-    /// that its lines are lost.
+    /// Returns whether it stays writable although another client has replaced its file, or has removed
+    /// it as a log with `mv log log.1; gzip log.1`. If the file may live on under another name, its
+    /// writer must learn that its data is lost.
     pub(crate) fn outlives(&self, inode: &Inode) -> bool {
         let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
-        inode.deletion.is_removal && is_persistent && self.state().is_log()
+        inode.is_superseded || inode.deletion.is_removal && is_persistent && self.state().is_log()
     }
 }
 
-/// Logs once that the lines of a removed log go nowhere.
+/// Logs once that the data of a removed log or a replaced file goes nowhere.
 pub(super) fn warn_removed(file: &FileHandle, inode: &Inode, commit: &Commit) {
     let has_data = commit.clone().into_changes().has_data();
     if has_data && !std::mem::replace(&mut file.state().stream.is_logged, true) {
-        tracing::warn!(
-            path = %inode.path,
-            "another client has removed an open log; further lines are not stored"
-        );
+        let event = match inode.is_superseded {
+            true => "replaced an open file; further writes",
+            false => "removed an open log; further lines",
+        };
+        tracing::warn!(path = %inode.path, "another client has {event} are not stored");
     }
 }
 

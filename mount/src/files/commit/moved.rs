@@ -22,6 +22,7 @@ impl Committer {
             Some(known) => Some(known),
             None => self.tree.content_of(&inode.target()).await.unless(NoAuth)?,
         };
+        self.check_not_replaced(inode.number, &inode.target())?;
         let found = found.map(Value::of);
         let [last, now] = [commit.base(), found.as_ref()].map(|value| Some(&*value?.data));
         if !confirm(&mut self.cache.lock(), inode.number, last, now) {

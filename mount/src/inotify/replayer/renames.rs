@@ -112,7 +112,9 @@ impl Replayer {
             let view = &mut self.cache.lock();
             view.advance(ReplayProgress::Replaced(&rename.to, rename.zxid));
             // The kernel takes the length from the reply to the helper.
-            let is_older = |it: &&Inode| target.now.is_some_and(|now| it.czxid() == now.stat.czxid);
+            let is_older = |it: &&Inode| {
+                rename.keeps_target && target.now.is_some_and(|now| it.czxid() == now.stat.czxid)
+            };
             let older = view.inodes().at_path(&rename.to).filter(is_older);
             for number in older.map(|inode| inode.number).collect::<Vec<_>>() {
                 view.record(Outcome::Found(number, target.now.cloned()));

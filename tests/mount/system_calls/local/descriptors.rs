@@ -94,6 +94,21 @@ for change in os.utime, lambda path: os.truncate(path, 1):
     );
 }
 
+fn a_descriptor_that_has_read_nothing_gets_the_newest_value(world: &World) {
+    compare(
+        world,
+        r#"
+for write in 'echo new > f', 'echo longer > f', ': > f', f'echo a remote one > {N}/f; sync .':
+    for read in 'cat <&3', 'read -r line <&3 || true; echo $line', 'wc -c <&3':
+        sh(f'echo old > f; exec 3< f; {write}; {read}')
+for mode in 'r', 'r+':
+    with open('f', mode) as file:
+        sh(f'echo {mode} > {N}/f; sync .')
+        print(os.fstat(file.fileno()).st_size, file.read())
+"#,
+    );
+}
+
 fn a_reader_does_not_shorten_the_mapping_of_a_writer(world: &World) {
     compare(
         world,
@@ -209,6 +224,7 @@ on_znoded![|server| &znodefs_tests::World::of(server, &["-o", "allow_other"]);
     the_creator_of_a_file_does_not_erase_what_others_wrote,
     a_command_can_read_and_write_an_open_temporary_file,
     a_process_does_not_conflict_with_its_own_touch_and_truncate,
+    a_descriptor_that_has_read_nothing_gets_the_newest_value,
     a_reader_does_not_shorten_the_mapping_of_a_writer,
     fsync_and_the_end_of_a_lock_commit_other_descriptors,
     a_write_does_not_hide_a_chmod_on_another_mount,

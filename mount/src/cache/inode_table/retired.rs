@@ -1,0 +1,167 @@
+//! Files that another client's rename has replaced. A runs `mv t f`, and the inode of `f` here:
+//!
+//! | the znode | `f` is open or mapped | the inode |
+//! |---|---|---|
+//! | gets the data of `t` | no | shows the new file, and keeps its name unless `t` has an inode |
+//! | gets the data of `t` | yes | is retired, and shows the new file after its last close |
+//! | is deleted and created | either | is retired |
+//!
+//! A *retired* inode has lost its name and keeps the old file, like a removed one. But it keeps its
+//! link too, so the kernel does not end its watches, and they get the events of the new file.
+
+use znodefs::{Stat, Zxid};
+
+use super::{Inode, InodeTable, Presence};
+
+/// A transaction that has put another file at a path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replacement {
+    pub zxid: Zxid,
+    pub keeps_znode: bool,
+    /// Whether it was certainly a rename, and certainly of the file that the inode shows.
+    pub is_proven: bool,
+}
+
+/// The open files of an inode, including closed ones until their last commit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Openings {
+    all: u32,
+    write_only: u32,
+    /// The newest transaction that one of them has found when it was opened.
+    newest: Zxid,
+}
+
+impl Inode {
+    /// Returns the last transaction that has replaced its file, or zero.
+    pub(crate) fn replaced_at(&self) -> Zxid {
+        self.replacement.map_or(Zxid::ZERO, |last| last.zxid)
+    }
+
+    /// Returns whether this transaction or a later one has replaced its file.
+    pub(crate) fn is_replaced_since(&self, zxid: Zxid) -> bool {
+        self.replacement.is_some_and(|last| last.zxid >= zxid)
+    }
+
+    /// Returns whether it must keep its old file. A mere guess takes no file from a writer.
+    pub(crate) fn is_retired_by(&self, replacement: Replacement) -> bool {
+        let Openings { all, write_only, newest } = self.openings;
+        !replacement.keeps_znode
+            || all > 0 && newest < replacement.zxid && (replacement.is_proven || write_only == 0)
+    }
+}
+
+/// Counts an open file that has found the state of a transaction.
+pub(in crate::cache) fn count_open(
+    table: &mut InodeTable,
+    number: u64,
+    found: Zxid,
+    is_write_only: bool,
+) {
+    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
+    openings.all += 1;
+    openings.write_only += u32::from(is_write_only);
+    openings.newest = openings.newest.max(found);
+}
+
+/// Returns whether a retired inode shows its znode again. A bind mount of the file still leads to
+/// it, and must not depend on whether a program was reading at the moment of a rename.
+pub(in crate::cache) fn count_close(
+    table: &mut InodeTable,
+    number: u64,
+    is_write_only: bool,
+) -> bool {
+    let Some(inode) = table.inodes.get_mut(&number) else { return false };
+    inode.openings.all = inode.openings.all.saturating_sub(1);
+    inode.openings.write_only = inode.openings.write_only.saturating_sub(is_write_only.into());
+    let returns = inode.openings.all == 0
+        && inode.presence == Presence::Gone
+        && inode.replacement.is_some_and(|last| last.keeps_znode)
+        && table.retired.contains(&number);
+    if returns {
+        inode.presence = Presence::Live;
+        inode.is_superseded = false;
+    }
+    returns
+}
+
+/// Applies a replacement to the files at a path, and returns those that it has retired.
+pub(in crate::cache) fn replace(
+    table: &mut InodeTable,
+    path: &str,
+    replacement: Replacement,
+) -> Vec<Inode> {
+    let mut retired = Vec::new();
+    for number in table.paths.get(path).cloned().unwrap_or_default() {
+        let Some(inode) = table.inodes.get_mut(&number) else { continue };
+        if !inode.is_live() {
+            if let Some(last) = &mut inode.replacement {
+                last.zxid = replacement.zxid;
+                last.keeps_znode &= replacement.keeps_znode;
+            }
+        } else if !inode.shape.is_directory()
+            && inode.czxid() < replacement.zxid
+            && !inode.was_deleted_before(replacement.zxid)
+        {
+            inode.replacement = Some(replacement);
+            if inode.is_retired_by(replacement) {
+                inode.is_superseded = replacement.is_proven;
+                retired.push(inode.clone());
+                table.detach(number, Presence::Gone);
+                table.retired.insert(number);
+            }
+        }
+    }
+    retired
+}
+
+/// Takes the name from a replaced file that is not open.
+pub(in crate::cache) fn take_name(table: &mut InodeTable, number: u64) {
+    table.detach(number, Presence::Live);
+    table.retired.insert(number);
+}
+
+pub(crate) fn contains(table: &InodeTable, number: u64) -> bool {
+    table.retired.contains(&number)
+}
+
+/// Returns the inodes at a path whose watches have not ended.
+pub(crate) fn linked_at<'a>(table: &'a InodeTable, path: &str) -> impl Iterator<Item = &'a Inode> {
+    let inodes = table.paths.get(path).into_iter().flatten().filter_map(|it| table.get(*it));
+    inodes.filter(|inode| inode.is_live() || contains(table, inode.number))
+}
+
+/// Returns whether a directory must stay followed for the watchers of a retired file.
+pub(super) fn is_any_in(table: &InodeTable, directory: &Inode) -> bool {
+    let mut retired = table.retired.iter().filter_map(|number| table.get(*number));
+    directory.shape.is_directory() && retired.any(|inode| inode.parent == directory.number)
+}
+
+/// Returns the retired inodes at and below a path that keep an old file.
+pub(crate) fn within<'a>(table: &'a InodeTable, path: &str) -> impl Iterator<Item = &'a Inode> {
+    let linked = table.paths_within(path).flat_map(|path| linked_at(table, path));
+    linked.filter(|inode| !inode.is_live())
+}
+
+/// Takes the link from an inode, even from a retired one.
+pub(in crate::cache) fn dismiss(table: &mut InodeTable, number: u64) {
+    table.detach(number, Presence::Gone);
+    table.retired.remove(&number);
+}
+
+/// Ends the retired inodes at and below a path whose successors a transaction has deleted.
+pub(super) fn displace(table: &mut InodeTable, path: &str, zxid: Zxid) {
+    let ended = within(table, path).filter(|inode| !inode.is_replaced_since(zxid));
+    for number in ended.map(|inode| inode.number).collect::<Vec<_>>() {
+        dismiss(table, number);
+        table.displace(number);
+    }
+}
+
+/// Gives the inodes at a path the znode that a local exchange has created in place of theirs.
+pub(in crate::cache) fn set_stat(table: &mut InodeTable, path: &str, stat: Stat) {
+    for number in table.paths.get(path).into_iter().flatten() {
+        if let Some(inode) = table.inodes.get_mut(number).filter(|inode| inode.is_live()) {
+            inode.znode.stat = stat;
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! A descriptor that has read nothing takes the newest value, as in `exec 3< f; echo new > f; cat <&3`.
+//!
+//! But many programs call fstat(2) and then read that many bytes, and the kernel may answer that call
+//! itself. So the length is *promised* to the process that has opened the file, for a moment.
+
+use std::time::Duration;
+
+use super::{newest_content, value_for_reader};
+use crate::cache::Inode;
+use crate::caller::{Caller, is_thread_of};
+use crate::files::FileHandle;
+use crate::ops::Filesystem;
+
+/// How long a program may take from its open or fstat(2) to its first read.
+const PROMISE: Duration = Duration::from_secs(1);
+
+/// Gives an open file the newest value if it has read none. After a failure it keeps its value.
+pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
+    let Some(held) = file.state().unread_value().cloned() else { return };
+    let is_recent = file.state().promised_at.is_some_and(|at| fs.tree.now() < at + PROMISE);
+    if !fs.barriers.is_settled(file.inode) && fs.tree.is_connected() {
+        fs.barriers.settle(file.inode).await;
+    }
+    let has_changed = |inode: &&Inode| {
+        inode.is_live() && (inode.is_outdated() || inode.znode.stat.version != held.version)
+    };
+    let changed = fs.cache.inodes().get(file.inode).filter(has_changed).cloned();
+    if let Some(inode) = changed.filter(|_| fs.tree.is_connected()) {
+        let Ok(Some(content)) = Box::pin(newest_content(fs, &inode)).await else { return };
+        let value = value_for_reader(fs, &inode, content);
+        if value.data.len() != held.data.len() && is_recent && may_be_opener(caller, file).await {
+            return;
+        }
+        let mut state = file.state();
+        if state.unread_value().is_some() {
+            state.supply(value);
+        }
+    }
+    file.state().promised_at = Some(fs.tree.now());
+}
+
+/// Like [`renew`] before an fstat(2), which does not name its file.
+pub(super) async fn renew_own(fs: &Filesystem, caller: Caller, inode: u64) {
+    for file in fs.files.of(inode) {
+        let is_unread = file.state().unread_value().is_some();
+        if is_unread && may_be_opener(caller, &file).await {
+            renew(fs, caller, &file).await;
+        }
+    }
+}
+
+async fn may_be_opener(caller: Caller, file: &FileHandle) -> bool {
+    let opener = file.opening.thread;
+    [0, opener].contains(&caller.thread) || is_thread_of(caller.find_process().await, opener)
+}
+
+/// Ends the promises to a thread that opens its file again. A thread of a pool, as in Node.js, may do
+/// that for another reader.
+pub(super) fn reopened(fs: &Filesystem, caller: Caller, inode: u64, writes: bool) {
+    for file in fs.files.of(inode).iter().filter(|file| file.opening.thread == caller.thread) {
+        if writes || caller.belongs_to(caller.thread) {
+            file.state().promised_at = None;
+        }
+    }
+}
+
+/// Ends all promises, since a program has asked for the present state.
+pub(crate) fn synced(fs: &Filesystem) {
+    fs.files.all().iter().for_each(|file| file.state().promised_at = None);
+}

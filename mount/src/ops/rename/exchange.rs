@@ -1,0 +1,102 @@
+//! `RENAME_EXCHANGE` of two files or two links.
+
+use std::collections::HashMap;
+
+use fuser::Errno;
+use znodefs::{SessionId, Stat};
+
+use super::permissions::{differ, may_recreate, restrict_target, successor};
+use super::{
+    Name, drop_outdated_source, move_files, raise_barriers, renamer, store_moved, targets_of,
+};
+use crate::cache::{KernelView, Outcome};
+use crate::failure::{Result, require};
+use crate::ops::Filesystem;
+use crate::ops::privacy::adapt_to_rename;
+use crate::tree::rename::{MovedZnode, RenameOperation, exchange_files, move_subtree, new_acls};
+use crate::tree::{Shape, Target, Znode};
+
+/// Exchanges the data of two files. Returns false after concurrent changes.
+pub(super) async fn try_exchange(fs: &Filesystem, one: &Name, other: &Name) -> Result<bool> {
+    let mut sources = Vec::new();
+    let mut shapes = Vec::new();
+    let mut znodes = Vec::new();
+    for place in [one, other] {
+        let (znode, shape) = place.fetch(fs).await?.ok_or(Errno::ENOENT)?;
+        znodes.push(znode);
+        shapes.push(shape);
+        sources.extend(place.read(fs, Shape::File).await?.unwrap_or_default());
+    }
+    require(shapes[0].is_leaf() && shapes[0] == shapes[1], Errno::EINVAL)?;
+    for (place, source) in [other, one].into_iter().zip(sources.chunks_mut(1)) {
+        place.entered.iter().for_each(|directories| adapt_to_rename(fs, directories, source));
+    }
+    let [first, second] = sources.as_slice() else { return Ok(false) };
+    require(first.stat.ephemeral_owner == second.stat.ephemeral_owner, Errno::EINVAL)?;
+    let operations = exchange_files(first, second).map_err(|_| Errno::EINVAL)?;
+    let arrivals = [(one, second), (other, first)];
+    let recreation = recreation(fs, arrivals, &znodes).filter(|_| shapes[0] == Shape::File);
+    let keeps_znodes = recreation.is_none();
+    let operations = recreation.unwrap_or(operations);
+    for ((place, moved), target) in arrivals.into_iter().zip(&mut znodes) {
+        let is_due = keeps_znodes && shapes[0] == Shape::File;
+        if is_due && !restrict_target(fs, &place.path, target, moved).await? {
+            return Ok(false);
+        }
+    }
+    let mut targets = targets_of([one, other], &[], None);
+    let places = [one, other].into_iter().zip(&znodes);
+    targets.extend(places.map(|(place, znode)| Target::with_acl(&place.path, &znode.stat)));
+    let pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, other));
+    let Some(stats) = fs.tree.rename(&operations, &targets, None).await? else { return Ok(false) };
+    drop_outdated_source(fs, one, other, first);
+    drop_outdated_source(fs, other, one, second);
+    for ((path, acl), znode) in new_acls(&operations).zip(&mut znodes) {
+        znode.acl = acl.into();
+        stats.get(path).inspect(|stat| fs.cache.lock().record(Outcome::Recreated(path, **stat)));
+    }
+    exchange_inodes(&mut fs.cache.lock(), [one, other], &znodes, &stats);
+    for ((place, moved), znode) in arrivals.into_iter().zip(&znodes) {
+        fs.cache.lock().record(Outcome::AclReplaced(&place.path, &znode.acl));
+        move_files(fs, &place.path, moved, &stats);
+    }
+    drop(pending);
+    for ((place, moved), znode) in arrivals.into_iter().zip(&znodes).filter(|_| keeps_znodes) {
+        store_moved(fs, place, &znode.stat, moved).await;
+    }
+    Ok(true)
+}
+
+/// Returns the operations that delete and create both files, if their permissions require that.
+fn recreation(
+    fs: &Filesystem,
+    arrivals: [(&Name, &MovedZnode); 2],
+    targets: &[Znode],
+) -> Option<Vec<RenameOperation>> {
+    let (mut operations, mut is_needed) = (Vec::new(), false);
+    for ((place, moved), target) in arrivals.into_iter().zip(targets) {
+        if target.stat.ephemeral_owner != SessionId(0) || !may_recreate(fs, place, target) {
+            return None;
+        }
+        let successor = successor(fs, moved, target);
+        is_needed |= differ(fs, &successor, target);
+        operations.extend(move_subtree(&[successor], &place.path, None, renamer(fs)).ok()?);
+    }
+    operations.sort_by_key(|operation| matches!(operation, RenameOperation::Create { .. }));
+    is_needed.then_some(operations)
+}
+
+/// If the inode of one file was outdated, that of the other one moves alone.
+fn exchange_inodes(
+    view: &mut KernelView,
+    [one, other]: [&Name; 2],
+    znodes: &[Znode],
+    stats: &HashMap<String, Stat>,
+) {
+    let (from, to, kept) = match [one, other].map(|it| view.inodes().find(it.parent, &it.shown)) {
+        [Some(_), Some(_)] => return view.record(Outcome::Exchanged(one.dentry(), other.dentry())),
+        [Some(_), None] => (one, other, &znodes[1]),
+        [None, _] => (other, one, &znodes[0]),
+    };
+    view.renamed((from.dentry(), to.dentry()), &to.path, stats, Some(kept.acl.clone()));
+}

@@ -1,0 +1,79 @@
+//! The permissions of a file that replaces another. A multi cannot set an ACL, so a target whose mode
+//! or owner changes is deleted and created. Where that is impossible, it is restricted before it gets
+//! the data, and gets the rest afterwards.
+
+use znodefs::wire::role::rule;
+use znodefs::{Acl, Permissions};
+
+use super::Name;
+use crate::failure::Result;
+use crate::metadata::Metadata;
+use crate::metadata::permission::is_masked;
+use crate::ops::Filesystem;
+use crate::tree::rename::MovedZnode;
+use crate::tree::{Target, Znode};
+
+/// Returns the source as it is to be created in place of a target: with its own metadata, and the
+/// identities that the target admits.
+pub(super) fn successor(fs: &Filesystem, source: &MovedZnode, target: &Znode) -> MovedZnode {
+    let restricted = restricted(fs, source, &target.acl).unwrap_or_else(|| target.acl.to_vec());
+    let acl = Metadata::of(&source.acl).stored_in(entries(fs, source, &restricted));
+    MovedZnode { acl: fs.access.storable(acl, &target.acl), ..source.clone() }
+}
+
+/// Returns whether a [`successor`] has other permissions than its target.
+pub(super) fn differ(fs: &Filesystem, successor: &MovedZnode, target: &Znode) -> bool {
+    let permissions = |acl: &[Acl]| (fs.access.ownership(acl, false), fs.access.is_private(acl));
+    permissions(&successor.acl) != permissions(&target.acl)
+}
+
+/// Returns whether the mount can create a target again without losing its ACL, its rule or its lock.
+pub(super) fn may_recreate(fs: &Filesystem, place: &Name, target: &Znode) -> bool {
+    let rights = [Permissions::CREATE, Permissions::DELETE];
+    let directory = fs.cache.inode(place.parent);
+    directory.is_ok_and(|it| rights.iter().all(|right| fs.access.is_granted(&it.znode.acl, *right)))
+        && fs.access.is_granted(&target.acl, Permissions::WRITE)
+        && !target.acl.is_empty()
+        && !target.acl.iter().any(is_masked)
+        && !rule::is_top(&target.acl, &fs.tree.absolute(&place.path))
+        && fs.locks.registry().held(&place.path, &target.stat).is_none()
+}
+
+/// Returns the ACL whose entries a replaced file has. Only one that is private to this host is widened.
+pub(super) fn entries<'a>(fs: &Filesystem, source: &'a MovedZnode, target: &'a [Acl]) -> &'a [Acl] {
+    let is_opened = fs.access.is_private(target) && !source.acl.iter().any(is_masked);
+    if is_opened { &source.acl } else { target }
+}
+
+/// Returns a target's ACL without the permissions that the source lacks, if it has any.
+fn restricted(fs: &Filesystem, source: &MovedZnode, target: &[Acl]) -> Option<Vec<Acl>> {
+    let [before, wanted] =
+        [target, &source.acl].map(|acl| u32::from(fs.access.ownership(acl, false).permissions));
+    let is_secret = fs.access.is_private(&source.acl) && !fs.access.is_private(target);
+    let wanted = if is_secret { 0o600 } else { wanted };
+    ((is_secret || before & !wanted & 0o044 != 0) && !target.is_empty()).then(|| {
+        let acl = fs.access.with_mode(target, &[], libc::S_IFREG | before & (wanted | 0o700));
+        fs.access.storable(acl, target)
+    })
+}
+
+/// Restricts a target that stays the same znode, since a later change would let other users read a
+/// secret first. Returns false if the source has changed.
+pub(super) async fn restrict_target(
+    fs: &Filesystem,
+    path: &str,
+    target: &mut Znode,
+    source: &MovedZnode,
+) -> Result<bool> {
+    let Some(acl) = restricted(fs, source, &target.acl) else { return Ok(true) };
+    // The target stays restricted if the rename fails.
+    if !Target::with_acl(&source.path, &source.stat).is_current(&fs.tree).await? {
+        return Ok(false);
+    }
+    // If the mode cannot be stored, `store_moved` logs that.
+    let znode = Target::new(path, &target.stat);
+    if let Ok(Some(stat)) = fs.tree.update_acl(&znode, &acl, Some(target.stat.aversion)).await {
+        (target.acl, target.stat.aversion) = (acl.into(), stat.aversion);
+    }
+    Ok(true)
+}
