@@ -178,7 +178,7 @@ impl Filesystem {
     pub fn now(&self) -> Duration { self.tree.now() }
     pub fn asking(&self) -> Moment { self.cache.moment() }
     pub fn has_lost_its_name(&self, inode: u64) -> bool { cacheable::has_lost_its_name(self, inode) }
-    pub fn take_old_name(&self, caller: Caller, inode: u64) -> bool { crate::ops::moved::take_old_name(self, caller, inode) }
+    pub fn take_old_name(&self, _caller: Caller, inode: u64) -> bool { self.cache.lock().transit().has_old_name(inode) }
     pub fn is_caching(&self) -> bool { self.cache.lock().answers().is_caching() }
     pub fn is_current(&self, asked: Moment, inode: u64) -> bool
         { self.cache.lock().is_current(asked, inode) }
@@ -221,7 +221,7 @@ impl Filesystem {
         { self.change(caller, from.0, Call::Rename { name: from.1.into(), new_parent: to.0, new_name: to.1.into(), kind }).await }
 
     pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
-        { errno(cacheable::opendir(self, caller, inode).await) }
+        { match errno(Box::pin(route::answer_program(self, caller, inode, &Call::OpenDirectory)).await)? { Answer::OpenedDirectory(opened) => Ok(opened), _ => Err(Errno::EIO) } }
     pub async fn readdir(&self, handle: u64, offset: u64, add: impl FnMut(&DirectoryEntry) -> bool) -> Result<Option<u64>>
         { errno(self.listings.read(handle, offset, add).await) }
     pub async fn fsyncdir(&self, inode: u64) -> Result<()>
@@ -309,6 +309,8 @@ impl CacheableRequests {
         { match self.call(caller, parent, Call::Lookup(name.into())).await? { Answer::Entry(entry) => Ok(entry), _ => Err(Errno::EIO) } }
     pub async fn stat(&self, caller: Caller, inode: u64) -> Result<(FileAttr, Duration)>
         { match self.call(caller, inode, Call::GetAttributes(None)).await? { Answer::Attributes(found) => Ok(found), _ => Err(Errno::EIO) } }
+    pub async fn access(&self, caller: Caller, inode: u64, wanted: u16) -> Result<()>
+        { self.call(caller, inode, Call::Access(wanted)).await.map(drop) }
     pub async fn setattr(&self, caller: Caller, inode: u64, change: AttributeChange) -> Result<()>
         { self.call(caller, inode, Call::SetAttributes(None, change)).await.map(drop) }
     pub async fn mkdir(&self, caller: Caller, (parent, name): Name<'_>, mode: u32) -> Result<LookupOutcome>

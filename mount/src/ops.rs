@@ -151,5 +151,8 @@ impl Filesystem {
     /// `FORGET`.
     pub fn forget(&self, inode: u64, lookups: u64) {
         self.cache.lock().forget(inode, lookups, self.tree.is_connected());
+        if self.cache.inodes().get(inode).is_none() {
+            self.repetitions.forget(inode);
+        }
     }
 }

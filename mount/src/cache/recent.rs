@@ -26,14 +26,9 @@ pub(crate) enum Act {
     LookedUp,
     /// The same for the fstat(2) after an open. Cached attributes may have an equally old ACL.
     Opened,
-    /// Its request was answered with `ESTALE`, after which the kernel looks up the path again. If it
-    /// then opens the same inode, it holds that without a name. The kernel always repeats the call,
-    /// so this needs no time limit and cannot be wrong.
+    /// Only in the state of a take-over, where earlier releases add it to [`Act::Repeats`].
     FoundStale,
-    /// The kernel repeats its system call after `ESTALE`, and has come to this inode. An open ends
-    /// the repetition; no request shows the end of a stat(2). If the inode has lost its name too, a
-    /// repetition that takes over a second fails with `ESTALE`, and a new call within a second of
-    /// such a stat(2) sees the removed inode.
+    /// Only in the state of a take-over: its request about this inode has got `ESTALE`.
     Repeats,
     /// It has created something in this directory, so a name that no event has reported counts as
     /// free. If the thread only looks, it misses a znode that the mount may not read, as it would
@@ -41,10 +36,6 @@ pub(crate) enum Act {
     CreatedIn,
     /// The same for a directory that it has created.
     CreatedDirectory,
-    /// Its lookup may have begun below the old name of a renamed directory, which can expire before
-    /// the request that completes the call. A wrong guess makes the kernel repeat a call.
-    #[serde(skip)]
-    FoundByOldName,
 }
 
 /// The last act of each kind by thread.
@@ -73,13 +64,8 @@ impl Recent {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX.get() {
             // Keep the acts that affect correctness; the rest only save requests.
-            let matters = |act| {
-                matches!(
-                    act,
-                    Act::FoundBySuffix | Act::FoundStale | Act::Repeats | Act::FoundByOldName
-                )
-            };
-            let mut kept: Vec<_> = entries.drain().filter(|((_, act), _)| matters(*act)).collect();
+            let mut kept: Vec<_> =
+                entries.drain().filter(|((_, act), _)| *act == Act::FoundBySuffix).collect();
             kept.sort_by_key(|(_, Entry(_, time, _))| Reverse(*time));
             entries.extend(kept.into_iter().take(ENTRIES_MAX.get() / 2));
         }
@@ -88,25 +74,6 @@ impl Recent {
 
     pub(crate) fn has(&self, thread: u32, act: Act, inode: u64, now: Duration) -> bool {
         self.0.lock().get(&(thread, act)).and_then(|last| last.moment(act, inode, now)).is_some()
-    }
-
-    /// Like [`Recent::has`] for any inode.
-    pub(crate) fn has_any(&self, thread: u32, act: Act, now: Duration) -> bool {
-        self.0.lock().get(&(thread, act)).and_then(|last| last.moment(act, last.0, now)).is_some()
-    }
-
-    /// Gives the thread's entry, if it has one, another inode.
-    pub(crate) fn redirect(&self, thread: u32, act: Act, inode: u64) {
-        if let Some(entry) = self.0.lock().get_mut(&(thread, act)) {
-            entry.0 = inode;
-        }
-    }
-
-    /// Starts the time of the thread's entry, if it has one, again.
-    pub(crate) fn prolong(&self, thread: u32, act: Act, now: Duration) {
-        if let Some(entry) = self.0.lock().get_mut(&(thread, act)) {
-            entry.1 = now;
-        }
     }
 
     /// Removes the thread's entry, and returns its moment if it is recent and for this inode.
@@ -121,15 +88,21 @@ impl Recent {
             && entries.remove(&(thread, act)).is_some()
     }
 
-    pub(crate) fn save(&self) -> SavedRecent {
+    /// The format also has the `refusals` that the kernel is about to repeat: thread, inode and time.
+    pub(crate) fn save(&self, refusals: Vec<(u32, u64, Duration)>, asked: Moment) -> SavedRecent {
         let mut entries = self.0.lock().clone();
-        // The format has no such act.
-        entries.retain(|(_, act), _| *act != Act::FoundByOldName);
+        for (thread, inode, time) in refusals {
+            entries.insert((thread, Act::Repeats), Entry(inode, time, asked));
+        }
         SavedRecent(entries)
     }
 
-    pub(crate) fn load(&self, saved: SavedRecent) {
-        *self.0.lock() = saved.0;
+    /// Returns the refusals.
+    pub(crate) fn load(&self, SavedRecent(mut entries): SavedRecent) -> Vec<(u32, u64, Duration)> {
+        let refusals = entries.extract_if(|(_, act), _| *act == Act::Repeats);
+        let refusals = refusals.map(|((thread, _), it)| (thread, it.0, it.1)).collect();
+        *self.0.lock() = entries;
+        refusals
     }
 }
 
@@ -162,12 +135,12 @@ mod tests {
     fn the_table_is_limited_and_keeps_what_costs_more_than_time() {
         let (lookups, asked) = (Recent::default(), Journal::default().now());
         let now = Duration::from_secs(100);
-        lookups.record(1, Act::FoundStale, 10, asked, Duration::ZERO);
+        lookups.record(1, Act::FoundBySuffix, 10, asked, Duration::ZERO);
         for thread in 0..10_000 {
             lookups.record(thread, Act::LookedUp, 10, asked, now);
         }
         assert!(lookups.0.lock().len() <= ENTRIES_MAX.get());
-        let ended = [11, 10, 10].map(|inode| lookups.end(1, Act::FoundStale, inode));
+        let ended = [11, 10, 10].map(|inode| lookups.end(1, Act::FoundBySuffix, inode));
         assert_eq!(ended, [false, true, false]);
     }
 }

@@ -16,7 +16,7 @@ use tokio::io::unix::AsyncFd;
 
 use super::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use super::system_call::{
-    has_path_argument, is_removing, only_creates, removal_call, wants_process_lock,
+    has_path_argument, is_removing, only_creates, only_reads, removal_call, wants_process_lock,
 };
 use super::{Caller, exists, inode_of, is_thread_of, number_of, numbers_in};
 use super::{mounts, stat_of, status_of, warn_invisible};
@@ -133,6 +133,10 @@ impl Processes for Proc {
 
     fn only_creates(&self, thread: u32) -> Option<bool> {
         only_creates(thread)
+    }
+
+    fn only_reads(&self, thread: u32) -> bool {
+        only_reads(thread)
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {

@@ -85,6 +85,11 @@ pub trait Processes: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a thread is seen to wait in a call with a path that changes nothing.
+    fn only_reads(&self, _thread: u32) -> bool {
+        false
+    }
+
     /// Returns whether a thread's command line shows that it removes a name.
     fn is_removing(&self, thread: u32, name: &str) -> bool;
 

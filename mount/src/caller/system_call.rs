@@ -48,40 +48,73 @@ impl SystemCall {
         }
     }
 
-    fn only_creates(&self) -> bool {
-        match self.number {
-            libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat | libc::SYS_linkat => true,
-            libc::SYS_bind => true,
-            #[cfg(target_arch = "x86_64")]
-            libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink | libc::SYS_link => true,
-            _ => false,
-        }
-    }
-
-    /// Covers the calls whose requests are the same with a descriptor.
-    fn has_path_argument(&self) -> bool {
+    /// Returns `None` for a call with only a descriptor, and for one that is not known here.
+    fn path_call(&self) -> Option<PathCall> {
+        use PathCall::{ChangesName, Creates, Examines, Opens, SetsAttributes};
         let argument = |index: usize| self.arguments.get(index).copied().unwrap_or_default();
         let has_path =
             |flags| argument(1) != 0 && argument(flags) as i32 & libc::AT_EMPTY_PATH == 0;
-        match self.number {
-            libc::SYS_fchmodat | libc::SYS_truncate => true,
-            libc::SYS_setxattr | libc::SYS_lsetxattr => true,
-            libc::SYS_removexattr | libc::SYS_lremovexattr => true,
-            libc::SYS_fchownat => has_path(4),
-            libc::SYS_utimensat => has_path(3),
+        let opens = |flags| {
+            let changing = libc::O_ACCMODE | libc::O_CREAT | libc::O_TRUNC;
+            Opens { only_reads: argument(flags) as i32 & changing == libc::O_RDONLY }
+        };
+        Some(match self.number {
+            libc::SYS_statx if has_path(2) => Examines,
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            libc::SYS_newfstatat if has_path(3) => Examines,
+            libc::SYS_faccessat2 if has_path(3) => Examines,
+            libc::SYS_faccessat | libc::SYS_chdir => Examines,
+            libc::SYS_fchmodat | libc::SYS_truncate => SetsAttributes,
+            libc::SYS_setxattr | libc::SYS_lsetxattr => SetsAttributes,
+            libc::SYS_removexattr | libc::SYS_lremovexattr => SetsAttributes,
+            libc::SYS_fchownat if has_path(4) => SetsAttributes,
+            libc::SYS_utimensat if has_path(3) => SetsAttributes,
+            libc::SYS_openat => opens(2),
+            libc::SYS_openat2 => Opens { only_reads: false },
+            libc::SYS_execve => Opens { only_reads: true },
+            libc::SYS_unlinkat | libc::SYS_renameat2 => ChangesName,
+            libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat => Creates,
             #[cfg(target_arch = "x86_64")]
-            libc::SYS_chmod | libc::SYS_chown | libc::SYS_lchown => true,
-            _ => false,
-        }
+            older => match older {
+                libc::SYS_stat | libc::SYS_lstat | libc::SYS_access => Examines,
+                libc::SYS_chmod | libc::SYS_chown | libc::SYS_lchown => SetsAttributes,
+                libc::SYS_open => opens(1),
+                libc::SYS_unlink | libc::SYS_rmdir => ChangesName,
+                libc::SYS_rename | libc::SYS_renameat => ChangesName,
+                libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink => Creates,
+                _ => return None,
+            },
+            #[cfg(not(target_arch = "x86_64"))]
+            _ => return None,
+        })
     }
 }
 
+/// What a system call does with its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PathCall {
+    Examines,
+    SetsAttributes,
+    Opens { only_reads: bool },
+    ChangesName,
+    Creates,
+}
+
+fn path_call(thread: u32) -> Option<PathCall> {
+    SystemCall::of(thread)?.path_call()
+}
+
+/// Covers the calls whose requests are the same with a descriptor.
 pub(super) fn has_path_argument(thread: u32) -> bool {
-    SystemCall::of(thread).is_some_and(|call| call.has_path_argument())
+    matches!(path_call(thread), Some(PathCall::Examines | PathCall::SetsAttributes))
 }
 
 pub(super) fn only_creates(thread: u32) -> Option<bool> {
-    SystemCall::of(thread).map(|call| call.only_creates())
+    path_call(thread).map(|call| call == PathCall::Creates)
+}
+
+pub(super) fn only_reads(thread: u32) -> bool {
+    matches!(path_call(thread), Some(PathCall::Examines | PathCall::Opens { only_reads: true }))
 }
 
 pub(super) fn wants_process_lock(thread: u32) -> bool {

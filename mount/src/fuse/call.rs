@@ -15,7 +15,7 @@ use crate::ops::directories::ListingValidity;
 use crate::ops::files::Opened;
 use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
-use crate::ops::moved::Reach;
+use crate::ops::moved::Request;
 use crate::ops::rename::RenameKind;
 
 /// Adds an entry to a reply, and returns whether that is full.
@@ -74,22 +74,16 @@ impl Call {
         }
     }
 
-    /// Returns how a program may have reached the inode; `None` if the call follows a renamed
-    /// inode by itself.
-    pub(crate) fn reach(&self) -> Option<Reach> {
+    /// Returns its row in the table of refusals; `None` for a lookup, whose result decides, and for
+    /// calls that certainly come by a descriptor.
+    pub(crate) fn request(&self, inode: u64) -> Option<Request> {
         match self {
-            Call::GetAttributes(None)
-            | Call::SetAttributes(..)
-            | Call::GetXattr(_)
-            | Call::SetXattr(..) => Some(Reach::PathOrDescriptor),
-            Call::Access(_)
-            | Call::ReadLink
-            | Call::Open(_)
-            | Call::OpenDirectory
-            | Call::Unlink(_)
-            | Call::Rmdir(_)
-            | Call::Rename { .. } => Some(Reach::Path),
-            _ => self.created_name().map(|_| Reach::Path),
+            Call::SetAttributes(..) | Call::SetXattr(..) => Some(Request::SetAttributes),
+            _ if self.mutation(inode).is_some() => Some(Request::Change),
+            Call::Open(_) | Call::OpenDirectory => Some(Request::Open),
+            Call::GetAttributes(None) | Call::Access(_) => Some(Request::Attributes),
+            Call::ReadLink | Call::GetXattr(_) => Some(Request::Passing),
+            _ => None,
         }
     }
 

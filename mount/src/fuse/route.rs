@@ -18,8 +18,9 @@ use crate::failure::Result;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::ops::cacheable::{self, LookupOutcome};
+use crate::ops::moved::Arrival;
 use crate::ops::{
-    Filesystem, attributes, create, files, lifetimes, locking, lookup, moved, remove, rename, xattr,
+    Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
 };
 use crate::tree::catch_up::as_one_call;
 
@@ -136,20 +137,21 @@ pub(crate) async fn answer_program(
     inode: u64,
     call: &Call,
 ) -> Result<Answer> {
-    let answer = || answer_from_tree(fs, caller, inode, call);
+    let arrival = Arrival::new(fs, caller);
+    let answer = || answer_from_tree(fs, caller, &arrival, inode, call);
     let once = async {
         if fs.tree.behavior().fresh && call.reads_tree() {
             Box::pin(fs.tree.catch_up_together()).await?;
         }
-        let Some(reach) = call.reach() else { return answer().await };
+        let Some(request) = call.request(inode) else { return answer().await };
         let Some(mutation) = call.mutation(inode) else {
-            return moved::read(fs, caller, inode, reach, answer).await;
+            return arrival.read(request, inode, answer).await;
         };
         let inodes = match call {
             Call::Rename { new_parent, .. } => &[inode, *new_parent][..],
             _ => &[inode],
         };
-        let change = Box::pin(moved::change(fs, caller, inodes, reach, answer));
+        let change = Box::pin(arrival.change(request, inodes, answer));
         lifetimes::guard(fs, caller, mutation, change).await
     };
     as_one_call(once).await
@@ -160,20 +162,14 @@ pub(crate) async fn answer_program(
 async fn answer_from_tree(
     fs: &Filesystem,
     caller: Caller,
+    arrival: &Arrival<'_>,
     inode: u64,
     call: &Call,
 ) -> Result<Answer> {
     let done = |()| Answer::Done;
     let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
     match call {
-        Call::Lookup(name) => {
-            let attempt = || {
-                let found =
-                    Box::pin(moved::look_up(fs, caller, lookup::lookup(fs, caller, inode, name)));
-                cacheable::looked_up(fs, caller, (inode, name), found)
-            };
-            moved::spare_creations(fs, caller, inode, attempt).await.map(Answer::Entry)
-        }
+        Call::Lookup(name) => arrival.look_up(inode, name).await.map(Answer::Entry),
         Call::GetAttributes(handle) => {
             cacheable::stat(fs, caller, inode, *handle).await.map(Answer::Attributes)
         }
@@ -182,10 +178,7 @@ async fn answer_from_tree(
                 Box::pin(attributes::setattr(fs, caller, inode, *handle, *change)).await?;
             Ok(Answer::Attributes((changed, Duration::ZERO)))
         }
-        Call::Access(wanted) => {
-            lookup::access(fs, caller, inode, *wanted).await?;
-            cacheable::check_name(fs, caller, inode).map(done)
-        }
+        Call::Access(wanted) => lookup::access(fs, caller, inode, *wanted).await.map(done),
         Call::ReadLink => lookup::readlink(fs, inode).await.map(Answer::Data),
         Call::Mknod(name, _) | Call::Mkdir(name, _) | Call::Symlink(name, _) => {
             let name = (inode, name.as_os_str());
@@ -216,7 +209,7 @@ async fn answer_from_tree(
                 .await
                 .map(done)
         }
-        Call::Open(flags) => cacheable::open(fs, caller, inode, *flags).await.map(Answer::Opened),
+        Call::Open(flags) => arrival.open(inode, *flags).await.map(Answer::Opened),
         Call::Read { handle, offset, length } => {
             let file = file(handle)?;
             files::unread::renew(fs, caller, &file).await;
@@ -232,9 +225,7 @@ async fn answer_from_tree(
             release(fs, *handle).await;
             Ok(Answer::Done)
         }
-        Call::OpenDirectory => {
-            Box::pin(cacheable::opendir(fs, caller, inode)).await.map(Answer::OpenedDirectory)
-        }
+        Call::OpenDirectory => Box::pin(arrival.opendir(inode)).await.map(Answer::OpenedDirectory),
         Call::ReadDirectory { handle, offset, add } => {
             fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)
         }

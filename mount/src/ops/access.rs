@@ -107,6 +107,11 @@ impl Access {
         self.options.allow_root && !self.options.allow_other
     }
 
+    /// Returns whether other users have access, so that the kernel checks permissions itself.
+    pub(super) fn is_shared(&self) -> bool {
+        self.options.allow_root || self.options.allow_other
+    }
+
     pub(super) fn has_credentials(&self) -> bool {
         !self.identities.is_empty()
     }

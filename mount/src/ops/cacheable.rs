@@ -9,14 +9,11 @@ use fuser::{Errno, FileAttr};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::{self, LookupReply, seen_by};
-use super::moved::{
-    Reach, check_path, end_repetition, is_by_path, record_act, refuse, take_old_name,
-};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
-use crate::failure::{Failure, Result};
+use crate::failure::Result;
 use crate::naming::has_suffix;
 
 /// Practically unlimited: 34 years.
@@ -60,37 +57,20 @@ pub(crate) async fn entry(
     work: impl Future<Output = Result<LookupReply>>,
 ) -> Result<LookupOutcome> {
     let asked = fs.cache.moment();
-    let is_by_old_name = take_old_name(fs, caller, name.0);
-    let directory = || fs.cache.inodes().get(name.0).map(|inode| inode.path.clone());
-    let before = directory();
-    let found = work.await;
-    let is_by_old_name = is_by_old_name || directory() != before;
-    match found {
+    match work.await {
         Ok(mut entry) => {
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
             let asked = entry.as_of.unwrap_or(asked);
             let number = entry.attributes.ino.0;
             fs.recent.record(caller.thread, Act::LookedUp, number, asked, fs.tree.now());
-            fs.recent.redirect(caller.thread, Act::Repeats, number);
             if name.1.to_str().is_some_and(has_suffix) {
                 fs.recent.record(caller.thread, Act::FoundBySuffix, number, asked, fs.tree.now());
             } else {
                 fs.recent.end(caller.thread, Act::FoundBySuffix, number);
             }
-            if is_by_old_name {
-                record_act(fs, caller, Act::FoundByOldName, number);
-                return Ok(LookupOutcome::Found(entry, Validity::default()));
-            }
             Ok(LookupOutcome::Found(entry, entry_validity(fs, asked, name, number)))
         }
-        Err(failure) if failure.errno() == Errno::ENOENT => {
-            check_name(fs, caller, name.0)?;
-            if is_by_old_name {
-                record_act(fs, caller, Act::FoundByOldName, name.0);
-            }
-            check_path(fs, caller, name.0, Reach::Path).await?;
-            Ok(LookupOutcome::Absent)
-        }
+        Err(failure) if failure.errno() == Errno::ENOENT => Ok(LookupOutcome::Absent),
         Err(failure) => Err(failure),
     }
 }
@@ -112,24 +92,6 @@ pub(crate) fn entry_validity(
         }
         false => Validity::default(),
     }
-}
-
-/// Fails with `ESTALE` if the kernel may have reached an inode by a name that it has not expired
-/// yet, so that no program sees a change and then the state before an earlier one. The kernel then
-/// looks up the whole path again, but only once.
-pub(crate) fn check_name(fs: &Filesystem, caller: Caller, inode: u64) -> Result<()> {
-    let repeats = || fs.recent.has(caller.thread, Act::Repeats, inode, fs.tree.now());
-    if !has_lost_its_name(fs, inode) || repeats() {
-        return Ok(());
-    }
-    Err(refuse_as_stale(fs, caller, inode))
-}
-
-/// The kernel repeats a system call only once, whichever of its requests has failed. With
-/// `allow_other`, an open begins with a request for the attributes.
-fn refuse_as_stale(fs: &Filesystem, caller: Caller, inode: u64) -> Failure {
-    record_act(fs, caller, Act::FoundStale, inode);
-    refuse(fs, caller, &[inode])
 }
 
 pub(crate) fn has_lost_its_name(fs: &Filesystem, inode: u64) -> bool {
@@ -195,10 +157,6 @@ pub(crate) async fn attributes(
     let attributes = lookup::getattr(fs, inode).await?;
     files::show_appends_to(fs, caller, inode).await;
     let attributes = seen_by(fs, caller, handle, attributes).await;
-    // fstat(2) does not name its file either, and is not repeated.
-    if handle.is_none() && has_lost_its_name(fs, inode) && is_by_path(fs, caller, inode).await {
-        check_name(fs, caller, inode)?;
-    }
     Ok((attributes, attributes_validity(fs, &fs.cache.lock(), asked, inode)))
 }
 
@@ -212,14 +170,11 @@ async fn end_with_open<T>(
     fs.recent.take(caller.thread, Act::LookedUp, inode, fs.tree.now());
     let asked = fs.cache.moment();
     let opened = open.await?;
-    // An open ends its system call, so the thread's next request is not a repetition.
-    end_repetition(fs, caller);
     fs.recent.record(caller.thread, Act::Opened, inode, asked, fs.tree.now());
     Ok(opened)
 }
 
-/// `OPEN`. After `ESTALE` the kernel looks up the name again. If it returns with the same inode,
-/// the caller holds the file without its name.
+/// `OPEN`.
 pub(crate) async fn open(
     fs: &Filesystem,
     caller: Caller,
@@ -227,28 +182,12 @@ pub(crate) async fn open(
     flags: i32,
 ) -> Result<Opened> {
     let open = async {
-        let was_stale = fs.recent.end(caller.thread, Act::FoundStale, inode);
-        let was_reached = fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
         if fs.access.open_mode(flags).is_plain_read()
             && let Ok(file) = fs.cache.live_inode(inode)
         {
             fs.prefetcher.file_read(&file).map(tokio::spawn);
         }
-        let opened = files::open(fs, caller, inode, flags).await;
-        match opened {
-            Err(failure) if failure.errno() != Errno::ESTALE => Err(failure),
-            // It was renamed.
-            Err(failure) if fs.cache.live_inode(inode).is_ok() => Err(failure),
-            // It was removed since its lookup, and what was last read of it may be old.
-            Err(_) if was_reached && !was_stale && fs.tree.behavior().fresh => {
-                Err(Errno::ENOENT.into())
-            }
-            Err(_) if was_stale || was_reached => {
-                files::open_removed(fs, caller, inode, flags).await
-            }
-            Err(_) => Err(refuse_as_stale(fs, caller, inode)),
-            opened => opened,
-        }
+        files::open(fs, caller, inode, flags).await
     };
     end_with_open(fs, caller, inode, open).await
 }
@@ -280,7 +219,6 @@ pub(crate) async fn opendir(
         } else if fs.cache.lock().may_be_deleted(&inode.path) {
             lookup::getattr(fs, number).await?;
         }
-        check_name(fs, caller, number)?;
         crate::failure::require(inode.shape.is_directory(), Errno::ENOTDIR)?;
         fs.access.check(caller, &inode, super::access::want::READ).await?;
         fs.prefetcher.directory_opened(caller.thread, &inode.path);

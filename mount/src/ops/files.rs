@@ -11,8 +11,8 @@ use znodefs::{ErrorCode, Zxid};
 
 use super::access::want;
 use super::lifetimes::is_of_other_holder;
+use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
-use super::moved::refresh;
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::view::{moved, replaced};

@@ -1,5 +1,7 @@
 //! Names and their attributes: `LOOKUP`, `GETATTR`, `ACCESS` and `READLINK`.
 
+pub(super) mod refresh;
+
 use std::ffi::OsStr;
 use std::time::Duration;
 
@@ -10,7 +12,6 @@ use znodefs::{ErrorCode, SessionId, path};
 
 use super::access::{Ownership, want};
 use super::lifetimes::{find_stand_in, fits, holds};
-use super::moved::{self, Reach};
 use super::{Filesystem, area};
 use crate::cache::inode_table::retired;
 use crate::cache::recent::Act;
@@ -53,8 +54,7 @@ pub(crate) async fn lookup(
         Some(entry(fs, &mut view, &inode))
     };
     let request = || request_entry(fs, caller, parent, name);
-    let found =
-        fs.tree.or_known(moved::read(fs, caller, parent, Reach::Passing, request), known).await;
+    let found = fs.tree.or_known(following(fs, parent, request), known).await;
     if found.as_ref().is_err_and(|failure| failure.errno() == Errno::ENOENT)
         && let Some(stand_in) = find_stand_in(fs, caller, (parent, name)).await
     {
@@ -64,6 +64,23 @@ pub(crate) async fn lookup(
         return Ok(reply);
     }
     found
+}
+
+/// Makes a read, and makes it again if it has missed its znode because of a rename.
+pub(super) async fn following<T, F: Future<Output = Result<T>>>(
+    fs: &Filesystem,
+    inode: u64,
+    read: impl Fn() -> F,
+) -> Result<T> {
+    let znode = || fs.cache.inodes().get(inode).map(|it| (it.path.clone(), it.czxid()));
+    loop {
+        let before = znode();
+        match read().await {
+            Err(it) if matches!(it.errno(), Errno::ENOENT | Errno::ESTALE) && znode() != before => {
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Returns whether the last known state of an inode may be shown: no program here can know of a later
@@ -149,13 +166,12 @@ async fn request_entry(
         FileName::Status | FileName::Creation(..) => return Err(Errno::ENOENT.into()),
     };
     let znode = znode.filter(|znode| !znode.is_abandoned()).ok_or(Errno::ENOENT)?;
-    add_entry(fs, caller, (&directory, dentry), (&path, shape, znode)).await
+    add_entry(fs, (&directory, dentry), (&path, shape, znode)).await
 }
 
 /// Gives the kernel a name for a znode. Without a shape, the znode decides.
 async fn add_entry(
     fs: &Filesystem,
-    caller: Caller,
     (directory, dentry): (&Inode, Dentry<'_>),
     (path, shape, znode): (&str, Option<Shape>, Znode),
 ) -> Result<LookupReply> {
@@ -172,13 +188,6 @@ async fn add_entry(
     let mut view = fs.cache.lock();
     require(!view.transit().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
     let shape = shape.unwrap_or_else(|| shape_of(&view));
-    // With two names for one inode, the kernel would end a rename between them itself.
-    if let Some(moved) = view.transit().unexpired_at(path, shape, &znode.stat)
-        && !moved::repeats(fs, caller)
-    {
-        drop(view);
-        return Err(moved::refuse(fs, caller, &[moved]));
-    }
     let inode = view.add_lookup(dentry, shape, path, znode);
     Ok(entry(fs, &mut view, &inode))
 }

@@ -1,296 +1,333 @@
-//! Calls about inodes that another client has renamed or removed, perhaps before the mount has heard
-//! of it. Descriptors and working directories follow the inode, but a path must not lead to it through
-//! its old name: such a call gets `ESTALE`, and the kernel resolves the path again.
+//! Requests about inodes that another client has renamed or removed.
+//!
+//! A runs `mv f f.bak`, and then B runs `echo new > f`. The kernel on B may still have the name `f`,
+//! and its request names only the inode. A descriptor must follow that inode, but a path must not. So
+//! the request gets `ESTALE`, and the kernel resolves the path again.
+//!
+//! [`policy`] decides which requests are refused. This file gathers its inputs and acts on it.
 
+mod policy;
 pub(super) mod repetitions;
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::ErrorCode::{NoAuth, NoNode};
+use znodefs::ErrorCode::NoNode;
 use znodefs::client::Operations;
 
 use super::Filesystem;
-use super::cacheable::LookupOutcome;
-use super::files::prove_rename;
-use super::lookup::{LookupReply, update_inode};
-use crate::cache::Inode;
-use crate::cache::recent::Act;
-use crate::cache::view::moved::{move_late_inodes, unproven};
+use super::cacheable::{self, LookupOutcome, Validity, has_lost_its_name};
+use super::directories::ListingValidity;
+use super::files::{self, Opened};
+use super::lookup::refresh::{NO_INODE, refresh_all};
+use super::lookup::{self, following};
+use crate::cache::view::moved::{LATE_REQUEST, expect_late_requests, unproven};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
-use crate::failure::{Failure, Result, Unless};
+use crate::failure::{Failure, Result};
+pub(crate) use policy::Request;
+use policy::{Name, Refuse};
+use repetitions::{Purpose, Reached, Repetition};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
 const ATTEMPTS_MAX: usize = 100;
 
-/// The waiting thread may itself hold the lock of the directory, which the expiry needs.
+/// The waiting thread may itself hold the lock of a directory, which the expiry needs.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Stands for an outdated file that the kernel has not seen.
-pub(super) const NO_INODE: u64 = 0;
-
-/// How a program may have reached the inode of a call.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reach {
-    /// By a path, which the kernel resolves again after `ESTALE`.
-    Path,
-    /// Perhaps by a descriptor, for which the program would get that error.
-    PathOrDescriptor,
-    /// It is only on the way: a later request completes the system call.
-    Passing,
+/// A request of the kernel, with the repetition that its thread had when it arrived. Neither the time
+/// that it takes nor a later refusal of another caller with thread 0 changes that.
+pub(crate) struct Arrival<'a> {
+    fs: &'a Filesystem,
+    caller: Caller,
+    time: Duration,
+    repetition: Repetition,
 }
 
-/// Makes a call that changes nothing, and makes it again if it has missed its znode because of a rename.
-pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
-    fs: &Filesystem,
-    caller: Caller,
-    inode: u64,
-    reach: Reach,
-    call: impl Fn() -> F,
-) -> Result<T> {
-    let znode = || fs.cache.inodes().get(inode).map(|it| (it.path.clone(), it.czxid()));
-    if caller.thread != 0 && fs.repetitions.has_gone_on(caller.thread, inode) {
-        // A repeated call also asks for the attributes of the directories on its way.
-        let is_new = || !fs.repetitions.has_reached(caller.thread, inode, fs.tree.now());
-        if reach == Reach::Path || has_old_name(fs, inode) && is_new() {
-            end_repetition(fs, caller);
-        }
+impl Arrival<'_> {
+    pub(crate) fn new(fs: &Filesystem, caller: Caller) -> Arrival<'_> {
+        Arrival { fs, caller, time: fs.tree.now(), repetition: fs.repetitions.of(caller.thread) }
     }
-    if reach == Reach::PathOrDescriptor && repeats(fs, caller) {
-        wait_for_expiry(fs, inode).await;
-    }
-    loop {
-        check_path(fs, caller, inode, reach).await?;
-        let before = znode();
-        let may_refuse = reach == Reach::Path && !repeats(fs, caller);
-        let failure = match call().await {
-            Ok(result) => return Ok(result),
-            Err(failure) => failure,
+
+    /// Makes a call that changes nothing.
+    pub(crate) async fn read<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: Request,
+        inode: u64,
+        call: impl Fn() -> F,
+    ) -> Result<T> {
+        let was_removed = has_lost_its_name(self.fs, inode);
+        // A refusal is wrapped, since it must not pass for a znode that the call has missed.
+        let attempt = || async {
+            match self.check(request, inode, self.name(request, inode), &[inode]).await {
+                Ok(()) => call().await.map(Ok),
+                Err(refusal) => Ok(Err(refusal)),
+            }
         };
-        let has_missed = matches!(failure.errno(), Errno::ENOENT | Errno::ESTALE);
-        if !has_missed || znode() == before {
-            return Err(failure);
+        let result = match following(self.fs, inode, attempt).await {
+            Ok(Err(refusal)) => return Err(refusal),
+            result => result.flatten(),
+        };
+        let has_found_removal = match request {
+            Request::Open => matches!(result, Err(Failure::Outdated(_))),
+            _ => !was_removed && has_lost_its_name(self.fs, inode),
+        };
+        if has_found_removal {
+            self.check(request, inode, Name::Removed, &[inode]).await?;
         }
-        if may_refuse {
-            return Err(refuse(fs, caller, &[inode]));
+        if request == Request::Open {
+            self.fs.repetitions.end(self.caller.thread);
         }
+        result
     }
-}
 
-/// Waits until the kernel cannot reach an inode by an old name. No request shows where a repeated
-/// stat(2) ends, so the thread's next call could not be refused.
-async fn wait_for_expiry(fs: &Filesystem, inode: u64) {
-    let deadline = fs.tree.now() + EXPIRY_WAIT_MAX;
-    while has_old_name(fs, inode) && fs.tree.now() < deadline {
-        fs.tree.sleep(Duration::from_millis(1)).await;
-    }
-}
-
-fn has_old_name(fs: &Filesystem, inode: u64) -> bool {
-    fs.cache.lock().transit().has_old_name(inode)
-}
-
-/// Makes a change in or of these inodes, which hits what its path names now.
-pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
-    fs: &Filesystem,
-    caller: Caller,
-    inodes: &[u64],
-    reach: Reach,
-    call: impl Fn() -> F,
-) -> Result<T> {
-    let is_late = |inode: &u64| {
-        let has_lost_its_name = fs.cache.inodes().get(*inode).is_some_and(Inode::has_lost_its_name);
-        may_have_used_old_name(fs, caller, *inode) || has_lost_its_name
-    };
-    let mut outdated = inodes.iter().copied().find(is_late);
-    let mut result = Err(Errno::EBUSY.into());
-    for _ in 0..ATTEMPTS_MAX {
-        if let Some(inode) = outdated {
-            let may_follow = match inodes.contains(&inode) {
-                _ if inode == NO_INODE => true,
-                true => fs.repetitions.has_reached(caller.thread, inode, fs.tree.now()),
-                // The call looks up a name in its directory itself, but the kernel would take the
-                // inode that it has found for the removed one.
-                false => repeats(fs, caller),
+    /// Makes a change in or of these inodes, which hits what its path names now.
+    pub(crate) async fn change<T, F: Future<Output = Result<T>>>(
+        &self,
+        request: Request,
+        inodes: &[u64],
+        call: impl Fn() -> F,
+    ) -> Result<T> {
+        let fs = self.fs;
+        // The repetition of a rename may have reached one directory, and begin at the other.
+        let doubtful = inodes.iter().filter(|it| self.name(request, **it) != Name::Current);
+        if let Some(&inode) = doubtful.max_by_key(|it| self.is_repeated(request, **it)) {
+            self.check(request, inode, self.name(request, inode), inodes).await?;
+        }
+        let mut result = Err(Errno::EBUSY.into());
+        for _ in 0..ATTEMPTS_MAX {
+            let live = inodes.iter().filter_map(|it| fs.cache.live_inode(*it).ok());
+            let before: Vec<_> = live.collect();
+            let attempt = match call().await {
+                Err(it) if it.code() == Some(NoNode) || it.errno() == Errno::ENOENT => {
+                    refresh_all(fs, &before).await.and(Err(it))
+                }
+                attempt => attempt,
             };
-            if !may_follow && (reach == Reach::Path || is_by_path(fs, caller, inode).await) {
-                result = Err(refuse(fs, caller, inodes));
+            let Err(Failure::Outdated(inode)) = attempt else {
+                result = attempt;
                 break;
-            }
-        }
-        let before: Vec<_> = inodes.iter().filter_map(|it| fs.cache.live_inode(*it).ok()).collect();
-        let attempt = match call().await {
-            Err(failure) if failure.code() == Some(NoNode) || failure.errno() == Errno::ENOENT => {
-                refresh_all(fs, &before).await.and(Err(failure))
-            }
-            attempt => attempt,
-        };
-        let Err(Failure::Outdated(inode)) = attempt else {
-            result = attempt;
-            break;
-        };
-        outdated = Some(inode);
-    }
-    match result.as_ref().map_err(Failure::errno) {
-        Err(Errno::ESTALE) => fs.repetitions.expect_change(caller.thread),
-        _ => end_repetition(fs, caller),
-    }
-    result
-}
-
-/// Catches up with the leader, and returns the present state of an inode. Fails with
-/// [`Failure::Outdated`] if it has been renamed or removed since the copy was made.
-pub(super) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
-    let caught_up = fs.tree.catch_up();
-    let found = if fs.cache.reported_state(&copy.path).is_some() {
-        caught_up.await?;
-        fs.reader.fetch_exactly(&copy.path, Some(&copy.znode)).await
-    } else {
-        let found = fs.reader.request(&copy.path, Some(&copy.znode)).await;
-        caught_up.await?;
-        found
-    };
-    if let Some(found) = found.unless(NoAuth)? {
-        move_late_inodes(&mut fs.cache.lock(), &copy.path);
-        update_inode(fs, copy, found).await;
-    }
-    // The caller may have lost a lock meanwhile.
-    fs.tree.check_binding().await?;
-    in_place(fs, copy)
-}
-
-/// Like [`refresh`]. The root cannot be outdated.
-pub(super) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()> {
-    for copy in copies.iter().filter(|copy| !copy.is_root()) {
-        refresh(fs, copy).await?;
-    }
-    Ok(())
-}
-
-/// Like [`refresh`], with what the mount knows.
-pub(super) fn in_place(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
-    let now = fs.cache.inode(copy.number)?;
-    match now.is_root() || now.is_in_place_of(copy) && now.is_live() == copy.is_live() {
-        true => Ok(now),
-        false => Err(Failure::Outdated(copy.number)),
-    }
-}
-
-/// Makes a lookup. One that may belong to a repeated call sees the present tree.
-pub(crate) async fn look_up<F: Future<Output = Result<LookupReply>>>(
-    fs: &Filesystem,
-    caller: Caller,
-    lookup: F,
-) -> Result<LookupReply> {
-    let is_due = fs.repetitions.must_catch_up(caller.thread, fs.tree.is_connected(), fs.tree.now());
-    if !is_due || fs.tree.catch_up().await.is_err() {
-        return lookup.await;
-    }
-    // The call has no further attempt, so it must not find a file that then proves to be another.
-    let doubtful = unproven(&fs.cache.lock());
-    for number in doubtful {
-        // The call itself gets the error of a file that it needs.
-        let _ = Box::pin(prove_rename(fs, number)).await;
-    }
-    let found = lookup.await;
-    let inode = found.as_ref().ok().map(|entry| entry.attributes.ino.0);
-    fs.repetitions.looked_up(caller.thread, inode, fs.tree.now());
-    // The time for the repetition does not include the wait for the servers.
-    fs.recent.prolong(caller.thread, Act::Repeats, fs.tree.now());
-    found
-}
-
-/// Makes a lookup in a directory, and takes back its refusal if the program would get that: the
-/// kernel does not repeat mkdir(2) and its like after the lookup of their new name. It does after
-/// the request for the creation, which is refused instead.
-pub(crate) async fn spare_creations<F: Future<Output = Result<LookupOutcome>>>(
-    fs: &Filesystem,
-    caller: Caller,
-    directory: u64,
-    attempt: impl Fn() -> F,
-) -> Result<LookupOutcome> {
-    match attempt().await {
-        Err(failure) if failure.errno() == Errno::ESTALE => {
-            let creates = inspect(&fs.locks.processes, move |it| it.only_creates(caller.thread));
-            // A refusal that is only a precaution must not fail a call that cannot be seen.
-            let is_precaution = || {
-                let view = fs.cache.lock();
-                view.transit().had_old_name(directory) && !view.transit().has_old_name(directory)
             };
-            if !creates.await.unwrap_or_else(is_precaution) {
-                return Err(failure);
+            // The call finds an entry of its directory itself. A refusal only keeps the kernel from
+            // taking the inode that it has found for the removed one.
+            let is_entry = !inodes.contains(&inode);
+            if !(inode == NO_INODE || is_entry && self.purpose() > Some(Purpose::Read)) {
+                self.check(request, inode, Name::Old, inodes).await?;
             }
         }
-        outcome => return outcome,
+        fs.repetitions.end(self.caller.thread);
+        result
     }
-    let outcome = attempt().await;
-    end_repetition(fs, caller);
-    if let Ok(LookupOutcome::Absent) = outcome {
-        record_act(fs, caller, Act::FoundByOldName, directory);
-    }
-    outcome
-}
 
-/// Fails with `ESTALE`, once, if the kernel may have used an old name.
-pub(super) async fn check_path(
-    fs: &Filesystem,
-    caller: Caller,
-    inode: u64,
-    reach: Reach,
-) -> Result<()> {
-    // In an outage the repetition would find old names again, and the call has no third attempt.
-    let is_doubtful = || match fs.tree.is_connected() {
-        true => may_have_used_old_name(fs, caller, inode),
-        false => take_old_name(fs, caller, inode),
-    };
-    if reach == Reach::Passing || !is_doubtful() || repeats(fs, caller) {
-        return Ok(());
+    /// `LOOKUP`.
+    pub(crate) async fn look_up(&self, parent: u64, name: &OsStr) -> Result<LookupOutcome> {
+        let Arrival { fs, caller, .. } = *self;
+        let was_current = self.name(Request::Change, parent) == Name::Current;
+        let is_repeating = self.purpose().is_some() && Box::pin(self.prepare_repetition()).await;
+        let lookup = Box::pin(lookup::lookup(fs, caller, parent, name));
+        let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
+        let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
+        if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
+            // The request that completes the call must still find the doubt.
+            expect_late_requests(&mut fs.cache.lock(), parent);
+        }
+        let is_sound = is_current || self.reached(parent).is_some();
+        let record = |found| {
+            if is_repeating {
+                fs.repetitions.looked_up(caller.thread, found, is_sound, fs.tree.now());
+            }
+        };
+        let LookupOutcome::Found(entry, validity) = outcome else {
+            record(None);
+            return self.check_absence(parent, name).await.map(|()| outcome);
+        };
+        let found = entry.attributes.ino.0;
+        record(Some(found));
+        if !is_repeating && fs.cache.lock().transit().has_two_names(found) {
+            let checked = self.check(Request::NewName, found, Name::Old, &[]).await;
+            checked.inspect_err(|_| fs.forget(found, 1))?;
+        }
+        // Without cached attributes, a stat(2) through an old name sends a request too.
+        let validity = if is_current && !is_repeating { validity } else { Validity::default() };
+        Ok(LookupOutcome::Found(entry, validity))
     }
-    if reach == Reach::PathOrDescriptor && !is_by_path(fs, caller, inode).await {
-        return Ok(());
+
+    /// Makes a lookup find what needs no further attempt. Returns false if it cannot.
+    async fn prepare_repetition(&self) -> bool {
+        let fs = self.fs;
+        // In an outage, a read is answered from memory.
+        if !fs.tree.is_connected() && self.purpose() != Some(Purpose::Change) {
+            return self.purpose() == Some(Purpose::Read);
+        }
+        if self.purpose() > Some(Purpose::Read) && fs.tree.catch_up().await.is_err() {
+            return false;
+        }
+        let doubtful = unproven(&fs.cache.lock());
+        for number in doubtful {
+            // The call itself gets the error of a file that it needs.
+            let _ = files::prove_rename(fs, number).await;
+        }
+        true
     }
-    Err(refuse(fs, caller, &[inode]))
+
+    /// If Linux 6.12 has the entry, it takes `ESTALE` for its absence (`fuse_dentry_revalidate`) and
+    /// goes on in the same directory. That must not pass for a repetition.
+    async fn check_absence(&self, parent: u64, entry: &OsStr) -> Result<()> {
+        let name = self.name(Request::Absent, parent);
+        let may_have_entry = || self.fs.cache.inodes().has_had(parent, &entry.to_string_lossy());
+        if matches!(name, Name::Old | Name::Expired) && may_have_entry() {
+            return Ok(());
+        }
+        self.check(Request::Absent, parent, name, &[parent]).await
+    }
+
+    /// `OPEN`. Only a repetition opens a removed file.
+    pub(crate) async fn open(&self, inode: u64, flags: i32) -> Result<Opened> {
+        let Arrival { fs, caller, .. } = *self;
+        match cacheable::open(fs, caller, inode, flags).await {
+            Err(it) if it.errno() == Errno::ESTALE && fs.cache.live_inode(inode).is_err() => {}
+            opened => return opened,
+        }
+        let request =
+            if fs.access.open_mode(flags).write { Request::Change } else { Request::Open };
+        let open = || Box::pin(files::open_removed(fs, caller, inode, flags));
+        match self.reached(inode).filter(|_| self.is_repeated(request, inode)) {
+            None => Err(Failure::Outdated(inode)),
+            // The caller holds it without a name.
+            Some(Reached::Removed) => open().await,
+            // It was removed during the call, and what was last read of it may be old or unknown.
+            Some(_) if fs.tree.behavior().fresh => Err(Errno::ENOENT.into()),
+            Some(_) => open().await.map_err(|failure| match failure.errno() {
+                Errno::ESTALE => Errno::ENOENT.into(),
+                _ => failure,
+            }),
+        }
+    }
+
+    /// `OPENDIR`. Only a repetition opens a removed directory.
+    pub(crate) async fn opendir(&self, inode: u64) -> Result<(u64, ListingValidity)> {
+        let (handle, validity) = cacheable::opendir(self.fs, self.caller, inode).await?;
+        if has_lost_its_name(self.fs, inode) && self.reached(inode).is_none() {
+            self.fs.listings.release(handle);
+            return Err(Failure::Outdated(inode));
+        }
+        Ok((handle, validity))
+    }
+
+    fn purpose(&self) -> Option<Purpose> {
+        self.repetition.purpose(self.time)
+    }
+
+    fn reached(&self, inode: u64) -> Option<Reached> {
+        self.repetition.reached(inode, self.time)
+    }
+
+    fn is_repeated(&self, request: Request, inode: u64) -> bool {
+        let is_reached = self.reached(inode).is_some();
+        match request {
+            Request::Change | Request::SetAttributes => {
+                is_reached && self.purpose() != Some(Purpose::Read)
+            }
+            // The kernel also checks the permissions of `.` and `..`, for which it sends no lookup.
+            Request::Attributes if self.purpose().is_some() && self.fs.access.is_shared() => {
+                is_reached || self.fs.cache.inode(inode).is_ok_and(|it| it.shape.is_directory())
+            }
+            _ => is_reached,
+        }
+    }
+
+    fn name(&self, request: Request, inode: u64) -> Name {
+        let Filesystem { cache, tree, .. } = self.fs;
+        // With `-o fresh`, each name of a path was right during the call. In an outage, the
+        // repetition of a read would learn nothing.
+        let is_change = matches!(request, Request::Change | Request::SetAttributes);
+        let matters = || !tree.behavior().fresh && (is_change || tree.is_connected());
+        let view = cache.lock();
+        if view.inodes().get(inode).is_some_and(|it| it.has_lost_its_name()) {
+            Name::Removed
+        } else if view.transit().has_old_name(inode) {
+            Name::Old
+        } else if view.transit().had_old_name(inode, self.repetition.refused_at) && matters() {
+            Name::Expired
+        } else {
+            Name::Current
+        }
+    }
+
+    /// Applies the [`policy`] to an inode. `named` are the inodes of the request.
+    async fn check(&self, request: Request, inode: u64, name: Name, named: &[u64]) -> Result<()> {
+        match policy::decide(request, name, self.is_repeated(request, inode)) {
+            Refuse::Never => Ok(()),
+            condition => Box::pin(self.refuse_if(condition, request, inode, named)).await,
+        }
+    }
+
+    async fn refuse_if(
+        &self,
+        condition: Refuse,
+        request: Request,
+        inode: u64,
+        named: &[u64],
+    ) -> Result<()> {
+        let (fs, thread) = (self.fs, self.caller.thread);
+        let processes = &fs.locks.processes;
+        let is_repeatable = || inspect(processes, move |it| it.only_creates(thread) == Some(false));
+        let only_reads = || inspect(processes, move |it| it.only_reads(thread));
+        let refuses = match condition {
+            Refuse::Never => false,
+            Refuse::Always => true,
+            _ if thread == 0 => false,
+            Refuse::IfVisible => true,
+            Refuse::UnlessDescriptor => is_by_path(fs, self.caller, inode).await,
+            Refuse::IfPath => inspect(processes, move |it| it.has_path_argument(thread)).await,
+            Refuse::IfRepeatable => is_repeatable().await,
+            Refuse::IfRepeatableChange => is_repeatable().await && !only_reads().await,
+        };
+        if !refuses {
+            return Ok(());
+        }
+        let purpose = match request {
+            Request::Change | Request::SetAttributes => Purpose::Change,
+            Request::Open => Purpose::Read,
+            _ if only_reads().await => Purpose::Read,
+            _ => Purpose::Unknown,
+        };
+        self.wait_for_expiry(request, inode, named).await;
+        let reached = |number: &u64| match fs.cache.live_inode(*number) {
+            Ok(_) => (*number, Reached::Refused),
+            Err(_) => (*number, Reached::Removed),
+        };
+        let reached: Vec<_> = named.iter().map(reached).collect();
+        fs.repetitions.begin(thread, purpose, reached, fs.tree.now());
+        Err(Errno::ESTALE.into())
+    }
+
+    /// Waits until the kernel has no old names, so that the thread can use none after its refusal.
+    async fn wait_for_expiry(&self, request: Request, inode: u64, named: &[u64]) {
+        let Filesystem { cache, tree, .. } = self.fs;
+        let parent = cache.inodes().get(inode).map_or(inode, |it| it.parent);
+        let locked = match request {
+            Request::Change | Request::SetAttributes | Request::Absent => named,
+            Request::NewName => return,
+            _ => &[],
+        };
+        // Another caller with thread 0 would pass for the repetition, also by a removed name.
+        let shared = (self.caller.thread == 0).then_some(parent);
+        let is_pending = || {
+            let view = cache.lock();
+            let mut directories = view.transit().with_old_names().chain(shared);
+            directories.any(|it| !locked.contains(&it) && view.is_expiring(it))
+        };
+        let deadline = tree.now() + EXPIRY_WAIT_MAX;
+        while is_pending() && tree.now() < deadline {
+            tree.sleep(Duration::from_millis(1)).await;
+        }
+    }
 }
 
 /// Returns whether a call certainly names an inode by a path, and not by a descriptor.
 pub(super) async fn is_by_path(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
-    !caller.inspect(move |it| it.has_open(inode)).await
-        || inspect(&fs.locks.processes, move |it| it.has_path_argument(caller.thread)).await
-}
-
-/// Returns whether the caller may have reached an inode through an old name, and forgets its lookup.
-pub(crate) fn take_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
-    fs.recent.end(caller.thread, Act::FoundByOldName, inode) || has_old_name(fs, inode)
-}
-
-/// Like [`take_old_name`], also for a thread that has lost the processor between the resolution of
-/// its path and its request. With `-o fresh`, each name of that path was right during the call.
-fn may_have_used_old_name(fs: &Filesystem, caller: Caller, inode: u64) -> bool {
-    take_old_name(fs, caller, inode)
-        || !fs.tree.behavior().fresh && fs.cache.lock().transit().had_old_name(inode)
-}
-
-pub(super) fn repeats(fs: &Filesystem, caller: Caller) -> bool {
-    fs.recent.has_any(caller.thread, Act::Repeats, fs.tree.now())
-}
-
-/// Records a request that ends its system call.
-pub(super) fn end_repetition(fs: &Filesystem, caller: Caller) {
-    fs.recent.take(caller.thread, Act::Repeats, 0, fs.tree.now());
-    // All callers that the mount cannot see have thread 0.
-    if caller.thread != 0 {
-        fs.repetitions.end(caller.thread);
-    }
-}
-
-/// Makes the kernel repeat the call of a request about these inodes.
-pub(super) fn refuse(fs: &Filesystem, caller: Caller, inodes: &[u64]) -> Failure {
-    record_act(fs, caller, Act::Repeats, inodes[0]);
-    fs.repetitions.begin(caller.thread, inodes, fs.tree.now());
-    Errno::ESTALE.into()
-}
-
-pub(super) fn record_act(fs: &Filesystem, caller: Caller, act: Act, inode: u64) {
-    fs.recent.record(caller.thread, act, inode, fs.cache.moment(), fs.tree.now());
+    inspect(&fs.locks.processes, move |it| it.has_path_argument(caller.thread)).await
+        || !caller.inspect(move |it| it.has_open(inode)).await
 }

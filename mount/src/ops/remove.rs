@@ -10,8 +10,8 @@ use znodefs::recipe::lock_directory::{is_lock_directory, may_be_lock_directory};
 use znodefs::{ErrorCode, Stat, path};
 
 use super::lifetimes::{holds, is_of_other_holder};
+use super::lookup::refresh::{NO_INODE, refresh};
 use super::lookup::{directory_to_change, settled_znode};
-use super::moved::{NO_INODE, refresh};
 use super::{Filesystem, area};
 use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;

@@ -15,8 +15,8 @@ use znodefs::{ErrorCode, Stat, path};
 
 use super::attributes::store;
 use super::create::{current_acl, parse_new};
+use super::lookup::refresh::refresh_all;
 use super::lookup::{directory_to_change, settled_znode};
-use super::moved::refresh_all;
 use super::privacy::{AclChange, adapt_to_rename};
 use super::remove::{Removal, save_content};
 use super::{Filesystem, area};

@@ -89,7 +89,7 @@ impl SavedFilesystem {
         SavedFilesystem {
             tree: SavedTree::of(&fs.tree),
             view,
-            recent: fs.recent.save(),
+            recent: fs.recent.save(fs.repetitions.save(fs.tree.now()), fs.cache.moment()),
             files: fs.files.save(SavedFile::of),
             directories: fs.listings.save(),
             locks: fs.locks.save(),
@@ -110,7 +110,7 @@ impl SavedFilesystem {
             // The predecessor may have let the kernel cache names.
             fs.cache.lock().expire_directories();
         }
-        fs.recent.load(self.recent);
+        fs.repetitions.load(fs.recent.load(self.recent));
         fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);
         fs.locks.load_registry(&mut self.locks);

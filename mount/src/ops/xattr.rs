@@ -7,7 +7,7 @@ use fuser::Errno;
 use znodefs::{Acl, Stat};
 
 use super::attributes::{set_acl, store};
-use super::moved::refresh;
+use super::lookup::refresh::refresh;
 use super::{Filesystem, area, lookup};
 use crate::cache::Inode;
 use crate::caller::Caller;

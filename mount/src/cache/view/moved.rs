@@ -25,8 +25,8 @@ use transit::Transit;
 /// How many verdicts are kept for events that wait for the reply to a local change.
 const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
-/// How long after a rename a request may still arrive from a thread that has used the old name.
-const LATE_REQUEST: Duration = Duration::from_secs(1);
+/// How long after the expiry of an old name a request may arrive from a thread that has used it.
+pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);
 
 /// The remote renames that are under way.
 #[derive(Default)]
@@ -229,13 +229,18 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     if view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
         view.moves.unexpired.insert((inode.number, inode.parent));
     }
-    let (departures, now) = (&mut view.moves.departures, view.answers.now);
-    while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
-    departures.push_back((inode.number, now));
+    expect_late_requests(view, inode.number);
     view.inodes.depart(inode.number);
     if inode.shape.is_leaf() {
         *view.moves.unrepeated.entry(inode.number).or_default() += 1;
     }
+}
+
+/// Records that a thread may have reached an inode by an old name until now.
+pub(crate) fn expect_late_requests(view: &mut KernelView, number: u64) {
+    let (departures, now) = (&mut view.moves.departures, view.answers.now);
+    while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
+    departures.push_back((number, now));
 }
 
 /// Queues what has happened to a moved file before a filtered watch followed its directory.

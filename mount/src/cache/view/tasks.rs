@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::{KernelView, StatusWatch, sweeps};
+use super::{KernelView, StatusWatch, moved, sweeps};
 use crate::events::remote_changes::ReplayBatch;
 
 /// A task of the replayer.
@@ -101,7 +101,10 @@ impl KernelView {
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.expiring.take(directory);
         if names.is_none() {
-            self.moves.unexpired.retain(|(_, left)| *left != directory);
+            let expired = self.moves.unexpired.extract_if(|(_, left)| *left == directory);
+            for (number, _) in expired.collect::<Vec<_>>() {
+                moved::expect_late_requests(self, number);
+            }
         }
         names
     }

@@ -1,123 +1,198 @@
-//! The inodes that a repeated system call may change wherever they are by now. No I/O.
+//! What each thread has reached since its last `ESTALE`. No I/O.
 //!
-//! After `ESTALE` the kernel resolves a path again, but only once. FUSE does not mark that repetition,
-//! so the mount assumes it for the next lookups of the thread. They catch up first, and no name of
-//! their inodes is cached meanwhile. So even a later call reaches these inodes only by present names,
-//! and a wrong assumption only costs time.
+//! FUSE does not mark the kernel's repetition of a call, and no request shows where a stat(2) ends.
+//! So a repetition may outlast its call, and is made harmless for later ones: the kernel caches no
+//! name of its inodes, and its lookups catch up before they can lead to a change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// How long a thread may pause between two requests of a repetition.
+/// How long a repetition stays open after its last request.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The most inodes of one repetition. No request shows where a stat(2) ends.
-const INODES_MAX: usize = 48;
+/// How many lookups prolong a repetition.
+const LOOKUPS_MAX: usize = 48;
 
-/// By thread.
+/// How long it is kept after that, since a lookup may be waiting for the servers.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// What the refused call does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Purpose {
+    #[default]
+    Read,
+    Unknown,
+    Change,
+}
+
+/// Why a repetition may use an inode, wherever that is by now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reached {
+    /// One of its lookups has found it.
+    Found,
+    /// It was refused. A repetition returns to it from a working directory or a descriptor.
+    Refused,
+    /// The same after its removal. No name can lead to it again, so this outlasts a pause.
+    Removed,
+}
+
+/// The default is that of a thread without a refusal.
+#[derive(Clone, Default)]
+pub(super) struct Repetition {
+    pub refused_at: Option<Duration>,
+    purpose: Purpose,
+    inodes: Option<Arc<BTreeMap<u64, Reached>>>,
+    until: Duration,
+    lookups: usize,
+}
+
+impl Repetition {
+    /// Returns the purpose of its call while it is open.
+    pub(super) fn purpose(&self, now: Duration) -> Option<Purpose> {
+        (self.inodes.is_some() && now < self.until).then_some(self.purpose)
+    }
+
+    pub(super) fn reached(&self, inode: u64, now: Duration) -> Option<Reached> {
+        let reached = *self.inodes.as_ref()?.get(&inode)?;
+        (now < self.until || reached == Reached::Removed).then_some(reached)
+    }
+}
+
+/// By thread. All callers outside the mount's PID namespace have thread 0, and share a repetition.
 #[derive(Default)]
 pub(crate) struct Repetitions(Mutex<HashMap<u32, Repetition>>);
 
-struct Repetition {
-    /// Those of the refused request, and one for each lookup since.
-    inodes: Vec<u64>,
-    until: Duration,
-    /// Whether the call is a change, which waits for a server in any case.
-    is_change: bool,
-    /// What the last lookup has found.
-    last: Option<Option<u64>>,
-}
-
 impl Repetitions {
-    /// Records that a thread's request about these inodes has got `ESTALE`.
-    pub(crate) fn begin(&self, thread: u32, inodes: &[u64], now: Duration) {
-        let repetition = Repetition {
-            inodes: inodes.into(),
-            until: now + PAUSE_MAX,
-            is_change: false,
-            last: None,
+    pub(super) fn of(&self, thread: u32) -> Repetition {
+        self.0.lock().get(&thread).cloned().unwrap_or_default()
+    }
+
+    /// Records that a thread's request about these inodes gets `ESTALE`.
+    pub(super) fn begin(
+        &self,
+        thread: u32,
+        purpose: Purpose,
+        inodes: impl IntoIterator<Item = (u64, Reached)>,
+        now: Duration,
+    ) {
+        let mut all = self.0.lock();
+        let shared = all.remove(&thread).filter(|it| thread == 0 && now < it.until);
+        let mut new = shared.unwrap_or_default();
+        Arc::make_mut(new.inodes.get_or_insert_default()).extend(inodes);
+        let (purpose, until) = (purpose.max(new.purpose), now + PAUSE_MAX);
+        all.insert(thread, Repetition { refused_at: Some(now), purpose, until, lookups: 0, ..new });
+    }
+
+    /// Records a lookup of an open repetition, and whether its directory was reached by present names.
+    pub(super) fn looked_up(&self, thread: u32, found: Option<u64>, is_sound: bool, now: Duration) {
+        let mut all = self.0.lock();
+        let Some(Repetition { inodes: Some(inodes), until, lookups, .. }) = all.get_mut(&thread)
+        else {
+            return;
         };
-        self.0.lock().insert(thread, repetition);
-    }
-
-    /// Records that the refused request was a change.
-    pub(crate) fn expect_change(&self, thread: u32) {
-        self.0.lock().entry(thread).and_modify(|it| it.is_change = true);
-    }
-
-    /// Returns whether the thread's lookups must catch up. In an outage, those of a read use memory.
-    pub(crate) fn must_catch_up(&self, thread: u32, is_connected: bool, now: Duration) -> bool {
-        self.0.lock().get(&thread).is_some_and(|it| {
-            now < it.until && it.inodes.len() < INODES_MAX && (is_connected || it.is_change)
-        })
-    }
-
-    /// Records a lookup that has caught up, with the inode that it has found.
-    pub(crate) fn looked_up(&self, thread: u32, found: Option<u64>, now: Duration) {
-        if let Some(Repetition { inodes, until, last, .. }) = self.0.lock().get_mut(&thread) {
-            *last = Some(found);
-            inodes.push(found.unwrap_or(inodes[0]));
+        *lookups += 1;
+        if *lookups <= LOOKUPS_MAX {
             *until = now + PAUSE_MAX;
         }
+        let Some(found) = found else { return };
+        match (inodes.get(&found), is_sound) {
+            (None, true) => Arc::make_mut(inodes).insert(found, Reached::Found),
+            (Some(Reached::Found), false) => Arc::make_mut(inodes).remove(&found),
+            _ => None,
+        };
     }
 
-    /// Returns whether a thread has reached an inode by a name that it had during the present call,
-    /// or by none.
-    pub(crate) fn has_reached(&self, thread: u32, inode: u64, now: Duration) -> bool {
-        self.0.lock().get(&thread).is_some_and(|it| now < it.until && it.inodes.contains(&inode))
-    }
-
-    /// Returns whether an open of an inode belongs to a later call, since the repetition would have
-    /// looked it up last.
-    pub(crate) fn has_gone_on(&self, thread: u32, inode: u64) -> bool {
-        self.0.lock().get(&thread).is_some_and(|it| it.last.is_some_and(|last| last != Some(inode)))
+    /// Records a request that ends its system call.
+    pub(super) fn end(&self, thread: u32) {
+        if let Some(repetition) = self.0.lock().get_mut(&thread).filter(|_| thread != 0) {
+            repetition.inodes = None;
+        }
     }
 
     /// Returns whether the kernel may cache a name of an inode.
     pub(crate) fn allows_caching(&self, inode: u64, now: Duration) -> bool {
         let mut all = self.0.lock();
-        all.retain(|_, it| now < it.until);
-        all.values().all(|it| !it.inodes.contains(&inode))
+        all.retain(|_, it| now < it.until || it.inodes.is_some() && now < it.until + AGE_MAX);
+        all.values().all(|it| it.reached(inode, now).is_none())
     }
 
-    pub(crate) fn end(&self, thread: u32) {
-        self.0.lock().remove(&thread);
+    /// Drops an inode that the kernel has forgotten. A later one may get its number.
+    pub(crate) fn forget(&self, inode: u64) {
+        for inodes in self.0.lock().values_mut().filter_map(|it| it.inodes.as_mut()) {
+            if inodes.contains_key(&inode) {
+                Arc::make_mut(inodes).remove(&inode);
+            }
+        }
+    }
+
+    /// Returns the thread, a refused inode and the time of each open repetition, for a take-over.
+    pub(crate) fn save(&self, now: Duration) -> Vec<(u32, u64, Duration)> {
+        let refusal = |(thread, it): (&u32, &Repetition)| {
+            let mut inodes = it.inodes.as_ref().filter(|_| now < it.until)?.iter();
+            let refused = inodes.find(|(_, reached)| **reached != Reached::Found);
+            Some((*thread, refused.map_or(0, |(inode, _)| *inode), it.refused_at?))
+        };
+        self.0.lock().iter().filter_map(refusal).collect()
+    }
+
+    pub(crate) fn load(&self, saved: Vec<(u32, u64, Duration)>) {
+        for (thread, inode, time) in saved {
+            self.begin(thread, Purpose::Unknown, [(inode, Reached::Refused)], time);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Reached::*;
     use super::*;
 
     const NOW: Duration = Duration::from_secs(100);
 
+    fn reached(all: &Repetitions, thread: u32, now: Duration) -> [Option<Reached>; 3] {
+        [10, 20, 30].map(|inode| all.of(thread).reached(inode, now))
+    }
+
     #[test]
-    fn only_refused_and_looked_up_inodes_are_reached_and_none_of_them_is_cached() {
-        let repetitions = Repetitions::default();
-        repetitions.looked_up(1, Some(30), NOW);
-        repetitions.begin(1, &[10], NOW);
-        repetitions.looked_up(1, Some(20), NOW);
-        assert_eq!([10, 20, 30].map(|it| repetitions.has_reached(1, it, NOW)), [true, true, false]);
-        assert_eq!(
-            [10, 20, 30].map(|it| repetitions.allows_caching(it, NOW)),
-            [false, false, true]
-        );
-        assert_eq!([10, 20].map(|it| repetitions.has_gone_on(1, it)), [true, false]);
-        assert!(!repetitions.has_reached(2, 10, NOW), "another thread");
-        assert!(!repetitions.has_reached(1, 10, NOW + PAUSE_MAX));
-        assert!(repetitions.allows_caching(10, NOW + PAUSE_MAX));
+    fn only_refused_and_found_inodes_are_reached_and_none_of_them_is_cached() {
+        let all = Repetitions::default();
+        all.looked_up(1, Some(30), true, NOW);
+        all.begin(1, Purpose::Change, [(10, Refused)], NOW);
+        all.looked_up(1, Some(20), true, NOW);
+        assert_eq!(reached(&all, 1, NOW), [Some(Refused), Some(Found), None]);
+        assert_eq!([10, 20, 30].map(|it| all.allows_caching(it, NOW)), [false, false, true]);
+        assert_eq!(reached(&all, 2, NOW), [None; 3], "another thread");
+        all.looked_up(1, Some(20), false, NOW);
+        assert_eq!(reached(&all, 1, NOW), [Some(Refused), None, None], "below an old name");
+        assert_eq!(reached(&all, 1, NOW + PAUSE_MAX), [None; 3]);
+        assert!(all.allows_caching(10, NOW + PAUSE_MAX));
+    }
+
+    #[test]
+    fn invisible_callers_neither_replace_nor_end_each_others_repetition() {
+        let all = Repetitions::default();
+        for thread in [0, 1] {
+            all.begin(thread, Purpose::Change, [(10, Refused)], NOW);
+            all.begin(thread, Purpose::Read, [(20, Removed)], NOW);
+            all.end(thread);
+        }
+        assert_eq!(reached(&all, 0, NOW), [Some(Refused), Some(Removed), None]);
+        assert_eq!([0, 1].map(|it| all.of(it).purpose(NOW)), [Some(Purpose::Change), None]);
+        assert_eq!(reached(&all, 0, NOW + PAUSE_MAX), [None, Some(Removed), None]);
     }
 
     #[test]
     fn a_thread_that_only_looks_up_names_stops_catching_up() {
-        let repetitions = Repetitions::default();
-        repetitions.begin(1, &[10], NOW);
-        for _ in 1..INODES_MAX {
-            assert!(repetitions.must_catch_up(1, true, NOW));
-            repetitions.looked_up(1, None, NOW);
+        let (all, mut now) = (Repetitions::default(), NOW);
+        all.begin(1, Purpose::Unknown, [(10, Refused)], now);
+        for _ in 0..=LOOKUPS_MAX {
+            now += PAUSE_MAX / 2;
+            assert!(all.of(1).purpose(now).is_some());
+            all.looked_up(1, None, true, now);
         }
-        assert!(!repetitions.must_catch_up(1, true, NOW));
+        assert_eq!(all.of(1).purpose(now + PAUSE_MAX / 2), None);
     }
 }

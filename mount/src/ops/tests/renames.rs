@@ -8,9 +8,16 @@ use znodefs::wire::{EventType, Request};
 use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
 use super::*;
 use crate::cache::view::moved::keep_verdict;
-use crate::ops::moved::{Reach, check_path};
+use crate::fuse::route::answer_program;
 use crate::options::Behavior;
 use crate::tree::Service;
+
+/// A caller in the mount's PID namespace, whose system call cannot be seen.
+const UNTRACED: Caller = Caller { thread: 1 << 29, ..ROOT_USER };
+
+async fn ask(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<(), Errno> {
+    Box::pin(answer_program(fs, caller, inode, &call)).await.map(drop).map_err(|it| it.errno())
+}
 
 /// Returns the inode of the source.
 async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
@@ -56,8 +63,8 @@ async fn an_open_that_arrives_after_the_expiry_of_the_old_name_is_repeated() {
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
-    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Err(Errno::ESTALE));
-    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Ok(()));
+    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Err(Errno::ESTALE));
+    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
 }
 
 #[tokio::test]
@@ -90,17 +97,30 @@ async fn a_write_is_reported_under_the_new_name_if_the_kernel_has_not_repeated_t
 }
 
 #[tokio::test]
-async fn a_repeated_stat_ends_only_after_the_old_name_has_expired() {
+async fn a_refusal_waits_for_the_expiry_of_the_old_name_and_is_the_only_one() {
     let (mount, filesystem) = announcing().await;
     filesystem.cache.attach(Arc::new(Recorder::default()));
     filesystem.cache.start_caching();
     let parent = mount.inode("/d").await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
-    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Err(Errno::ESTALE));
-    let mut stat = std::pin::pin!(mount.call(moved, Call::GetAttributes(None)));
-    assert!(stat.as_mut().now_or_never().is_none());
+    let open = || ask(&filesystem, UNTRACED, moved, Call::OpenDirectory);
+    let mut first = std::pin::pin!(open());
+    assert!(first.as_mut().now_or_never().is_none());
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
-    assert_eq!(stat.await.map(drop), Ok(()));
+    assert_eq!([first.await, open().await, open().await], [Err(Errno::ESTALE), Ok(()), Ok(())]);
+}
+
+#[tokio::test]
+async fn only_the_creation_is_refused_among_requests_that_the_kernel_may_not_repeat() {
+    for caller in [UNTRACED, ROOT_USER] {
+        let (mount, filesystem) = announcing().await;
+        let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
+        for call in [Call::Access(1), Call::GetAttributes(None), Call::Lookup("new".into())] {
+            assert_eq!(ask(&filesystem, caller, moved, call).await, Ok(()));
+        }
+        let mkdir = || ask(&filesystem, caller, moved, Call::Mkdir("new".into(), 0o755));
+        assert_eq!([mkdir().await, mkdir().await], [Err(Errno::ESTALE), Ok(())]);
+    }
 }
 
 #[tokio::test]
@@ -108,9 +128,9 @@ async fn an_outage_keeps_the_only_repetition_for_a_name_that_is_certainly_old() 
     let (mount, filesystem) = announcing().await;
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     mount.tree.enter(SessionState::Suspended);
-    assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_ok());
+    assert!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await.is_ok());
     mount.tree.enter(SessionState::Connected);
-    assert!(check_path(&filesystem, ROOT_USER, moved, Reach::Path).await.is_err());
+    assert!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await.is_err());
 }
 
 /// A removal at the same time needs the kernel's only repetition.
@@ -121,5 +141,5 @@ async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
     let moved = move_elsewhere(&mount, "/d/directory", "/d/moved").await;
     while filesystem.cache.lock().take_expiring(parent).is_some() {}
     filesystem.configure(Behavior { fresh: true, ..filesystem.tree.behavior() });
-    assert_eq!(mount.call(moved, Call::OpenDirectory).await.map(drop), Ok(()));
+    assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
 }

@@ -11,7 +11,6 @@ use crate::cache::inode_table::InodeTable;
 use crate::cache::{Dentry, Inode, Presence};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
-use crate::tree::Shape;
 
 /// The parts of the view that tell about renames.
 #[derive(Clone, Copy)]
@@ -28,15 +27,22 @@ impl<'a> Transit<'a> {
         self.is_within_any(number, self.moves.unexpired.iter().map(|(moved, _)| *moved))
     }
 
-    /// Returns the renamed inode of a znode if the kernel knows only its old name.
-    pub(crate) fn unexpired_at(self, path: &str, shape: Shape, found: &Stat) -> Option<u64> {
-        let is_unexpired = |it: &u64| self.moves.unexpired.iter().any(|(moved, _)| moved == it);
-        self.inodes.departed(path, shape, found).filter(is_unexpired)
+    /// Returns whether a renamed inode has such a name itself.
+    pub(crate) fn has_two_names(self, number: u64) -> bool {
+        self.moves.unexpired.iter().any(|(moved, _)| *moved == number)
     }
 
-    /// Returns whether a thread may have used such a name just before it expired.
-    pub(crate) fn had_old_name(self, number: u64) -> bool {
-        let is_recent = |(_, time): &&(u64, Duration)| self.answers.now < *time + LATE_REQUEST;
+    /// Returns the directories that have such names.
+    pub(crate) fn with_old_names(self) -> impl Iterator<Item = u64> + use<'a> {
+        self.moves.unexpired.iter().map(|(_, directory)| *directory)
+    }
+
+    /// Returns whether a thread may have used such a name just before it expired. The thread is
+    /// known to have resolved its path `after` a time.
+    pub(crate) fn had_old_name(self, number: u64, after: Option<Duration>) -> bool {
+        let is_recent = |(_, time): &&(u64, Duration)| {
+            self.answers.now < *time + LATE_REQUEST && after < Some(*time)
+        };
         let recent = self.moves.departures.iter().rev().take_while(is_recent);
         self.is_within_any(number, recent.map(|(moved, _)| *moved))
     }

@@ -1,0 +1,50 @@
+//! Finds out whether the inode of a change is still where the change has found it.
+
+use znodefs::ErrorCode::NoAuth;
+
+use super::update_inode;
+use crate::cache::Inode;
+use crate::cache::view::moved::move_late_inodes;
+use crate::failure::{Failure, Result, Unless};
+use crate::ops::Filesystem;
+
+/// Stands for an outdated file that the kernel has not seen.
+pub(crate) const NO_INODE: u64 = 0;
+
+/// Catches up with the leader, and returns the present state of an inode. Fails with
+/// [`Failure::Outdated`] if it has been renamed or removed since the copy was made.
+pub(crate) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
+    let caught_up = fs.tree.catch_up();
+    let found = if fs.cache.reported_state(&copy.path).is_some() {
+        caught_up.await?;
+        fs.reader.fetch_exactly(&copy.path, Some(&copy.znode)).await
+    } else {
+        let found = fs.reader.request(&copy.path, Some(&copy.znode)).await;
+        caught_up.await?;
+        found
+    };
+    if let Some(found) = found.unless(NoAuth)? {
+        move_late_inodes(&mut fs.cache.lock(), &copy.path);
+        update_inode(fs, copy, found).await;
+    }
+    // The caller may have lost a lock meanwhile.
+    fs.tree.check_binding().await?;
+    in_place(fs, copy)
+}
+
+/// Like [`refresh`]. The root cannot be outdated.
+pub(crate) async fn refresh_all(fs: &Filesystem, copies: &[Inode]) -> Result<()> {
+    for copy in copies.iter().filter(|copy| !copy.is_root()) {
+        refresh(fs, copy).await?;
+    }
+    Ok(())
+}
+
+/// Like [`refresh`], with what the mount knows.
+pub(crate) fn in_place(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
+    let now = fs.cache.inode(copy.number)?;
+    match now.is_root() || now.is_in_place_of(copy) && now.is_live() == copy.is_live() {
+        true => Ok(now),
+        false => Err(Failure::Outdated(copy.number)),
+    }
+}
