@@ -46,6 +46,8 @@ pub(crate) struct Metadata {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
+    /// The inode number from before a rename, mixed with the new place.
+    pub inode: Option<u64>,
     /// Times set by a program.
     pub times: Option<Times>,
     /// Extended attributes by their full names.
@@ -109,6 +111,7 @@ impl Metadata {
                 "mode" => metadata.mode = u32::from_str_radix(value, 8).ok(),
                 "uid" => metadata.uid = value.parse().ok(),
                 "gid" => metadata.gid = value.parse().ok(),
+                "inode" => metadata.inode = u64::from_str_radix(value, 16).ok(),
                 "mtime" => {
                     has_times = value.parse().map(|time| times.modified = time).is_ok();
                 }
@@ -153,6 +156,7 @@ impl Metadata {
         fields.extend(self.mode.map(|mode| format!("mode={mode:o}")));
         fields.extend(self.uid.map(|uid| format!("uid={uid}")));
         fields.extend(self.gid.map(|gid| format!("gid={gid}")));
+        fields.extend(self.inode.map(|inode| format!("inode={inode:x}")));
         if let Some(times) = self.times {
             let Times { modified, accessed, version, cversion } = times;
             fields.push(format!("mtime={modified}"));
@@ -302,6 +306,7 @@ mod tests {
                 mode,
                 uid,
                 gid,
+                inode: gid.map(|it| u64::from(it) << 32),
                 times,
                 xattrs,
                 created,

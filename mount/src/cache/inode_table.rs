@@ -3,9 +3,7 @@
 //!
 //! An inode is identified by its name (the parent's inode and the file name), by what it shows of
 //! the znode, and by the transaction that created the znode, so a recreated znode has another
-//! inode. The number is derived from this identity, so it is the same after a forget and on every
-//! mount. Only a rename keeps the number of an inode while the kernel holds it, because the kernel
-//! continues to use it.
+//! inode. A rename keeps the inode, and [`numbers`] keeps its number after the kernel has forgotten it.
 //!
 //! An inotify watch holds its inode, but not the directories above it. So a directory stays here
 //! after the kernel has forgotten it, for as long as it leads to another inode.
@@ -14,6 +12,7 @@
 mod agreement;
 mod moves;
 pub(crate) mod retired;
+mod numbers;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -26,6 +25,8 @@ use crate::cache::journal::Moment;
 use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use moves::Knowledge;
+use numbers::derive_number;
+pub(crate) use numbers::number_to_store;
 
 /// Each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
@@ -217,6 +218,7 @@ impl Inode {
 #[derive(Default)]
 pub(crate) struct InodeTable {
     inodes: FastMap<u64, Inode>,
+    remembered: numbers::Remembered,
     /// By directory, the inode last returned for each name.
     names: FastMap<u64, FastMap<Arc<str>, u64>>,
     /// By path, the inodes that show a znode.
@@ -464,7 +466,7 @@ impl InodeTable {
         znode: Znode,
     ) -> &Inode {
         let Dentry { parent, name } = dentry;
-        let mut number = self.number(parent, name, shape, znode.stat.czxid);
+        let mut number = self.number(dentry, shape, &znode);
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
@@ -498,7 +500,7 @@ impl InodeTable {
     /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
     /// name nor its path leads to it, so it displaces no successor.
     pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
-        let number = self.free_number(derive_number(dentry.parent, dentry.name, shape, Zxid(-1)));
+        let number = self.free_number(derive_number(dentry, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
     }
 
@@ -512,23 +514,6 @@ impl InodeTable {
     pub(crate) fn has_other_directory(&self, path: &str, number: Option<u64>) -> bool {
         let others = self.paths.get(path).into_iter().flatten().filter(|it| Some(**it) != number);
         others.filter_map(|other| self.get(*other)).any(|inode| inode.shape.is_directory())
-    }
-
-    /// Returns the number of an entry in a listing, whether or not the kernel holds it.
-    pub(crate) fn number(&self, parent: u64, name: &str, shape: Shape, czxid: Zxid) -> u64 {
-        match self.find(parent, name) {
-            Some(inode) if inode.shape == shape && inode.czxid() == czxid => inode.number,
-            _ => self.free_number(derive_number(parent, name, shape, czxid)),
-        }
-    }
-
-    /// Returns the first free number from `wanted`.
-    fn free_number(&self, wanted: u64) -> u64 {
-        let mut number = wanted;
-        while self.inodes.contains_key(&number) {
-            number = number.wrapping_add(1).max(NUMBER_MIN);
-        }
-        number
     }
 
     /// Forgets `lookups` of an inode. Returns the inodes that have left the table: itself if these
@@ -547,6 +532,10 @@ impl InodeTable {
             .filter(|inode| !retired::is_any_in(self, inode))?;
         if self.names.contains_key(&number) || self.former.keys().any(|(it, _)| *it == number) {
             return None;
+        }
+        let inode = self.inodes.get(&number)?;
+        if inode.is_accessed && self.is_named(inode) {
+            self.remembered.keep(inode);
         }
         self.detach(number, Presence::Live);
         let forgotten = self.inodes.remove(&number)?;
@@ -742,20 +731,6 @@ impl InodeTable {
         table.sorted_paths = table.paths.keys().cloned().collect();
         table
     }
-}
-
-/// Returns the number for an identity: a mixed 64-bit FNV-1a hash, which is the same in every
-/// process.
-fn derive_number(parent: u64, name: &str, shape: Shape, czxid: Zxid) -> u64 {
-    let header = parent.to_le_bytes().into_iter().chain(czxid.0.to_le_bytes());
-    let bytes = header.chain([shape as u8]).chain(name.bytes());
-    let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
-    // The finalizer of splitmix64.
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    (hash ^ (hash >> 31)).max(NUMBER_MIN)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use znodefs::{ErrorCode, path};
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::{Reader, Reading};
-use crate::cache::{Cache, Inode, Moment, Outcome};
+use crate::cache::{Cache, Dentry, Inode, Moment, Outcome};
 use crate::events::announced::KINDS_MAX;
 use crate::failure::{Result, Unless};
 use crate::files::handles::Handles;
@@ -209,9 +209,8 @@ impl Listings {
                 paths.push(path::join(&directory.path, name));
                 children.push(item);
             } else {
-                let inodes = self.cache.inodes();
-                let number =
-                    inodes.number(directory.number, &item.name, Shape::Data, directory.czxid());
+                let dentry = Dentry::new(directory.number, &item.name);
+                let number = self.cache.inodes().number(dentry, Shape::Data, &directory.znode);
                 item.kind = EntryKind::Known(Shape::Data, number);
             }
         }
@@ -225,9 +224,8 @@ impl Listings {
                 if is_small && !view.answers().has_changed(asked, path) {
                     view.listed_as(path, shape, &znode);
                 }
-                let number =
-                    view.inodes().number(directory.number, &item.name, shape, znode.stat.czxid);
-                EntryKind::Known(shape, number)
+                let dentry = Dentry::new(directory.number, &item.name);
+                EntryKind::Known(shape, view.inodes().listed_number(dentry, shape, path, &znode))
             });
         }
         Ok(())

@@ -3,6 +3,7 @@
 mod data;
 mod exchange;
 mod permissions;
+mod numbers;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -55,6 +56,8 @@ struct Name {
     directory: Target,
     /// The ACLs of the old directory and of this one, if they are two.
     entered: Option<AclChange>,
+    /// Whether the servers have refused metadata for it.
+    is_plain: bool,
 }
 
 impl Name {
@@ -66,6 +69,7 @@ impl Name {
             path,
             directory: directory.target(),
             entered: None,
+            is_plain: false,
         }
     }
 
@@ -195,13 +199,12 @@ pub(crate) async fn rename(
             kind if moves_data => data::try_move(fs, &from, &to, kind).await,
             kind => try_rename(fs, caller, &from, &to, kind, attempt == 0).await,
         };
-        // These errors are decided here, by a state that may be old.
-        let is_of_state = |failure: &Failure| {
-            [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY]
-                .contains(&failure.errno())
-        };
         let done = match result {
             Err(failure) if !is_current && is_of_state(&failure) => false,
+            Err(failure) if !to.is_plain && failure.code() == Some(ErrorCode::InvalidAcl) => {
+                to.is_plain = true;
+                false
+            }
             result => result?,
         };
         if done {
@@ -216,6 +219,12 @@ pub(crate) async fn rename(
         refresh_all(fs, &meant).await?;
     }
     Err(Errno::EBUSY.into())
+}
+
+/// Returns whether an error is decided here, by a state that may be old.
+fn is_of_state(failure: &Failure) -> bool {
+    [Errno::ENOENT, Errno::EEXIST, Errno::EISDIR, Errno::ENOTDIR, Errno::ENOTEMPTY]
+        .contains(&failure.errno())
 }
 
 /// Returns false after concurrent changes.
@@ -246,6 +255,9 @@ async fn try_rename(
     to.confine(fs, &mut sources).await?;
     let (parents, replaced) = ([from.parent, to.parent], target.as_ref().map(|it| &it.0));
     let ends = area::adapt_lifetime(fs, parents, &mut sources[0], replaced).await?;
+    if fs.access.stores_metadata() && !to.is_plain {
+        numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);
+    }
     let source = &sources[0];
     if !meant.is(&source.stat) {
         return Ok(false);
@@ -439,7 +451,8 @@ async fn store_moved(fs: &Filesystem, to: &Name, kept: &Stat, source: &MovedZnod
     let change = |znode: &Znode| {
         let now = nanoseconds(natural_time(&znode.stat, false));
         let acl = permissions::entries(fs, source, &znode.acl);
-        source.metadata(znode.stat.version, znode.stat.cversion, now).stored_in(acl)
+        let moved = source.metadata(znode.stat.version, znode.stat.cversion, now);
+        numbers::for_kept_target(moved, &znode.acl).stored_in(acl)
     };
     let stored = async {
         if let Some(inode) = fs.cache.find(to.parent, &to.shown) {

@@ -32,8 +32,15 @@ pub(crate) struct Additions {
     files: SavedHandles<FileAdditions>,
 }
 
-/// What formats 2 and 3 append.
-pub(crate) type Extensions = (Additions, SavedMoves);
+/// The state that format 4 appends.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Format4 {
+    /// The numbers of forgotten inodes, by those that the tree would give them.
+    numbers: Vec<(u64, u64)>,
+}
+
+/// What formats 2, 3 and 4 append.
+pub(crate) type Extensions = (Additions, SavedMoves, Format4);
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
@@ -97,15 +104,17 @@ impl SavedFilesystem {
     }
 
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
-        (Additions { files: fs.files.save(FileAdditions::of) }, SavedMoves::of(&fs.cache.lock()))
+        let additions = Additions { files: fs.files.save(FileAdditions::of) };
+        let view = fs.cache.lock();
+        (additions, SavedMoves::of(&view), Format4 { numbers: view.inodes().save_numbers() })
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
     pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
-        let (Additions { files }, moves) = extensions;
+        let (Additions { files }, moves, Format4 { numbers }) = extensions;
         self.tree.load(&fs.tree);
-        self.view.load(moves, &mut fs.cache.lock());
+        self.view.load(moves, numbers, &mut fs.cache.lock());
         if fs.tree.behavior().fresh {
             // The predecessor may have let the kernel cache names.
             fs.cache.lock().expire_directories();

@@ -98,17 +98,19 @@ impl Channel {
         Ok(decode(&self.receive_bytes()?)?.0)
     }
 
-    /// Receives a message and two extensions, which earlier releases do not send.
-    pub(super) fn receive_extended<T, E, F>(&self) -> io::Result<(T, E, F)>
+    /// Receives a message and three extensions, which earlier releases do not send.
+    pub(super) fn receive_extended<T, E, F, G>(&self) -> io::Result<(T, (E, F, G))>
     where
         T: DeserializeOwned,
         E: DeserializeOwned + Default,
         F: DeserializeOwned + Default,
+        G: DeserializeOwned + Default,
     {
         let bytes = self.receive_bytes()?;
         let (message, rest) = decode(&bytes)?;
         let (first, rest) = decode_extension(rest)?;
-        Ok((message, first, decode_extension(rest)?.0))
+        let (second, rest) = decode_extension(rest)?;
+        Ok((message, (first, second, decode_extension(rest)?.0)))
     }
 
     fn receive_bytes(&self) -> io::Result<Vec<u8>> {

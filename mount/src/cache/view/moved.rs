@@ -191,7 +191,9 @@ pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
     let held = held.filter_map(|number| view.inodes.get(number));
     let mut moved: Vec<_> =
         held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
-    if !moved.iter().any(|inode| inode.is_accessed) {
+    // An inode that only the helper has seen would keep its number from the target.
+    let is_shown = !rename.keeps_target && view.is_in_accessed_directory(&rename.to);
+    if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
         return;
     }
     // The helper renames the first one.
@@ -226,10 +228,12 @@ pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
 
 fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     view.moves.sources.entry(rename.zxid).or_insert(inode.number);
-    if view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
+    if inode.is_accessed && view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
         view.moves.unexpired.insert((inode.number, inode.parent));
     }
-    expect_late_requests(view, inode.number);
+    if inode.is_accessed {
+        expect_late_requests(view, inode.number);
+    }
     view.inodes.depart(inode.number);
     if inode.shape.is_leaf() {
         *view.moves.unrepeated.entry(inode.number).or_default() += 1;

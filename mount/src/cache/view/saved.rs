@@ -55,8 +55,9 @@ impl SavedView {
     }
 
     /// Fills a new view, which must have its kernel.
-    pub(crate) fn load(self, moves: SavedMoves, view: &mut KernelView) {
+    pub(crate) fn load(self, moves: SavedMoves, numbers: Vec<(u64, u64)>, view: &mut KernelView) {
         view.inodes = InodeTable::load(self.inodes);
+        view.inodes.load_numbers(numbers);
         view.unreachable = view.inodes.missing_directories();
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
         view.forgotten = self.forgotten.into_iter().map(by_name).collect();

@@ -14,13 +14,13 @@ use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::Incumbent;
 use super::scout::{Scout, other_ensemble};
 use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
-use crate::cache::view::saved::{SavedMoves, SavedView};
+use crate::cache::view::saved::SavedView;
 use crate::caller::mounts::MountEntry;
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::succession::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
-use crate::ops::saved::Additions;
+use crate::ops::saved::Extensions;
 use crate::process::channel::{Channel, is_closed, is_late};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
@@ -121,7 +121,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
             "its state has version {version}, and this release reads version {VERSION} (upgrade \
              one release at a time)"
         );
-        Ok(channel.receive_extended().map(|(offer, identities, ())| (offer, identities))?)
+        Ok(channel.receive_extended().map(|(offer, (identities, (), ()))| (offer, identities))?)
     };
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
@@ -146,7 +146,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
 }
 
 /// Waits until the predecessor has come to rest. Returns its FUSE device and its state.
-fn read_state(channel: &Channel) -> Result<(File, (Handover, Additions, SavedMoves))> {
+fn read_state(channel: &Channel) -> Result<(File, (Handover, Extensions))> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
     Ok((channel.receive_device()?, channel.receive_extended()?))
 }
@@ -190,7 +190,7 @@ impl Attempt<'_> {
         channel.set_limit(Some(rest_limit + ANSWER_LIMIT))?;
         channel.send(rest_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
-        let (Handover { mut ticket, position, mount }, additions, moves) = handover;
+        let (Handover { mut ticket, position, mount }, extensions) = handover;
         self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
 
         let events = Arc::new(EventStream::default());
@@ -206,7 +206,7 @@ impl Attempt<'_> {
         std::mem::forget(client.clone());
         let service = Arc::new(ClientService::new(client.clone(), outside, events.clone()));
         let filesystem = Arc::new(plan.filesystem(service, mount.clock(), identity));
-        let state = (mount, (additions, moves));
+        let state = (mount, extensions);
         let successor =
             Successor::load(filesystem.clone(), plan.mount_options(), device, helper, state)?;
         let resumed = self.wait_for_session(&client, &filesystem, ticket.session_id()).await?;

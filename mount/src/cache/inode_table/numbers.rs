@@ -1,0 +1,124 @@
+//! Inode numbers, which must outlast the kernel's inodes.
+//!
+//! The *shared* number of a znode is the same on every mount. It is derived from directory, name,
+//! shape and czxid, unless a rename has stored the number of its source. Not every rename can do
+//! that, so the mount also remembers the other numbers that programs have seen.
+
+use std::num::NonZeroUsize;
+
+use lru::LruCache;
+use znodefs::Zxid;
+
+use super::{Dentry, Inode, InodeTable, Knowledge, NUMBER_MIN};
+use crate::metadata::Metadata;
+use crate::options::limit::Limit;
+use crate::tree::{Shape, Znode};
+
+/// Each takes about 80 bytes.
+const REMEMBERED_MAX: Limit = Limit::new(131_072, 2);
+
+/// By shared number, the numbers of forgotten inodes that had another one.
+pub(super) struct Remembered(LruCache<u64, u64>);
+
+impl Default for Remembered {
+    fn default() -> Remembered {
+        let limit = NonZeroUsize::new(REMEMBERED_MAX.get()).unwrap_or(NonZeroUsize::MIN);
+        // This allocates nothing in advance.
+        let mut numbers = LruCache::unbounded();
+        numbers.resize(limit);
+        Remembered(numbers)
+    }
+}
+
+impl Remembered {
+    pub(super) fn keep(&mut self, inode: &Inode) {
+        let Inode { number, shape, ref znode, .. } = *inode;
+        let dentry = Dentry::new(inode.parent, &inode.name);
+        let shared = match inode.knowledge() {
+            Knowledge::Described => shared_number(dentry, shape, znode),
+            // It still has the ACL of its source. A stored number would be its own.
+            _ => derive_number(dentry, shape, inode.czxid()),
+        };
+        if shared == number {
+            self.0.pop(&shared);
+        } else {
+            self.0.put(shared, number);
+        }
+    }
+}
+
+impl InodeTable {
+    /// Returns the number of the inode with this name and znode, or else a free one for it.
+    pub(crate) fn number(&self, dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
+        match self.find(dentry.parent, dentry.name) {
+            Some(inode) if inode.shape == shape && inode.czxid() == znode.stat.czxid => {
+                inode.number
+            }
+            _ => {
+                let shared = shared_number(dentry, shape, znode);
+                self.free_number(self.remembered.0.peek(&shared).copied().unwrap_or(shared))
+            }
+        }
+    }
+
+    /// Returns the number that a lookup would give, which may be that of a renamed inode.
+    pub(crate) fn listed_number(
+        &self,
+        dentry: Dentry,
+        shape: Shape,
+        path: &str,
+        znode: &Znode,
+    ) -> u64 {
+        match self.number(dentry, shape, znode) {
+            held if self.inodes.contains_key(&held) => held,
+            free => self.departed(path, shape, &znode.stat).unwrap_or(free),
+        }
+    }
+
+    /// Returns the first free number from `wanted`.
+    pub(super) fn free_number(&self, wanted: u64) -> u64 {
+        let mut number = wanted;
+        while self.inodes.contains_key(&number) {
+            number = number.wrapping_add(1).max(NUMBER_MIN);
+        }
+        number
+    }
+
+    /// Returns the remembered numbers, oldest first.
+    pub(crate) fn save_numbers(&self) -> Vec<(u64, u64)> {
+        self.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
+    }
+
+    pub(in crate::cache) fn load_numbers(&mut self, saved: Vec<(u64, u64)>) {
+        for (shared, number) in saved {
+            self.remembered.0.put(shared, number);
+        }
+    }
+}
+
+fn shared_number(dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
+    match Metadata::of(&znode.acl).inode.filter(|_| shape.is_name()) {
+        Some(stored) => (stored ^ derive_number(dentry, shape, Zxid::ZERO)).max(NUMBER_MIN),
+        None => derive_number(dentry, shape, znode.stat.czxid),
+    }
+}
+
+/// Returns the [`Metadata::inode`] with which a renamed znode keeps its number. It is mixed with
+/// the new place, so that a copy of the ACL gives another number anywhere else.
+pub(crate) fn number_to_store([from, to]: [Dentry; 2], shape: Shape, znode: &Znode) -> u64 {
+    shared_number(from, shape, znode) ^ derive_number(to, shape, Zxid::ZERO)
+}
+
+/// Returns the number for an identity: a mixed 64-bit FNV-1a hash, which is the same in every
+/// process.
+pub(super) fn derive_number(Dentry { parent, name }: Dentry, shape: Shape, czxid: Zxid) -> u64 {
+    let header = parent.to_le_bytes().into_iter().chain(czxid.0.to_le_bytes());
+    let bytes = header.chain([shape as u8]).chain(name.bytes());
+    let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    });
+    // The finalizer of splitmix64.
+    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (hash ^ (hash >> 31)).max(NUMBER_MIN)
+}

@@ -1,0 +1,44 @@
+//! Carries inode numbers through a rename, where that takes no further request.
+
+use std::collections::HashMap;
+
+use znodefs::{Acl, path};
+
+use super::Name;
+use crate::cache::Dentry;
+use crate::cache::inode_table::{InodeTable, number_to_store};
+use crate::metadata::Metadata;
+use crate::naming;
+use crate::tree::Znode;
+use crate::tree::rename::MovedZnode;
+
+/// Adds its number to the metadata of each source. Parents come before their children.
+pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [MovedZnode]) {
+    let mut directories = HashMap::<&str, u64>::new();
+    for MovedZnode { path, data, stat, acl } in sources {
+        let name = naming::file_name(path::name(path), false);
+        let parent = path::parent(path).and_then(|parent| directories.get(parent));
+        let places = match parent.zip(name.as_deref()) {
+            _ if *path == from.path => [from.dentry(), to.dentry()],
+            Some((parent, name)) => [Dentry::new(*parent, name); 2],
+            None => continue,
+        };
+        let znode =
+            Znode { stat: *stat, acl: acl.as_slice().into(), null_data: Some(data.is_none()) };
+        let shape = inodes.shape_of(places[0].parent, places[0].name, &znode);
+        let inode = Some(number_to_store(places, shape, &znode));
+        // An ACL that is unknown stays so.
+        if !acl.is_empty() {
+            *acl = Metadata { inode, ..Metadata::of(acl) }.stored_in(acl);
+        }
+        let number = inodes.listed_number(places[0], shape, path, &znode);
+        directories.insert(path.as_str(), number);
+    }
+}
+
+/// Returns the metadata for a target whose znode remains, with the ACL `kept`. The number alone is
+/// not worth a `setACL` for each published file, so it goes along only with times.
+pub(super) fn for_kept_target(moved: Metadata, kept: &[Acl]) -> Metadata {
+    let inode = moved.times.and(moved.inode).or(Metadata::of(kept).inode);
+    Metadata { inode, ..moved }
+}
