@@ -6,7 +6,7 @@
 //! inode. A rename keeps the inode, and [`numbers`] keeps its number after the kernel has forgotten it.
 //!
 //! An inotify watch holds its inode, but not the directories above it. So a directory stays here
-//! after the kernel has forgotten it, for as long as it leads to another inode.
+//! after the kernel has forgotten it, for as long as it leads to another inode, or would come back as a file.
 
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
@@ -192,9 +192,18 @@ impl Inode {
     /// Returns whether the last known state lacks a change that was reported, or may lack some that
     /// were not.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.changed_after.is_some_and(|after| after >= self.existed_at())
+        self.has_changed()
             || self.knowledge() != Knowledge::Described
             || self.shape.is_directory() && !self.is_accessed
+    }
+
+    fn has_changed(&self) -> bool {
+        self.changed_after.is_some_and(|after| after >= self.existed_at())
+    }
+
+    /// Returns whether it is a directory that may have data and no children.
+    fn may_lose_its_type(&self) -> bool {
+        self.shape == Shape::Directory && (self.has_changed() || self.znode.shape(None).is_leaf())
     }
 
     /// Updates the znode unless the state is outdated, since concurrent requests may be answered in
@@ -535,6 +544,9 @@ impl InodeTable {
         }
         let inode = self.inodes.get(&number)?;
         if inode.is_accessed && self.is_named(inode) {
+            if inode.may_lose_its_type() {
+                return None;
+            }
             self.remembered.keep(inode);
         }
         self.detach(number, Presence::Live);
@@ -542,6 +554,12 @@ impl InodeTable {
         self.unindex(number, &forgotten.path);
         self.retired.remove(&number);
         Some(forgotten)
+    }
+
+    /// Returns the forgotten directories that may stay only because their present state is unknown.
+    pub(crate) fn changed_and_forgotten(&self) -> BTreeSet<u64> {
+        let waits = |it: &&Inode| it.lookups == 0 && it.has_changed() && !it.is_root();
+        self.iter().filter(waits).map(|inode| inode.number).collect()
     }
 
     /// Returns the directories that the table lacks although it has entries of them. Mounts of 0.3

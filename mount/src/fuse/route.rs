@@ -17,6 +17,7 @@ use crate::caller::{Caller, warn_invisible};
 use crate::failure::Result;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
+use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome};
 use crate::ops::moved::Arrival;
 use crate::ops::{
@@ -71,12 +72,10 @@ impl Router {
                 return Box::pin(undo(fs, answer.await)).await;
             }
         };
-        if let Some(name) = absent_name(&call, &answer) {
-            sweeps::kernel_found_absent(&mut fs.cache.lock(), inode, name);
-        }
         if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
             locking::pitfalls::directory_opened(&self.filesystem, caller, handle);
         }
+        record_name(fs, inode, &call, &answer);
         match answer {
             Ok(Answer::Listed(Some(outdated))) => {
                 reply.send(Answer::Done);
@@ -121,13 +120,20 @@ impl Router {
     }
 }
 
-/// Returns the name that an answer shows to be absent from now on.
-fn absent_name<'a>(call: &'a Call, answer: &Result<Answer>) -> Option<&'a str> {
-    match (call, answer) {
-        (Call::Lookup(name), Ok(Answer::Entry(LookupOutcome::Absent)) | Err(_))
-        | (Call::Unlink(name) | Call::Rmdir(name), Ok(_)) => name.to_str(),
-        _ => None,
-    }
+/// Tells the sweeps whether an answer leaves the kernel with an entry for an absent name.
+fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Answer>) {
+    let name = match call {
+        Call::Lookup(name) | Call::Unlink(name) | Call::Rmdir(name) => Some(name.as_os_str()),
+        _ => call.created_name(),
+    };
+    let Some(name) = name.and_then(|name| name.to_str()) else { return };
+    let record = match answer {
+        Ok(Answer::Entry(LookupOutcome::Absent) | Answer::Done) => sweeps::kernel_found_absent,
+        Err(failure) if failure.errno() == Errno::ENOENT => sweeps::kernel_found_absent,
+        Ok(_) if has_suffix(name) => sweeps::kernel_found_present,
+        _ => return,
+    };
+    record(&mut fs.cache.lock(), directory, name);
 }
 
 /// Answers the call of a program about the tree.

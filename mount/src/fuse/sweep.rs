@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::task::yield_now;
 use znodefs::client::Operations;
 use znodefs::wire::filter::FOLLOWED_MAX;
 
 use crate::cache::view::{attributes, sweeps};
-use crate::ops::Filesystem;
+use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
 use crate::tree::filter::{begin_renewal, end_renewal};
 
@@ -67,6 +68,18 @@ async fn sweep(fs: &Filesystem, last: &mut Renewal) {
     let time = sweeps::budget(&fs.cache.lock()).time;
     fs.prefetcher.trim(time);
     prune(fs).await;
+    drop_changed_directories(fs).await;
+}
+
+/// Drops the forgotten directories that have changed, unless they would come back as files.
+async fn drop_changed_directories(fs: &Filesystem) {
+    let changed = Vec::from_iter(fs.cache.inodes().changed_and_forgotten());
+    let slice = sweeps::budget(&fs.cache.lock()).slice();
+    for numbers in changed.chunks(slice) {
+        // After a failure, the directory stays until the next sweep.
+        join_all(numbers.iter().map(|number| lookup::getattr(fs, *number))).await;
+        numbers.iter().for_each(|number| fs.forget(*number, 0));
+    }
 }
 
 /// Returns the znodes that the filter must follow.

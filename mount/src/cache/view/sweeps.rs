@@ -82,6 +82,11 @@ pub(crate) fn kernel_found_absent(view: &mut KernelView, directory: u64, name: &
     }
 }
 
+/// Records that the kernel has got an inode for a name. With a suffix, the inode has another name.
+pub(crate) fn kernel_found_present(view: &mut KernelView, directory: u64, name: &str) {
+    view.sweeps.absent.remove(&(directory, name.into()));
+}
+
 /// Returns the next absent names of one directory to drop, from the directory `first` on.
 pub(crate) fn take_absent(view: &mut KernelView, first: u64) -> Option<(u64, Vec<String>)> {
     let KernelView { sweeps, inodes, answers, .. } = view;
