@@ -59,6 +59,8 @@ pub(crate) struct Mirror {
     /// What was known before a restart. New entries free it piece by piece, since freeing all at
     /// once would delay the reconnection.
     discarded: Vec<Directory>,
+    /// What was known when the connection was lost, until there is another.
+    before_outage: Option<Box<Mirror>>,
     replies: u64,
     /// Whether the server reports changes of ACLs and of hidden children.
     pub(super) has_all_events: bool,
@@ -78,18 +80,52 @@ impl Mirror {
             entries: 0,
             entries_max: Budget::default().names,
             discarded: Vec::new(),
+            before_outage: None,
             replies: 0,
             has_all_events: false,
             last_acl: Arc::default(),
         }
     }
 
-    /// Forgets everything.
+    /// Forgets every present state.
     pub(super) fn restart(&mut self) {
-        let old = std::mem::replace(self, Mirror::new());
+        let old = self.take();
+        self.discard(old);
+    }
+
+    fn take(&mut self) -> Mirror {
+        let mut old = std::mem::replace(self, Mirror::new());
         self.entries_max = old.entries_max;
-        self.discarded = old.discarded;
+        self.discarded = std::mem::take(&mut old.discarded);
+        self.before_outage = old.before_outage.take();
+        old
+    }
+
+    fn discard(&mut self, old: Mirror) {
         self.discarded.extend(old.directories.into_iter().map(|(_, directory)| directory));
+    }
+
+    /// Leaves all states to [`Mirror::last_known`].
+    pub(super) fn begin_outage(&mut self) {
+        if self.before_outage.is_none() {
+            self.before_outage = Some(Box::new(self.take()));
+        }
+    }
+
+    pub(super) fn end_outage(&mut self) {
+        if let Some(old) = self.before_outage.take() {
+            self.discard(*old);
+        }
+    }
+
+    /// Returns the state of a znode as of the last reply, with an ACL of any age. In an outage, a
+    /// directory may lack changes of its entries.
+    pub(super) fn last_known(&self, znode: &str) -> Option<&Znode> {
+        let Some(old) = &self.before_outage else {
+            let entry = self.confirmed(znode).filter(|it| it.is_followed || !it.is_directory);
+            return Some(&entry?.znode);
+        };
+        old.kind(znode).or_else(|| Some(&old.entry(znode).filter(|it| it.is_directory)?.znode))
     }
 
     /// Forgets the directories that were not used since the last call, or are no longer followed.

@@ -300,9 +300,12 @@ impl KernelView {
         self.forgotten.clear();
         self.announcer.session_changed(state, answered);
         match state {
-            SessionState::Suspended => self.invalidate_all(),
+            SessionState::Suspended => {
+                self.answers.mirror.begin_outage();
+                self.invalidate_all();
+            }
             SessionState::Expired => self.inodes.expect_restore(),
-            _ => {}
+            _ => self.answers.mirror.end_outage(),
         }
         if self.status == StatusWatch::Current {
             self.status = StatusWatch::Due;

@@ -45,12 +45,9 @@ pub(crate) async fn lookup(
     let known = |memory| {
         let dentry = Dentry::new(parent, name.to_str()?);
         let mut view = fs.cache.lock();
-        let known =
-            view.last_known(parent, dentry.name).filter(|it| may_use(fs, &view, memory, it));
-        // The owner of an ephemeral znode may no longer be alive.
-        let known = known.filter(|known| known.znode.stat.ephemeral_owner == SessionId(0))?.clone();
+        let (shape, path, znode) = last_known(fs, &view, memory, dentry)?;
         view.record(Outcome::AnsweredFromMemory);
-        let inode = view.add_lookup(dentry, known.shape, &known.path, known.znode);
+        let inode = view.add_lookup(dentry, shape, &path, znode);
         Some(entry(fs, &mut view, &inode))
     };
     let request = || request_entry(fs, caller, parent, name);
@@ -81,6 +78,36 @@ pub(super) async fn following<T, F: Future<Output = Result<T>>>(
             result => return result,
         }
     }
+}
+
+/// Returns what a name has meant last, if that may be shown while no server answers.
+fn last_known(
+    fs: &Filesystem,
+    view: &KernelView,
+    memory: Memory,
+    Dentry { parent, name }: Dentry,
+) -> Option<(Shape, String, Znode)> {
+    let (shape, path, znode) = match view.last_known(parent, name) {
+        Some(it) if may_use(fs, view, memory, it) => (it.shape, it.path.to_string(), &it.znode),
+        Some(_) => return None,
+        // A sweep takes even the inodes that programs use often, but leaves their cached answers.
+        None => {
+            let directory = view.inodes().get(parent).filter(|it| it.is_live())?;
+            let (shape, path) = match naming::parse(name.as_ref(), directory.is_root()).ok()? {
+                FileName::Znode(name) => (None, path::join(&directory.path, &name)),
+                FileName::Data if directory.length() > 0 && !directory.is_outdated() => {
+                    (Some(Shape::Data), directory.path.to_string())
+                }
+                _ => return None,
+            };
+            let is_usable = !has_seen_more(fs, view, directory) && !fs.tree.is_stale();
+            let znode =
+                view.answers().last_known(&path).filter(|it| is_usable && !it.is_abandoned())?;
+            (shape.unwrap_or_else(|| znode.shape(None)), path, znode)
+        }
+    };
+    // The owner of an ephemeral znode may no longer be alive.
+    (znode.stat.ephemeral_owner == SessionId(0)).then(|| (shape, path, znode.clone()))
 }
 
 /// Returns whether the last known state of an inode may be shown: no program here can know of a later

@@ -68,6 +68,11 @@ impl Answers {
         }
     }
 
+    /// Returns a state for stat(2) while no server answers.
+    pub(crate) fn last_known(&self, znode: &str) -> Option<&Znode> {
+        self.mirror.last_known(znode)
+    }
+
     /// Markers and the statistics of quotas change without events.
     fn is_mirrored(&self, znode: &str) -> bool {
         self.is_caching && !(self.is_whole_tree && path::is_within(znode, "/zookeeper"))
