@@ -11,6 +11,7 @@ use super::gate::Gate;
 use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
+use crate::cache::ROOT;
 use crate::cache::view::sweeps;
 use crate::caller::signals::killed;
 use crate::caller::{Caller, warn_invisible};
@@ -18,12 +19,13 @@ use crate::failure::Result;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
-use crate::ops::cacheable::{self, LookupOutcome};
+use crate::ops::cacheable::{self, LookupOutcome, Validity};
 use crate::ops::moved::Arrival;
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
 };
 use crate::tree::catch_up::as_one_call;
+use crate::tree::outage::Memory;
 
 pub(crate) struct Router {
     filesystem: Arc<Filesystem>,
@@ -147,7 +149,7 @@ pub(crate) async fn answer_program(
     let answer = || answer_from_tree(fs, caller, &arrival, inode, call);
     let once = async {
         if fs.tree.behavior().fresh && call.reads_tree() {
-            Box::pin(fs.tree.catch_up_together()).await?;
+            Box::pin(catch_up(fs, inode, call)).await?;
         }
         let Some(request) = call.request(inode) else { return answer().await };
         let Some(mutation) = call.mutation(inode) else {
@@ -160,7 +162,24 @@ pub(crate) async fn answer_program(
         let change = Box::pin(arrival.change(request, inodes, answer));
         lifetimes::guard(fs, caller, mutation, change).await
     };
-    as_one_call(once).await
+    match (as_one_call(once).await, call) {
+        (Err(it), Call::Lookup(name)) if matches!(it.errno(), Errno::ETIMEDOUT | Errno::EROFS) => {
+            let entry = lookup::keep_name(fs, inode, name).ok_or(it)?;
+            Ok(Answer::Entry(LookupOutcome::Found(entry, Validity::default())))
+        }
+        (answer, _) => answer,
+    }
+}
+
+/// Precedes each read of `-o fresh`. The root keeps its attributes in an outage, since mountpoint(1)
+/// and the path to `@status` need them.
+async fn catch_up(fs: &Filesystem, inode: u64, call: &Call) -> Result<()> {
+    let caught_up = fs.tree.catch_up_together();
+    if inode != ROOT || !matches!(call, Call::GetAttributes(_)) {
+        return caught_up.await;
+    }
+    let result = fs.tree.or_known(caught_up, |memory| (memory == Memory::Last).then_some(())).await;
+    if fs.tree.service().is_read_only() { Ok(()) } else { result }
 }
 
 /// Every call copies this future, so its largest parts are boxed.

@@ -80,6 +80,18 @@ pub(super) async fn following<T, F: Future<Output = Result<T>>>(
     }
 }
 
+/// Returns the inode that has a name, in place of a lookup that no server has answered. After an
+/// error, Linux 6.12 drops the name with the mounts and working directories below it
+/// (`fuse_dentry_revalidate`). The reply must not be cached, so that the next request fails instead.
+pub(crate) fn keep_name(fs: &Filesystem, parent: u64, name: &OsStr) -> Option<LookupReply> {
+    let mut view = fs.cache.lock();
+    let held = view.inodes().find(parent, name.to_str()?);
+    let held = held.filter(|it| it.is_accessed && it.znode.stat.ephemeral_owner == SessionId(0));
+    let number = held?.number;
+    let inode = view.look_up_again(number)?;
+    Some(entry(fs, &mut view, &inode))
+}
+
 /// Returns what a name has meant last, if that may be shown while no server answers.
 fn last_known(
     fs: &Filesystem,

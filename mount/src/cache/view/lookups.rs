@@ -48,7 +48,7 @@ impl KernelView {
         self.inodes.add_placeholder(dentry, shape, path).clone()
     }
 
-    /// Counts the helper's lookup of an inode that has lost its name.
+    /// Counts another lookup of an inode, which may have lost its name.
     pub(crate) fn look_up_again(&mut self, number: u64) -> Option<Inode> {
         self.inodes.look_up_again(number).cloned()
     }
