@@ -13,6 +13,9 @@ const SCHEME: &str = "digest";
 const PREFIX: &str = "znodefs;";
 const SUFFIX: &str = ":x";
 
+/// The inode number of a renamed file, which no copy of it may have.
+const INODE: &str = "inode";
+
 /// The fields of the times, with the versions for which they hold.
 const TIMES: [&str; 4] = ["mtime", "atime", "version", "cversion"];
 const CREATED: &str = "created";
@@ -90,7 +93,7 @@ pub fn for_import(acl: &[Acl], is_empty: bool) -> Vec<Acl> {
     }
     // No program is writing the copy, so watchers must not wait for its completion.
     let is_marked = fields.get(CREATED).is_some();
-    fields = fields.without(&MARKS);
+    fields = fields.without(&MARKS).without(&[INODE]);
     if is_marked && is_empty {
         fields.0.push("created=empty");
     }
@@ -100,15 +103,14 @@ pub fn for_import(acl: &[Acl], is_empty: bool) -> Vec<Acl> {
 /// Returns `new` as the ACL of a znode that has `old` and `stat`. The znode keeps its own times, so
 /// that they never go back. Returns `old` if nothing else differs.
 pub fn replacing(new: &[Acl], old: &[Acl], stat: &Stat) -> Vec<Acl> {
-    let lasting = |acl| Fields::of(acl).without(&TIMES).without(&MARKS);
+    let lasting = |acl| Fields::of(acl).without(&TIMES).without(&MARKS).without(&[INODE]);
     let mut fields = lasting(new);
     if fields.stored_in(new) == lasting(old).stored_in(old) {
         return old.to_vec();
     }
     let own = Fields::of(old).unless_copied(stat).0.into_iter();
-    fields
-        .0
-        .extend(own.filter(|field| TIMES.contains(&name(field)) || MARKS.contains(&name(field))));
+    let kept = [&TIMES[..], &MARKS, &[INODE]].concat();
+    fields.0.extend(own.filter(|field| kept.contains(&name(field))));
     fields.stored_in(new)
 }
 
@@ -209,6 +211,7 @@ mod tests {
             ("mode=100600;mtime=7;atime=8;version=1", stat, "mode=100600;mtime=7;atime=8"),
             ("mode=100600;mtime=7;version=0;xattr.a=b", stat, "mode=100600;xattr.a=b"),
             ("mtime=7", stat, ""),
+            ("uid=1;inode=7f", stat, "uid=1"),
             ("mtime=7;version=1", Stat { aversion: 0, ..stat }, ""),
             ("mtime=7;version=1;cversion=2", Stat { cversion: 3, ..stat }, ""),
             ("created=open;lock=directory;interim=7_1_3", stat, ""),
