@@ -40,10 +40,24 @@ impl Mount {
     /// Like [`Mount::of`], with another build of `znode-mount`.
     pub fn of_build(program: &Path, source: &str, arguments: &[&str]) -> Mount {
         let mut mount = Mount::start(program, |command| {
+            // A campaign gives every mount the same options.
+            if let Ok(options) = std::env::var("ZNODEFS_TEST_MOUNT_OPTIONS") {
+                command.args(["-o", &options]);
+            }
             command.args(arguments).arg(source);
         });
         mount.servers = source.split('/').next().unwrap_or_default().to_string();
         mount
+    }
+
+    /// Like [`Mount::of`], as in a container: no caller is in the mount's PID namespace.
+    pub fn in_pid_namespace(source: &str, arguments: &[&str]) -> Mount {
+        // unshare(1) blocks SIGTERM, so the end of the shell passes it on.
+        let script = r#"setpriv --pdeathsig KILL unshare --pid --kill-child=TERM "$0" "$@"; exit"#;
+        Mount::start(Path::new("sh"), |command| {
+            command.args(["-c", script]).arg(binary("znode-mount"));
+            command.arg("-f").args(arguments).arg(source);
+        })
     }
 
     /// Mounts an embedded replica with its data in `data`. Also returns its client address.

@@ -19,7 +19,14 @@ fn prints_the_same_as_on_tmpfs(script: &str) {
     let expected = run(script, local.path(), local.path());
     assert!(!expected.is_empty(), "the script checks nothing");
     // The root has a directory of its own, `zookeeper`.
-    std::fs::create_dir(world.mount.join("work")).expect("a directory");
+    if std::env::var_os("ZNODEFS_TEST_RENAMED").is_some() {
+        let renamer = world.mount_again(&[]);
+        let shell = renamer.shell().variable("M", world.mount.display());
+        let script = "set -e; mkdir old; sync $M $N; ls $M/old $N/old; mv old work; sync $M $N";
+        shell.variable("N", other.display()).sh(script).ok();
+    } else {
+        std::fs::create_dir(world.mount.join("work")).expect("a directory");
+    }
     assert_eq!(run(script, &world.mount.join("work"), &other.join("work")), expected);
 }
 
