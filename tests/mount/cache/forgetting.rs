@@ -1,9 +1,11 @@
 //! What no program uses leaves the kernel, the mount and the server's filter, and what programs hold
 //! or watch stays.
 
+use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
+use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::{
@@ -192,4 +194,102 @@ fn stale_answers_with_the_last_state_of_what_the_kernel_has_forgotten() {
     wait_until("it is read", LIMIT, || is_refreshed() && count(&mount, "stale_refreshes") == 0);
     proxy.cut();
     assert_eq!(mount.sh("cat app/conf/file").ok(), "longer");
+}
+
+/// Returns the numbers that stat(2) shows, after it has checked that listings show the same.
+#[track_caller]
+fn numbers<const N: usize>(mount: &Mount, paths: [&str; N]) -> [u64; N] {
+    mount.sh("sync .").ok();
+    paths.map(|path| {
+        let path = mount.join(path);
+        let mut listing = std::fs::read_dir(path.parent().unwrap()).unwrap().flatten();
+        let listed = listing.find(|entry| entry.path() == path).unwrap().ino();
+        assert_eq!(path.symlink_metadata().unwrap().ino(), listed, "{path:?}");
+        listed
+    })
+}
+
+#[test]
+fn a_rename_keeps_inode_numbers_on_every_mount() {
+    let server = Znoded::start();
+    let [here, there] = [(); 2].map(|()| server.mount(&["-o", "cache_time=200ms"]));
+    let idle = server.mount(&[]);
+    here.sh("mkdir -p d/sub; touch log d/sub/f target; touch -d @7 dated; ln -s log link").ok();
+    let before = numbers(&there, ["log", "d", "d/sub/f", "link", "dated"]);
+    wait_for_inodes(&there, 1);
+    here.sh("mv log log.0; mv log.0 log.1; mv d e; mv link e; chmod 600 log.1; mv dated target")
+        .ok();
+    let after = ["log.1", "e", "e/sub/f", "e/link", "target"];
+    for mount in [&here, &there] {
+        mount.sh("sync .").ok();
+        wait_for_inodes(mount, 1);
+    }
+    for mount in [&here, &there, &server.mount(&[])] {
+        assert_eq!(numbers(mount, after), before);
+    }
+    assert_eq!(numbers(&idle, ["log.1", "e"]), before[..2], "it has only replayed them");
+
+    let mut copier = client(&server);
+    copier.create("/copy", Some(b"x"));
+    let acl = copier.acl("/log.1");
+    copier.call(&Request::SetAcl { path: "/copy", acl, version: -1 }).unwrap();
+    assert_ne!(numbers(&server.mount(&[]), ["copy"]), [before[0]]);
+}
+
+#[test]
+fn a_number_that_no_rename_has_stored_outlasts_sweeps_and_take_overs() {
+    let server = Znoded::start();
+    for options in ["cache_time=200ms", "cache_time=200ms,nometadata"] {
+        let mut mount = server.mount(&["-o", options]);
+        let script = "rm -rf e; mkdir d; echo a > d/f; echo b > d/g
+            sed -i s/a/c/ d/f; exec 3< d/f 4< d/g; mv d e; stat -L -c %i /dev/fd/{3,4}";
+        let before = mount.sh(script).ok();
+        wait_for_inodes(&mount, 1);
+        assert_eq!(mount.sh("stat -c %i e/f e/g").ok(), before, "{options}");
+        wait_for_inodes(&mount, 1);
+        mount.take_over(&["-o", options, &server.address()]);
+        assert_eq!(mount.sh("stat -c %i e/f e/g").ok(), before, "{options}, taken over");
+    }
+}
+
+#[test]
+fn a_directory_with_only_data_stays_a_directory() {
+    let server = Znoded::start();
+    let mount = server.mount(&["-o", "cache_time=200ms"]);
+    mount.sh("mkdir -p a b/child plain; echo x | tee a/@data b/@data plain/f; rmdir b/child").ok();
+    wait_until("a sweep has ended", LIMIT, || !can_prune() || count(&mount, "inodes") <= 3);
+    assert_eq!(mount.sh("cat a/@data b/@data").ok(), "x\nx\n");
+    wait_for_inodes(&mount, 3);
+    mount.sh("rm a/@data").ok();
+    client(&server).delete("/b").unwrap();
+    wait_for_inodes(&mount, 1);
+}
+
+#[test]
+fn a_working_directory_with_a_suffix_keeps_its_path() {
+    let server = Znoded::start();
+    let mount = server.mount(&["-o", "cache_time=200ms"]);
+    // `other` goes after its absent name, which is younger than that of the lock.
+    let script = r#"set -e; mkdir jobs other; mkdir jobs/job@pid=$$,container; top=$PWD
+        cd jobs/job@pid=$$,container; test ! -e $top/other/absent
+        until grep -qx 'inodes 3' $top/@status/stats; do sleep 0.1; done; realpath ."#;
+    assert!(!can_prune() || mount.sh(script).ok().contains("/jobs/job"));
+}
+
+#[test]
+fn stat_is_answered_in_an_outage_after_a_sweep() {
+    let server = Znoded::start();
+    populate(&server, 0);
+    let proxy = Proxy::of(&server.address());
+    let mount = Mount::of(proxy.address(), &["-o", "cache_time=5s"]);
+    let stat = "stat -c '%i %s %F' app/conf/file";
+    let before = mount.sh(&format!("cat app/conf/file > /dev/null; {stat}")).ok();
+    wait_for_inodes(&mount, 1);
+    proxy.cut();
+    wait_until("the connection is lost", LIMIT, || status(&mount, "state") == "suspended\n");
+    client(&server).set("/app/conf/file", Some(b"longer"));
+    assert_eq!(mount.shell().sh(stat).ok(), before);
+    proxy.mend();
+    wait_until("it is back", LIMIT, || status(&mount, "state") == "connected\n");
+    assert_eq!(mount.sh("stat -c %s app/conf/file").ok(), "6\n");
 }

@@ -302,6 +302,8 @@ fn fresh_reads_see_every_earlier_change(hosts: &Hosts) {
         ("echo longer > f; chmod 755 f", "stat -c '%s %a' f", "7 755\n"),
         ("touch d/new", "ls d", "new\n"),
         ("ln -sfn d link", "readlink link", "d\n"),
+        ("touch g; ln -sfn g link", "echo x > link; cat f g", "old\nx\n"),
+        ("mkdir e", "echo x > e/f; cat e/f", "x\n"),
         ("touch g", "rm -f g; ls", "d\nf\nlink\n"),
         ("rmdir d", "mkdir -p d; ls", "d\nf\nlink\n"),
         ("echo new > f", "sed -i s/e/o/ f; cat f", "now\n"),

@@ -9,6 +9,7 @@ mod older;
 mod outage;
 mod paths;
 mod reading_ahead;
+mod renamed;
 mod round_trips;
 mod stale;
 mod unchanged;

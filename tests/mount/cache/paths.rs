@@ -3,7 +3,9 @@
 
 use std::fs;
 
-use znodefs_tests::{Directory, Feature, Mount, Proxy, Server, Shell, Znoded, wait_until};
+use znodefs_tests::{
+    Background, Directory, Feature, Mount, Proxy, Server, Shell, Znoded, wait_until,
+};
 
 use crate::LIMIT;
 
@@ -119,4 +121,31 @@ fn a_name_is_not_found_after_a_later_change_was_seen() {
             }
         }
     });
+}
+
+/// Linux 6.12 and older drop a name whose lookup fails.
+#[test]
+fn a_read_that_fails_in_an_outage_detaches_nothing() {
+    if !Feature::Tmpfs.is_available() {
+        return;
+    }
+    let script = r#"set -e; top=$PWD; mkdir -p d/sub d/work; echo x > d/f
+        trap 'umount --quiet --lazy --no-canonicalize $top/d/sub' EXIT
+        mount -t tmpfs t d/sub; echo kept > d/sub/f; cd d/work; echo ready
+        while [ $(< $top/@status/state) = connected ]; do sleep 0.1; done
+        cat $top/d/f 2>&1 | grep 'timed out'
+        [ $(readlink /proc/self/cwd) = $top/d/work ]; echo failed
+        until [ $(< $top/@status/state) = connected ]; do sleep 0.1; done
+        grep kept $top/d/sub/f"#;
+    let server = Znoded::start();
+    for options in ["fresh,timeout=4", "fresh,timeout=4,allow_other"] {
+        let proxy = Proxy::of(&server.address());
+        let mount = Mount::of(proxy.address(), &["-o", options]);
+        let mut shell = Background::start(&mount, script);
+        shell.wait_for("ready");
+        proxy.cut();
+        shell.wait_for("failed");
+        proxy.mend();
+        assert_eq!(shell.code(), 0, "{options}: {}", shell.process().log_text());
+    }
 }
