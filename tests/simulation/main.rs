@@ -172,14 +172,6 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
     assert!(!tried.contains(&0) && total.take_overs > 0, "{total:?}");
 }
 
-/// A rename of a name that another mount has renamed away, the first child of a file during an
-/// outage, a lookup that outlasts the old name of its directory, a rename to the source of one
-/// that is being replayed, and a second outage before the comparison.
-#[test]
-fn mounts_hold_their_invariants_in_rare_races() {
-    assert!(total_of_mounts([13597, 17657, 16403, 6087, 9462, 11657, 12299]).renames > 0);
-}
-
 #[test]
 fn mounts_act_like_a_local_disk_for_a_few_seeds() {
     for level in [Level::Oracle, Level::Fresh] {
@@ -193,13 +185,6 @@ fn mounts_act_like_a_local_disk_for_a_fixed_set_of_seeds() {
         let total = total_at(level, FEW_MOUNT_SEEDS..MOUNT_SEEDS);
         assert!(total.outages > 0 && total.take_overs > 0, "{total:?}");
     }
-}
-
-/// A removal during a `cat`, `stat` or `fchmod` of a file that was just renamed, a `chmod` of a file
-/// whose creation has looked like a rename, and a rename back to the name of an open file.
-#[test]
-fn fresh_mounts_act_like_a_local_disk_in_rare_races() {
-    assert!(total_at(Level::Fresh, [850, 2490, 2574, 4744, 6964, 2026, 2746, 7484]).changes > 0);
 }
 
 #[test]

@@ -152,6 +152,21 @@ type Program = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Runs a seed.
 pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) -> Outcome {
+    run_program(level, seed, mutation, detail, |settings, idle| async move {
+        match level {
+            Level::Mount | Level::Tiny => simulate(settings, idle).await,
+            Level::Oracle | Level::Fresh => oracle::simulate(settings, idle, None).await,
+        }
+    })
+}
+
+fn run_program<F: Future<Output = Outcome>>(
+    level: Level,
+    seed: u64,
+    mutation: Option<Mutation>,
+    detail: Detail,
+    program: impl FnOnce(Settings, Idle) -> F,
+) -> Outcome {
     let idle = Idle::default();
     let noted = idle.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -172,10 +187,7 @@ pub fn run(level: Level, seed: u64, mutation: Option<Mutation>, detail: Detail) 
         }));
     });
     PANIC.take();
-    let mut outcome = match level {
-        Level::Mount | Level::Tiny => runtime.block_on(simulate(settings, idle)),
-        Level::Oracle | Level::Fresh => runtime.block_on(oracle::simulate(settings, idle)),
-    };
+    let mut outcome = runtime.block_on(program(settings, idle));
     let panic = PANIC.take().map(|detail| Violation { invariant: "no panic", detail });
     outcome.violation = panic.or(outcome.violation);
     outcome

@@ -6,6 +6,7 @@ pub mod modes;
 mod replacement;
 mod rotation;
 pub mod watchers;
+mod working;
 
 use std::sync::Arc;
 
@@ -47,6 +48,7 @@ pub async fn run(world: &Arc<World>, idle: &Idle, [here, there]: [&Arc<Mount>; 2
     run(Box::pin(async move {
         world.write_rotated_log(&here, &there).await;
         world.hold_replaced_file(&here, &there).await;
+        world.work_in_renamed_directory(&here, &there).await;
     }))
     .await;
 }

@@ -8,7 +8,8 @@
 //! - A listing is cached if the mount permits it and it was not invalidated while being read.
 //! - Contents are not cached.
 //! - After `ESTALE`, a call with a path is repeated once, and each of its names is looked up again.
-//!   That does not hold for the lookup of the new name in mkdir(2).
+//!   That does not hold for the lookup of the new name in mkdir(2), nor for fchdir(2).
+//! - Half of the machines drop a known name after any error of its lookup, as Linux 6.12 does.
 
 mod changes;
 mod file_events;
@@ -69,6 +70,8 @@ struct Caches {
     version: u64,
     names: BTreeMap<(u64, String), Name>,
     inodes: BTreeMap<u64, Inode>,
+    /// By thread, where paths that begin with `.` start.
+    working_directories: BTreeMap<u32, u64>,
     locks: BTreeMap<u64, Arc<RwLock<()>>>,
     watchers: BTreeMap<u64, Vec<mpsc::UnboundedSender<String>>>,
     /// The events of the directories that [`Machine::record`] watches.
@@ -83,6 +86,7 @@ pub struct Machine {
     /// The process was replaced.
     replaced: Notify,
     last_request: AtomicU64,
+    drops_names_after_errors: bool,
     caches: Mutex<Caches>,
     clock: Arc<VirtualClock>,
     random: Arc<SharedRandom>,
@@ -140,6 +144,7 @@ impl Machine {
             mounted,
             replaced: Notify::new(),
             last_request: AtomicU64::new(0),
+            drops_names_after_errors: random.one_in(2),
             caches,
             clock,
             random,
@@ -287,9 +292,11 @@ impl Machine {
         };
         if let Some(known) = known {
             let version = self.caches.lock().version;
-            if let LookupOutcome::Found(entry, validity) =
-                self.request_lookup(by, parent, name).await?
-            {
+            let outcome = match self.request_lookup(by, parent, name).await {
+                Err(_) if self.drops_names_after_errors => LookupOutcome::Absent,
+                outcome => outcome?,
+            };
+            if let LookupOutcome::Found(entry, validity) = outcome {
                 let number = self.add_inode(entry, validity.attributes, version);
                 if number == known {
                     let until_us = self.until(validity.name);
@@ -323,9 +330,16 @@ impl Machine {
 
     /// Resolves a path and holds the inodes of its components.
     async fn walk(&self, by: Origin, path: &str, held: &mut Held<'_>) -> Result<u64, Errno> {
-        let mut inode = ROOT;
+        let (mut inode, mut above) = (ROOT, Vec::new());
         for name in path.split('/').filter(|name| !name.is_empty()) {
-            inode = self.look_up(by, inode, name, false, false).await?.ok_or(Errno::ENOENT)?;
+            inode = match (name, by) {
+                (".", Origin::Program(it)) => self.caches.lock().working_directories[&it.thread],
+                ("..", _) => above.pop().expect("a path that stays below its start"),
+                _ => {
+                    above.push(inode);
+                    self.look_up(by, inode, name, false, false).await?.ok_or(Errno::ENOENT)?
+                }
+            };
             held.add(inode);
         }
         if by != Origin::Helper {
@@ -375,6 +389,20 @@ impl Machine {
         Ok(receiver)
     }
 
+    /// chdir(2), until the result is dropped.
+    pub async fn chdir(&self, caller: Caller, path: &str) -> Result<impl Send + use<'_>, Errno> {
+        let mut held = self.held();
+        let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
+        self.caches.lock().working_directories.insert(caller.thread, inode);
+        Ok(held)
+    }
+
+    /// fchdir(2) to the working directory.
+    pub async fn fchdir(&self, caller: Caller) -> Result<(), Errno> {
+        let inode = self.caches.lock().working_directories[&caller.thread];
+        self.filesystem().cacheable.access(caller, inode, libc::X_OK as u16).await
+    }
+
     /// stat(2).
     pub async fn stat(&self, caller: Caller, path: &str) -> Result<FileAttr, Errno> {
         let stat = || async {
@@ -382,7 +410,7 @@ impl Machine {
             let inode = self.walk(Origin::Program(caller), path, &mut held).await?;
             self.attributes(caller, inode).await
         };
-        self.processes.resolve_path(caller, stat).await
+        self.processes.read_at_path(caller, stat).await
     }
 
     /// fstat(2), and the second half of stat(2).
@@ -407,7 +435,7 @@ impl Machine {
 
     /// The names in a directory, as ls(1) lists them.
     pub async fn list(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {
-        self.processes.resolve_path(caller, || self.list_once(caller, path)).await
+        self.processes.read_at_path(caller, || self.list_once(caller, path)).await
     }
 
     async fn list_once(&self, caller: Caller, path: &str) -> Result<Vec<String>, Errno> {

@@ -1,6 +1,9 @@
 //! Shells on three mounts whose servers lag by different amounts, and a client with transactions.
 //! [`znodefs_tests::local_disk`] chooses their commands and judges them.
 
+#[cfg(test)]
+mod races;
+
 use std::sync::Arc;
 
 use fuser::{Errno, FileType};
@@ -23,7 +26,16 @@ const ROUNDS: usize = 120;
 
 type Order = (Command, oneshot::Sender<Reply>);
 
-pub(super) async fn simulate(settings: Settings, idle: Idle) -> Outcome {
+#[derive(Clone)]
+pub(super) enum Step {
+    Round(Round),
+    /// The connection of this host breaks.
+    #[cfg_attr(not(test), expect(dead_code, reason = "only tests have given steps"))]
+    Cut(usize),
+}
+
+/// Runs these steps, or random ones.
+pub(super) async fn simulate(settings: Settings, idle: Idle, steps: Option<Vec<Step>>) -> Outcome {
     let sessions: Vec<SessionId> = (1..=HOSTS as i64).map(SessionId).collect();
     let world = World::new(settings, &sessions, false);
     let mounts = world.mount_all(&idle, &sessions).await;
@@ -34,13 +46,14 @@ pub(super) async fn simulate(settings: Settings, idle: Idle) -> Outcome {
         mount.session.set_busy(is_busy);
         mount.session.never_expire();
     }
-    finish(&world, &idle, vec![Box::pin(run_rounds(world.clone(), mounts.clone()))]).await;
+    finish(&world, &idle, vec![Box::pin(run_rounds(world.clone(), mounts.clone(), steps))]).await;
     world.outcome(&mounts)
 }
 
-async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>) {
+async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Vec<Step>>) {
     let Settings { seed, is_fresh, .. } = world.settings;
-    let has_cuts = world.random.one_in(3);
+    let has_cuts =
+        world.random.one_in(3) || steps.iter().flatten().any(|it| matches!(it, Step::Cut(_)));
     let promises = Promises {
         is_fresh,
         follows_renames: world.filtering == Filtering::All && !has_cuts,
@@ -55,11 +68,16 @@ async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>) {
     };
     let shells: Vec<_> = mounts.iter().map(start).collect();
     let paths = local_disk::paths();
-    for _ in 0..ROUNDS {
+    for index in 0..steps.as_ref().map_or(ROUNDS, Vec::len) {
         disturb(&world, &mounts, has_cuts).await;
-        let commands = match oracle.next_round() {
-            Round::Commands(commands) => commands,
-            Round::Transaction(operations) => {
+        let given = steps.as_ref().map(|steps| steps[index].clone());
+        let commands = match given.unwrap_or_else(|| Step::Round(oracle.next_round())) {
+            Step::Cut(host) => {
+                mounts[host].session.cut();
+                continue;
+            }
+            Step::Round(Round::Commands(commands)) => commands,
+            Step::Round(Round::Transaction(operations)) => {
                 world.note(9, || format!("{operations:?}"));
                 let requests = operations.iter().map(|operation| operation.request(&paths));
                 world.ensemble.write(&Request::Multi(requests.collect()));

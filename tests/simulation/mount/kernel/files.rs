@@ -185,8 +185,11 @@ impl Machine {
         path: &str,
         flags: i32,
     ) -> Result<OpenFile<'_>, Errno> {
-        let file =
-            self.processes.resolve_path(caller, || self.open_path(caller, path, flags)).await?;
+        let open = || self.open_path(caller, path, flags);
+        let file = match flags {
+            libc::O_RDONLY => self.processes.read_at_path(caller, open).await?,
+            _ => self.processes.resolve_path(caller, open).await?,
+        };
         self.processes.note_file(caller, file.handle, Some(file.inode));
         Ok(file)
     }

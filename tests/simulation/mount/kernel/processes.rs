@@ -42,6 +42,8 @@ pub struct ProcessTree {
     path_calls: Mutex<BTreeMap<u32, bool>>,
     /// The threads in mkdir(2).
     creating: Mutex<BTreeSet<u32>>,
+    /// The threads in a call with a path that changes nothing.
+    reading: Mutex<BTreeSet<u32>>,
     mutation: Option<Mutation>,
 }
 
@@ -54,6 +56,7 @@ impl ProcessTree {
             ahead: Mutex::default(),
             path_calls: Mutex::default(),
             creating: Mutex::default(),
+            reading: Mutex::default(),
             mutation,
         }
     }
@@ -109,6 +112,18 @@ impl ProcessTree {
             result = call().await;
         }
         self.path_calls.lock().remove(&caller.thread);
+        result
+    }
+
+    /// Like [`ProcessTree::resolve_path`], for a call that changes nothing.
+    pub async fn read_at_path<T, F: Future<Output = Result<T, Errno>>>(
+        &self,
+        caller: Caller,
+        call: impl Fn() -> F,
+    ) -> Result<T, Errno> {
+        self.reading.lock().insert(caller.thread);
+        let result = self.resolve_path(caller, call).await;
+        self.reading.lock().remove(&caller.thread);
         result
     }
 
@@ -203,7 +218,12 @@ impl Processes for ProcessTree {
     }
 
     fn only_creates(&self, thread: u32) -> Option<bool> {
-        Some(self.creating.lock().contains(&thread))
+        let is_seen = thread != 0 && self.path_calls.lock().contains_key(&thread);
+        is_seen.then(|| self.creating.lock().contains(&thread))
+    }
+
+    fn only_reads(&self, thread: u32) -> bool {
+        thread != 0 && self.reading.lock().contains(&thread)
     }
 
     fn is_removing(&self, thread: u32, name: &str) -> bool {
