@@ -26,7 +26,7 @@ use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use moves::Knowledge;
 use numbers::derive_number;
-pub(crate) use numbers::number_to_store;
+pub(crate) use numbers::{Numbers, number_to_store};
 
 /// Each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
@@ -204,6 +204,11 @@ impl Inode {
     /// Returns whether it is a directory that may have data and no children.
     fn may_lose_its_type(&self) -> bool {
         self.shape == Shape::Directory && (self.has_changed() || self.znode.shape(None).is_leaf())
+    }
+
+    /// Returns whether it is forgotten, and may stay only because its present state is unknown.
+    pub(crate) fn is_changed_and_forgotten(&self) -> bool {
+        self.lookups == 0 && self.has_changed() && !self.is_root()
     }
 
     /// Updates the znode unless the state is outdated, since concurrent requests may be answered in
@@ -475,7 +480,7 @@ impl InodeTable {
         znode: Znode,
     ) -> &Inode {
         let Dentry { parent, name } = dentry;
-        let mut number = self.number(dentry, shape, &znode);
+        let mut number = Numbers(self).of(dentry, shape, &znode);
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
@@ -509,7 +514,7 @@ impl InodeTable {
     /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
     /// name nor its path leads to it, so it displaces no successor.
     pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
-        let number = self.free_number(derive_number(dentry, shape, Zxid(-1)));
+        let number = Numbers(self).free(derive_number(dentry, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
     }
 
@@ -554,12 +559,6 @@ impl InodeTable {
         self.unindex(number, &forgotten.path);
         self.retired.remove(&number);
         Some(forgotten)
-    }
-
-    /// Returns the forgotten directories that may stay only because their present state is unknown.
-    pub(crate) fn changed_and_forgotten(&self) -> BTreeSet<u64> {
-        let waits = |it: &&Inode| it.lookups == 0 && it.has_changed() && !it.is_root();
-        self.iter().filter(waits).map(|inode| inode.number).collect()
     }
 
     /// Returns the directories that the table lacks although it has entries of them. Mounts of 0.3

@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use znodefs::client::Operations;
 use znodefs::wire::filter::FOLLOWED_MAX;
 
+use crate::cache::Inode;
 use crate::cache::view::{attributes, sweeps};
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
@@ -73,7 +74,10 @@ async fn sweep(fs: &Filesystem, last: &mut Renewal) {
 
 /// Drops the forgotten directories that have changed, unless they would come back as files.
 async fn drop_changed_directories(fs: &Filesystem) {
-    let changed = Vec::from_iter(fs.cache.inodes().changed_and_forgotten());
+    let number = |inode: &Inode| inode.is_changed_and_forgotten().then_some(inode.number);
+    let mut changed: Vec<_> = fs.cache.inodes().iter().filter_map(number).collect();
+    // The order of the table differs between runs.
+    changed.sort_unstable();
     let slice = sweeps::budget(&fs.cache.lock()).slice();
     for numbers in changed.chunks(slice) {
         // After a failure, the directory stays until the next sweep.

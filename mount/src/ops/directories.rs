@@ -9,6 +9,7 @@ use fuser::{Errno, FileType};
 use parking_lot::Mutex;
 use znodefs::{ErrorCode, path};
 
+use crate::cache::inode_table::Numbers;
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::{Reader, Reading};
@@ -210,7 +211,8 @@ impl Listings {
                 children.push(item);
             } else {
                 let dentry = Dentry::new(directory.number, &item.name);
-                let number = self.cache.inodes().number(dentry, Shape::Data, &directory.znode);
+                let number =
+                    Numbers(&self.cache.inodes()).of(dentry, Shape::Data, &directory.znode);
                 item.kind = EntryKind::Known(Shape::Data, number);
             }
         }
@@ -225,7 +227,7 @@ impl Listings {
                     view.listed_as(path, shape, &znode);
                 }
                 let dentry = Dentry::new(directory.number, &item.name);
-                EntryKind::Known(shape, view.inodes().listed_number(dentry, shape, path, &znode))
+                EntryKind::Known(shape, Numbers(view.inodes()).listed(dentry, shape, path, &znode))
             });
         }
         Ok(())

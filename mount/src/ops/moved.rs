@@ -175,7 +175,8 @@ impl Arrival<'_> {
     /// goes on in the same directory. That must not pass for a repetition.
     async fn check_absence(&self, parent: u64, entry: &OsStr) -> Result<()> {
         let name = self.name(Request::Absent, parent);
-        let may_have_entry = || self.fs.cache.inodes().has_had(parent, &entry.to_string_lossy());
+        let may_have_entry =
+            || self.fs.cache.inodes().iter().any(|it| it.parent == parent && entry == &*it.name);
         if matches!(name, Name::Old | Name::Expired) && may_have_entry() {
             return Ok(());
         }
@@ -257,7 +258,7 @@ impl Arrival<'_> {
 
     /// Applies the [`policy`] to an inode. `named` are the inodes of the request.
     async fn check(&self, request: Request, inode: u64, name: Name, named: &[u64]) -> Result<()> {
-        match policy::decide(request, name, self.is_repeated(request, inode)) {
+        match policy::refusal(request, name, self.is_repeated(request, inode)) {
             Refuse::Never => Ok(()),
             condition => Box::pin(self.refuse_if(condition, request, inode, named)).await,
         }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::directories::saved::SavedDirectory;
 use super::{Filesystem, lock_znode, locking};
+use crate::cache::inode_table::Numbers;
 use crate::cache::recent::SavedRecent;
 use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::files::handles::SavedHandles;
@@ -106,7 +107,7 @@ impl SavedFilesystem {
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
         let additions = Additions { files: fs.files.save(FileAdditions::of) };
         let view = fs.cache.lock();
-        (additions, SavedMoves::of(&view), Format4 { numbers: view.inodes().save_numbers() })
+        (additions, SavedMoves::of(&view), Format4 { numbers: Numbers(view.inodes()).save() })
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.

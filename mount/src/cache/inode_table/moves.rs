@@ -173,11 +173,6 @@ impl InodeTable {
         found.is_some_and(|found| found.number == inode.number)
     }
 
-    /// Returns whether the kernel holds an inode that has a name, or has had it last.
-    pub(crate) fn has_had(&self, parent: u64, name: &str) -> bool {
-        self.iter().any(|inode| inode.parent == parent && &*inode.name == name)
-    }
-
     /// Returns whether an inode's name leads to it.
     pub(crate) fn is_named(&self, inode: &Inode) -> bool {
         self.find(inode.parent, &inode.name).is_some_and(|found| found.number == inode.number)

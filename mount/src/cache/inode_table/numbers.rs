@@ -47,51 +47,47 @@ impl Remembered {
     }
 }
 
-impl InodeTable {
+/// Chooses the numbers for a table.
+#[derive(Clone, Copy)]
+pub(crate) struct Numbers<'a>(pub &'a InodeTable);
+
+impl Numbers<'_> {
     /// Returns the number of the inode with this name and znode, or else a free one for it.
-    pub(crate) fn number(&self, dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
-        match self.find(dentry.parent, dentry.name) {
-            Some(inode) if inode.shape == shape && inode.czxid() == znode.stat.czxid => {
-                inode.number
-            }
+    pub(crate) fn of(self, dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
+        match self.0.find(dentry.parent, dentry.name) {
+            Some(held) if held.shape == shape && held.czxid() == znode.stat.czxid => held.number,
             _ => {
                 let shared = shared_number(dentry, shape, znode);
-                self.free_number(self.remembered.0.peek(&shared).copied().unwrap_or(shared))
+                self.free(self.0.remembered.0.peek(&shared).copied().unwrap_or(shared))
             }
         }
     }
 
     /// Returns the number that a lookup would give, which may be that of a renamed inode.
-    pub(crate) fn listed_number(
-        &self,
-        dentry: Dentry,
-        shape: Shape,
-        path: &str,
-        znode: &Znode,
-    ) -> u64 {
-        match self.number(dentry, shape, znode) {
-            held if self.inodes.contains_key(&held) => held,
-            free => self.departed(path, shape, &znode.stat).unwrap_or(free),
+    pub(crate) fn listed(self, dentry: Dentry, shape: Shape, path: &str, znode: &Znode) -> u64 {
+        match self.of(dentry, shape, znode) {
+            held if self.0.inodes.contains_key(&held) => held,
+            free => self.0.departed(path, shape, &znode.stat).unwrap_or(free),
         }
     }
 
     /// Returns the first free number from `wanted`.
-    pub(super) fn free_number(&self, wanted: u64) -> u64 {
+    pub(super) fn free(self, wanted: u64) -> u64 {
         let mut number = wanted;
-        while self.inodes.contains_key(&number) {
+        while self.0.inodes.contains_key(&number) {
             number = number.wrapping_add(1).max(NUMBER_MIN);
         }
         number
     }
 
     /// Returns the remembered numbers, oldest first.
-    pub(crate) fn save_numbers(&self) -> Vec<(u64, u64)> {
-        self.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
+    pub(crate) fn save(self) -> Vec<(u64, u64)> {
+        self.0.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
     }
 
-    pub(in crate::cache) fn load_numbers(&mut self, saved: Vec<(u64, u64)>) {
+    pub(in crate::cache) fn load(table: &mut InodeTable, saved: Vec<(u64, u64)>) {
         for (shared, number) in saved {
-            self.remembered.0.put(shared, number);
+            table.remembered.0.put(shared, number);
         }
     }
 }

@@ -7,7 +7,7 @@ use znodefs::Zxid;
 pub(crate) use super::moved::saved::SavedMoves;
 use super::{KernelView, StatusWatch, ViewEffect};
 use crate::cache::directory_times::SavedTimes;
-use crate::cache::inode_table::{Inode, InodeTable};
+use crate::cache::inode_table::{Inode, InodeTable, Numbers};
 use crate::cache::journal::{Journal, Moment};
 use crate::events::announced::Announced;
 use crate::events::announcer::Announcer;
@@ -57,7 +57,7 @@ impl SavedView {
     /// Fills a new view, which must have its kernel.
     pub(crate) fn load(self, moves: SavedMoves, numbers: Vec<(u64, u64)>, view: &mut KernelView) {
         view.inodes = InodeTable::load(self.inodes);
-        view.inodes.load_numbers(numbers);
+        Numbers::load(&mut view.inodes, numbers);
         view.unreachable = view.inodes.missing_directories();
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
         view.forgotten = self.forgotten.into_iter().map(by_name).collect();

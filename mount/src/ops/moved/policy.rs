@@ -54,7 +54,7 @@ pub(super) enum Refuse {
 
 /// `is_repeated` says whether the thread has reached the inode in the repetition of its call. The
 /// first arm that matches applies.
-pub(super) fn decide(request: Request, name: Name, is_repeated: bool) -> Refuse {
+pub(super) fn refusal(request: Request, name: Name, is_repeated: bool) -> Refuse {
     match (request, name) {
         // Linux repeats a call once (`retry_estale`).
         _ if is_repeated => Refuse::Never,
@@ -90,7 +90,7 @@ mod tests {
         let page = include_str!("../../../../ARCHITECTURE.md");
         for request in REQUESTS {
             let row = page.lines().find(|line| line.starts_with(&format!("| `{request:?}`: ")));
-            let cells = DOUBTS.map(|name| format!("| {:?} ", decide(request, name, false)));
+            let cells = DOUBTS.map(|name| format!("| {:?} ", refusal(request, name, false)));
             assert!(row.unwrap().ends_with(&format!("{}|", cells.concat())), "{request:?}");
         }
     }
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn neither_a_current_name_nor_a_repetition_is_refused() {
         for request in REQUESTS {
-            assert_eq!(decide(request, Name::Current, false), Refuse::Never);
+            assert_eq!(refusal(request, Name::Current, false), Refuse::Never);
             for name in DOUBTS.into_iter().chain([Name::Current]) {
-                assert_eq!(decide(request, name, true), Refuse::Never);
+                assert_eq!(refusal(request, name, true), Refuse::Never);
             }
         }
     }
