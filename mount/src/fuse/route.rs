@@ -15,7 +15,7 @@ use crate::cache::ROOT;
 use crate::cache::view::sweeps;
 use crate::caller::signals::killed;
 use crate::caller::{Caller, warn_invisible};
-use crate::failure::Result;
+use crate::failure::{Failure, Result};
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
@@ -163,12 +163,17 @@ pub(crate) async fn answer_program(
         lifetimes::guard(fs, caller, mutation, change).await
     };
     match (as_one_call(once).await, call) {
-        (Err(it), Call::Lookup(name)) if matches!(it.errno(), Errno::ETIMEDOUT | Errno::EROFS) => {
+        (Err(it), Call::Lookup(name)) if is_of_outage(&it) => {
             let entry = lookup::keep_name(fs, inode, name).ok_or(it)?;
             Ok(Answer::Entry(LookupOutcome::Found(entry, Validity::default())))
         }
         (answer, _) => answer,
     }
+}
+
+fn is_of_outage(failure: &Failure) -> bool {
+    let has_expired = matches!(failure, Failure::Server(_)) && failure.errno() == Errno::ESTALE;
+    has_expired || matches!(failure.errno(), Errno::ETIMEDOUT | Errno::EROFS)
 }
 
 /// Precedes each read of `-o fresh`. The root keeps its attributes in an outage, since mountpoint(1)
