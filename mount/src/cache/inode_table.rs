@@ -11,8 +11,8 @@
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
 mod moves;
-pub(crate) mod retired;
 mod numbers;
+pub(crate) mod retired;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;

@@ -2,8 +2,8 @@
 
 mod data;
 mod exchange;
-mod permissions;
 mod numbers;
+mod permissions;
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
