@@ -25,6 +25,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} takes no writes because its disk is full"
+      - alert: ZnodefsTreeAlmostFull
+        expr: max by (job) (tree_bytes{job="znodefs"} / (max_tree_bytes{job="znodefs"} > 0)) > 0.8
+        labels: { severity: warning }
+        annotations:
+          summary: "the tree of {{ $labels.job }} has {{ $value | humanizePercentage }} of maxTreeBytes: see znode ls --sizes"
       - alert: ZnodefsDiskStalled
         expr: disk_stalled{job="znodefs"} == 1
         labels: { severity: critical }

@@ -179,6 +179,7 @@ impl Replica {
             schemes: parts.config.authentication.schemes,
         };
         let mut processor = RequestProcessor::new(options, parts.seed);
+        processor.limit_tree_size(parts.config.limits.tree_bytes);
         processor.set_last_zxid(Zxid::new(parts.epoch, 0));
         let container_check_ms = parts.config.container_check_interval.as_millis() as u64;
         let mut snapshots = SnapshotPace::new(parts.seed);

@@ -144,7 +144,9 @@ fn general_hint(code: ErrorCode) -> Option<String> {
         }
         ErrorCode::SystemError => "the server's disk may be full: see 'znode ensemble status'",
         ErrorCode::NotReadOnly => "the server has no quorum; try again later",
-        ErrorCode::QuotaExceeded => "see 'znode quota', or the limits below /zookeeper/quota",
+        ErrorCode::QuotaExceeded => {
+            "see 'znode quota'; if the tree has reached maxTreeBytes, see 'znode ls --sizes'"
+        }
         _ => return None,
     };
     Some(hint.into())

@@ -3,7 +3,7 @@
 //!
 //! [`walk`] and [`read`] visit a subtree, and [`text`] is the format of [`export`] and
 //! [`import`]. [`acl`], [`locks`], [`quota`] and [`remove`] serve the commands of those names,
-//! [`rules`] `znode access`, and `copy` the console.
+//! [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console.
 
 pub mod acl;
 #[cfg(feature = "web")]
@@ -14,6 +14,7 @@ pub mod locks;
 pub mod quota;
 pub mod remove;
 pub mod rules;
+pub mod sizes;
 pub mod text;
 
 use znodefs::ErrorCode;

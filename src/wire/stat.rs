@@ -1,5 +1,8 @@
 //! The metadata of a znode. No I/O.
 
+#[doc(hidden)]
+pub mod size;
+
 use crate::jute::{Decoder, Encode, WireError};
 use crate::zxid::{SessionId, Zxid};
 use bytes::{BufMut, BytesMut};

@@ -4,6 +4,7 @@
 //! Every request uses up a zxid. A failed one becomes a transaction that contains only its error,
 //! which keeps replies in order on every replica.
 
+mod bounds;
 mod change;
 mod expiry;
 mod outstanding;
@@ -11,6 +12,7 @@ mod reconfig;
 mod roles;
 mod rules;
 mod sessions;
+mod size;
 #[cfg(test)]
 mod tests;
 mod write_times;
@@ -31,6 +33,7 @@ use reconfig::Reconfiguration;
 pub use roles::role_may_change;
 pub use sessions::SessionOwner;
 use sessions::Sessions;
+use size::SizeLimit;
 pub use write_times::{SavedWriteTimes, WriteTimes};
 
 /// The largest total size in bytes of the ACLs of one request after the expansion of `auth`
@@ -83,6 +86,7 @@ pub struct RequestProcessor {
     last_zxid: Zxid,
     outstanding: OutstandingChanges,
     sessions: Sessions,
+    size: SizeLimit,
     /// The ensemble, or `None` for a standalone server.
     ensemble: Option<EnsembleView>,
     /// The reconfiguration that is prepared but not yet applied.
@@ -119,6 +123,7 @@ impl RequestProcessor {
             last_zxid: Zxid::ZERO,
             outstanding: OutstandingChanges::new(hash_seed),
             sessions: Sessions::default(),
+            size: SizeLimit::default(),
             ensemble: None,
             reconfiguring: None,
             last_acl: Acl::open().into(),
@@ -126,6 +131,11 @@ impl RequestProcessor {
             checked: CheckedLists::default(),
             quota_warned_ms: i64::MIN,
         }
+    }
+
+    /// Limits the [size](DataTree::size) of the tree in bytes (`maxTreeBytes`); 0 for no limit.
+    pub fn limit_tree_size(&mut self, bytes_max: u64) {
+        self.size = SizeLimit::new(bytes_max);
     }
 
     /// Returns the zxid of the last prepared transaction.
@@ -143,6 +153,7 @@ impl RequestProcessor {
     pub fn reset(&mut self) {
         self.outstanding.clear();
         self.sessions.clear();
+        self.size.reset();
         self.reconfiguring = None;
     }
 
@@ -271,8 +282,22 @@ impl RequestProcessor {
                 let request = Reconfiguration { joining, leaving, new_members, current_config_id };
                 self.reconfig(context, request)
             }
-            other => self.change(context, other).map(TxnBody::Change),
+            other => self.single(context, other).map(TxnBody::Change),
         }
+    }
+
+    fn single(&mut self, context: &RequestContext<'_>, request: Request<'_>) -> Checked {
+        self.outstanding.begin();
+        self.size.begin();
+        let checked = self.change(context, request).and_then(|change| {
+            let fits = self.size.admit(context, &self.outstanding, std::slice::from_ref(&change));
+            if fits { Ok(change) } else { Err(ErrorCode::QuotaExceeded) }
+        });
+        match checked {
+            Ok(_) => self.outstanding.commit(),
+            Err(_) => self.outstanding.roll_back(),
+        }
+        checked
     }
 
     /// Checks each operation against the result of the preceding ones. If one fails, none is
@@ -285,6 +310,7 @@ impl RequestProcessor {
         let count = operations.len();
         let mut changes = Vec::with_capacity(count);
         self.outstanding.begin();
+        self.size.begin();
         let mut counter_min = 0;
         for operation in operations {
             let context =
@@ -305,12 +331,14 @@ impl RequestProcessor {
                     if error == ErrorCode::SessionMoved {
                         return Err(error);
                     }
-                    let mut codes = vec![ErrorCode::RuntimeInconsistency.code(); count];
-                    codes[..changes.len()].fill(0);
-                    codes[changes.len()] = error.code();
-                    return Ok(TxnBody::MultiError(codes));
+                    return Ok(multi_error(count, changes.len(), error));
                 }
             }
+        }
+        if !self.size.admit(context, &self.outstanding, &changes) {
+            self.outstanding.roll_back();
+            let index = changes.iter().rposition(|change| size::written_path(change).is_some());
+            return Ok(multi_error(count, index.unwrap_or(0), ErrorCode::QuotaExceeded));
         }
         self.outstanding.commit();
         Ok(TxnBody::Multi(changes))
@@ -343,6 +371,14 @@ impl RequestProcessor {
         }
         self.outstanding.set(zxid, path, None);
     }
+}
+
+/// Returns the result of `count` operations, of which the one at `index` has failed.
+fn multi_error(count: usize, index: usize, error: ErrorCode) -> TxnBody {
+    let mut codes = vec![ErrorCode::RuntimeInconsistency.code(); count];
+    codes[..index].fill(0);
+    codes[index] = error.code();
+    TxnBody::MultiError(codes)
 }
 
 type Checked = Result<TxnChange, ErrorCode>;

@@ -11,6 +11,8 @@ pub struct LimitSettings {
     pub sessions_per_address: usize,
     /// Ephemeral znodes of one session (`maxEphemeralsPerSession`).
     pub ephemerals_per_session: usize,
+    /// Bytes of the whole tree (`maxTreeBytes`).
+    pub tree_bytes: u64,
     /// TLS handshakes in progress (`netty.server.outstandingHandshake.limit`).
     pub tls_handshakes: usize,
     /// New connections of clients (`connection_throttle_*`).
@@ -40,6 +42,7 @@ impl Default for LimitSettings {
             watches_per_address: 1_000_000,
             sessions_per_address: 10_000,
             ephemerals_per_session: 100_000,
+            tree_bytes: 0,
             tls_handshakes: 0,
             connections: Rate { tokens: 0, fill_count: 1, fill_ms: 1 },
             backups: Rate { tokens: 1, fill_count: 1, fill_ms: 0 },

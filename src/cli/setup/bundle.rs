@@ -41,6 +41,9 @@ pub struct Bundle {
     /// Grows with each change of the members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members_version: Option<i64>,
+    /// For a replica: its `maxTreeBytes`. Ensembles from before 0.5 have neither that nor quotas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tree_bytes_max: Option<u64>,
 }
 
 /// Stored as `server.N` lines.

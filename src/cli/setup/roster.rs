@@ -54,6 +54,9 @@ pub struct Roster {
     /// By subject, the generation below which certificates are revoked.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     generations: BTreeMap<String, u64>,
+    /// See [`Bundle::tree_bytes_max`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tree_bytes_max: Option<u64>,
 }
 
 impl Roster {
@@ -71,6 +74,7 @@ impl Roster {
             hosts: Vec::new(),
             members_version: None,
             generations: BTreeMap::new(),
+            tree_bytes_max: None,
         };
         identities.into_iter().try_for_each(|identity| roster.add(identity))?;
         roster.members.0 = roster.hosts.iter().filter_map(|host| roster.as_voter(host)).collect();
@@ -248,6 +252,7 @@ impl Roster {
                 .server_id
                 .map(|_| self.revocations().map(|(entry, _)| entry).collect()),
             members_version: self.members_version,
+            tree_bytes_max: host.server_id.and(self.tree_bytes_max),
         }
     }
 }

@@ -71,6 +71,9 @@ pub fn replica(old: Option<&str>, bundle: &Bundle, etc: &Path, data: &Path) -> S
         // On the host itself, its name may resolve to 127.0.1.1 or to the outside of a NAT.
         None => "quorumListenOnAllIPs=true".into(),
     };
+    let limits = bundle.tree_bytes_max.map_or(String::new(), |bytes| {
+        format!("\n# Keep these equal on all replicas.\nmaxTreeBytes={bytes}\nenforceQuota=true\n")
+    });
     let new = format!(
         "\
 # Configuration of znoded(8). After a change: systemctl restart znoded
@@ -80,7 +83,7 @@ secureClientPort={port}
 {addresses}
 extendedTypesEnabled=true
 4lw.commands.whitelist=mntr,ruok,isro
-
+{limits}
 # Clients need a certificate, whose role says what they may do.
 ssl.roles=true
 ssl.keyStore.location={identity}

@@ -95,6 +95,42 @@ pub async fn set(
     client.multi(creations.collect()).await.map(drop).map_err(|error| failure(&parent, error))
 }
 
+/// Returns whether the leader enforces hard limits. No request tells that setting, so this gives a
+/// missing child of `path` a quota of no znodes, and tries to create it in a transaction that cannot
+/// succeed. `path` must have a quota.
+pub async fn is_enforced(client: &Client, path: &str) -> Result<bool, Error> {
+    let child = path::join(path, &format!(".znodefs-check-{}", client.session_id()));
+    let parent = format!("{QUOTAS}{child}");
+    let [limits, usage] = [LIMITS, USAGE].map(|name| path::join(&parent, name));
+    let nothing =
+        Amounts { count: Some(0), bytes: Some(0), hard_count: Some(0), hard_bytes: None }.format();
+    let create = |path, mode| {
+        Request::Create(CreateRequest::new(
+            path,
+            Some(nothing.clone().into()),
+            Acl::open(),
+            mode,
+            0,
+        ))
+    };
+    // These end with the session if the command is killed.
+    let quota = [
+        (&*parent, CreateMode::Container),
+        (&*limits, CreateMode::Ephemeral),
+        (&*usage, CreateMode::Ephemeral),
+    ];
+    client.multi(quota.map(|(path, mode)| create(path, mode)).into()).await?;
+    let failing = Request::Check { path: &child, version: 1 };
+    let tried = client.multi(vec![create(&child, CreateMode::Persistent), failing]).await;
+    let deletions = quota.iter().rev().map(|(path, _)| Request::Delete { path, version: -1 });
+    client.multi(deletions.collect()).await?;
+    match tried {
+        Ok(_) | Err(Error::MultiFailed { index: 1, .. }) => Ok(false),
+        Err(error) if error.code() == Some(ErrorCode::QuotaExceeded) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
 /// Removes the quota of `path`.
 pub async fn remove(client: &Client, path: &str) -> Result<(), Failure> {
     if !find(client, path).await?.iter().any(|quota| quota.path == path) {

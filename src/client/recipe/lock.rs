@@ -562,13 +562,20 @@ async fn create_if_missing(
     service: &impl Operations,
     znode: &str,
     acl: &[Acl],
-    mode: CreateMode,
+    mut mode: CreateMode,
 ) -> Result<(), Error> {
     let mut acl = acl.to_vec();
     loop {
         match service.create(znode, None, acl.clone(), mode).await {
             Err(error) if error.code() == Some(ErrorCode::InvalidAcl) => {
                 acl = access::without_own(&acl).ok_or(error)?;
+            }
+            // A full tree keeps a reserve for znodes that end by themselves.
+            Err(error)
+                if error.code() == Some(ErrorCode::QuotaExceeded)
+                    && mode == CreateMode::Persistent =>
+            {
+                mode = CreateMode::Container;
             }
             Err(error) if error.is_outcome_unknown() => {}
             Err(error) if error.code() == Some(ErrorCode::NodeExists) => return Ok(()),

@@ -15,7 +15,7 @@ fn quotas_are_set_shown_enforced_and_removed(server: &dyn Server) {
         rows.collect::<Vec<_>>()
     };
     service.sh("znode create -p /a/b/c 12345 && znode create /a/d").ok();
-    service.sh("znode quota set /a/b --hard-count 3 --bytes 100").ok();
+    service.sh("znode quota set /a/b --hard-count 3 --bytes 100 2>&1 | cmp - /dev/null").ok();
     service.sh("znode -s $ZNODE_SERVERS/a quota set /d --hard-bytes 4").ok();
     assert_eq!(rows("znode quota"), ["/a/b 2 - 3 5 100 -", "/a/d 1 - - 0 - 4"]);
     assert_eq!(rows("znode -s $ZNODE_SERVERS/a quota /b/c"), ["/b 2 - 3 5 100 -"]);
@@ -47,4 +47,15 @@ fn quotas_work_on_znoded() {
 #[test]
 fn quotas_work_on_zookeeper() {
     quotas_are_set_shown_enforced_and_removed(&DebianZooKeeper::configured(SETTINGS, ""));
+}
+
+#[test]
+fn a_hard_limit_without_an_effect_draws_a_warning() {
+    let servers: [&dyn Server; 2] = [&Znoded::start(), &DebianZooKeeper::configured("", "")];
+    for service in servers.map(Service::of) {
+        let set = service.sh("znode create /a; znode quota set /a --hard-bytes 50000000");
+        set.says_only(0, &["do not enforce", "enforceQuota=true"]);
+        let left = service.sh("znode ls /a; znode ls /zookeeper/quota/a").ok();
+        assert_eq!(left, "zookeeper_limits\nzookeeper_stats\n");
+    }
 }

@@ -8,6 +8,7 @@ use znodefs_wire::request::CreateRequest;
 use znodefs_wire::{Acl, ErrorCode, OpCode, Permissions, path};
 use znodefs_wire::{CreateMode, Request, condition};
 
+use super::bounds;
 use super::outstanding::NodeState;
 use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
 use super::{Checked, RequestContext, RequestProcessor, SessionOwner, role_may_change};
@@ -158,6 +159,7 @@ impl RequestProcessor {
         parent.num_children += 1;
         let parent_child_counter = parent.child_counter;
         self.outstanding.set(context.zxid, parent_path, Some(parent));
+        let kind = self.kind_in_bounds(context, &path, kind);
         let state = NodeState {
             kind,
             acl: acl.clone(),
@@ -169,7 +171,7 @@ impl RequestProcessor {
             czxid: context.zxid,
             mzxid: context.zxid,
         };
-        self.outstanding.set(context.zxid, &path, Some(state));
+        self.record(context, &path, 0, state)?;
         Ok(TxnChange::Create {
             path,
             data: create.data,
@@ -222,6 +224,7 @@ impl RequestProcessor {
         if node.num_children > 0 {
             return Err(ErrorCode::NotEmpty);
         }
+        self.size.count(context, path, &node, -node.size(path));
         self.record_deletion(context.tree, context.zxid, path);
         Ok(TxnChange::Delete { path: path.to_string() })
     }
@@ -240,10 +243,11 @@ impl RequestProcessor {
         let data_length = data.as_ref().map_or(0, Bytes::len) as i32;
         self.check_quota(context, path, 0, i64::from(data_length) - i64::from(node.data_length))?;
         node.version = next_version(node.version, version)?;
+        let old_size = node.size(path);
         node.data_length = data_length;
         node.mzxid = context.zxid;
         let version = node.version;
-        self.outstanding.set(context.zxid, path, Some(node));
+        self.record(context, path, old_size, node)?;
         Ok(TxnChange::SetData { path: path.to_string(), data, version })
     }
 
@@ -261,10 +265,28 @@ impl RequestProcessor {
         self.permit(context, path, &node.acl, Permissions::ADMIN)?;
         node.aversion = next_version(node.aversion, version)?;
         let acl = changed_acl(context, path, &node, acl)?;
+        let old_size = node.size(path);
         node.acl = acl.clone();
         let aversion = node.aversion;
-        self.outstanding.set(context.zxid, path, Some(node));
+        self.record(context, path, old_size, node)?;
         Ok(TxnChange::SetAcl { path: path.to_string(), acl, aversion })
+    }
+
+    /// Records the new state of a znode that had `old_size` bytes.
+    fn record(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        old_size: i64,
+        node: NodeState,
+    ) -> Result<(), ErrorCode> {
+        let growth = node.size(path) - old_size;
+        if growth > 0 {
+            bounds::check(context, path, &node)?;
+        }
+        self.size.count(context, path, &node, growth);
+        self.outstanding.set(context.zxid, path, Some(node));
+        Ok(())
     }
 
     fn check_version(&mut self, context: &RequestContext<'_>, path: &str, version: i32) -> Checked {

@@ -4,6 +4,7 @@
 use znodefs_wire::SessionId;
 use znodefs_wire::role::rule;
 
+use super::bounds::is_queue;
 use super::{EpochUsedUp, RequestProcessor, WriteTimes};
 use crate::tree::{DataTree, NodeRef, OwnerKind};
 use crate::txn::{Txn, TxnBody, TxnChange, TxnOrigin};
@@ -18,6 +19,13 @@ fn is_due(kind: OwnerKind, child_counter: i32, idle_ms: u64, never_used_ms_max: 
         OwnerKind::Ttl { ttl_ms } => idle_ms > ttl_ms,
         OwnerKind::Persistent | OwnerKind::Ephemeral(_) => false,
     }
+}
+
+/// How long the queue of a file lock may wait for its first contender.
+const UNUSED_QUEUE_MS_MAX: u64 = 60_000;
+
+fn is_unused_queue(kind: OwnerKind, idle_ms: u64, path: impl FnOnce() -> String) -> bool {
+    kind == OwnerKind::Container && idle_ms > UNUSED_QUEUE_MS_MAX && is_queue(&path())
 }
 
 /// The number of znodes searched at once, which takes at most a millisecond.
@@ -43,7 +51,8 @@ impl RequestProcessor {
         let due = |node: &NodeRef<'_>| {
             let idle_ms = times.age_ms(node.stat().mzxid);
             node.num_children() == 0
-                && is_due(node.kind(), node.child_counter(), idle_ms, never_used_ms_max)
+                && (is_due(node.kind(), node.child_counter(), idle_ms, never_used_ms_max)
+                    || is_unused_queue(node.kind(), idle_ms, || node.path()))
         };
         let (nodes, mut next) = tree.expirable_nodes(first, SLICE);
         let (mut paths, mut length) = (Vec::new(), 0);
@@ -72,7 +81,8 @@ impl RequestProcessor {
         let due = self.outstanding.node(tree, path).is_some_and(|state| {
             let idle_ms = times.age_ms(state.mzxid);
             state.num_children == 0
-                && is_due(state.kind, state.child_counter, idle_ms, never_used_ms_max)
+                && (is_due(state.kind, state.child_counter, idle_ms, never_used_ms_max)
+                    || is_unused_queue(state.kind, idle_ms, || path.into()))
                 && !rule::is_top(&state.acl, path)
         });
         if !due {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use slab::Slab;
+use znodefs_wire::stat::size;
 use znodefs_wire::{Acl, Zxid};
 
 use crate::tree::{DataTree, NodeRef, OwnerKind, ephemeral_length};
@@ -29,6 +30,11 @@ pub(super) struct NodeState {
 }
 
 impl NodeState {
+    /// Returns what the znode counts towards the size of the tree.
+    pub(super) fn size(&self, path: &str) -> i64 {
+        size::of_znode(path, self.data_length, &self.acl).cast_signed()
+    }
+
     fn of(node: NodeRef<'_>) -> NodeState {
         let stat = node.stat();
         NodeState {
@@ -55,7 +61,7 @@ struct Record {
     state: Option<NodeState>,
 }
 
-/// A change to undo if a multi fails.
+/// A change to undo if its request fails.
 #[derive(Debug)]
 struct Undo {
     number: u32,
@@ -75,7 +81,7 @@ pub(super) struct OutstandingChanges {
     ephemerals: usize,
     ephemerals_length: usize,
     undo: Vec<Undo>,
-    in_multi: bool,
+    in_request: bool,
 }
 
 fn is_ephemeral(state: &Option<NodeState>) -> bool {
@@ -152,7 +158,7 @@ impl OutstandingChanges {
         let number = match self.find(path) {
             Some(number) => {
                 let before = Some(self.replace(number, path, zxid, state));
-                if self.in_multi {
+                if self.in_request {
                     self.undo.push(Undo { number, before });
                 }
                 number
@@ -160,7 +166,7 @@ impl OutstandingChanges {
             None => {
                 self.count(path, &state, true);
                 let number = self.insert(Record { path: path.into(), zxid, state });
-                if self.in_multi {
+                if self.in_request {
                     self.undo.push(Undo { number, before: None });
                 }
                 number
@@ -217,22 +223,22 @@ impl OutstandingChanges {
         }
     }
 
-    /// Begins a multi, whose changes can be undone.
+    /// Begins a request, whose changes can be undone.
     pub(crate) fn begin(&mut self) {
         self.undo.clear();
-        self.in_multi = true;
+        self.in_request = true;
     }
 
     /// Keeps all changes since [`OutstandingChanges::begin`].
     pub(crate) fn commit(&mut self) {
         self.undo.clear();
-        self.in_multi = false;
+        self.in_request = false;
     }
 
     /// Undoes all changes since [`OutstandingChanges::begin`], including the counters of parents
     /// (ZOOKEEPER-1624).
     pub(crate) fn roll_back(&mut self) {
-        self.in_multi = false;
+        self.in_request = false;
         while let Some(Undo { number, before }) = self.undo.pop() {
             self.order.pop_back();
             match before {
@@ -262,6 +268,6 @@ impl OutstandingChanges {
         self.undo.clear();
         self.ephemerals = 0;
         self.ephemerals_length = 0;
-        self.in_multi = false;
+        self.in_request = false;
     }
 }

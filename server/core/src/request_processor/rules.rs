@@ -24,7 +24,7 @@ pub(super) fn writes_only_by_rules(identities: &[Identity]) -> bool {
         && identities.iter().find_map(Identity::role) == Some(Role::Reader)
 }
 
-fn is_superuser(context: &RequestContext<'_>) -> bool {
+pub(super) fn is_superuser(context: &RequestContext<'_>) -> bool {
     context.identities.iter().any(Identity::is_superuser)
 }
 
@@ -34,7 +34,7 @@ fn is_own_marker(context: &RequestContext<'_>, path: &str) -> bool {
 }
 
 /// Returns whether the queues of all file locks need this znode.
-fn is_above_queues(path: &str) -> bool {
+pub(super) fn is_above_queues(path: &str) -> bool {
     path != "/" && path::is_within(LOCKS_PATH, path)
 }
 

@@ -8,6 +8,7 @@ mod multi;
 mod reconfig;
 mod rules;
 mod sessions;
+mod size;
 mod special_nodes;
 
 use znodefs_wire::Response;

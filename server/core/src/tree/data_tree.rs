@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use znodefs_wire::stat::size;
 use znodefs_wire::{Acl, Permissions, SessionId, Stat, Zxid};
 
 use super::owner::OwnerKind;
@@ -257,6 +258,11 @@ impl DataTree {
     /// Returns the total length of all paths and data, as in the command `mntr`.
     pub fn approximate_data_size(&self) -> u64 {
         self.data_size
+    }
+
+    /// Returns the bytes that `maxTreeBytes` limits: the sum of [`size::of_znode`].
+    pub fn size(&self) -> u64 {
+        self.data_size + self.acls.size() + size::ZNODE_OVERHEAD * self.store.count() as u64
     }
 
     /// Estimates the size of a snapshot in bytes.

@@ -289,6 +289,12 @@ pub(super) static IMPLEMENTED: &[Setting] = &[
         |d, count| d.config.limits.ephemerals_per_session = count as usize,
         "Ephemeral znodes per session; not in ZooKeeper",
     ),
+    number(
+        "maxTreeBytes",
+        (0, 1 << 50),
+        |d, bytes| d.config.limits.tree_bytes = bytes as u64,
+        "Size of the whole tree with its paths and ACLs, in bytes; not in ZooKeeper. Default: no limit",
+    ),
     // The disk.
     number(
         "snapCount",

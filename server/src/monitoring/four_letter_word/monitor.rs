@@ -144,6 +144,8 @@ fn collect(shared: &SharedState) -> MetricList {
         all.gauge("ephemerals_count", tree.ephemerals_count(), "Ephemeral znodes");
         let size = tree.approximate_data_size();
         all.gauge("approximate_data_size", size, "Bytes of all paths and values");
+        all.gauge("tree_bytes", tree.size(), "Size of the tree, as maxTreeBytes counts it");
+        all.gauge("max_tree_bytes", shared.config.limits.tree_bytes, "Its limit; 0 for none");
         all.gauge("global_sessions", tree.session_count(), "Sessions of the ensemble");
         tree.last_applied()
     };

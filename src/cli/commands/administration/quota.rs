@@ -2,9 +2,11 @@
 
 use std::io::Write;
 
+use znodefs::client::Client;
+
 use crate::cli::arguments::parse_path;
 use crate::cli::connector::Connector;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::print_table;
 use crate::cli::tree::quota::{self, Amounts};
 
@@ -95,12 +97,29 @@ impl QuotaCommand {
         let from_root = |path| connector.path_from_root(path);
         let work = connector.with_root_session(async |client| match &self.action {
             Some(QuotaAction::Set { path, limits }) => {
-                quota::set(client, &from_root(path), |amounts| limits.apply_to(amounts)).await
+                quota::set(client, &from_root(path), |amounts| limits.apply_to(amounts)).await?;
+                if [limits.hard_count, limits.hard_bytes].iter().flatten().any(|it| it.0.is_some())
+                {
+                    warn_unless_enforced(client, &from_root(path)).await;
+                }
+                Ok(())
             }
             Some(QuotaAction::Rm { path }) => quota::remove(client, &from_root(path)).await,
             None => print(connector, &quota::find(client, &from_root(&self.path)).await?),
         });
         work.await
+    }
+}
+
+async fn warn_unless_enforced(client: &Client, path: &str) {
+    match quota::is_enforced(client, path).await {
+        Ok(true) => {}
+        Ok(false) => print_message(
+            "warning: the servers do not enforce hard limits (set enforceQuota=true on each one)",
+        ),
+        Err(error) => print_message(&format!(
+            "warning: cannot find out whether the servers have enforceQuota=true: {error}"
+        )),
     }
 }
 

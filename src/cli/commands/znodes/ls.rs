@@ -3,13 +3,13 @@
 use std::io::{BufWriter, Write};
 
 use znodefs::client::{Client, Operations};
-use znodefs::path;
+use znodefs::{ErrorCode, path};
 
 use crate::cli::arguments::parse_path;
 use crate::cli::failure::{Failure, no_node_hint};
-use crate::cli::output::{format_columns, print_line};
+use crate::cli::output::{format_columns, print_line, print_table};
 use crate::cli::tree::walk::{TreeWalk, Visit};
-use crate::cli::tree::{next_readable, pipeline};
+use crate::cli::tree::{next_readable, pipeline, sizes};
 
 /// List a znode's children, sorted by name
 #[derive(Debug, clap::Args)]
@@ -20,6 +20,7 @@ children; time of the last data change; name.
 Examples:
   znode ls /app
   znode ls -l /app
+  znode ls --sizes / | head
   znode ls -R /app | grep '/config$'")]
 pub struct LsCommand {
     /// Path of the znode
@@ -31,6 +32,9 @@ pub struct LsCommand {
     /// List the znode and all descendants with their full paths
     #[arg(short = 'R', long)]
     recursive: bool,
+    /// Show the size of each child with its descendants, as maxTreeBytes counts it; largest first
+    #[arg(short = 'S', long, conflicts_with_all = ["long", "recursive"])]
+    sizes: bool,
     /// Wait until the server has applied all earlier writes
     #[arg(long)]
     sync: bool,
@@ -43,6 +47,7 @@ impl LsCommand {
         }
         let mut out = BufWriter::new(std::io::stdout());
         match (self.recursive, self.long) {
+            _ if self.sizes => self.print_sizes(client, &mut out).await?,
             (true, _) => self.print_subtree(client, &mut out).await?,
             (false, true) => self.print_with_stats(client, &mut out).await?,
             (false, false) => {
@@ -66,17 +71,39 @@ impl LsCommand {
     async fn print_with_stats(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {
         let names = self.children(client).await?;
         let ask = |name: &String| client.exists(&path::join(&self.path, name), false);
+        let mut refusals = Vec::new();
         pipeline(names, ask, |name, stat| {
-            let stat = stat.map_err(|error| {
-                Failure::operation(&path::join(&self.path, &name), error, |_| None)
-            })?;
-            // Skip children deleted since the listing.
-            if let Some(stat) = stat {
-                print_line(out, format_args!("{} {name}", format_columns(&stat)))?;
+            let failure =
+                |error| Failure::operation(&path::join(&self.path, &name), error, |_| None);
+            match stat {
+                Ok(Some(stat)) => {
+                    print_line(out, format_args!("{} {name}", format_columns(&stat)))?
+                }
+                // It was deleted since the listing.
+                Ok(None) => {}
+                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                    refusals.push(failure(error))
+                }
+                Err(error) => return Err(failure(error)),
             }
             Ok(())
         })
-        .await
+        .await?;
+        out.flush()?;
+        Failure::last_of(refusals)
+    }
+
+    async fn print_sizes(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {
+        let sizes = sizes::of_children(client, &self.path).await.map_err(|(path, error)| {
+            Failure::operation(&path, error, |code| no_node_hint(&path, code))
+        })?;
+        let mut rows = Vec::from_iter(sizes.children);
+        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
+        let rows =
+            rows.into_iter().map(|(path, it)| [it.bytes.to_string(), it.znodes.to_string(), path]);
+        print_table(out, ["BYTES", "ZNODES", "PATH"], rows)?;
+        out.flush()?;
+        Failure::unreadable(&sizes.unreadable, "not counted")
     }
 
     async fn print_subtree(&self, client: &Client, out: &mut impl Write) -> Result<(), Failure> {

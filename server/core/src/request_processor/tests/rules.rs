@@ -32,7 +32,7 @@ fn host(name: &str) -> Vec<Identity> {
     identities
 }
 
-fn replica() -> TestReplica {
+pub(super) fn replica() -> TestReplica {
     let schemes = SchemeSet::default().with("x509").with("role").with("group").with("rule");
     let options = RequestProcessorOptions { schemes, ..RequestProcessorOptions::default() };
     let mut replica = TestReplica::with_options(options);
@@ -43,12 +43,12 @@ fn replica() -> TestReplica {
 }
 
 impl TestReplica {
-    fn by(&mut self, name: &str, request: &Request<'_>) -> Result<(), ErrorCode> {
+    pub(super) fn by(&mut self, name: &str, request: &Request<'_>) -> Result<(), ErrorCode> {
         self.identities = host(name);
         self.write(request).map(drop)
     }
 
-    fn add_rule(&mut self, top: &str, read: &str, write: &str) {
+    pub(super) fn add_rule(&mut self, top: &str, read: &str, write: &str) {
         let rule = Rule::new(top, vec![read.parse().unwrap()], vec![write.parse().unwrap()]);
         self.by("admin", &create_with(top, CreateMode::Persistent, rule.acl())).unwrap();
     }

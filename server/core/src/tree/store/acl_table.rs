@@ -8,6 +8,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use slab::Slab;
 use znodefs_wire::Acl;
+use znodefs_wire::stat::size;
 
 /// The index of a list in the table. Indices of removed lists are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -31,6 +32,8 @@ pub(crate) struct AclTable {
     hash_state: FixedState,
     /// The list acquired last: consecutive creations mostly use the same one.
     last: AclId,
+    /// The size of the lists in bytes, once for each user.
+    size: u64,
 }
 
 fn hash_of(state: &FixedState, list: &[Acl]) -> u64 {
@@ -45,6 +48,7 @@ impl AclTable {
             index: HashTable::new(),
             hash_state: FixedState::with_seed(hash_seed),
             last: AclId::OPEN,
+            size: 0,
         };
         table.insert(Acl::open().into());
         table
@@ -58,6 +62,10 @@ impl AclTable {
         self.index.len()
     }
 
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
     #[cfg(test)]
     pub(crate) fn users(&self, id: AclId) -> u32 {
         self.entries[id.0 as usize].users
@@ -69,6 +77,7 @@ impl AclTable {
         let is_last = Arc::ptr_eq(&last.list, list) || *last.list == **list;
         let id = if is_last { self.last } else { self.find_or_insert(list) };
         self.entries[id.0 as usize].users += 1;
+        self.size += size::of_acl(list);
         self.last = id;
         id
     }
@@ -95,6 +104,7 @@ impl AclTable {
     pub(crate) fn release(&mut self, id: AclId) {
         let entry = &mut self.entries[id.0 as usize];
         entry.users -= 1;
+        self.size -= size::of_acl(&entry.list);
         if entry.users > 0 || id == AclId::OPEN {
             return;
         }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use znodefs_wire::stat::size;
+
 use crate::tree::data_tree::{DataTree, ephemeral_length};
 use crate::tree::owner::OwnerKind;
 use crate::tree::store::node_store::{Below, NONE, NodeNumber, ROOT};
@@ -40,6 +42,8 @@ pub(super) fn check(tree: &DataTree) {
     let in_use = (0..tree.store.length()).filter(|&number| tree.store.get(number).is_some());
     assert_eq!(in_use.count(), tree.store.count());
     assert_eq!(tree.data_size, data_size);
+    let sizes = tree.nodes().map(|it| size::of_znode(&it.path(), it.stat().data_length, it.acl()));
+    assert_eq!(tree.size(), sizes.sum::<u64>());
     tree.check_quota_usage();
     let indexed: BTreeMap<_, _> =
         tree.ephemerals.iter().map(|(&session, one)| (session, one.numbers.clone())).collect();

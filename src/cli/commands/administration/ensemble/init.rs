@@ -32,6 +32,10 @@ pub struct InitCommand {
     /// Further name of all replicas, such as that of a load balancer or a Service (repeatable)
     #[arg(long = "alias", value_name = "NAME", value_delimiter = ',')]
     aliases: Vec<HostName>,
+    /// Limit the tree to this size (maxTreeBytes); 0 for no limit
+    #[arg(long, value_name = "MIB", default_value_t = 256)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=1 << 30))]
+    max_tree_mib: u64,
     #[command(flatten)]
     ports: Ports,
     #[command(flatten)]
@@ -50,7 +54,8 @@ impl InitCommand {
         for name in &self.replicas {
             identities.push(issue(name, Role::Replica)?);
         }
-        let roster = Roster::new(self.ports, identities)?;
+        let mut roster = Roster::new(self.ports, identities)?;
+        roster.tree_bytes_max = Some(self.max_tree_mib << 20);
         let directory = Directory::create(&self.directory, authority, roster)?;
         if self.replicas.len() < 3 {
             print_message("warning: an ensemble needs three replicas to survive the loss of one");

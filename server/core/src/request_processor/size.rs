@@ -1,0 +1,195 @@
+//! Limits the size of the whole tree (`maxTreeBytes`). No I/O.
+//!
+//! The net growth of a transaction counts, so a full tree still takes deletions and replacements.
+//! Locks may pass the limit by a reserve. Each host has a share of that, so that a script which
+//! creates locks without end blocks only its own host.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use znodefs_wire::role::rule::LOCKS_PATH;
+use znodefs_wire::{Zxid, path};
+
+use super::RequestContext;
+use super::outstanding::{NodeState, OutstandingChanges};
+use super::rules::is_superuser;
+use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
+use crate::txn::TxnChange;
+
+/// The most bytes of data in a lock or a registration that uses the reserve.
+pub(super) const SMALL_DATA_MAX: i32 = 4 << 10;
+
+/// The bytes of the reserve that one host may use.
+const SHARE: i64 = 256 << 10;
+
+/// The reserve is this fraction of the limit, and has room for at least so many shares.
+const RESERVE_DIVISOR: i64 = 8;
+const SHARES_MIN: i64 = 16;
+
+/// Minimum time between two warnings.
+const WARNING_INTERVAL_MS: u64 = 10_000;
+
+/// The bytes that a request adds to the tree.
+#[derive(Clone, Copy, Debug, Default)]
+struct Growth {
+    ordinary: i64,
+    of_locks: i64,
+    /// Of revocations and quotas, with which the superuser stops a host.
+    exempt: i64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SizeLimit {
+    /// 0 for no limit.
+    bytes_max: i64,
+    request: Growth,
+    /// The growth of each transaction that the tree may still lack, and their sum.
+    prepared: VecDeque<(Zxid, i64)>,
+    prepared_sum: i64,
+    /// By host, the paths and czxids of the znodes for which this leader has given it the reserve.
+    borrowed: BTreeMap<String, BTreeMap<String, Zxid>>,
+    warned_ms: Option<i64>,
+}
+
+/// Returns the znode that a change may enlarge.
+pub(super) fn written_path(change: &TxnChange) -> Option<&str> {
+    match change {
+        TxnChange::Create { path, .. }
+        | TxnChange::SetData { path, .. }
+        | TxnChange::SetAcl { path, .. } => Some(path),
+        _ => None,
+    }
+}
+
+/// Returns whether a znode is small, and either ends by itself or serves all mounts.
+fn may_use_reserve(path: &str, node: &NodeState) -> bool {
+    let is_of_mounts = || path::parent(LOCKS_PATH).is_some_and(|top| path::is_within(path, top));
+    node.data_length <= SMALL_DATA_MAX && (node.kind != OwnerKind::Persistent || is_of_mounts())
+}
+
+/// Returns the subject of the client's certificate, or else its address.
+fn host<'a>(context: &RequestContext<'a>) -> &'a str {
+    let find = |scheme| context.identities.iter().find(|identity| identity.scheme == scheme);
+    find("x509").or_else(|| find("ip")).map_or("", |identity| &identity.id)
+}
+
+impl SizeLimit {
+    pub(super) fn new(bytes_max: u64) -> SizeLimit {
+        SizeLimit { bytes_max: bytes_max.try_into().unwrap_or(0), ..SizeLimit::default() }
+    }
+
+    /// Forgets all transactions after leadership was lost.
+    pub(super) fn reset(&mut self) {
+        *self = SizeLimit { bytes_max: self.bytes_max, ..SizeLimit::default() };
+    }
+
+    /// Begins a request.
+    pub(super) fn begin(&mut self) {
+        self.request = Growth::default();
+    }
+
+    /// Records that the request enlarges a znode by so many bytes.
+    pub(super) fn count(
+        &mut self,
+        context: &RequestContext<'_>,
+        path: &str,
+        node: &NodeState,
+        bytes: i64,
+    ) {
+        if path::is_within(path, ZOOKEEPER_PATH) && is_superuser(context) {
+            self.request.exempt += bytes;
+        } else if may_use_reserve(path, node) {
+            self.request.of_locks += bytes;
+        } else {
+            self.request.ordinary += bytes;
+        }
+    }
+
+    /// Returns whether the tree has room for the request, whose changes `outstanding` contains.
+    pub(super) fn admit(
+        &mut self,
+        context: &RequestContext<'_>,
+        outstanding: &OutstandingChanges,
+        changes: &[TxnChange],
+    ) -> bool {
+        if self.bytes_max == 0 {
+            return true;
+        }
+        let Growth { ordinary, of_locks, exempt } = self.request;
+        let growth = ordinary + of_locks + exempt;
+        let excess = self.future_size(context) + growth - self.bytes_max;
+        let reserve = (self.bytes_max / RESERVE_DIVISOR).max(SHARES_MIN * SHARE);
+        // A new rule may be longer than the ACLs that it replaces.
+        let sets_access = || {
+            is_superuser(context) && changes.iter().all(|it| matches!(it, TxnChange::SetAcl { .. }))
+        };
+        if excess <= 0 {
+            self.borrowed.clear();
+        }
+        let fits = match ordinary {
+            _ if excess <= 0 || sets_access() => true,
+            1.. => false,
+            _ if ordinary + of_locks <= 0 => true,
+            _ => excess <= reserve && self.borrow(context, outstanding, changes),
+        };
+        if !fits {
+            self.warn(context, changes);
+        } else if growth != 0 {
+            self.prepared.push_back((context.zxid, growth));
+            self.prepared_sum += growth;
+        }
+        fits
+    }
+
+    /// Returns the size of the tree after all prepared requests.
+    fn future_size(&mut self, context: &RequestContext<'_>) -> i64 {
+        while let Some(&(zxid, growth)) = self.prepared.front()
+            && zxid <= context.tree.last_applied()
+        {
+            self.prepared.pop_front();
+            self.prepared_sum -= growth;
+        }
+        context.tree.size().cast_signed() + self.prepared_sum
+    }
+
+    /// Charges the locks that a request writes to its host, unless they exceed its share.
+    fn borrow(
+        &mut self,
+        context: &RequestContext<'_>,
+        outstanding: &OutstandingChanges,
+        changes: &[TxnChange],
+    ) -> bool {
+        let find = |path: &str| outstanding.node(context.tree, path);
+        let own = self.borrowed.entry(host(context).into()).or_default();
+        let mut used = 0;
+        own.retain(|path, czxid| {
+            let node = find(path).filter(|node| node.czxid == *czxid);
+            used += node.as_ref().map_or(0, |node| node.size(path));
+            node.is_some()
+        });
+        let mut new = BTreeMap::new();
+        for path in changes.iter().filter_map(written_path).filter(|it| !own.contains_key(*it)) {
+            if let Some(node) = find(path).filter(|node| may_use_reserve(path, node))
+                && new.insert(path.to_owned(), node.czxid).is_none()
+            {
+                used += node.size(path);
+            }
+        }
+        if used <= SHARE {
+            own.extend(new);
+        }
+        used <= SHARE
+    }
+
+    fn warn(&mut self, context: &RequestContext<'_>, changes: &[TxnChange]) {
+        // The clock may have been set back.
+        if self.warned_ms.is_none_or(|last| context.time_ms.abs_diff(last) >= WARNING_INTERVAL_MS) {
+            self.warned_ms = Some(context.time_ms);
+            tracing::warn!(
+                host = %host(context),
+                path = %changes.iter().rev().find_map(written_path).unwrap_or("/"),
+                limit = self.bytes_max,
+                "rejected a write: the tree is full (delete znodes, or raise maxTreeBytes)"
+            );
+        }
+    }
+}
