@@ -32,7 +32,7 @@ use tokio::net::TcpStream;
 pub use store::{KeyPassword, TlsError};
 #[doc(hidden)]
 pub use {
-    holder::{groups_of, key_id, revocable, role_of},
+    holder::{groups_of, issuer_of, key_id, revocable, role_of},
     signature::certified_key,
     store::StoreFile,
     subject::subject_of,

@@ -7,11 +7,12 @@ use der::asn1::{AnyRef, ObjectIdentifier};
 use der::{Decode, Encode, ErrorKind, Result, Tag, Tagged};
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
+use x509_cert::time::Time;
 use znodefs_wire::role::Role;
 use znodefs_wire::role::revocation::{Revocable, generation_from_uri};
 use znodefs_wire::role::rule::{GROUPS_MAX, Group};
 
-use super::subject::{elements, subject_of};
+use super::subject::{elements, format_name, subject_of};
 
 const SUBJECT_ALT_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.17");
 /// The tag numbers of `extensions` and `uniformResourceIdentifier` in RFC 5280.
@@ -32,7 +33,19 @@ pub fn groups_of(certificate: &CertificateDer<'_>) -> Vec<Group> {
 pub fn revocable(certificate: &CertificateDer<'_>) -> Option<Revocable> {
     let generation = uris(certificate).find_map(generation_from_uri).unwrap_or(0);
     let subject = subject_of(certificate).unwrap_or_default();
-    Some(Revocable::new(key_id(certificate)?, subject, generation))
+    let revocable = Revocable::new(key_id(certificate)?, subject, generation);
+    Some(revocable.issued(issuer_of(certificate), expiry(certificate)))
+}
+
+/// Returns the issuer of a certificate, in the form of a subject.
+pub fn issuer_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    format_name(sequences(certificate).nth(1)?.value())
+}
+
+/// Returns the end of the validity in seconds since 1970.
+fn expiry(certificate: &[u8]) -> Option<i64> {
+    let end = elements(sequences(certificate).nth(2)?.value()).ok()?.pop()?;
+    Time::from_der(&end.to_der().ok()?).ok()?.to_unix_duration().as_secs().try_into().ok()
 }
 
 fn uris(certificate: &[u8]) -> impl Iterator<Item = &str> {
@@ -49,7 +62,7 @@ pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
     Some(hash.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-pub(super) fn public_key(certificate: &[u8]) -> Option<AnyRef<'_>> {
+fn public_key(certificate: &[u8]) -> Option<AnyRef<'_>> {
     sequences(certificate).nth(4)
 }
 
@@ -71,7 +84,7 @@ pub(super) fn extension(certificate: &[u8], wanted: ObjectIdentifier) -> Result<
 }
 
 /// Returns the kind and the encoded value of each extension.
-pub(super) fn extensions(certificate: &[u8]) -> Result<Vec<(AnyRef<'_>, &[u8])>> {
+fn extensions(certificate: &[u8]) -> Result<Vec<(AnyRef<'_>, &[u8])>> {
     let mut all = Vec::new();
     for list in fields(certificate)?.iter().filter(|field| has_tag(field, EXTENSIONS)) {
         for extension in sequence(list.value())? {
@@ -89,7 +102,7 @@ fn fields(certificate: &[u8]) -> Result<Vec<AnyRef<'_>>> {
     elements(sequence(certificate)?.first().ok_or(ErrorKind::Failed)?.value())
 }
 
-fn sequence(encoded: &[u8]) -> Result<Vec<AnyRef<'_>>> {
+pub(super) fn sequence(encoded: &[u8]) -> Result<Vec<AnyRef<'_>>> {
     Vec::from_der(encoded)
 }
 

@@ -29,8 +29,13 @@ pub fn subject_of(certificate: &CertificateDer<'_>) -> Option<String> {
     // The only way to a subject in rustls, also for certificates of version 1.
     let mut parsed = RootCertStore::empty();
     parsed.add(certificate.clone()).ok()?;
+    format_name(&parsed.roots.first()?.subject)
+}
+
+/// Formats the contents of an encoded subject or issuer.
+pub(super) fn format_name(contents: &[u8]) -> Option<String> {
     let mut names = Vec::new();
-    for set in elements(&parsed.roots.first()?.subject).ok()?.iter().rev() {
+    for set in elements(contents).ok()?.iter().rev() {
         let attributes = elements(set.value()).ok()?.into_iter().map(format_attribute);
         names.push(attributes.collect::<Result<Vec<_>>>().ok()?.join("+"));
     }

@@ -3,6 +3,9 @@
 //! A child is the ID of a key, or `SUBJECT;GENERATION`. The second kind bars all certificates of a
 //! host with a lower generation, also those whose keys the administrator's directory has forgotten.
 //! A host that is added again gets that generation, so no clock decides which came first.
+//!
+//! Another authority may give the same name to another host, for example after a backup was restored
+//! there. So the data of such a child can name the issuer whose certificates it bars.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -11,6 +14,7 @@ use std::fmt;
 pub const FILE_NAME: &str = "revoked";
 
 const URI_PREFIX: &str = "znodefs:generation:";
+const ISSUER_PREFIX: &str = "issuer=";
 
 /// Returns the URI for the `subjectAltName` of a certificate. Without one, its generation is 0.
 pub fn generation_uri(generation: u64) -> String {
@@ -27,18 +31,40 @@ pub fn subject_entry(subject: &str, generation: u64) -> String {
     format!("{subject};{generation}")
 }
 
+/// Returns the data of an entry that bars only the certificates of this issuer.
+pub fn entry_data(host: &str, issuer: &str) -> String {
+    format!("{host}\n{ISSUER_PREFIX}{issuer}\n")
+}
+
+/// Returns the issuer in [`entry_data`].
+pub fn issuer_in(data: &[u8]) -> Option<&str> {
+    str::from_utf8(data).ok()?.lines().find_map(|line| line.strip_prefix(ISSUER_PREFIX))
+}
+
 /// What revocations know a certificate by.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocable {
     key_id: String,
     subject: String,
     generation: u64,
+    issuer: Option<String>,
+    expiry: Option<i64>,
 }
 
 impl Revocable {
     /// Creates the record. The subject has the form of ACLs, such as `CN=web1`.
     pub fn new(key_id: String, subject: String, generation: u64) -> Revocable {
-        Revocable { key_id, subject, generation }
+        Revocable { key_id, subject, generation, issuer: None, expiry: None }
+    }
+
+    /// Adds the issuer, in the form of the subject, and the [`expiry`](Self::expiry).
+    pub fn issued(self, issuer: Option<String>, expiry: Option<i64>) -> Revocable {
+        Revocable { issuer, expiry, ..self }
+    }
+
+    /// Returns the last second since 1970 in which the certificate is valid.
+    pub fn expiry(&self) -> Option<i64> {
+        self.expiry
     }
 
     /// Returns the generation.
@@ -57,37 +83,44 @@ impl fmt::Display for Revocable {
 #[derive(Clone, Debug, Default)]
 pub struct Revoked {
     keys: HashSet<String>,
-    generations: HashMap<String, u64>,
+    /// By subject and issuer. An entry without an issuer applies to all.
+    generations: HashMap<String, HashMap<Option<String>, u64>>,
 }
 
 impl Revoked {
+    /// Adds an entry. If it names a subject, it bars only the certificates of `issuer`.
+    pub fn insert(&mut self, entry: &str, issuer: Option<&str>) {
+        match entry.rsplit_once(';').map(|(subject, number)| (subject, number.parse())) {
+            Some((subject, Ok(generation))) => {
+                let by_issuer = self.generations.entry(subject.into()).or_default();
+                let known = by_issuer.entry(issuer.map(String::from)).or_default();
+                *known = u64::max(*known, generation);
+            }
+            _ => drop(self.keys.insert(entry.into())),
+        }
+    }
+
     /// Returns whether a certificate is revoked.
     pub fn bars(&self, certificate: &Revocable) -> bool {
+        let applies = |(issuer, generation): (&Option<String>, &u64)| {
+            let issuers = issuer.as_ref().zip(certificate.issuer.as_ref());
+            certificate.generation < *generation && issuers.is_none_or(|(one, other)| one == other)
+        };
         self.keys.contains(&certificate.key_id)
-            || self
-                .generations
-                .get(&certificate.subject)
-                .is_some_and(|it| certificate.generation < *it)
+            || self.generations.get(&certificate.subject).into_iter().flatten().any(applies)
     }
 
     /// Returns the barred subjects, each with its first generation that is admitted.
     pub fn generations(&self) -> impl Iterator<Item = (&str, u64)> {
-        self.generations.iter().map(|(subject, generation)| (subject.as_str(), *generation))
+        let all = self.generations.iter();
+        all.filter_map(|(subject, by_issuer)| Some((subject.as_str(), *by_issuer.values().max()?)))
     }
 }
 
 impl<'a> FromIterator<&'a str> for Revoked {
     fn from_iter<T: IntoIterator<Item = &'a str>>(entries: T) -> Revoked {
         let mut revoked = Revoked::default();
-        for entry in entries {
-            match entry.rsplit_once(';').map(|(subject, number)| (subject, number.parse())) {
-                Some((subject, Ok(generation))) => {
-                    let known = revoked.generations.entry(subject.into()).or_default();
-                    *known = u64::max(*known, generation);
-                }
-                _ => drop(revoked.keys.insert(entry.into())),
-            }
-        }
+        entries.into_iter().for_each(|entry| revoked.insert(entry, None));
         revoked
     }
 }
