@@ -89,6 +89,11 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the servers reject the mount's certificate as revoked or expired.
+    fn is_barred(&self) -> bool {
+        false
+    }
+
     /// Returns the negotiated session timeout.
     fn session_timeout(&self) -> Duration;
 

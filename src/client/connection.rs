@@ -29,7 +29,7 @@ use super::error::Error;
 use super::request_queue::{Completion, Reply};
 use super::session::{ClientSession, SessionConfig, SessionHandler, UNRELATED_TREE};
 use super::{ClientOptions, ClientState, ConnectString, SessionTicket, format_address};
-use crate::tls::{ClientTls, REQUIRES_TLS, SocketReady, Transport, is_tls_alert};
+use crate::tls::{ClientTls, REQUIRES_TLS, SocketReady, Transport, errors, is_tls_alert};
 use crate::zxid::SessionId;
 
 const READ_BUFFER_LENGTH: usize = 64 * 1024;
@@ -147,6 +147,7 @@ impl DeliveryHandler {
 impl SessionHandler<Completion> for DeliveryHandler {
     fn attached(&mut self, session_id: SessionId, timeout: Duration, is_read_only: bool) {
         let status = &self.shared.status;
+        status.is_barred.store(false, Ordering::Relaxed);
         status.is_read_only.store(is_read_only, Ordering::Relaxed);
         status.session_id.store(session_id.0, Ordering::Relaxed);
         status.timeout_ms.store(timeout.as_millis() as u64, Ordering::Relaxed);
@@ -252,6 +253,9 @@ impl ConnectionDriver {
         }
         if reason == UNRELATED_TREE && attempts.list().iter().all(|(_, known)| known != reason) {
             tracing::error!(server = %self.name, "not connecting: {reason}");
+        }
+        if [errors::REVOKED, errors::EXPIRED].contains(&reason) {
+            self.shared.status.is_barred.store(true, Ordering::Relaxed);
         }
         attempts.set_reason(&self.name, reason);
         if self.session.final_error().is_none() {

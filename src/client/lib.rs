@@ -116,6 +116,7 @@ struct SessionStatus {
     /// That of a session which the ensemble knows.
     password: Mutex<Option<bytes::Bytes>>,
     is_read_only: AtomicBool,
+    is_barred: AtomicBool,
     is_filtered: AtomicBool,
     has_overflowed: AtomicBool,
     server: Mutex<Option<SocketAddr>>,
@@ -213,6 +214,7 @@ impl Client {
             last_event_zxid: AtomicI64::new(0),
             password: Mutex::new(None),
             is_read_only: AtomicBool::new(false),
+            is_barred: AtomicBool::new(false),
             is_filtered: AtomicBool::new(false),
             has_overflowed: AtomicBool::new(false),
             server: Mutex::new(None),
@@ -314,6 +316,12 @@ impl Client {
             SessionState::Connected => Vec::new(),
             _ => self.shared.status.attempts.list(),
         }
+    }
+
+    /// Returns whether a server has rejected the client's certificate as revoked or expired, and
+    /// none has accepted the client since.
+    pub fn is_barred(&self) -> bool {
+        self.shared.status.is_barred.load(Ordering::Relaxed)
     }
 
     /// Returns the TLS settings of its options.

@@ -130,6 +130,10 @@ impl Service for ClientService {
         super::problems::of(&self.client)
     }
 
+    fn is_barred(&self) -> bool {
+        self.client.is_barred()
+    }
+
     fn last_zxid(&self) -> Zxid {
         self.client.last_zxid()
     }

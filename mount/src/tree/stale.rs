@@ -7,7 +7,7 @@ mod last_known;
 
 use std::collections::BTreeSet;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
@@ -65,6 +65,8 @@ pub(super) struct SavedStale {
 pub(crate) struct Stale {
     limit: Duration,
     clock: Arc<dyn Timer>,
+    /// Set by [`Tree::with_stale`].
+    service: Option<Weak<dyn Service>>,
     /// Lock this after the cache's view.
     state: Mutex<Knowledge>,
     refresh_due: Notify,
@@ -80,7 +82,14 @@ impl Stale {
     ) -> Stale {
         let (known, lost) = (LastKnown::new(bytes_max, identities), (clock.now(), clock.wall()));
         let state = Mutex::new(Knowledge { known, link: Link::Quorum, lost });
-        Stale { limit, clock, state, refresh_due: Notify::new(), disconnected: Notify::new() }
+        Stale {
+            limit,
+            clock,
+            service: None,
+            state,
+            refresh_due: Notify::new(),
+            disconnected: Notify::new(),
+        }
     }
 
     /// Follows a change of the session's state. Returns whether answers are old from now on.
@@ -145,8 +154,10 @@ impl Stale {
         })
     }
 
+    /// A host that the servers turn away has no outage to bridge.
     fn is_over(&self, lost: Duration) -> bool {
         self.clock.now().saturating_sub(lost) >= self.limit
+            || self.service.as_ref().and_then(Weak::upgrade).is_some_and(|it| it.is_barred())
     }
 
     /// Returns the sizes of the memory, for `@status/stats`.
@@ -242,7 +253,8 @@ async fn is_of_holder(tree: &Tree, path: &str, response: &Response) -> Result<bo
 impl Tree {
     /// Enables `-o stale` for the operations that [`Tree::accepting_stale`] returns.
     pub(crate) fn with_stale(self, stale: Option<Stale>) -> Tree {
-        Tree { stale: stale.map(Arc::new), ..self }
+        let service = Some(Arc::downgrade(&self.service));
+        Tree { stale: stale.map(|stale| Arc::new(Stale { service, ..stale })), ..self }
     }
 
     /// Returns the same operations for reads whose results only go to programs. No change and no

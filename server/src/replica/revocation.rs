@@ -1,4 +1,5 @@
 //! Follows the list of revoked keys in the tree (`ssl.roles`), and ends the sessions of such keys.
+//! Closes the connections whose certificates expire.
 
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ pub(super) struct Revocation {
     pub keys: HashMap<SessionId, Revocable>,
     /// Whether `keys` may contain a revoked one.
     is_due: bool,
+    /// No certificate of a connection expires before the end of this second since 1970.
+    next_expiry: i64,
 }
 
 impl Replica {
@@ -31,12 +34,35 @@ impl Replica {
             connection.close();
             self.revocation.is_due = true;
         }
+        let expiry = key.expiry().unwrap_or(i64::MAX);
+        self.revocation.next_expiry = self.revocation.next_expiry.min(expiry);
         self.revocation.keys.insert(session_id, key);
+    }
+
+    /// Leaves their sessions open: a client with a renewed certificate connects again, and keeps
+    /// its locks.
+    fn close_expired_connections(&mut self) {
+        let now = self.now.wall_ms / 1000;
+        let Revocation { keys, next_expiry, .. } = &mut self.revocation;
+        if now <= *next_expiry {
+            return;
+        }
+        *next_expiry = i64::MAX;
+        for (session_id, key) in keys.iter() {
+            let Some(expiry) = key.expiry() else { continue };
+            if now <= expiry {
+                *next_expiry = expiry.min(*next_expiry);
+            } else if let Some(connection) = self.by_session.get(session_id) {
+                warn!(session = %session_id, %key, "closing connection: its certificate has expired");
+                connection.close();
+            }
+        }
     }
 
     /// Closes the connections of revoked keys and ends their sessions. If an election loses such a
     /// request, the session expires.
     pub(super) fn end_revoked_sessions(&mut self, effects: &mut Effects) {
+        self.close_expired_connections();
         if let Some(version) = self.database.copy_revoked_keys(self.revocation.copied) {
             self.revocation.copied = Some(version);
             self.revocation.is_due = true;

@@ -7,6 +7,11 @@ use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerIncompat
 
 use crate::escape;
 
+pub(crate) const EXPIRED: &str =
+    "the server rejected the client's certificate (tls-cert) as expired or not valid yet";
+pub(crate) const REVOKED: &str =
+    "the server rejected the client's certificate (tls-cert) as revoked";
+
 /// A reason to reject a certificate for which rustls has no variant. It completes a sentence that
 /// begins with "the certificate".
 #[derive(Debug, thiserror::Error)]
@@ -121,12 +126,8 @@ pub fn describe_to_client(error: &io::Error) -> Option<String> {
             "the server does not trust the authority that signed the client's certificate (tls-cert)"
                 .into()
         }
-        AlertDescription::CertificateExpired => {
-            "the server rejected the client's certificate (tls-cert) as expired or not valid yet".into()
-        }
-        AlertDescription::CertificateRevoked => {
-            "the server rejected the client's certificate (tls-cert) as revoked".into()
-        }
+        AlertDescription::CertificateExpired => EXPIRED.into(),
+        AlertDescription::CertificateRevoked => REVOKED.into(),
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::UnsupportedCertificate => {
