@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use znodefs::tls::{Revocations, revocable};
-use znodefs::wire::role::revocation::{Revocable, Revoked};
+use znodefs::wire::role::revocation::{Revocable, Revoked, issuer_in};
 
 /// The revocations of the tree and of the dataDir. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -29,9 +29,11 @@ impl RevokedKeys {
         Ok(revoked)
     }
 
-    /// Replaces the entries of the tree.
-    pub(crate) fn replace<'a>(&'a self, entries: impl Iterator<Item = &'a str>) {
-        self.all.send_replace(self.of_file.lines().map(str::trim).chain(entries).collect());
+    /// Replaces the entries of the tree, each a name with its data.
+    pub(crate) fn replace<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a [u8])>) {
+        let mut revoked: Revoked = self.of_file.lines().map(str::trim).collect();
+        entries.for_each(|(entry, data)| revoked.insert(entry, issuer_in(data)));
+        self.all.send_replace(revoked);
     }
 
     pub(crate) fn contains(&self, key: &Revocable) -> bool {

@@ -4,9 +4,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
 use parking_lot::{Mutex, RwLock};
-use znodefs::Zxid;
 use znodefs::wire::membership::{Member, parse_members};
 use znodefs::wire::role::REVOKED_PATH;
+use znodefs::{Zxid, path};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{CONFIG_PATH, DataTree, TreeRestorer};
 
@@ -66,7 +66,8 @@ impl Database {
             return None;
         }
         let keys = list.into_iter().flat_map(|list| list.children());
-        revoked.replace(keys);
+        let data = |name| tree.node(&path::join(REVOKED_PATH, name))?.data();
+        revoked.replace(keys.map(|name| (name, data(name).unwrap_or_default())));
         Some(version)
     }
 }

@@ -17,7 +17,7 @@ use openssl::x509::extension::{
 };
 use openssl::x509::{GeneralNameRef, X509, X509Builder, X509Name};
 use serde::{Deserialize, Serialize};
-use znodefs::tls::{groups_of, key_id, revocable, role_of, subject_of};
+use znodefs::tls::{groups_of, issuer_of, key_id, revocable, role_of, subject_of};
 use znodefs::wire::role::Role;
 use znodefs::wire::role::revocation::{Revocable, generation_uri};
 use znodefs::wire::role::rule::Group;
@@ -34,6 +34,12 @@ pub fn validity(now: i64, lifetime: Duration) -> Range<i64> {
     now - BACKDATING..now.saturating_add_unsigned(lifetime.as_secs())
 }
 
+/// Returns the generation with which the hosts of a new authority begin. The revocations of 0.4 name
+/// no authority, but their generations are times in milliseconds: none in a backup bars these hosts.
+pub fn first_generation(now: i64) -> u64 {
+    now.unsigned_abs().saturating_add(1).saturating_mul(1000)
+}
+
 /// The private key and the certificate of a host, and what the certificate says.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -48,6 +54,8 @@ pub struct Identity {
     pub key_id: String,
     /// See [`znodefs::wire::role::revocation`].
     pub generation: u64,
+    /// The name of the authority.
+    pub issuer: String,
     pub validity: Range<i64>,
     pub pem: String,
 }
@@ -65,6 +73,7 @@ impl Identity {
             groups: groups_of(&der),
             key_id: key_id(&der)?,
             generation: revocable(&der)?.generation(),
+            issuer: issuer_of(&der)?,
             validity: seconds(certificate.not_before())?..seconds(certificate.not_after())?,
             pem,
         })

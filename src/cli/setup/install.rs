@@ -14,18 +14,34 @@ use super::files::{self, PRIVATE, PUBLIC, cannot};
 use super::machine;
 use super::settings::{self, AUTHORITY_FILE, CLIENT_FILE, IDENTITY_FILE, REPLICA_FILE};
 use crate::cli::failure::Failure;
+use crate::cli::output::shell_word;
 
 const FOREIGN: &str = "belongs to another ensemble";
 
-/// The refusal of a bundle from before a change of the members.
-pub const OLD_MEMBERS: &str = "cannot join: the bundle has an older list of replicas than this host \
-    (use the newest bundle; 'znode ensemble revoke DIR --again' updates an older directory); nothing \
-    was changed";
+/// Returns the refusal of a bundle from before a change of the members.
+pub fn old_members(etc: &Path) -> Failure {
+    Failure::failed(format!(
+        "cannot join: the bundle has an older list of replicas than this host (use the newest \
+         bundle; 'znode ensemble revoke DIR --again' updates an older directory; {}); nothing was \
+         changed",
+        way_back(etc)
+    ))
+}
+
+/// A mount cannot return by a take-over, since it has seen transactions that its ensemble lacks.
+fn way_back(etc: &Path) -> String {
+    let etc = shell_word(&etc.to_string_lossy());
+    format!(
+        "to return from a drill, stop this host's mounts, run 'mv {etc} {etc}.drill', and repeat \
+         the first 'join'"
+    )
+}
 
 const ETC: &str = "etc/znodefs";
 
 /// What an earlier `join` has left on a host.
 pub struct Installed {
+    pub etc: PathBuf,
     pub identity: Option<Identity>,
     pub servers: Option<ConnectString>,
     members_version: Option<i64>,
@@ -36,6 +52,7 @@ impl Installed {
         let read = |name| files::read(&root.join(ETC).join(name));
         let client = read(CLIENT_FILE)?.unwrap_or_default();
         Ok(Installed {
+            etc: root.join(ETC),
             identity: read(IDENTITY_FILE)?.and_then(|pem| pem.try_into().ok()),
             servers: settings::listed_servers(&client),
             members_version: settings::members_version(&client),
@@ -86,7 +103,7 @@ impl Installation<'_> {
         if *members_version > bundle.members_version
             && servers.as_ref().is_some_and(|known| known.servers != offered)
         {
-            return Err(Failure::failed(OLD_MEMBERS));
+            return Err(old_members(&installation.etc));
         }
         if let Some(id) = bundle.server_id {
             installation.check_replica(id, has_joined)?;
@@ -108,6 +125,11 @@ impl Installation<'_> {
         let path = directory.join(AUTHORITY_FILE);
         match files::read(&path)? {
             Some(text) if text.replace('\r', "").contains(self.bundle.authority.trim()) => Ok(true),
+            Some(_) if directory == self.etc => Err(Failure::failed(format!(
+                "{}; {}",
+                in_the_way(directory, FOREIGN).message(),
+                way_back(directory)
+            ))),
             Some(_) => Err(in_the_way(directory, FOREIGN)),
             None => Ok(false),
         }

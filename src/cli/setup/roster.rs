@@ -117,7 +117,8 @@ impl Roster {
 
     /// Returns the generation of a host's next key.
     pub fn generation(&self, name: &HostName) -> u64 {
-        self.generations.get(&name.subject()).copied().unwrap_or(0)
+        let first = self.hosts.first().map_or(0, |host| host.identity.generation);
+        self.generations.get(&name.subject()).map_or(first, |next| first.max(*next))
     }
 
     /// Revokes all keys of a name. The clock covers those that neither this roster nor the

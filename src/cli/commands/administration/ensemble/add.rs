@@ -23,6 +23,8 @@ use crate::cli::setup::roster::Host;
 ///
 /// Works offline, and changes no ACL. A new replica has no vote at first: repeat the command after
 /// the host has joined. So a mistyped or absent host never counts for the quorum.
+///
+/// A host that gets further groups keeps its expiry, unless --valid-for is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -134,8 +136,14 @@ impl AddCommand {
                 left.as_str()
             )));
         }
+        let validity = self.lifetime.given().unwrap_or_else(|| identity.validity.clone());
+        if validity.end < machine::now() {
+            return Err(Failure::failed(format!(
+                "the certificate of {name} has expired (add --valid-for to renew it)"
+            )));
+        }
         identity.groups.clone_from(&self.groups);
-        *identity = directory.authority.renew(identity, self.lifetime.validity())?;
+        *identity = directory.authority.renew(identity, validity)?;
         directory.save()?;
         say(format!("{name} has new groups. Install its bundle:"))?;
         say_join(directory, name)

@@ -15,16 +15,24 @@ use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::{authority, machine};
 
+/// Ten years of 365.25 days.
+const LIFETIME_DEFAULT: Duration = Duration::from_hours(87_660);
+
 #[derive(Debug, clap::Args)]
 pub struct Lifetime {
-    /// How long new certificates are valid, such as 90d
-    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = parse_lifetime)]
-    valid_for: Duration,
+    /// How long new certificates are valid, such as 90d [default: 10y]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    valid_for: Option<Duration>,
 }
 
 impl Lifetime {
     pub fn validity(&self) -> Range<i64> {
-        authority::validity(machine::now(), self.valid_for)
+        authority::validity(machine::now(), self.valid_for.unwrap_or(LIFETIME_DEFAULT))
+    }
+
+    /// Returns the validity only if the user has asked for one.
+    pub fn given(&self) -> Option<Range<i64>> {
+        self.valid_for.map(|_| self.validity())
     }
 }
 

@@ -6,7 +6,7 @@ use znodefs::wire::role::Role;
 
 use super::administrator::{Lifetime, say, say_join};
 use crate::cli::failure::{Failure, print_message};
-use crate::cli::setup::authority::{Authority, Claims};
+use crate::cli::setup::authority::{Authority, Claims, first_generation};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
@@ -45,8 +45,9 @@ pub struct InitCommand {
 impl InitCommand {
     pub fn run(self) -> Result<(), Failure> {
         let authority = Authority::generate(machine::now())?;
+        let generation = first_generation(machine::now());
         let issue = |name, role| {
-            let claims = Claims { name, role, groups: &[], aliases: &self.aliases, generation: 0 };
+            let claims = Claims { name, role, groups: &[], aliases: &self.aliases, generation };
             authority.issue(claims, self.lifetime.validity())
         };
         let administrator = "admin".parse().map_err(Failure::failed)?;

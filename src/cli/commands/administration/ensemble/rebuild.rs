@@ -51,7 +51,8 @@ impl RebuildCommand {
         {
             return Err(Failure::failed(
                 "the ensemble still has a leader (replace a replica with 'znode ensemble add \
-                 --replica --replace', or stop all of them first); nothing was changed",
+                 --replica --replace', or stop all of them first; for a drill, use 'init' with another \
+                 directory); nothing was changed",
             ));
         }
         directory.save()?;

@@ -5,9 +5,12 @@ use std::path::PathBuf;
 use znodefs::wire::role::Role;
 
 use super::administrator::{Lifetime, format_time, say, say_join};
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
+
+/// By how many seconds certificates of the same lifetime may differ, since each starts after the last.
+const TOLERANCE: i64 = 60;
 
 /// Create bundles with new certificates, which 'join' applies without a restart
 ///
@@ -37,6 +40,7 @@ impl RenewCommand {
         }
         let validity = self.lifetime.validity();
         let mut to_install = Vec::new();
+        let mut prolonged = Vec::new();
         for name in &self.hosts {
             let host = directory.roster.named(name)?;
             if host.revoked_at.is_some() {
@@ -44,11 +48,22 @@ impl RenewCommand {
                     "cannot renew {name}: it is revoked (add it again)"
                 )));
             }
+            let old = &host.identity.validity;
+            if validity.end - validity.start > old.end - old.start + TOLERANCE {
+                prolonged.push(name.as_str());
+            }
             host.identity = directory.authority.renew(&host.identity, validity.clone())?;
             // An administrator's name need not be that of a machine.
             to_install.extend((host.identity.role != Role::Admin).then_some(name));
         }
         directory.save()?;
+        if !prolonged.is_empty() {
+            print_message(&format!(
+                "warning: a longer lifetime than before for {} (if that is a mistake, renew with \
+                 --valid-for before you hand out the bundles)",
+                prolonged.join(", ")
+            ));
+        }
         let next = if to_install.is_empty() { "" } else { ". Install the bundles:" };
         say(format!("renewed until {}{next}", format_time(validity.end)))?;
         to_install.into_iter().try_for_each(|name| say_join(&directory, name))

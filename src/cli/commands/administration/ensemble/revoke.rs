@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use znodefs::client::{Client, Operations};
+use znodefs::client::{Client, Error, Operations};
 use znodefs::wire::role::REVOKED_PATH;
+use znodefs::wire::role::revocation::{entry_data, issuer_in, subject_entry};
 use znodefs::{Acl, CreateMode, ErrorCode, Permissions, path};
 
 use super::administrator::{read_members, say};
@@ -15,6 +16,7 @@ use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 use crate::cli::setup::machine;
 use crate::cli::setup::roster::{Host, Roster};
+use crate::cli::tree::pipeline;
 
 /// Attempts to create a znode while the connection keeps failing.
 const ATTEMPTS: usize = 3;
@@ -116,15 +118,38 @@ async fn send(
     roster.set_members(read_members(client).await?, now);
     check_voters(roster, name)?;
     create(client, REVOKED_PATH, None).await?;
-    let listed = client.get_children(REVOKED_PATH, false).await;
-    let (known, _) = listed.map_err(|error| Failure::operation(REVOKED_PATH, error, |_| None))?;
+    let issuer = roster.administrator()?.identity.issuer.clone();
+    let listed = entries(client, &issuer).await;
+    let [known, foreign] =
+        listed.map_err(|error| Failure::operation(REVOKED_PATH, error, |_| None))?;
     roster.learn(&known.iter().map(String::as_str).collect(), now);
-    // A key that this directory does not know may have a later generation.
-    name.into_iter().for_each(|name| roster.revoke(name, now));
+    if let Some(name) = name {
+        // A key that this directory does not know may have a later generation.
+        roster.revoke(name, now);
+        while foreign.contains(&subject_entry(&name.subject(), roster.generation(name))) {
+            roster.revoke(name, now);
+        }
+    }
     for (entry, name) in roster.revocations().filter(|(entry, _)| !known.contains(entry)) {
-        create(client, &path::join(REVOKED_PATH, &entry), Some(name.to_owned().into())).await?;
+        let data = entry_data(name, &issuer);
+        create(client, &path::join(REVOKED_PATH, &entry), Some(data.into())).await?;
     }
     Ok(())
+}
+
+/// Returns the ensemble's revocations that apply to an issuer, and those of other authorities.
+async fn entries(client: &Client, issuer: &str) -> Result<[Vec<String>; 2], Error> {
+    let (names, _) = client.get_children(REVOKED_PATH, false).await?;
+    let [mut own, mut foreign] = [Vec::new(), Vec::new()];
+    let read = |name: &String| client.get_data(&path::join(REVOKED_PATH, name), false);
+    pipeline(names, read, |name, reply| {
+        reply.map(|(data, _)| match data.as_deref().and_then(issuer_in) {
+            Some(named) if named != issuer => foreign.push(name),
+            _ => own.push(name),
+        })
+    })
+    .await?;
+    Ok([own, foreign])
 }
 
 fn check_voters(roster: &Roster, name: Option<&HostName>) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use crate::cli::connector::{Given, Settings};
 use crate::cli::failure::Failure;
 use crate::cli::setup::authority::Identity;
 use crate::cli::setup::bundle::Bundle;
-use crate::cli::setup::install::{Installed, OLD_MEMBERS, write_for_trial};
+use crate::cli::setup::install::{Installed, old_members, write_for_trial};
 
 const LIMIT: Duration = Duration::from_secs(2);
 
@@ -69,7 +69,7 @@ impl Admission {
                     installed.servers.as_ref().filter(|it| it.servers != offered.servers)
                     && is_outdated(&new, bundle, known).await
                 {
-                    admission.objection = Some(Failure::failed(OLD_MEMBERS));
+                    admission.objection = Some(old_members(&installed.etc));
                 }
             }
         }
