@@ -3,17 +3,20 @@
 //!
 //! An [`Archive`] says what a subtree should be. [`Plan::compare`] finds the differences.
 //! [`Writer::check`] turns them into requests (`writes`), and finds out whether the servers would
-//! refuse one (`check`, `quota`). Only its result can be passed to [`Writer::apply`]. Since only
+//! refuse one (`check`, `quota`), or hosts would gain access (`review`).
+//! Only its result can be passed to [`Writer::apply`]. Since only
 //! differences are sent, interrupted work continues when it is repeated.
 
 mod archive;
 mod author;
 mod check;
 mod existing;
+pub mod gains;
 mod plan;
 mod privacy;
 pub mod quota;
 pub mod read;
+mod review;
 pub mod walk;
 mod writer;
 mod writes;
@@ -73,6 +76,11 @@ impl WriteError {
 /// to the servers.
 pub fn is_reserved(client: &Client, top: &str, path: &str) -> bool {
     top == "/" && client.chroot().is_none() && path::is_within(path, "/zookeeper")
+}
+
+/// Returns whether a client's certificate names a role, so that rules decide what it may do.
+pub fn has_role(tls: Option<&crate::tls::ClientTls>) -> bool {
+    tls.is_some_and(|tls| tls.certificates().first().and_then(crate::tls::role_of).is_some())
 }
 
 /// Returns the path that servers and backups have for a path below `chroot`.

@@ -13,7 +13,7 @@ use znodefs::connection::{ClientConfig, ConnectionArguments, IdentityFiles, Sett
 use znodefs::path;
 use znodefs::tls::ClientTls;
 
-use super::failure::Failure;
+use super::failure::{Failure, IDENTITY};
 use super::output::shell_word;
 
 pub use four_letter_word::{accepts_tls, four_letter_word};
@@ -48,6 +48,9 @@ impl Given {
         let local = || ConnectString { servers: vec![("127.0.0.1".into(), 2181)], chroot: None };
         let servers = config.apply(servers, &mut options.files).unwrap_or_else(local);
         let tls = options.files.load_tls().map_err(|error| explain(error, &options.files))?;
+        if let Some(tls) = &tls {
+            IDENTITY.get_or_init(|| tls.clone());
+        }
         Ok(Settings { options, servers, tls })
     }
 }

@@ -2,12 +2,18 @@
 //! it)`.
 
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use znodefs::ErrorCode;
 use znodefs::client::Error;
 use znodefs::connection::SettingError;
+use znodefs::subtree::has_role;
+use znodefs::tls::ClientTls;
 
 use super::output::{printable, shell_word};
+
+/// The certificate with which this process connects. It decides what helps against a refusal.
+pub static IDENTITY: OnceLock<ClientTls> = OnceLock::new();
 
 #[derive(Debug)]
 pub enum Failure {
@@ -132,6 +138,9 @@ pub fn no_node_hint(path: &str, code: ErrorCode) -> Option<String> {
 /// Returns how to fix errors that have the same cause in every command.
 fn general_hint(code: ErrorCode) -> Option<String> {
     let hint = match code {
+        ErrorCode::NoAuth if has_role(IDENTITY.get()) => {
+            "an administrator can show and change who has access with 'znode access'"
+        }
         ErrorCode::NoAuth => {
             "authenticate with --credentials FILE, --auth or a certificate with another role"
         }

@@ -8,6 +8,7 @@ use super::author::{Author, is_masked};
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
 use super::privacy::Privacy;
 use super::read::{TreeReader, Znode};
+use super::review::{Placement, Review};
 use super::writes::may_need_two_requests;
 use super::{WriteError, absolute, ancestry};
 use crate::client::{Client, Error, Operations};
@@ -110,6 +111,9 @@ pub struct Plan<'a> {
     pub(super) author: Author,
     /// Set if the client has a role.
     privacy: Option<Privacy>,
+    review: Review,
+    /// Whether the user accepts the [objection](Plan::objection).
+    pub is_forced: bool,
     /// The ACLs of new znodes that differ from those of their entries.
     new_acls: HashMap<String, Vec<Acl>>,
     existing: Existing,
@@ -157,6 +161,8 @@ impl<'a> Plan<'a> {
         plan.changes.append(&mut creations);
         plan.raise_counters();
         plan.follow_rules();
+        plan.review_access(client.chroot());
+        plan.review_returning_rules(client).await?;
         let sets_acl = |change: &Change<'_>| matches!(change, Change::Update { acl: Some(_), .. });
         if !plan.author.is_known() && plan.changes.values().any(sets_acl) {
             plan.author =
@@ -181,6 +187,8 @@ impl<'a> Plan<'a> {
             seen: HashMap::new(),
             author: Author::default(),
             privacy: None,
+            review: Review::default(),
+            is_forced: false,
             new_acls: HashMap::new(),
             existing,
             kept: HashSet::new(),
@@ -208,8 +216,61 @@ impl<'a> Plan<'a> {
 
     /// Returns a warning if a rule admits readers that the archive's ACLs exclude.
     pub fn widening(&self) -> Option<String> {
-        let count = self.privacy.as_ref().map(|privacy| privacy.widened).filter(|it| *it > 0)?;
-        Some(format!("znodes whose rule admits more readers than their own ACL did: {count}"))
+        self.review.warning()
+    }
+
+    /// Lists who would gain access, and the rules that would be lost, unless the plan is forced.
+    pub fn objection(&self) -> Option<String> {
+        self.review.objection().filter(|_| !self.is_forced)
+    }
+
+    /// Fails if there is an [objection](Plan::objection).
+    pub fn check_access(&self) -> Result<(), WriteError> {
+        let Some(objection) = self.objection() else { return Ok(()) };
+        let reason = format!("{objection} (first set a rule with 'znode access', or add --force)");
+        Err(WriteError::Refused { path: String::new(), reason })
+    }
+
+    fn review_access(&mut self, chroot: Option<&str>) {
+        let Some(privacy) = &self.privacy else { return };
+        let archive = self.archive;
+        let top = absolute(chroot, &archive.top);
+        let ancestors = archive.ancestors.iter().map(|(path, entry)| (path, entry));
+        let created = ancestors.filter(|(path, _)| self.changes.contains_key(*path));
+        let mut review = Review::default();
+        for (path, entry) in created.chain(&archive.entries).filter(|(it, _)| !self.is_kept(it)) {
+            let from_root = absolute(chroot, path);
+            let parent = path::parent(path).and_then(|parent| archive.entries.get(parent));
+            let placement = Placement {
+                path: &from_root,
+                saved: &entry.acl,
+                saved_parent: parent.map(|parent| &parent.acl[..]),
+                ruled: privacy.ruled(&from_root),
+                has_children: parent.is_none() && archive.has_children(path),
+                is_written: self.changes.contains_key(path),
+            };
+            review.add(&top, &placement);
+        }
+        self.review = review;
+    }
+
+    /// A rule that returns to an existing directory holds only if the plan reaches all its znodes.
+    async fn review_returning_rules(&mut self, client: &Client) -> Result<(), WriteError> {
+        for (top, change) in &self.changes {
+            let Change::Update { acl: Some(acl), .. } = change else { continue };
+            let from_root = absolute(client.chroot(), top);
+            // The root has the servers' own znodes, too.
+            if from_root == "/" || rule::is_ruled(&acl.old) || !rule::is_top(&acl.new, &from_root) {
+                continue;
+            }
+            let existing = client.all_children_number(top).await;
+            let existing = existing.map_err(|error| WriteError::request(top, error))?;
+            let below = self.seen.keys().filter(|it| *it != top && path::is_within(it, top));
+            if below.count() < existing as usize {
+                self.review.lose(&from_root, &acl.new);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the ACL with which a znode is created.

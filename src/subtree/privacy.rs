@@ -9,7 +9,7 @@ use super::{absolute, ancestry};
 use crate::client::{Client, Error};
 use crate::wire::role::{is_default, is_private, rule, with_permissions_of};
 use crate::wire::{Request, Response};
-use crate::{Acl, ErrorCode, Permissions, metadata, path};
+use crate::{Acl, ErrorCode, metadata, path};
 
 /// What directories hand down after the plan, by their paths without a chroot. Parents must come
 /// before their children.
@@ -21,8 +21,6 @@ pub(super) struct Privacy {
     ruled: HashMap<String, Vec<Acl>>,
     /// Whether the client can bring a rule back where there is none.
     is_superuser: bool,
-    /// The number of entries to which a rule admits more readers than their own ACL.
-    pub widened: usize,
 }
 
 impl Privacy {
@@ -37,7 +35,6 @@ impl Privacy {
             closed: HashSet::new(),
             ruled: HashMap::new(),
             is_superuser,
-            widened: 0,
         };
         let top = absolute(client.chroot(), top);
         for path in ancestry(&top).skip(1) {
@@ -59,6 +56,11 @@ impl Privacy {
         Ok(privacy)
     }
 
+    /// Returns the ACL that a znode has after the plan, if that has a rule.
+    pub(super) fn ruled(&self, path: &str) -> Option<&[Acl]> {
+        self.ruled.get(path).map(Vec::as_slice)
+    }
+
     fn hand_down(&mut self, path: String, acl: &[Acl]) {
         if rule::is_ruled(acl) {
             self.ruled.insert(path, acl.to_vec());
@@ -72,7 +74,6 @@ impl Privacy {
         let stays_closed = path::parent(&path)
             .is_none_or(|parent| self.closed.contains(parent) && is_private(&znode.acl));
         let acl = if rule::is_ruled(&znode.acl) {
-            self.widened += usize::from(is_reset && is_widened(wanted, &znode.acl));
             metadata::with_rule(&znode.acl, wanted, znode.data.is_none())
         } else if rule::is_ruled(wanted) {
             let parent = path::parent(&path).and_then(|parent| self.ruled.get(parent));
@@ -99,7 +100,6 @@ impl Privacy {
         let acl = match path::parent(&path).and_then(|parent| self.ruled.get(parent)) {
             _ if self.is_superuser && rule::is_top(&entry.acl, &path) => entry.acl.clone(),
             Some(parent) => {
-                self.widened += usize::from(is_widened(&entry.acl, parent));
                 metadata::with_rule(parent, &entry.acl, matches!(entry.data, Value::Null))
             }
             None if rule::is_ruled(&entry.acl) => rule::released(&entry.acl),
@@ -108,8 +108,4 @@ impl Privacy {
         self.hand_down(path, &acl);
         (acl != entry.acl).then_some(acl)
     }
-}
-
-fn is_widened(wanted: &[Acl], ruled: &[Acl]) -> bool {
-    !rule::covers(wanted, ruled, Permissions::READ)
 }

@@ -61,6 +61,7 @@ impl<'c> Writer<'c> {
         plan: &Plan<'_>,
         progress: impl FnMut(),
     ) -> Result<(), WriteError> {
+        plan.check_access()?;
         if plan.changes.len() <= WINDOW {
             let writes = Writes::of(plan, self.client, false);
             let limit = BATCH_LENGTH.min(self.client.request_length_max());
@@ -80,6 +81,7 @@ impl<'c> Writer<'c> {
     where
         'c: 'a,
     {
+        plan.check_access()?;
         let client = self.client;
         let archive = plan.archive;
         let failed = |error| WriteError::request(&archive.top, error);

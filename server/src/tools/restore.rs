@@ -64,6 +64,10 @@ pub(crate) struct RestoreArguments {
     #[arg(long, requires = "online")]
     replace: bool,
 
+    /// Go on although hosts would gain access, or a saved rule would not return
+    #[arg(long, requires = "online")]
+    force: bool,
+
     /// If DIR has the data of an ensemble that began after FILE, move it aside; if it was restored
     /// from FILE with this --ensemble-id, keep it
     #[arg(long, requires = "path", conflicts_with = "online")]
@@ -200,9 +204,9 @@ fn describe_replica(arguments: &RestoreArguments, identity: ReplicaIdentity, tre
 /// Restores into a running ensemble.
 fn restore_online(arguments: &RestoreArguments, tree: &DataTree) -> Result<(), ToolError> {
     let target = RestoreTarget::new(arguments)?;
-    let RestoreArguments { replace, dry_run, .. } = *arguments;
+    let RestoreArguments { replace, force, dry_run, .. } = *arguments;
     online::with_client(&target, async |client| match &arguments.subtree {
-        Some(top) => Subtree { backup: tree, top, replace, dry_run }.restore(client).await,
+        Some(top) => Subtree { backup: tree, top, replace, force, dry_run }.restore(client).await,
         None => whole::restore(client, tree, &target).await,
     })
 }

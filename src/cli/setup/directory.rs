@@ -110,6 +110,11 @@ impl Directory {
     }
 }
 
+/// Returns the roster, if a file lies in an administrator's directory.
+pub fn roster_beside(file: &Path) -> Option<Roster> {
+    Roster::parse(&fs::read_to_string(file.with_file_name(ROSTER_FILE)).ok()?).ok()
+}
+
 fn lock(path: &Path) -> Result<File, Failure> {
     let directory = File::open(path).map_err(cannot("open the directory", path))?;
     directory.lock().map_err(cannot("lock", path))?;

@@ -32,8 +32,8 @@ pub fn old_members(etc: &Path) -> Failure {
 fn way_back(etc: &Path) -> String {
     let etc = shell_word(&etc.to_string_lossy());
     format!(
-        "to return from a drill, stop this host's mounts, run 'mv {etc} {etc}.drill', and repeat \
-         the first 'join'"
+        "to return from a drill, stop this host's mounts, run \
+         'rm {etc}/{{{AUTHORITY_FILE},{IDENTITY_FILE},{CLIENT_FILE}}}', and join again with --mount"
     )
 }
 

@@ -2,9 +2,10 @@
 //! deletes only the versions that it has copied.
 
 use znodefs::client::{Client, Error, Operations};
-use znodefs::subtree::{Archive, Change, Entry, Existing, Plan};
+use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, absolute};
 use znodefs::wire::Request;
-use znodefs::{ErrorCode, path};
+use znodefs::wire::role::rule::{self, Rule};
+use znodefs::{Acl, ErrorCode, path};
 
 use super::acl::is_masked;
 use super::export::read_lasting;
@@ -13,9 +14,22 @@ use super::read::Znode;
 use super::{if_exists, pipeline};
 use crate::cli::failure::Failure;
 
+#[must_use]
+pub enum Outcome {
+    Done,
+    /// Nothing was changed, because of this [`Plan::objection`].
+    NeedsForce(String),
+}
+
 /// Copies the subtree `from` to the new znode `to`, without ephemeral znodes. With `moves`, it
-/// must have none, and is deleted afterwards.
-pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<(), Failure> {
+/// must have none, and is deleted afterwards. The rules in it come along.
+pub async fn copy(
+    client: &Client,
+    from: &str,
+    to: &str,
+    moves: bool,
+    is_forced: bool,
+) -> Result<Outcome, Failure> {
     if path::is_within(to, from) {
         return Err(Failure::failed(format!("{to}: the target is {from} itself or below it")));
     }
@@ -24,6 +38,7 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
     }
     let mut archive = Archive::new(to);
     let mut sources = Vec::new();
+    let [source, target] = [from, to].map(|path| absolute(client.chroot(), path));
     let add = |Znode { path, data, acl, stat }| {
         if is_masked(&acl) {
             return Err(Failure::failed(format!(
@@ -32,6 +47,7 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
             )));
         }
         let data = archive.store(data.as_deref()).map_err(|error| failure(&archive, error))?;
+        let acl = with_moved_rule(acl, &source, &target);
         archive.entries.insert(format!("{to}{}", &path[from.len()..]), Entry::new(data, acl));
         sources.push((path, stat.version));
         Ok(())
@@ -43,14 +59,18 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
         )));
     }
     let plan = Plan::compare(client, &archive, Existing::Keep, || {}).await;
-    let plan = plan.map_err(|error| failure(&archive, error))?;
+    let mut plan = plan.map_err(|error| failure(&archive, error))?;
     if !matches!(plan.changes.get(to), Some(Change::Create { .. })) {
         return Err(Failure::failed(format!("{to}: {}", ErrorCode::NodeExists)));
+    }
+    plan.is_forced = is_forced;
+    if let Some(objection) = plan.objection() {
+        return Ok(Outcome::NeedsForce(objection));
     }
     let incomplete = format!("the copy {to} is incomplete: delete it");
     write(client, &plan, &incomplete, || {}).await?;
     if !moves {
-        return Ok(());
+        return Ok(Outcome::Done);
     }
     let delete = |(path, version): &(String, i32)| client.delete(path, Some(*version));
     pipeline(sources.into_iter().rev(), delete, |(path, _), reply| {
@@ -59,7 +79,17 @@ pub async fn copy(client: &Client, from: &str, to: &str, moves: bool) -> Result<
             Failure::failed(format!("copied to {to}, but not all deleted: {}", cause.message()))
         })
     })
-    .await
+    .await?;
+    Ok(Outcome::Done)
+}
+
+/// Renames the rule of an ACL, if it begins at or below `from`.
+fn with_moved_rule(acl: Vec<Acl>, from: &str, to: &str) -> Vec<Acl> {
+    let Some(mut moved) = Rule::of(&acl).filter(|it| path::is_within(&it.top, from)) else {
+        return acl;
+    };
+    moved.top.replace_range(..from.len(), to);
+    rule::applied(&moved.acl(), &acl)
 }
 
 /// Asks with a transaction that cannot succeed whether a znode could be deleted without children.

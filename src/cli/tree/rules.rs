@@ -1,7 +1,8 @@
 //! Finds, sets and removes rules ([`znodefs::wire::role::rule`]). The client must have no chroot.
 
 use znodefs::client::{Client, Operations};
-use znodefs::wire::role::rule::{self, LOCKS_PATH, Rule};
+use znodefs::subtree::gains::{Gains, READ_AND_WRITE};
+use znodefs::wire::role::rule::{self, Hosts, LOCKS_PATH, Rule};
 use znodefs::{Acl, CreateMode, ErrorCode, Permissions, metadata, path};
 
 use super::acl::{AclBatch, Found, PathError};
@@ -52,8 +53,36 @@ pub enum Goal<'a> {
 pub struct AclChange {
     pub old: Found,
     new: Vec<Acl>,
-    /// Whether hosts could read it afterwards that its own ACL excludes.
-    pub opens: bool,
+    /// The permissions that no host may gain without the user's consent.
+    guarded: Permissions,
+}
+
+impl AclChange {
+    /// Adds who gains access that the command has not named, and returns whether any host does.
+    pub fn opens(&self, gains: &mut Gains) -> bool {
+        gains.add(&self.old.path, &self.old.acl, &self.new, self.guarded)
+    }
+}
+
+/// Returns the access that begins with these changes, and the access that ends.
+pub fn differences(changes: &[AclChange]) -> [Gains; 2] {
+    let [mut gained, mut lost] = [Gains::default(), Gains::default()];
+    for AclChange { old, new, .. } in changes {
+        gained.add(&old.path, &old.acl, new, READ_AND_WRITE);
+        // An ordinary ACL may grant `world` more than the roles allow.
+        if rule::is_ruled(&old.acl) {
+            lost.add(&old.path, new, &old.acl, READ_AND_WRITE);
+        }
+    }
+    [gained, lost]
+}
+
+/// Returns the groups that write by a rule which ends without a successor. Without a rule, the
+/// servers let only hosts with the role writer write.
+pub fn demoted_groups(changes: &[AclChange]) -> Vec<Hosts> {
+    let released = changes.iter().find(|change| !rule::is_ruled(&change.new));
+    let writers = released.and_then(|change| Rule::of(&change.old.acl)).map(|rule| rule.writers);
+    writers.into_iter().flatten().filter(|hosts| matches!(hosts, Hosts::Group(_))).collect()
 }
 
 impl Goal<'_> {
@@ -108,10 +137,14 @@ impl Goal<'_> {
             Some(ruled) => metadata::with_rule(ruled, &own, is_directory),
             None => rule::released(&own),
         };
-        // A command that names the readers means to replace those of an earlier rule.
-        let is_meant = !is_removal && rule::is_ruled(&old.acl);
-        let opens = !is_meant && !rule::covers(&old.acl, &new, Permissions::READ);
-        Some(AclChange { old, new, opens })
+        let guarded = match rule::top_of(&old.acl) {
+            _ if is_removal => READ_AND_WRITE,
+            // A command that names the hosts means to replace those of the rule at its path, but
+            // not what an interrupted removal has left of a rule further down.
+            Some(top) if path::is_within(self.top(), &top) => Permissions::default(),
+            _ => Permissions::READ,
+        };
+        Some(AclChange { old, new, guarded })
     }
 }
 

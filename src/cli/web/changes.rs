@@ -13,6 +13,7 @@ use super::problem::Problem;
 use super::reads;
 use crate::cli::arguments::parse_path_below_root;
 use crate::cli::tree;
+use crate::cli::tree::copy::Outcome;
 use crate::cli::tree::remove::remove_subtree;
 
 /// The znodes that servers do not delete.
@@ -61,6 +62,9 @@ pub struct Transfer {
     czxid: String,
     target: String,
     moves: bool,
+    /// Whether the user has accepted that hosts gain access.
+    #[serde(default)]
+    force: bool,
 }
 
 #[derive(Deserialize)]
@@ -143,15 +147,20 @@ pub fn check_removable(client: &Client, path: &str) -> Result<(), Problem> {
 
 /// Returns the path of the copy.
 pub async fn copy(client: &Client, transfer: Transfer) -> Result<String, Problem> {
-    let Transfer { path, czxid, target, moves } = transfer;
+    let Transfer { path, czxid, target, moves, force } = transfer;
     let target = parse_path_below_root(&target)
         .map_err(|reason| Problem::invalid(format!("invalid path '{target}': {reason}")))?;
     if moves {
         check_removable(client, &path)?;
     }
     same_znode(client, &path, Some(&czxid)).await?;
-    tree::copy::copy(client, &path, &target, moves).await?;
-    Ok(target)
+    match tree::copy::copy(client, &path, &target, moves, force).await? {
+        Outcome::Done => Ok(target),
+        Outcome::NeedsForce(objection) => Err(Problem::new(
+            StatusCode::PRECONDITION_REQUIRED,
+            format!("{objection} (see 'znode access'); nothing was changed"),
+        )),
+    }
 }
 
 /// Replaces an ACL. `credentials` are those of the client.

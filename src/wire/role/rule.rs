@@ -100,7 +100,8 @@ impl Hosts {
         }
     }
 
-    fn of(entry: &Acl) -> Option<Hosts> {
+    /// Returns the hosts of an ACL entry, if a rule can name them.
+    pub fn of(entry: &Acl) -> Option<Hosts> {
         match entry.scheme.as_str() {
             "world" => Some(Hosts::All),
             super::SCHEME if entry.id == Role::Writer.name() => Some(Hosts::Writers),

@@ -6,6 +6,7 @@ use znodefs::client::{Client, Error};
 use znodefs::subtree::{Checked, WriteError, Writer};
 use znodefs::{ErrorCode, escape};
 
+use super::online::permission_hint;
 use crate::tools::error::ToolError;
 use crate::tools::report::progress::Progress;
 
@@ -52,7 +53,7 @@ impl<'c> Attempts<'c> {
             (true, false) => "the restore is incomplete: repeat it with --replace",
         };
         let hint = match error.cause().and_then(Error::code) {
-            Some(ErrorCode::NoAuth) => " (add --credentials)",
+            Some(ErrorCode::NoAuth) => permission_hint(client),
             Some(ErrorCode::Unimplemented) => {
                 " (TTL znodes require extendedTypesEnabled=true on every replica)"
             }

@@ -2,6 +2,7 @@
 
 use znodefs::client::{Client, ClientOptions, ConnectString, Error, Operations};
 use znodefs::connection::ClientConfig;
+use znodefs::subtree::has_role;
 
 use super::RestoreArguments;
 use crate::tools::error::ToolError;
@@ -12,6 +13,8 @@ pub(crate) struct RestoreTarget {
     options: ClientOptions,
     /// Whether to reset and delete existing znodes.
     pub replace: bool,
+    /// Whether hosts may gain access.
+    pub force: bool,
 }
 
 impl RestoreTarget {
@@ -27,7 +30,7 @@ impl RestoreTarget {
         let servers = servers.ok_or_else(|| usage("--path needs --servers, or a client.conf"))?;
         let tls = connection.files.load_tls().map_err(usage)?;
         let options = connection.client_options(tls).map_err(usage)?;
-        Ok(RestoreTarget { servers, options, replace: arguments.replace })
+        Ok(RestoreTarget { servers, options, replace: arguments.replace, force: arguments.force })
     }
 }
 
@@ -52,4 +55,12 @@ pub(super) fn with_client(
 /// Returns whether the servers know the client by an identity of this scheme.
 pub(super) async fn has_scheme(client: &Client, scheme: &str) -> Result<bool, Error> {
     Ok(client.who_am_i().await?.iter().any(|identity| identity.scheme == scheme))
+}
+
+/// Returns what to append to the message of a missing permission.
+pub(super) fn permission_hint(client: &Client) -> &'static str {
+    match has_role(client.tls()) {
+        true => " (restore as an administrator, or see 'znode access')",
+        false => " (add --credentials)",
+    }
 }

@@ -8,7 +8,7 @@ use znodefs_core::tree::{DataTree, ZOOKEEPER_PATH};
 
 use super::attempts::Attempts;
 use super::contents::Contents;
-use super::online::has_scheme;
+use super::online::{has_scheme, permission_hint};
 use super::summary::Summary;
 use crate::tools::error::ToolError;
 use crate::tools::report::{difference, say};
@@ -18,6 +18,7 @@ pub(super) struct Subtree<'a> {
     pub backup: &'a DataTree,
     pub top: &'a str,
     pub replace: bool,
+    pub force: bool,
     pub dry_run: bool,
 }
 
@@ -74,7 +75,8 @@ impl Subtree<'_> {
         let mut summary = Summary::default();
         let incomplete = "the restore is incomplete: repeat it to continue";
         let plan = Attempts::repeat(client, incomplete, async |attempts| {
-            let plan = Plan::compare(client, &contents.archive, existing, || {}).await?;
+            let mut plan = Plan::compare(client, &contents.archive, existing, || {}).await?;
+            plan.is_forced = self.force;
             if !attempts.writer.has_written() {
                 summary = Summary::of(&plan, &contents);
             }
@@ -93,9 +95,10 @@ impl Subtree<'_> {
             None => Ok(()),
             Some(first) => Err(ToolError::Failed(format!(
                 "no permission to read {} znodes, such as {}: they and their descendants were left \
-                 as they are (add --credentials)",
+                 as they are{}",
                 plan.unreadable.len(),
-                escape::whole(first)
+                escape::whole(first),
+                permission_hint(client)
             ))),
         }
     }

@@ -36,7 +36,7 @@ pub(super) async fn restore(
     let ephemerals = Attempts::repeat(client, incomplete, async |attempts| {
         let mut plans = Vec::new();
         for archive in &archives {
-            plans.push(compare(client, archive, target.replace).await?);
+            plans.push(compare(client, archive, target).await?);
         }
         if !attempts.writer.has_written() {
             check_empty(&plans, target)?;
@@ -90,10 +90,11 @@ fn reserved_subtree<'a>(backup: &'a DataTree, top: &str) -> Archive<'a> {
 async fn compare<'a>(
     client: &Client,
     archive: &'a Archive<'a>,
-    replace: bool,
+    target: &RestoreTarget,
 ) -> Result<Plan<'a>, WriteError> {
     let existing = if archive.top == REVOKED_PATH { Existing::Keep } else { Existing::Renew };
     let mut plan = Plan::compare(client, archive, existing, || {}).await?;
+    plan.is_forced = target.force;
     plan.changes.retain(|path, change| match change {
         // The servers count the usage of a quota.
         Change::Update { data, acl }
@@ -103,7 +104,7 @@ async fn compare<'a>(
             acl.is_some()
         }
         // Another client has created it since the first attempt.
-        Change::Delete(_) => replace,
+        Change::Delete(_) => target.replace,
         _ => true,
     });
     Ok(plan)

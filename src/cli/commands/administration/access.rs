@@ -4,6 +4,7 @@ use std::io::stdout;
 
 use znodefs::client::{Client, Operations};
 use znodefs::recipe::lock_directory::is_lock_directory;
+use znodefs::subtree::gains::Gains;
 use znodefs::wire::role;
 use znodefs::wire::role::rule::{self, Hosts, Rule};
 use znodefs::{Permissions, path};
@@ -13,6 +14,7 @@ use crate::cli::arguments::parse_path;
 use crate::cli::connector::{Connector, without_chroot};
 use crate::cli::failure::{Failure, print_message};
 use crate::cli::output::{print_line, print_table};
+use crate::cli::setup::directory::roster_beside;
 use crate::cli::tree::acl::PathError;
 use crate::cli::tree::ancestry;
 use crate::cli::tree::rules::{self, AclChange, Goal};
@@ -57,7 +59,7 @@ pub struct AccessCommand {
     /// Print the changes without making them
     #[arg(short = 'n', long, requires = "change")]
     dry_run: bool,
-    /// Also change znodes that are closed to some of the new readers
+    /// Also open private znodes to the new readers, or with --remove to the hosts of the rule above
     #[arg(long, requires = "change")]
     force: bool,
 }
@@ -115,13 +117,16 @@ impl AccessCommand {
         if let Goal::Set(rule) = goal {
             check_members(connector).await?;
             warn_of_closed_ancestors(client, rule).await;
+            warn_of_empty_groups(connector, rule);
         }
         let changes = if exists { goal.changes(client).await.map_err(failure)? } else { vec![] };
         if self.dry_run {
+            announce(&changes);
             let is_created = !exists && !self.remove;
             return self.print_changes(connector, is_created.then_some(shown), &changes);
         }
         self.check_force(connector, &changes, "nothing was changed")?;
+        announce(&changes);
         let count = match goal {
             Goal::Remove(_) if changes.is_empty() => return say(format!("{shown} has no rule")),
             Goal::Set(rule) if !exists => {
@@ -169,15 +174,15 @@ impl AccessCommand {
         changes: &[AclChange],
         outcome: &str,
     ) -> Result<(), Failure> {
-        let opened: Vec<_> = changes.iter().filter(|change| change.opens).collect();
-        for change in &opened {
+        let mut gains = Gains::default();
+        for change in changes.iter().filter(|change| change.opens(&mut gains)) {
             say(format!("private: {}", connector.path_in_chroot(&change.old.path)))?;
         }
-        if self.force || opened.is_empty() {
+        if self.force || gains.is_empty() {
             return Ok(());
         }
         Err(Failure::failed(format!(
-            "more hosts could read the private znodes (add --force to open them); {outcome}"
+            "new access to private znodes: {gains} (add --force to open them); {outcome}"
         )))
     }
 
@@ -188,14 +193,49 @@ impl AccessCommand {
         changes: &[AclChange],
     ) -> Result<(), Failure> {
         created.iter().try_for_each(|path| say(format!("create {path}")))?;
+        let mut gains = Gains::default();
         for change in changes {
-            let verb = if change.opens { "open" } else { "change" };
+            let verb = if change.opens(&mut gains) { "open" } else { "change" };
             say(format!("{verb} {}", connector.path_in_chroot(&change.old.path)))?;
         }
-        if !self.force && changes.iter().any(|change| change.opens) {
+        if !self.force && !gains.is_empty() {
             print_message("opening private znodes needs --force");
         }
         Ok(())
+    }
+}
+
+/// Says whose access changes.
+fn announce(changes: &[AclChange]) {
+    let differences =
+        ["new access", "access that ends"].into_iter().zip(rules::differences(changes));
+    for (what, list) in differences.filter(|(_, list)| !list.is_empty()) {
+        print_message(&format!("{what}: {list}"));
+    }
+    let demoted = rules::demoted_groups(changes);
+    if !demoted.is_empty() {
+        print_message(&format!(
+            "warning: without a rule, the hosts of {} can no longer write or lock there, unless \
+             they were added with --write",
+            names(&demoted)
+        ));
+    }
+}
+
+/// Only the administrator's directory knows the groups of all hosts.
+fn warn_of_empty_groups(connector: &Connector<'_>, rule: &Rule) {
+    let Some(roster) = connector.options.files.tls_cert.as_deref().and_then(roster_beside) else {
+        return;
+    };
+    for hosts in rule.readers.iter().chain(&rule.writers) {
+        if let Hosts::Group(group) = hosts
+            && !roster.admitted().any(|host| host.identity.groups.contains(group))
+        {
+            print_message(&format!(
+                "warning: the group {hosts} has no hosts (check the spelling with 'znode ensemble \
+                 hosts')"
+            ));
+        }
     }
 }
 

@@ -46,6 +46,9 @@ pub struct ImportCommand {
     /// symbolic links remain links
     #[arg(long)]
     no_acl: bool,
+    /// Go on although hosts would gain access, or a saved rule would not return
+    #[arg(long)]
+    force: bool,
 }
 
 impl ImportCommand {
@@ -71,7 +74,8 @@ impl ImportCommand {
 
     async fn import<'a>(&self, client: &Client, text: &'a Import) -> Result<Plan<'a>, Failure> {
         let mut compared = Progress::new("compared");
-        let plan = text.compare(client, self.prune, move || compared.advance()).await?;
+        let mut plan = text.compare(client, self.prune, move || compared.advance()).await?;
+        plan.is_forced = self.force;
         if !self.dry_run {
             let mut changed = Progress::new("changed");
             let incomplete = "the import is incomplete: repeat it to continue";
@@ -92,7 +96,9 @@ impl ImportCommand {
         for path in &plan.rules {
             print_message(&format!("{path}: has a rule, so it is not deleted"));
         }
-        if let Some(warning) = plan.widening() {
+        if let Err(refusal) = plan.check_access() {
+            print_message(&format!("the import would be refused: {refusal}"));
+        } else if let Some(warning) = plan.widening() {
             print_message(&format!("{top}: {warning}"));
         }
         if plan.masked > 0 {

@@ -106,10 +106,22 @@ export function transfer(path, { czxid }, verb) {
   const target = h("input", { value: path, required: true, spellcheck: false }), moves = verb === "Move";
   const about =
     `${moves ? "Copies the subtree, and then deletes it. It must have no" : "Copies the subtree without its"} ` +
-    "ephemeral znodes. Data and ACLs are kept. Versions and counters start again, and containers and TTL znodes " +
-    "become persistent.";
-  show(`${verb} ${path}`, verb, [h("label", {}, "New path", target), h("p", "note", about)], async () => {
-    location.hash = address(await call("copy", { path, czxid, target: target.value, moves }));
+    "ephemeral znodes. Data, rules and ACLs are kept, except that a rule above the new path replaces ACLs. Versions " +
+    "and counters start again, and containers and TTL znodes become persistent.";
+  /** The path for which the user was told who gains access. */
+  let warned = "";
+  show(`${verb} ${path}`, verb, [h("label", {}, "New path", target), h("p", "note", about)], async (submit) => {
+    const wanted = target.value;
+    try {
+      location.hash = address(await call("copy", { path, czxid, target: wanted, moves, force: wanted === warned }));
+    } catch (error) {
+      if (hasStatus(error, 428)) {
+        warned = wanted;
+        submit.textContent = `${verb} anyway`;
+        target.oninput = () => submit.textContent = verb;
+      }
+      throw error;
+    }
   });
 }
 
