@@ -16,6 +16,7 @@ use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
+use crate::cache::view::attributes::closed;
 use crate::cache::view::{attributes, replays, sweeps};
 use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
@@ -95,6 +96,7 @@ impl Replayer {
         // A deleted directory is reported by its parent.
         let existing: Vec<_> =
             paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();
+        let existing = self.compare_closed(existing, reported_up_to).await?;
         let mut due = Vec::new();
         for some in existing.chunks(DIRECTORIES_AT_ONCE.get()) {
             let list = |&(directory, stat)| self.compare_names(directory, stat, reported_up_to);
@@ -106,6 +108,31 @@ impl Replayer {
             }
         }
         self.compare_children(due, reported_up_to).await
+    }
+
+    /// Deals with the directories that are or were [`closed`], and returns the others.
+    async fn compare_closed<'a>(
+        &self,
+        directories: Vec<(&'a str, Stat)>,
+        reported_up_to: Zxid,
+    ) -> Result<Vec<(&'a str, Stat)>> {
+        let mut others = Vec::new();
+        for (directory, stat) in directories {
+            let closed_after = closed::closed_after(&self.cache.lock(), directory);
+            // A hidden znode has an empty stat, and so may one that has no changes.
+            if stat == Stat::default()
+                && self.tree.exists(directory, false).await.unless(NoAuth)?.is_none()
+            {
+                closed::close_with_entries(&mut self.cache.lock(), directory, reported_up_to);
+            } else if let Some(up_to) = closed_after.map(|after| after.min(reported_up_to)) {
+                let children = self.compare_names(directory, stat, up_to).await?;
+                self.compare_children(children, up_to).await?;
+                closed::compared(&mut self.cache.lock(), directory);
+            } else {
+                others.push((directory, stat));
+            }
+        }
+        Ok(others)
     }
 
     /// Finds the deleted children of a directory. Returns the others that may differ, each with

@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::ErrorCode::{BadVersion, NoNode, NotEmpty};
+use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode, NotEmpty};
 use znodefs::client::{Error, Operations};
-use znodefs::{SessionId, Stat, Zxid};
+use znodefs::wire::Request;
+use znodefs::{SessionId, Stat, Zxid, path};
 
 use super::lock_directory::may_be_lock_directory;
 use super::{Target, Tree};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result, Unless};
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -39,11 +40,24 @@ impl Tree {
         self.shared.doubts.load(Ordering::Relaxed)
     }
 
+    /// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
+    /// A lock directory is free without them.
+    async fn delete_without_access(&self, znode: &str, czxid: Option<Zxid>) -> Result<()> {
+        let own = self.ephemerals(znode).await?;
+        let own = own.iter().filter(|own| path::is_within(own, znode));
+        let deletions: Vec<_> = own.map(|path| Request::Delete { path, version: -1 }).collect();
+        if deletions.is_empty() {
+            return Ok(());
+        }
+        let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
+        self.remove_with(&[target], deletions).await
+    }
+
     /// Deletes a znode unless it was deleted or replaced.
     pub(crate) async fn delete_own(&self, znode: OwnZnode) {
         // The kernel did not request this deletion, and local programs must be notified.
         let (tree, path) = self.as_remote(&znode.path);
-        let attempt = || async {
+        let with_access = || async {
             let found = tree.stat(&path, false).await?;
             let target = [Target::new(&*path, &found)];
             if !znode.is(&found) {
@@ -53,6 +67,12 @@ impl Tree {
                 tree.remove_lock_directory(&target, &names).await
             } else {
                 tree.remove(&target, Some(found.version)).await
+            }
+        };
+        let attempt = || async {
+            match with_access().await.unless(NoAuth)? {
+                Some(()) => Ok(()),
+                None => Box::pin(tree.delete_without_access(&path, znode.czxid)).await,
             }
         };
         // It is deleted together with its session.

@@ -1,15 +1,16 @@
 //! Puts the events of a transaction into the outboxes of the connections that watch them.
 
+pub(super) mod access;
+
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use znodefs::Permissions;
-use znodefs::wire::role::{is_private, rule};
+use znodefs::wire::role::is_private;
 use znodefs::wire::watch::put_notification;
 use znodefs::wire::{EventType, filter};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{Applied, DataTree, TreeEvent, WatcherId};
-use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+use znodefs_core::txn::Txn;
 
 use super::{Effects, Replica, local_request};
 use crate::shared::connection::{Connection, ConnectionId, Outbox};
@@ -51,7 +52,7 @@ impl Replica {
     ) -> Applied {
         let has_roles = self.config.authentication.has_roles();
         if has_roles {
-            self.notify_new_readers(tree, watches, txn, audience, effects);
+            self.notify_of_access(tree, watches, txn, audience, effects);
         }
         let find = |connection: u64| self.by_connection.get(&ConnectionId(connection));
         let readers = &mut self.readers;
@@ -60,11 +61,13 @@ impl Replica {
         watches.begin(tree, txn);
         let applied = tree.apply(txn, &mut |event: TreeEvent<'_>| {
             frame.clear();
+            let mut is_unaware = |watcher: WatcherId| {
+                find(watcher.connection)
+                    .is_some_and(|it| !readers.may_read(event.acl, &it.outbox().identities))
+            };
             let spared = (has_roles && is_private(event.acl)).then(|| {
-                watches.spare(event.path, |watcher| {
-                    find(watcher.connection)
-                        .is_some_and(|it| !readers.may_read(event.acl, &it.outbox().identities))
-                })
+                self.withheld.note(&event, watches, &mut is_unaware);
+                watches.spare(event.path, is_unaware)
             });
             watches.raise(&event, &mut |watcher| {
                 let Some(connection) = find(watcher.connection) else {
@@ -107,43 +110,5 @@ impl Replica {
             local_request::report_unfiltered(writer, &mut writer.outbox());
         }
         applied
-    }
-
-    /// Reports a znode as created to the watchers to which a transaction will open it. With roles,
-    /// ordinary programs keep a file private until it is complete, so its own events were hidden.
-    fn notify_new_readers(
-        &mut self,
-        tree: &DataTree,
-        watches: &mut WatchManager,
-        txn: &Txn,
-        audience: &mut Audience,
-        effects: &mut Effects,
-    ) {
-        let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body else { return };
-        let Some(node) = tree.node(path) else { return };
-        if rule::covers(node.acl(), acl, Permissions::READ) {
-            return;
-        }
-        let mut new_reader = |watcher: WatcherId| {
-            let connection = self.by_connection.get(&ConnectionId(watcher.connection))?;
-            let identities = Arc::clone(&connection.outbox().identities);
-            let mut may_read = |acl| self.readers.may_read(acl, &identities);
-            (may_read(acl) && !may_read(node.acl())).then_some(connection)
-        };
-        let spared = watches.spare(path, |watcher| new_reader(watcher).is_none());
-        let of_children = (node.stat().cversion != 0).then_some(EventType::NodeChildrenChanged);
-        for event_type in [EventType::NodeCreated].into_iter().chain(of_children) {
-            let mut frame = BytesMut::new();
-            put_notification(&mut frame, txn.zxid, event_type, path);
-            watches.trigger(event_type, path, &mut |watcher| {
-                let Some(connection) = new_reader(watcher) else { return };
-                let mut outbox = connection.outbox();
-                if outbox.takes_output() {
-                    outbox.put_event(&frame);
-                    audience.add(connection, &mut outbox, effects);
-                }
-            });
-        }
-        watches.restore(path, spared);
     }
 }

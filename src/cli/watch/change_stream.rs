@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use znodefs::client::{Client, Delivery, SessionState};
+use znodefs::client::{Client, Delivery, Error, SessionState};
 use znodefs::wire::{AddWatchMode, EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, OpCode, Stat, Zxid, path};
 
@@ -135,6 +135,11 @@ impl ChangeStream {
     fn handle(&mut self, input: Input) -> Result<(), Failure> {
         match input {
             Input::Event(event) if self.hides(&event.path) => {}
+            // With roles, a znode that the host may read again is reported as created.
+            Input::Event(event) if self.is_reopened(&event) => {
+                self.to_compare.push(event.path);
+                self.send_comparison_requests();
+            }
             Input::Event(event) => {
                 let change = self.tree.event(&event, self.last_zxid);
                 let exists = event.event_type != EventType::NodeDeleted;
@@ -162,6 +167,12 @@ impl ChangeStream {
         Ok(())
     }
 
+    /// After an outage, the deletion of a known znode may have been missed instead. The comparison
+    /// reports that too.
+    fn is_reopened(&self, event: &WatchedEvent) -> bool {
+        event.event_type == EventType::NodeCreated && self.tree.knows(&event.path)
+    }
+
     /// Returns whether a znode is a marker of a mount that only a watch of `/zookeeper` shows.
     fn hides(&self, znode: &str) -> bool {
         self.path == "/" && is_marker(&self.client, znode)
@@ -177,9 +188,14 @@ impl ChangeStream {
             Ok(None) => self.tree.compare_missing(path),
             // Unreadable znodes send no events either.
             Err(ErrorCode::NoAuth) if path != self.path => Vec::new(),
+            // It was closed again right after it was opened.
+            Err(ErrorCode::NoAuth) if self.is_ready && self.outage.is_none() => Vec::new(),
             // A state change follows and starts another comparison.
             Err(ErrorCode::SessionExpired | ErrorCode::SessionMoved) => return Ok(()),
-            Err(code) => return Err(Failure::failed(format!("{path}: {code}"))),
+            Err(code) => {
+                let error = Error::Service { code, operation: OpCode::Exists, path: path.into() };
+                return Err(Failure::operation(path, error, |_| None));
+            }
         };
         if let Some(outage) = &mut self.outage {
             outage.changes += changes.len();

@@ -64,6 +64,11 @@ impl WatchedTree {
         WatchedTree { is_recursive, watched_since, nodes: BTreeMap::new() }
     }
 
+    /// Returns whether a znode was reported, and its deletion was not.
+    pub fn knows(&self, path: &str) -> bool {
+        self.nodes.contains_key(&key(path))
+    }
+
     /// Returns the change that an event reports. `seen` is the newest transaction in any earlier
     /// reply.
     pub fn event(&mut self, event: &WatchedEvent, seen: Zxid) -> Option<TreeChange> {

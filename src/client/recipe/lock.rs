@@ -547,7 +547,8 @@ pub async fn watch_if_exists(
     }
 }
 
-/// Creates a persistent znode and its missing ancestors, with null data.
+/// Creates a persistent znode and its missing ancestors, with null data. In a tree that has reached
+/// `maxTreeBytes`, they become containers.
 pub async fn create_parents(service: &impl Operations, znode: &str) -> Result<(), Error> {
     for (slash, _) in znode.match_indices('/').skip(1).chain([(znode.len(), "")]) {
         if slash > 1 {

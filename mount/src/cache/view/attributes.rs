@@ -1,5 +1,7 @@
 //! The events about ACLs and hidden children, which only `znoded` sends, on request.
 
+pub(crate) mod closed;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use znodefs::wire::filter::EventDetail;
@@ -33,6 +35,8 @@ pub(super) struct AttributeEvents {
     concealed: BTreeMap<Box<str>, BTreeMap<Box<str>, Concealed>>,
     /// The directories in which one of these may have been deleted.
     pub(super) doubtful: BTreeSet<Box<str>>,
+    /// The directories that are or were closed to the mount.
+    gaps: BTreeMap<Box<str>, closed::Gap>,
 }
 
 #[derive(Clone, Copy)]
@@ -57,6 +61,7 @@ impl AttributeEvents {
     /// Forgets the hidden znodes of a directory that no program can watch.
     pub(super) fn release(&mut self, directory: &str) {
         self.concealed.remove(directory);
+        self.gaps.remove(directory);
     }
 
     /// Passes an event to the mirror.
@@ -110,7 +115,9 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
         view.inodes.acl_reported(znode, state);
         view.answers.journal.acl_set(znode);
         view.attributes.mirror_change(&change, &mut view.answers);
+        closed::open(view, znode, zxid);
     } else {
+        closed::close(view, znode, change.after);
         view.answers.journal.deleted(znode);
         view.answers.values.outdate(znode);
         view.answers.mirror.forget(znode);
@@ -142,6 +149,14 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
     if is_own {
         return;
     }
+    if let Some(&kind) = missed.last() {
+        view.invalidate_names(&ZnodeChange {
+            path: znode.clone(),
+            kind,
+            zxid: *zxid,
+            after: *after,
+        });
+    }
     let changes = &mut view.announcer.changes;
     let is_queued = match missed {
         [] if !is_visible => return,
@@ -161,6 +176,7 @@ fn hidden_changes(view: &mut KernelView, znode: &str, now: &Stat) -> &'static [Z
     use ZnodeChangeKind::{Changed, Created, Deleted};
     let is_new = view.attributes.hidden.remove(&now.czxid);
     match view.attributes.take_concealed(znode) {
+        _ if closed::has_missed_creation(view, znode, now) => &[Created],
         Some(Concealed { since, .. }) if now.czxid > since => &[Deleted, Created],
         _ if is_new => &[Created],
         Some(Concealed { since, .. }) if now.mzxid > since => &[Changed],

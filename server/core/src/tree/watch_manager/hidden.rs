@@ -27,6 +27,14 @@ impl WatchManager {
         Spared(spared)
     }
 
+    /// Returns the connections with any watch on exactly this path.
+    pub fn watchers_at(&self, path: &str) -> impl Iterator<Item = WatcherId> {
+        let watch = |number: u32| (number != NONE).then(|| &self.watches[number]);
+        let first = self.find_path(path).and_then(|path| watch(self.paths[path].first));
+        std::iter::successors(first, move |last| watch(last.next_of_path))
+            .map(|watch| self.watchers[watch.watcher].id)
+    }
+
     /// Sets spared watches again.
     pub fn restore(&mut self, path: &str, spared: Spared) {
         for (watcher, kind) in spared.0 {

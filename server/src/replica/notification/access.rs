@@ -1,0 +1,145 @@
+//! The events that standard watches get when an ACL opens or closes a znode (`ssl.roles`).
+//!
+//! | the watched znode | event |
+//! |---|---|
+//! | is opened | created: ordinary programs keep a file private until it is complete |
+//! | was deleted while a rule hid it, and its directory is opened | deleted |
+//! | is the contender of a lock, and is closed | changed: the waiter reads it, fails and leaves its queue |
+//! | is any other, and is closed | none, so that the watch outlasts a mistyped rule |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use znodefs::Permissions;
+use znodefs::subtree::ancestry;
+use znodefs::wire::role::rule;
+use znodefs::wire::watch::put_notification;
+use znodefs::wire::{EventType, WatcherType};
+use znodefs_core::WatchManager;
+use znodefs_core::tree::{DataTree, TreeEvent, WatcherId};
+use znodefs_core::txn::{Txn, TxnBody, TxnChange};
+
+use super::{Audience, Effects, Replica};
+use crate::shared::connection::ConnectionId;
+
+/// The digits at the end of a sequential name.
+const COUNTER_DIGITS: usize = 10;
+
+/// An event for one connection.
+type Notice = (WatcherId, EventType, String);
+
+/// The deletions that rules have hidden from connections which watch exactly those znodes.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Withheld {
+    by_path: BTreeMap<String, Vec<WatcherId>>,
+    /// The number of paths at which those without a watch are dropped.
+    sweep_at: usize,
+}
+
+impl Withheld {
+    pub(super) fn note(
+        &mut self,
+        event: &TreeEvent<'_>,
+        watches: &WatchManager,
+        mut is_unaware: impl FnMut(WatcherId) -> bool,
+    ) {
+        if event.event_type != EventType::NodeDeleted || !rule::is_ruled(event.acl) {
+            return;
+        }
+        let unaware: Vec<_> =
+            watches.watchers_at(event.path).filter(|it| is_unaware(*it)).collect();
+        if !unaware.is_empty() {
+            self.by_path.insert(event.path.into(), unaware);
+        }
+        if self.by_path.len() > self.sweep_at {
+            self.by_path.retain(|path, _| watches.watchers_at(path).next().is_some());
+            self.sweep_at = 2 * self.by_path.len();
+        }
+    }
+
+    /// Takes the deletions that the new readers of a directory can tell from its listing.
+    fn take(
+        &mut self,
+        tree: &DataTree,
+        directory: &str,
+        mut is_new_reader: impl FnMut(WatcherId) -> bool,
+    ) -> Vec<Notice> {
+        let prefix = format!("{}/", directory.trim_end_matches('/'));
+        let later = self.by_path.range_mut(prefix.clone()..);
+        let mut notices = Vec::new();
+        for (path, watchers) in later.take_while(|(path, _)| path.starts_with(&prefix)) {
+            match ancestry(path).find(|it| tree.node(it).is_some()) {
+                Some(existing) if existing == directory => {
+                    let told = watchers.extract_if(.., |it| is_new_reader(*it));
+                    notices.extend(told.map(|it| (it, EventType::NodeDeleted, path.clone())));
+                }
+                // Its successor is reported when that is opened.
+                Some(existing) if existing == path => watchers.retain(|it| !is_new_reader(*it)),
+                _ => {}
+            }
+        }
+        notices
+    }
+}
+
+fn is_sequential(path: &str) -> bool {
+    path.bytes().rev().take_while(u8::is_ascii_digit).count() >= COUNTER_DIGITS
+}
+
+impl Replica {
+    /// Sends the events for a transaction that is about to be applied.
+    pub(super) fn notify_of_access(
+        &mut self,
+        tree: &DataTree,
+        watches: &mut WatchManager,
+        txn: &Txn,
+        audience: &mut Audience,
+        effects: &mut Effects,
+    ) {
+        let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body else { return };
+        let Some(node) = tree.node(path) else { return };
+        let find = |watcher: WatcherId| self.by_connection.get(&ConnectionId(watcher.connection));
+        // Whether a connection may read the znode before and after the transaction.
+        let mut access = |watcher| {
+            let identities = Arc::clone(&find(watcher)?.outbox().identities);
+            Some([node.acl(), acl].map(|acl| self.readers.may_read(acl, &identities)))
+        };
+        let mut notices: Vec<Notice> = Vec::new();
+        if !rule::covers(node.acl(), acl, Permissions::READ) {
+            let mut is_new_reader = |watcher| access(watcher) == Some([false, true]);
+            notices = self.withheld.take(tree, path, &mut is_new_reader);
+            for (watcher, _, deleted) in &notices {
+                watches.remove(deleted, *watcher, WatcherType::Data);
+                watches.remove(deleted, *watcher, WatcherType::Children);
+            }
+            let spared = watches.spare(path, |watcher| !is_new_reader(watcher));
+            let of_children = (node.stat().cversion != 0).then_some(EventType::NodeChildrenChanged);
+            for event_type in [EventType::NodeCreated].into_iter().chain(of_children) {
+                watches.trigger(event_type, path, &mut |it| {
+                    notices.extend(is_new_reader(it).then(|| (it, event_type, path.clone())));
+                });
+            }
+            watches.restore(path, spared);
+        }
+        if node.is_ephemeral() && is_sequential(path) && rule::is_ruled(acl) {
+            for it in watches.watchers_at(path).collect::<Vec<_>>() {
+                if access(it) == Some([true, false]) && watches.remove(path, it, WatcherType::Data)
+                {
+                    notices.push((it, EventType::NodeDataChanged, path.clone()));
+                }
+            }
+        }
+        let mut frame = BytesMut::new();
+        for (watcher, event_type, path) in notices {
+            let Some(connection) = find(watcher) else { continue };
+            let mut outbox = connection.outbox();
+            if outbox.takes_output() {
+                frame.clear();
+                put_notification(&mut frame, txn.zxid, event_type, &path);
+                outbox.put_event(&frame);
+                audience.add(connection, &mut outbox, effects);
+            }
+        }
+    }
+}
