@@ -40,7 +40,7 @@ install_needs() {
     need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|production::setup)::' iproute2
     need '^(host_faults::machine|production::setup)::' faketime
     need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl
-    need '^production::commands::' curl
+    need '^production::(commands|rules)::' curl
     need '^distribution::manual::' groff-base
     need '^distribution::quickstart::' busybox
     need '^production::access::|::rsync_' rsync

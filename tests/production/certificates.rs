@@ -1,11 +1,20 @@
-//! What a running mount says about its certificate.
+//! What a running mount says about its certificate, and what the end of a certificate means.
 
 use znodefs_tests::certificates::replace;
 use znodefs_tests::ensemble::SERVICE_LIMIT;
-use znodefs_tests::{Authority, Mount, Production, Server, wait_until};
+use znodefs_tests::{Authority, Background, Mount, Production, Server, wait_until};
 
 fn problems(mount: &Mount) -> String {
     mount.shell().sh("cat @status/problems").ok()
+}
+
+fn renew(production: &Production, host: &str, time: &str) {
+    let root = production.host(host).home().parent().unwrap().display();
+    let script = format!(
+        "znode ensemble renew prod {host} --valid-for {time} &&
+        znode ensemble join --root {root} prod/{host}.bundle"
+    );
+    production.host("admin").sh(&script).ok();
 }
 
 #[track_caller]
@@ -38,17 +47,56 @@ fn a_mount_names_the_reason_why_servers_reject_its_certificate() {
 fn a_mount_warns_until_its_certificate_is_renewed() {
     let production = Production::start();
     let web1 = production.host("web1");
-    let renew = |time: &str| {
-        let root = web1.home().parent().unwrap().display();
-        let script = format!(
-            "znode ensemble renew prod web1 --valid-for {time} &&
-            znode ensemble join --root {root} prod/web1.bundle"
-        );
-        production.host("admin").sh(&script).ok();
-    };
+    let renew = |time| renew(&production, "web1", time);
     renew("13d");
     let mut mount = web1.mount(&[]);
     wait_for_report(&mut mount, "the mount's certificate expires at 20");
     renew("15d");
     assert_eq!(problems(&mount), "");
+}
+
+#[test]
+fn access_ends_with_the_certificate_and_a_renewal_in_time_costs_no_lock() {
+    let production = Production::start();
+    renew(&production, "web1", "20s");
+    let renewed = production.host("web1").mount(&[]);
+    renew(&production, "web1", "1y");
+    let script = "exec 9> lock; flock 9; echo held
+        until test -e ~/go; do sleep 0.1; done; echo kept | tee lock && echo written";
+    let holder = Background::in_shell(&renewed.shell(), script);
+    holder.wait_for("held");
+    renew(&production, "web2", "20s");
+    let mut expired = production.host("web2").mount(&["-o", "stale=1h,session_timeout=4"]);
+    expired.sh("cat lock").ok();
+    wait_for_report(&mut expired, "as expired");
+    renewed.sh("touch ~/go").ok();
+    holder.wait_for("written");
+    expired.sh("cat lock").fails("timed out");
+}
+
+#[test]
+fn a_revoked_mount_serves_nothing_from_memory_even_after_the_servers_stop() {
+    let mut production = Production::start();
+    production.host("web1").sh("znode create /key s3cret").ok();
+    let mut mount = production.host("web2").mount(&["-o", "stale=1h,session_timeout=4"]);
+    mount.sh("cat key").ok();
+    production.host("admin").sh("znode ensemble revoke prod web2").ok();
+    wait_for_report(&mut mount, "revoked");
+    production.ensemble.kill_at_once(&[1, 2, 3]);
+    wait_until("it is an outage", SERVICE_LIMIT, || !problems(&mount).contains("revoked"));
+    mount.shell().sh("cat key").fails("timed out");
+    assert!(mount.shell().sh("cat @status/stale").ok().contains("none"));
+}
+
+#[test]
+fn a_new_group_keeps_the_expiry_and_a_longer_renewal_warns() {
+    let production = Production::start();
+    let admin = production.host("admin");
+    let expiry = || admin.sh("znode ensemble hosts prod | awk '/^temp/ { print $3 }'").ok();
+    admin.sh("znode ensemble add prod temp --valid-for 30d").ok();
+    let first = expiry();
+    admin.sh("znode ensemble add prod temp --group db").ok();
+    assert_eq!(expiry(), first);
+    assert_eq!(admin.sh("znode ensemble renew prod temp --valid-for 30d").stderr, "");
+    admin.sh("znode ensemble renew prod").says_only(0, &["longer lifetime than before for temp ("]);
 }

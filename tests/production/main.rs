@@ -5,6 +5,7 @@ mod access;
 mod certificates;
 mod closed;
 mod commands;
+mod full_tree;
 mod members;
 mod rules;
 mod setup;

@@ -1,6 +1,8 @@
 //! `znode access`: below a rule, no tool changes which hosts have access.
 
+mod changes;
 mod random;
+mod witnesses;
 
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;

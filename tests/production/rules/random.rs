@@ -1,9 +1,11 @@
 //! Random file operations, imports and requests below random rules. The replica's log shows the ACL
-//! after each transaction.
+//! after each transaction. Then the rules themselves are changed, moved and restored at random.
 
 use znodefs_tests::restarts::settle;
 use znodefs_tests::{Random, Server};
 
+use super::changes::with_secret;
+use super::witnesses::{Holder, Watchers, in_console};
 use super::{access, add_rule, with_groups};
 
 const TOPS: [&str; 3] = ["/a", "/a/sub", "/b"];
@@ -83,4 +85,60 @@ fn after_each_transaction_exactly_the_hosts_of_the_rule_have_access() {
         let readers: Vec<_> = HOSTS[0].2.split(' ').filter(admits).collect();
         assert_eq!(access(&production, &format!("{top}/last")), [&readers.join(" "), write.2]);
     }
+}
+
+const ROUNDS: usize = 8;
+const PLACES: [&str; 4] = ["/app/secrets", "/app/vault", "/app/d/secrets", "/vault"];
+
+/// `$1` is a place that may have the secret, and `$2` any place.
+const RELOCATIONS: [&str; 8] = [
+    "znode export $1 | znode import $2 && znode rm -r $1",
+    "znode export /app | znode import --prune $2",
+    "znode import $2 text",
+    "znode access $2 --read db --write deploy && znode import $2 text",
+    "znode rm -r /app/secrets; znoded restore backup --path /app",
+    "znode rm -r /app/secrets; znode create /app/secrets; znoded restore backup --path /app",
+    "znode rm -r $1; znode create $1; znoded restore backup --path /app --replace",
+    "znode access $1 --remove",
+];
+
+/// The first one admits the group app.
+const RULES: [&str; 3] = ["--write app,deploy", "--read app --write deploy", "--write ap,deploy"];
+const EDITS: [&str; 4] = ["echo x > $1", "rm -r $1", "mkdir $1", "rm -r $1; echo x > $1"];
+
+#[test]
+fn changed_rules_open_no_secret_keep_no_lock_and_lose_no_event() {
+    let random = &mut Random::announced();
+    let production = with_secret();
+    let set_rule = |top: &str, rule: &str| add_rule(&production, top, rule);
+    set_rule("/live", RULES[0]);
+    let [app1, ci] = ["app1", "ci"].map(|host| production.host(host).mount(&[]));
+    let mut watchers = Watchers::start(&app1);
+    for _ in 0..ROUNDS {
+        set_rule("/jobs", RULES[0]);
+        let holder = Holder::start(&app1);
+        set_rule("/jobs", pick(random, &RULES));
+        let is_hidden = pick(random, &[false, true]);
+        set_rule("/live", RULES[1 + usize::from(is_hidden)]);
+        for _ in 0..3 {
+            let name = pick(random, &["a", "b", "c"]);
+            ci.sh(&format!("set -- live/{name}; ({}) || :", pick(random, &EDITS))).ok();
+            let host = pick(random, &["admin", "admin", "ci"]);
+            let [from, to] = [pick(random, &PLACES[..2]), pick(random, &PLACES)];
+            let ran = match pick(random, &[false, false, false, true]) {
+                true => in_console(&production, host, [from, to], r#""moves": true"#),
+                false => production
+                    .host(host)
+                    .sh(&format!("set -- {from} {to}; {}", pick(random, &RELOCATIONS))),
+            };
+            let seen = app1.sh("znode tree --data /").stdout;
+            assert!(seen.contains("app") && !seen.contains("s3cret"), "{ran:#?}\n{seen}");
+        }
+        holder.hand_over(&ci);
+        if !is_hidden {
+            watchers.agree_with(&production);
+        }
+    }
+    set_rule("/live", RULES[0]);
+    watchers.agree_with(&production);
 }

@@ -108,3 +108,29 @@ fn an_older_certificate_is_refused_and_the_directory_keeps_its_identity() {
     assert!(machines.sh("admin", script).ok().ends_with("admin\n"));
     is_refused(&machines, "first", "newer certificate");
 }
+
+#[test]
+fn bans_bind_only_their_own_authority_and_a_host_returns_from_a_drill() {
+    let Some(machines) = joined(1) else { return };
+    // The first ban has the form of 0.4. The others are later than the new authority.
+    let script = format!(
+        r#"{ADMIN} create -p "/zookeeper/revoked/CN=zk2;$(date +%s)001" zk2
+        znode ensemble init drill zk2; znode ensemble add prod alice --admin
+        for h in admin web2; do faketime -f +1m znode ensemble revoke prod $h; done
+        {BACK_UP}; cat drill/zk2.bundle backup | ssh zk2 znode ensemble join --restore - -
+        for h in web1 web2; do
+            znode ensemble add drill $h --write
+            ssh $h 'systemctl stop znode-mount@mnt-zk.service; rm -r /etc/znodefs/*'
+            ssh $h znode ensemble join --mount /mnt/zk - < drill/$h.bundle
+        done
+        znode ensemble revoke drill --again; ssh web2 mkdir /mnt/zk/drill; ssh zk2 znode ls /
+        znode ensemble revoke drill web2"#
+    );
+    machines.sh("admin", &script).ok();
+    machines.sh("web2", "znode ls /").fails("revoked");
+    let way_back = "rm /etc/znodefs/{ca.pem,host.pem,client.conf}";
+    is_refused(&machines, "prod/web1.bundle", way_back);
+    machines.sh("web1", &format!("systemctl stop znode-mount@mnt-zk.service; {way_back}")).ok();
+    machines.sh("admin", "ssh web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle").ok();
+    machines.sh("web1", "mkdir /mnt/zk/drill").ok();
+}

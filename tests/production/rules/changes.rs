@@ -1,0 +1,177 @@
+//! Rules that are changed, moved and restored.
+
+use znodefs_tests::ensemble::SERVICE_LIMIT;
+use znodefs_tests::restarts::settle;
+use znodefs_tests::{Background, Production, Proxy, Server, wait_until};
+
+use super::witnesses::{Holder, Watchers, in_console};
+use super::{access, add_rule, with_groups};
+
+/// Returns an ensemble with a secret below a public directory. The hosts admin and ci have its
+/// `backup` and the `text` of `/app/secrets`.
+pub fn with_secret() -> Production {
+    let production = with_groups();
+    add_rule(&production, "/app", "--read all --write deploy");
+    add_rule(&production, "/app/secrets", "--read db --write deploy");
+    let script = format!(
+        "znode create /app/secrets/password s3cret; znode export /app/secrets > text
+        znoded backup {} backup; install -m 644 text backup {}",
+        production.ensemble.data_directory(production.ensemble.leader()).display(),
+        production.host("ci").home().display()
+    );
+    production.host("admin").sh(&script).ok();
+    production
+}
+
+#[test]
+fn a_rule_moves_with_its_directory_or_nothing_changes() {
+    let production = with_secret();
+    let admin = production.host("admin");
+    let before = admin.sh("znode export /").ok();
+    for (command, reason) in [
+        ("znode import /app/vault text", "all may read /app/vault and 1 more"),
+        ("znode -s $ZNODE_SERVERS/app import /a/b text", "all may read /app/a/b"),
+        ("znode import /vault text", "/vault would lack its rule --read db --write deploy"),
+        ("znode export /app | znode import /app/copy", "/app/copy/secrets would lack its rule"),
+        ("znode export /app/secrets/password | znode import /app/p", "all may read /app/p "),
+    ] {
+        admin.sh(command).ends_saying(1, &[reason, "--force", "nothing was changed"]);
+        admin.sh(&format!("{command} --dry-run")).ends_saying(0, &[reason]);
+    }
+    let file = ["/app/secrets/password", "/app/public"];
+    for (host, paths) in [("admin", file), ("ci", ["/app/secrets", "/app/vault"])] {
+        let said = in_console(&production, host, paths, r#""moves": false"#).ok();
+        assert!(said.contains("all may read") && said.ends_with("428"), "{said}");
+    }
+    assert_eq!(admin.sh("znode export /").ok(), before);
+
+    in_console(&production, "admin", file, r#""moves": false, "force": true"#).ok();
+    admin.sh("znode import --force /app/open text").ok();
+    production
+        .host("reader")
+        .sh("znode get --sync /app/public; znode get --sync /app/open/password")
+        .ok();
+    in_console(&production, "admin", ["/app", "/new"], r#""moves": true"#).ok();
+    let rules =
+        "PATH          READ  WRITE\n/new          all   deploy\n/new/secrets  db    deploy\n";
+    assert_eq!(admin.sh("znode access").ok(), rules);
+    assert_eq!(access(&production, "/new/secrets/password"), ["ci db1", "ci"]);
+}
+
+#[test]
+fn a_restore_refuses_a_directory_that_was_created_again_without_its_rule() {
+    let production = with_secret();
+    let [admin, ci] = ["admin", "ci"].map(|host| production.host(host));
+    let lost = ["/app/secrets would lack its rule --read db --write deploy", "nothing was changed"];
+    admin.sh("znode rm -r /app/secrets").ok();
+    ci.sh("znoded restore backup --path /app").ends_saying(1, &lost);
+    ci.sh("znode create /app/secrets").ok();
+    for options in [
+        "--path /app/secrets",
+        "--path /app --replace",
+        "--path /app/secrets/password",
+        "--servers $ZNODE_SERVERS --replace",
+    ] {
+        admin.sh(&format!("znoded restore backup {options}")).ends_saying(1, &lost);
+    }
+    admin.sh("znode access /app --remove; znode create /app/secrets/later").ok();
+    admin.sh("znoded restore backup --path /app/secrets").ends_saying(1, &lost);
+    admin.sh("znode import /app/secrets text").ends_saying(1, &lost);
+    admin.sh("znode access /app/secrets --read db --write deploy").ok();
+    admin.sh("znoded restore backup --path /app/secrets").ok();
+    assert_eq!(access(&production, "/app/secrets/password"), ["ci db1", "ci"]);
+}
+
+#[test]
+fn commands_say_whose_access_changes_and_where_to_look() {
+    let production = with_secret();
+    let [admin, reader] = ["admin", "reader"].map(|host| production.host(host));
+    admin.sh("znode access /app/z --read all,dv").says_only(0, &["the group dv has no hosts"]);
+    let listed = reader.sh("znode ls -l --sync /app");
+    listed.says_only(1, &["/app/secrets", "znode access"]);
+    assert!(listed.stdout.ends_with(" z\n"), "{listed:#?}");
+    for command in ["get /app/secrets", "watch /app/secrets", "lock /app/l true", "export /app"] {
+        assert!(!reader.sh(&format!("znode {command}")).fails("znode access").contains("credent"));
+    }
+    admin.sh("znode access /app/z --remove").fails("deploy may write /app/z");
+    admin.sh("znode access /app --remove").ends_saying(0, &["deploy can no longer write"]);
+    admin.sh("znode access /app/secrets --read db").says_only(0, &["ends: deploy may read and"]);
+}
+
+#[test]
+fn the_locks_of_a_dropped_group_end_with_their_processes_and_its_waiter_fails() {
+    let production = with_groups();
+    let [app1, ci] = ["app1", "ci"].map(|host| production.host(host).mount(&[]));
+    for readers in ["app", "db"] {
+        add_rule(&production, "/jobs", "--write app,deploy");
+        let holder = Holder::start(&app1);
+        add_rule(&production, "/jobs", &format!("--read {readers} --write deploy"));
+        ci.sh("mkdir jobs/pid@eph").fails("File exists");
+        holder.hand_over(&ci);
+    }
+    add_rule(&production, "/jobs", "--write app,deploy");
+    let lock = "exec znode lock /jobs/queue -- sh -c 'echo held; exec sleep 600'";
+    let holder = Background::in_shell(&ci.shell(), lock);
+    holder.wait_for("held");
+    let mut waiter = Background::in_shell(&app1.shell(), lock);
+    ci.sh("znode wait --children 2 /jobs/queue").ok();
+    add_rule(&production, "/jobs", "--write deploy");
+    assert_eq!(waiter.code(), 1);
+    assert!(waiter.process().log_text().contains("znode access"));
+    assert_eq!(ci.sh("znode ls --sync /jobs/queue | wc -l").ok(), "1\n");
+}
+
+#[test]
+fn watchers_hear_what_a_mistyped_rule_has_hidden() {
+    let production = with_groups();
+    let [admin, db1] = ["admin", "db1"].map(|host| production.host(host));
+    add_rule(&production, "/live", "--read db");
+    let mount = db1.mount(&[]);
+    let mut watchers = Watchers::start(&mount);
+    admin.sh("for f in gone set same again; do znode create /live/$f old; done").ok();
+    watchers.agree_with(&production);
+    mount.sh("ls -l live; cat live/*; ! test -e live/new").ok();
+    let one = "znode watch -i /live/gone | while read -r type _; do echo $type; done";
+    let one = Background::in_shell(&db1.shell(), one);
+    one.wait_for("ready");
+    let modified = |it: &mut Watchers| it.inotify.process().log_text().matches("MODIFY s").count();
+    wait_until("the first values are reported", SERVICE_LIMIT, || modified(&mut watchers) == 2);
+
+    let script = "znode access /live --read dv; znode rm /live/gone; znode rm /live/again
+        for f in set again new; do znode set --create /live/$f new; done";
+    admin.sh(script).ok();
+    mount.sh("cat live/same").fails("Permission denied");
+    admin.sh("znode access /live --read db").ok();
+    watchers.inotify.wait_for("DELETE again");
+    watchers.znode.wait_for("changed set");
+    one.wait_for("deleted");
+    watchers.agree_with(&production);
+    wait_until("only the new value is reported", SERVICE_LIMIT, || modified(&mut watchers) == 3);
+    assert_eq!(mount.sh("cd live; grep . *").ok(), "again:new\nnew:new\nsame:old\nset:new\n");
+}
+
+#[test]
+fn a_mount_reports_hidden_changes_although_it_misses_the_mistake_or_its_correction() {
+    let production = with_groups();
+    let [admin, db1] = ["admin", "db1"].map(|host| production.host(host));
+    add_rule(&production, "/live", "--read db");
+    let links = db1.links();
+    let mount = db1
+        .mount(&[])
+        .with_shell(|shell| shell.variable("ZNODE_SERVERS", production.secure_address(1)));
+    let mut watchers = Watchers::start(&mount);
+    admin.sh("znode create /live/0 x").ok();
+    for outage in 0..3 {
+        watchers.agree_with(&production);
+        let replace = format!("znode rm /live/{outage}; znode create /live/{} x", outage + 1);
+        let steps = ["znode access /live --read dv", &replace, "znode access /live --read db"];
+        for (number, step) in steps.into_iter().enumerate() {
+            links.iter().filter(|_| number == outage).for_each(Proxy::cut);
+            admin.sh(step).ok();
+            settle(&production.address());
+            links.iter().for_each(Proxy::mend);
+            mount.sh("sync .").ok();
+        }
+    }
+    watchers.agree_with(&production);
+}
