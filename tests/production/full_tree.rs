@@ -48,7 +48,10 @@ fn locks_outlast_a_runaway_script_and_the_administrator_cleans_up() {
     let admin = production.host("admin").shell();
     admin.sh("znode access /spool --write batch").ok();
     let [web1, web2] = [(); 2].map(|()| production.mount(&[]));
-    web1.sh("echo old | tee held free config gone").ok();
+    web1.sh(
+        "echo old | tee held free config gone; mkdir run; setfattr -n user.znode.locks -v 1 run",
+    )
+    .ok();
     let holder = Background::in_shell(&web1.shell(), "flock held -c 'echo held; sleep 3600'");
     holder.wait_for("held");
 
@@ -67,7 +70,7 @@ fn locks_outlast_a_runaway_script_and_the_administrator_cleans_up() {
     web2.sh("seq 1000 | znode create /new -").fails("maxTreeBytes");
     let script = "cat config; echo new | tee config; flock free true; znode lock /a/queue true
         mkdir pid@pid=$$ ttl@ttl=1h dir@pid=$$,container; echo $$ | tee dir/pid > member@pid=$$
-        rm gone";
+        mkdir run/job; echo $$ | tee run/job/pid > /dev/null; rm -r run/job gone";
     assert_eq!(web2.sh(script).ok(), "old\nnew\n");
     let largest = admin.sh("znode ls --sizes / | sed -n 2p").ok();
     assert!(largest.ends_with(" /spool\n"), "{largest}");

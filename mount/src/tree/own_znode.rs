@@ -40,19 +40,6 @@ impl Tree {
         self.shared.doubts.load(Ordering::Relaxed)
     }
 
-    /// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
-    /// A lock directory is free without them.
-    async fn delete_without_access(&self, znode: &str, czxid: Option<Zxid>) -> Result<()> {
-        let own = self.ephemerals(znode).await?;
-        let own = own.iter().filter(|own| path::is_within(own, znode));
-        let deletions: Vec<_> = own.map(|path| Request::Delete { path, version: -1 }).collect();
-        if deletions.is_empty() {
-            return Ok(());
-        }
-        let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
-        self.remove_with(&[target], deletions).await
-    }
-
     /// Deletes a znode unless it was deleted or replaced.
     pub(crate) async fn delete_own(&self, znode: OwnZnode) {
         // The kernel did not request this deletion, and local programs must be notified.
@@ -72,7 +59,7 @@ impl Tree {
         let attempt = || async {
             match with_access().await.unless(NoAuth)? {
                 Some(()) => Ok(()),
-                None => Box::pin(tree.delete_without_access(&path, znode.czxid)).await,
+                None => Box::pin(delete_without_access(&tree, &path, znode.czxid)).await,
             }
         };
         // It is deleted together with its session.
@@ -91,4 +78,17 @@ impl Tree {
             }
         }
     }
+}
+
+/// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
+/// A lock directory is free without them.
+async fn delete_without_access(tree: &Tree, znode: &str, czxid: Option<Zxid>) -> Result<()> {
+    let own = tree.ephemerals(znode).await?;
+    let own = own.iter().filter(|own| path::is_within(own, znode));
+    let deletions: Vec<_> = own.map(|path| Request::Delete { path, version: -1 }).collect();
+    if deletions.is_empty() {
+        return Ok(());
+    }
+    let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
+    tree.remove_with(&[target], deletions).await
 }

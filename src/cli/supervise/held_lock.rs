@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use znodefs::Zxid;
 use znodefs::client::{Client, Error};
 use znodefs::recipe::lock::{self, LockError};
 use znodefs::recipe::{EventHub, LockMode, LockQueue};
+use znodefs::{ErrorCode, Zxid};
 
 use super::child::{ChildCommand, ChildExit, CommandLine};
 use super::lease::Lease;
@@ -242,6 +242,11 @@ impl HeldLock {
                 Ok(None) => return format!("another client deleted {contender}"),
                 Err(error @ (Error::SessionExpired | Error::Closed | Error::AuthFailed { .. })) => {
                     return error.to_string();
+                }
+                // The watchdog ends the command, unless the access returns within the lease.
+                Err(error) if error.code() == Some(ErrorCode::NoAuth) => {
+                    let refusal = Failure::operation(&self.path, error, |_| None);
+                    print_message(&format!("cannot renew the lock: {}", refusal.message()));
                 }
                 Err(error) => tracing::info!(path = %self.path, %error, "cannot renew lease"),
             }

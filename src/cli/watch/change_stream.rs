@@ -167,10 +167,12 @@ impl ChangeStream {
         Ok(())
     }
 
-    /// After an outage, the deletion of a known znode may have been missed instead. The comparison
-    /// reports that too.
+    /// In a subtree, only a comparison finds what was deleted meanwhile. It also reports a known
+    /// znode that was replaced during an outage.
     fn is_reopened(&self, event: &WatchedEvent) -> bool {
-        event.event_type == EventType::NodeCreated && self.tree.knows(&event.path)
+        self.is_recursive
+            && event.event_type == EventType::NodeCreated
+            && self.tree.knows(&event.path)
     }
 
     /// Returns whether a znode is a marker of a mount that only a watch of `/zookeeper` shows.
