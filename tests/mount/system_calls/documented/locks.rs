@@ -4,56 +4,71 @@ use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Background, Directory, Server, Shell, World, Znoded, on_znoded};
 
-/// Returns the first shell script of a page that takes a lock.
-fn script(page: &str) -> String {
+/// Returns the shell scripts of a page that take a lock.
+fn scripts(page: &str) -> Vec<String> {
     let text = std::fs::read_to_string(source_directory().join(page)).unwrap();
-    let mut blocks = text.split("```sh\n").filter_map(|block| block.split("```").next());
-    blocks.find(|block| block.starts_with("L=")).expect("a lock").to_string()
+    let blocks = text.split("```sh\n").filter_map(|block| block.split("```").next());
+    let found: Vec<_> = blocks.filter(|block| block.starts_with("L=")).map(String::from).collect();
+    assert!(!found.is_empty(), "{page} has lost its locks");
+    found
 }
 
 fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
     let world = World::of(server, &[]);
     let there = world.mount_again(&[]);
-    world.sh("echo 0 > counter").ok();
-    let shell = world.mount.shell().variable("script", script("docs/locks.md"));
-    let both = r#"for shell in bash dash; do for mount in . "$there"; do
-        ( cd $mount; sync .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
-    assert_eq!(shell.variable("there", there.display()).sh(both).ok().lines().count(), 12);
-    assert_eq!(world.sh("sync .; cat counter; ls").ok(), "12\ncounter\nzookeeper\n");
+    for script in scripts("docs/locks.md") {
+        world.sh("echo 0 > counter").ok();
+        let shell = world.mount.shell().variable("script", script);
+        let both = r#"for shell in bash dash; do for mount in . "$there"; do
+            ( cd $mount; sync .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
+        assert_eq!(shell.variable("there", there.display()).sh(both).ok().lines().count(), 12);
+        world.sh("sync .; while [ -e lock ]; do sleep 0.05; done").ok();
+        assert_eq!(world.sh("cat counter; ls").ok(), "12\ncounter\nzookeeper\n");
+    }
 }
 
 fn the_printed_locks_wait_only_for_another_holder(server: &mut dyn Server) {
     let world = World::of(server, &[]);
-    let readme = script("README.md");
+    let readme = scripts("README.md").remove(0);
     let above = Shell::new(world.mount.parent().expect("a directory"));
     above.sh(&readme).fails("No such file or directory");
     world.sh("mkdir app").ok();
     assert_eq!(above.sh(&readme).ok(), world.sh("cat app/journal").ok());
     let read_only = world.mount_again(&["-o", "ro"]);
-    read_only.sh(&script("docs/locks.md")).fails("Read-only file system");
+    for script in scripts("docs/locks.md") {
+        read_only.sh(&script).fails("Read-only file system");
+    }
     Shell::new(read_only.parent().expect("a directory")).sh(&readme).fails("Read-only file system");
 }
 
-fn the_readmes_lock_lasts_while_the_command_of_a_killed_script_runs(server: &mut dyn Server) {
+/// The command either keeps the lock of its script, and so writes first, or is fenced.
+fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Server) {
     let world = World::of(server, &[]);
     let there = world.mount_again(&[]);
-    world.sh("mkdir app").ok();
-    let readme = script("README.md");
-    let (take, _) = readme.trim_end().rsplit_once('\n').expect("a lock and a command");
-    for signal in [Signal::SIGKILL, Signal::SIGTERM] {
-        let running = Directory::new();
-        let wait = format!("while [ -d {} ]; do sleep 0.05; done", running.display());
-        let command = format!("sh -c 'echo in; {wait}; echo first > mnt/app/value'");
-        let mut first = Background::start(&world.mount, &format!("cd ..; {take}\n{command}; true"));
-        first.wait_for("in");
-        first.process().signal(signal);
-        first.code();
-        let next = format!("sync .; cd ..; {take}\ncat mnt/app/value && rm mnt/app/value");
-        let mut second = Background::start(&there, &next);
-        assert_eq!(there.sh("sync . && flock -n -E 75 app/lock true").code, 75);
-        drop(running);
-        second.wait_for("first");
-        assert_eq!(second.code(), 0);
+    world.sh("mkdir -p mnt/app").ok();
+    let kills = [("bash", Signal::SIGKILL), ("bash", Signal::SIGTERM), ("dash", Signal::SIGTERM)];
+    for script in ["README.md", "docs/locks.md"].into_iter().flat_map(scripts) {
+        let (take, _) = script.trim_end().rsplit_once('\n').expect("a lock and a command");
+        for (shell, signal) in kills {
+            let running = Directory::new();
+            let wait = format!("while [ -d {} ]; do sleep 0.05; done", running.display());
+            let job = format!("{take}\nsh -c 'echo in; {wait}; echo late > value; echo out'; true");
+            let here = world.mount.shell().variable("job", job);
+            let mut first = Background::in_shell(&here, &format!("exec {shell} -c \"$job\""));
+            first.wait_for("in");
+            first.process().signal(signal);
+            first.code();
+            let next = format!("sync .; {take}\necho next | tee value");
+            let mut second = Background::start(&there, &next);
+            match take.contains("flock") {
+                true => assert_eq!(there.sh("sync . && flock -n -E 75 counter true").code, 75),
+                false => second.wait_for("next"),
+            }
+            drop(running);
+            first.wait_for("out");
+            assert_eq!(second.code(), 0);
+            assert_eq!(there.sh("sync . && cat value").ok(), "next\n", "{shell}, {signal}: {take}");
+        }
     }
 }
 
@@ -76,6 +91,6 @@ fn the_cron_recipe_runs_once_in_each_period() {
 
 on_znoded![
     the_guides_lock_keeps_a_counter_exact,
-    the_readmes_lock_lasts_while_the_command_of_a_killed_script_runs,
+    the_command_of_a_killed_script_overwrites_no_later_value,
     the_printed_locks_wait_only_for_another_holder
 ];
