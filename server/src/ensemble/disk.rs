@@ -351,7 +351,8 @@ impl MemberDisk {
         self.pending.push_back((ticket, PendingWork::Epoch));
     }
 
-    /// Records that everything up to `zxid` is committed. Errors are harmless.
+    /// Records that everything up to `zxid`, which must be durable, is committed. Errors
+    /// are harmless.
     pub(crate) fn record_committed(&self, zxid: Zxid) {
         let (Some(backend), Some(file)) = (&self.joined, &self.committed) else { return };
         let generation = backend.snapshots().generation();
@@ -359,12 +360,11 @@ impl MemberDisk {
             CommittedPosition { zxid, generation, synced: self.shared.config.force_sync };
         let file = Arc::clone(file);
         // On the log thread, since the disk may block.
-        backend.log().barrier(Box::new(move || {
+        backend.log().aside(move || {
             if let Err(error) = file.lock().write(committed) {
                 debug!(%error, "cannot record the last committed transaction");
             }
-            Ok(())
-        }));
+        });
     }
 
     /// Returns whether operations are pending and the disks have completed a sync since the last call.

@@ -119,6 +119,10 @@ impl Workers for SystemIo {
         let name = "znoded-snapshot".into();
         std::thread::Builder::new().name(name).spawn(move || task.run()).map(Some)
     }
+
+    fn start_saving(&self, save: Box<dyn FnOnce() + Send>) -> io::Result<Option<JoinHandle<()>>> {
+        std::thread::Builder::new().name("znoded-save".into()).spawn(save).map(Some)
+    }
 }
 
 impl MemberIo for SystemIo {

@@ -36,8 +36,12 @@ pub(crate) struct StorageBackend {
     snapshots: SnapshotFiles,
     reader: LogReader,
     epochs: Arc<Mutex<EpochFiles>>,
+    /// A copy, since `epochs` is locked during their syncs.
+    ensemble_id: EnsembleId,
     stopping: Arc<AtomicBool>,
     snapshot: Option<std::thread::JoinHandle<()>>,
+    /// The thread that last saved the ages of znodes.
+    saving: Option<std::thread::JoinHandle<()>>,
 }
 
 /// Passes the log's reports on to the core, and reports a failure if the log's thread panics.
@@ -76,6 +80,15 @@ pub trait Workers: Send + Sync {
     /// Starts a snapshot; returns its thread, if any.
     fn start_snapshot(&self, task: SnapshotTask)
     -> io::Result<Option<std::thread::JoinHandle<()>>>;
+
+    /// Starts to save a file for which no write waits; returns its thread, if any.
+    fn start_saving(
+        &self,
+        save: Box<dyn FnOnce() + Send>,
+    ) -> io::Result<Option<std::thread::JoinHandle<()>>> {
+        save();
+        Ok(None)
+    }
 }
 
 /// Starts a task that trims the history, records a member's contact with its quorum, and purges old
@@ -136,7 +149,7 @@ impl StorageBackend {
         workers: Arc<dyn Workers>,
         parts: StorageParts,
     ) -> io::Result<StorageBackend> {
-        let StorageParts { identity: _, log, reader, snapshots, epochs } = parts;
+        let StorageParts { identity, log, reader, snapshots, epochs } = parts;
         let reporter = LogReporter { shared: Arc::clone(&shared), closed: AtomicBool::new(false) };
         let report = Box::new(move |event, is_idle| reporter.report(event, is_idle));
         let worker = LogWorker::new(log, snapshots.clone(), report);
@@ -156,8 +169,10 @@ impl StorageBackend {
             snapshots,
             reader,
             epochs,
+            ensemble_id: identity.ensemble_id,
             stopping,
             snapshot,
+            saving: None,
         })
     }
 }
@@ -180,7 +195,7 @@ impl StorageBackend {
     }
 
     pub(crate) fn ensemble_id(&self) -> EnsembleId {
-        self.epochs.lock().ensemble_id()
+        self.ensemble_id
     }
 }
 
@@ -198,16 +213,22 @@ impl StorageBackend {
         }
     }
 
-    /// Saves how old znodes are for the next start; a failure is only logged.
+    /// Saves how old znodes are for the next start, unless the disk is still busy with the previous
+    /// ages. A failure is only logged.
     pub(crate) fn save_write_times(&mut self, times: SavedWriteTimes) {
-        let (snapshots, ensemble_id) = (self.snapshots.clone(), self.ensemble_id());
-        // On the log thread, since the disk may block.
-        self.handle.barrier(Box::new(move || {
+        if self.saving.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
+        }
+        let (snapshots, ensemble_id) = (self.snapshots.clone(), self.ensemble_id);
+        let save = move || {
             if let Err(error) = WRITE_TIMES.write(snapshots.disk(), ensemble_id, &times) {
                 debug!(%error, "cannot save the ages of TTL znodes");
             }
-            Ok(())
-        }));
+        };
+        match self.workers.start_saving(Box::new(save)) {
+            Ok(thread) => self.saving = thread,
+            Err(error) => debug!(%error, "cannot start a thread for the ages of TTL znodes"),
+        }
     }
 
     /// Closes the log cleanly.
@@ -219,5 +240,6 @@ impl StorageBackend {
             log.shutdown();
             debug!("log closed");
         }
+        let _ = self.saving.take().map(std::thread::JoinHandle::join);
     }
 }

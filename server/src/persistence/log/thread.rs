@@ -105,6 +105,7 @@ pub(crate) type BarrierWork = Box<dyn FnOnce() -> Result<(), LogThreadError> + S
 
 enum LogCommand {
     Barrier(BarrierWork),
+    Aside(Box<dyn FnOnce() + Send>),
     Append(Vec<(Zxid, Bytes)>),
     Roll,
     Truncate(Zxid),
@@ -158,6 +159,11 @@ impl LogHandle {
     /// [`LogEvent::Full`], like an append.
     pub fn barrier(&self, work: BarrierWork) {
         self.send(LogCommand::Barrier(work));
+    }
+
+    /// Like [`barrier`](Self::barrier), but the appends before and after `work` share a sync.
+    pub(crate) fn aside(&self, work: impl FnOnce() + Send + 'static) {
+        self.send(LogCommand::Aside(Box::new(work)));
     }
 
     /// Acknowledges [`LogEvent::Full`]: later requests take it into account. Replies with
@@ -336,6 +342,8 @@ impl LogWorker {
                         self.run_barrier(work)?;
                     }
                 }
+                LogCommand::Aside(_) if self.halted => {}
+                LogCommand::Aside(work) => work(),
                 LogCommand::Resume => {
                     self.halted = false;
                     self.report(LogEvent::Resumed { last: self.log.last_zxid() });
