@@ -11,8 +11,8 @@
 //! - ACK of NEWLEADER: truncation or snapshot, history, and then currentEpoch.
 //! - ACK of a proposal, even by the leader itself: the proposal and all preceding ones.
 //!
-//! A transaction is delivered once it is committed and on the local disk, so it never has to be
-//! rolled back.
+//! A transaction is delivered once it is committed, so it never has to be rolled back. Delivery
+//! also waits for the local disk, but only briefly (`state::own_disk`).
 
 mod broadcast;
 mod discovery;
@@ -158,7 +158,7 @@ impl Zab {
             }
             Role::Suspended | Role::Stalled | Role::Retired => None,
         };
-        of_role.map(|at| at.min(self.disk_deadline()))
+        of_role.map(|at| at.min(self.disk_deadline()).min(self.state.own_disk.deadline()))
     }
 
     pub fn role(&self) -> RoleKind {
@@ -214,6 +214,11 @@ impl Zab {
     /// Returns the last delivered zxid.
     pub fn delivered(&self) -> Zxid {
         self.state.delivered
+    }
+
+    /// Returns the last zxid of the log that is on disk, which may be before the last delivered one.
+    pub fn durable(&self) -> Zxid {
+        self.state.disk.facts().zxid()
     }
 
     /// Returns the number of learners, which is 0 unless this replica leads.
@@ -297,6 +302,12 @@ impl Zab {
     fn on_tick(&mut self) -> Next {
         if self.disk_deadline() <= self.state.now {
             return self.stall();
+        }
+        if self.state.own_disk.deadline() <= self.state.now {
+            match &mut self.role {
+                Role::Following(follower) => follower.deliver(&mut self.state),
+                _ => self.state.deliver(),
+            }
         }
         match &mut self.role {
             Role::Looking => appointed(self.election.tick(&mut self.state)),

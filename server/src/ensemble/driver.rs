@@ -243,12 +243,12 @@ impl Driver {
         self.record_committed();
     }
 
-    /// Returns the last transaction that is certainly in the tree. Unknown while the disk is full:
-    /// the protocol counts a snapshot as delivered before it is installed.
+    /// Returns the last transaction that is certainly in the tree and on disk. Unknown while the
+    /// disk is full: the protocol counts a snapshot as delivered before it is installed.
     fn delivered(&self) -> Zxid {
         match self.full_disk.is_full() {
             true => Zxid::ZERO,
-            false => self.zab.delivered(),
+            false => self.zab.delivered().min(self.zab.durable()),
         }
     }
 

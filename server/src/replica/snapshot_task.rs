@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tracing::warn;
 use znodefs::Zxid;
@@ -17,6 +18,9 @@ use crate::shared::core_event::CoreEvent;
 
 /// The number of bytes copied under one lock of the tree.
 const BLOCK_LENGTH: usize = 64 << 10;
+
+/// The time between two looks at a log that lags behind the tree.
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Writes a fuzzy snapshot of the database. Reports the result to the core exactly once, even if it
 /// is dropped early.
@@ -37,6 +41,8 @@ struct Begun {
     /// [`Database::replacements`](crate::shared::database::Database::replacements) at the
     /// beginning.
     replacements: u64,
+    /// After the last block, the newest transaction that the blocks may contain.
+    newest: Option<Zxid>,
 }
 
 enum SnapshotStep {
@@ -45,8 +51,8 @@ enum SnapshotStep {
     Done(Zxid),
     /// Aborted because the replica stops.
     Aborted,
-    /// Aborted because the leader's snapshot replaced the tree.
-    Replaced,
+    /// Given up for this reason.
+    Failed(&'static str),
 }
 
 impl SnapshotTask {
@@ -78,7 +84,11 @@ impl SnapshotTask {
 
     /// Writes the whole snapshot.
     pub fn run(mut self) {
-        while self.step() {}
+        while self.step() {
+            if self.begun.as_ref().is_some_and(|begun| begun.newest.is_some()) {
+                std::thread::sleep(LOG_POLL_INTERVAL);
+            }
+        }
     }
 
     /// Writes a block. Returns false when the task is finished.
@@ -92,10 +102,7 @@ impl SnapshotTask {
                 self.result = Some(Ok(zxid));
             }
             Ok(SnapshotStep::Aborted) => self.result = None,
-            Ok(SnapshotStep::Replaced) => {
-                let reason = "a snapshot from the leader replaced the tree";
-                self.result = Some(Err(reason.into()));
-            }
+            Ok(SnapshotStep::Failed(reason)) => self.result = Some(Err(reason.into())),
             Err(error) => self.result = Some(Err(error.to_string())),
         }
         false
@@ -112,20 +119,27 @@ impl SnapshotTask {
                     (SnapshotCursor::new(&tree), replaced())
                 };
                 let writer = self.snapshots.create(cursor.zxid())?;
-                none.insert(Begun { cursor, writer, replacements })
+                none.insert(Begun { cursor, writer, replacements, newest: None })
             }
         };
-        self.block.clear();
-        let (more, newest) = {
-            let tree = database.tree.read();
-            if replaced() != begun.replacements {
-                return Ok(SnapshotStep::Replaced);
+        let tree = database.tree.read();
+        if replaced() != begun.replacements {
+            return Ok(SnapshotStep::Failed("a snapshot from the leader replaced the tree"));
+        }
+        if begun.newest.is_none() {
+            self.block.clear();
+            let more = tree.snapshot_block(&mut begun.cursor, self.block_length, &mut self.block);
+            begun.newest = (!more).then(|| tree.last_applied());
+            drop(tree);
+            begun.writer.write_block(&self.block)?;
+        } else {
+            drop(tree);
+            if self.shared.status.borrow().disk_full {
+                return Ok(SnapshotStep::Failed("the disk of the log is full"));
             }
-            let (cursor, length) = (&mut begun.cursor, self.block_length);
-            (tree.snapshot_block(cursor, length, &mut self.block), tree.last_applied())
-        };
-        begun.writer.write_block(&self.block)?;
-        if !more {
+        }
+        // The tree may be ahead of a slow disk, and only the log makes a fuzzy snapshot consistent.
+        if let Some(newest) = begun.newest.filter(|newest| *newest <= self.log.last_zxid()) {
             let Some(Begun { writer, .. }) = self.begun.take() else {
                 return Ok(SnapshotStep::Aborted);
             };

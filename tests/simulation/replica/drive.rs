@@ -258,7 +258,9 @@ impl World {
         let last = self.invariants.order.last();
         if last > before {
             // A leader counts its own disk without sending an acknowledgement.
-            self.nodes[node].promises.acknowledge(last);
+            let process = self.nodes[node].process.as_ref();
+            let own = process.map_or(last, |one| one.driver.zab().durable());
+            self.nodes[node].promises.acknowledge(last.min(own));
             let durable = |node: usize| {
                 let node = &self.nodes[node];
                 let log = node.process.as_ref().and_then(|process| process.log.as_ref());

@@ -120,6 +120,14 @@ impl Zab {
         }
     }
 
+    /// See [`zab::Zab::durable`].
+    pub fn durable(&self) -> Zxid {
+        match chosen() {
+            Some(Mutation::LoggedNotedAsCommitted) => self.zab.last_logged(),
+            _ => self.zab.durable(),
+        }
+    }
+
     /// See [`zab::Zab::enable_keeping_clients`].
     pub fn enable_keeping_clients(&mut self) {
         self.zab.enable_keeping_clients();

@@ -176,8 +176,7 @@ impl Follower {
         Next::Stay
     }
 
-    /// Handles INFORM, which contains committed transactions for observers. They are logged before
-    /// they are applied, so that a restarted observer does not go back in time.
+    /// Handles INFORM, which contains committed transactions for observers.
     pub(super) fn on_inform(&mut self, state: &mut ZabState, entries: Arc<[LogEntry]>) -> Next {
         if !matches!(
             self.phase,
@@ -195,7 +194,7 @@ impl Follower {
         Next::Stay
     }
 
-    /// Delivers committed and logged transactions. Starts serving clients once it has delivered
+    /// Delivers committed transactions. Starts serving clients once it has delivered
     /// those that UPTODATE announced.
     pub(super) fn deliver(&mut self, state: &mut ZabState) {
         if !self.is_active() {

@@ -261,8 +261,10 @@ impl Follower {
     pub(super) fn answer_leader_info(&mut self, state: &mut ZabState) -> Next {
         let (current_epoch, last_zxid) = (state.current_epoch, state.window.last());
         // The promise made on an earlier connection is still being written. It must be durable
-        // before any history of that epoch.
-        if state.disk.facts().accepted_epoch() < state.promised {
+        // before any history of that epoch. Delivered transactions must be too, since a snapshot
+        // would remove them from memory even if the disk has no space for it.
+        let facts = state.disk.facts();
+        if facts.accepted_epoch() < state.promised || facts.zxid() < state.delivered {
             self.phase = FollowerPhase::Promising(state.disk.last());
             return Next::Stay;
         }

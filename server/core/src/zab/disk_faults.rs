@@ -1,5 +1,5 @@
-//! A replica whose disk is full or does not respond leaves the ensemble: it could not apply what
-//! the others commit, so its clients would read old values, and it must not win an election.
+//! A replica whose disk is full or does not respond leaves the ensemble: it cannot log what
+//! the others commit, and it must not win an election.
 
 use super::effect::{Effect, RoleKind};
 use super::event::Event;

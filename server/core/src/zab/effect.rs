@@ -110,7 +110,7 @@ pub enum Effect {
         required: bool,
     },
 
-    /// Apply these entries, which are committed and on the local disk.
+    /// Apply these entries, which are committed. A slow local disk may not have them yet.
     Deliver(Vec<LogEntry>),
     /// Apply committed entries that were already in the log when the process started.
     DeliverFromLog {

@@ -6,6 +6,7 @@
 pub(super) mod continuity;
 pub(super) mod disk_queue;
 pub(super) mod log_window;
+mod own_disk;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use super::settings::{Recovered, ZabIdentity, ZabSettings};
 use continuity::Continuity;
 use disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
 use log_window::LogWindow;
+use own_disk::OwnDisk;
 
 /// Decodes the configuration in a log entry, if it is a reconfiguration. The version must be the
 /// zxid of the entry.
@@ -46,6 +48,7 @@ pub(super) struct ZabState {
     pub(super) committed: Zxid,
     /// The last zxid delivered to the tree.
     pub(super) delivered: Zxid,
+    pub(super) own_disk: OwnDisk,
     pub(super) serving: bool,
     pub(super) continuity: Continuity,
     /// Elections since this replica last served clients, except those that others have reopened.
@@ -86,6 +89,7 @@ impl ZabState {
             current_epoch: recovered.current_epoch,
             committed: recovered.delivered,
             delivered: recovered.delivered,
+            own_disk: OwnDisk::default(),
             serving: false,
             continuity: Continuity::default(),
             elections: 0,
@@ -207,15 +211,16 @@ impl ZabState {
     }
 
     /// Continues from the state on disk after the disk was full. Pending writes are lost, but
-    /// nothing was acknowledged before it was durable.
+    /// none of them was acknowledged. Those that are in the tree are appended again.
     ///
     /// # Panics
     ///
-    /// If the tree contains transactions that are not on disk.
+    /// If the tree contains transactions that are neither on disk nor in memory.
     pub(super) fn restore(&mut self, found: OnDisk) {
         let OnDisk { accepted_epoch, current_epoch, last_logged, delivered } = found;
+        let lost: Arc<[LogEntry]> = self.window.between(last_logged, delivered).cloned().collect();
         assert!(
-            delivered <= last_logged,
+            delivered <= last_logged || self.window.base() <= last_logged,
             "delivered {delivered}, but the log ends with {last_logged}"
         );
         self.disk.restart(last_logged, accepted_epoch, current_epoch);
@@ -226,6 +231,7 @@ impl ZabState {
         self.current_epoch = current_epoch;
         self.delivered = delivered;
         self.committed = self.committed.min(last_logged).max(delivered);
+        self.append(lost);
     }
 
     /// Replaces the tree and the log by a snapshot, and the configuration by the one that belongs
@@ -255,10 +261,10 @@ impl ZabState {
         }
     }
 
-    /// Delivers transactions that are committed and on the local disk, so clients never see one
-    /// that a crash could remove.
+    /// Delivers committed transactions, unless they still wait for the local disk.
     pub(super) fn deliver(&mut self) {
-        let through = self.committed.min(self.disk.facts().zxid());
+        let durable = self.disk.facts().zxid();
+        let through = self.own_disk.deliverable(self.now, self.committed, durable, self.delivered);
         if through > self.delivered {
             let base = self.window.base();
             if self.delivered < base {
@@ -271,8 +277,9 @@ impl ZabState {
                 self.effects.push(Effect::Deliver(entries));
             }
             self.delivered = through;
-            self.window.trim(through, self.settings.window_entries, self.settings.window_bytes);
         }
+        let ZabSettings { window_entries, window_bytes, .. } = self.settings;
+        self.window.trim(self.delivered.min(durable), window_entries, window_bytes);
         while let Some((_, token)) = self.syncs.pop_front_if(|(zxid, _)| *zxid <= self.delivered) {
             self.effects.push(Effect::SyncDone { token });
         }
@@ -301,6 +308,7 @@ impl ZabState {
         if std::mem::take(&mut self.serving) {
             self.effects.push(Effect::StopServing);
         }
+        self.own_disk = OwnDisk::default();
         self.syncs.clear();
         self.touched.clear();
     }

@@ -1,0 +1,41 @@
+//! Decides how long committed transactions wait for the local disk.
+//!
+//! They are on the disks of a quorum, so safety needs no wait. But the tools and read-only mode
+//! work with the files of one replica, which should contain what its clients have seen. So a
+//! replica runs ahead of its disk only if that is late, and until it has caught up.
+
+use znodefs_wire::Zxid;
+
+/// The longest time that a committed transaction waits for the local disk.
+const PATIENCE_MS: u64 = 200;
+
+/// The wait of a leader or a follower that delivers transactions.
+#[derive(Debug, Default)]
+pub(in crate::zab) struct OwnDisk {
+    /// A committed transaction that is not durable here, and the end of the wait for it.
+    awaited: Option<(Zxid, u64)>,
+}
+
+impl OwnDisk {
+    /// Returns the time at which [`OwnDisk::deliverable`] stops waiting.
+    pub(in crate::zab) fn deadline(&self) -> u64 {
+        self.awaited.map_or(u64::MAX, |(_, until)| until)
+    }
+
+    /// Returns the last transaction to deliver now.
+    pub(super) fn deliverable(
+        &mut self,
+        now: u64,
+        committed: Zxid,
+        durable: Zxid,
+        delivered: Zxid,
+    ) -> Zxid {
+        self.awaited.take_if(|(zxid, _)| *zxid <= durable);
+        if committed <= durable || delivered > durable || self.deadline() <= now {
+            self.awaited = None;
+            return committed;
+        }
+        self.awaited.get_or_insert((committed, now + PATIENCE_MS));
+        durable
+    }
+}
