@@ -123,6 +123,7 @@ impl Leader {
     fn send_leader_info(&mut self, state: &mut ZabState, connection: PeerConnectionId) {
         if let Some(handler) = self.learners.get_mut(&connection) {
             handler.phase = HandlerPhase::Promising;
+            handler.asked_at = state.now;
             let (epoch, counts) = (self.epoch, !handler.observer);
             state.send(connection, Packet::LeaderInfo { epoch, counts });
         }
@@ -140,6 +141,7 @@ impl Leader {
             return self.drop_learner(state, connection);
         }
         handler.phase = HandlerPhase::Waiting;
+        handler.promise_ms = state.now - handler.asked_at;
         handler.current_epoch = ack.current_epoch;
         handler.last_zxid = ack.last_zxid;
         handler.deadline = state.now + state.settings.init_limit_ms();

@@ -1,10 +1,32 @@
 //! A replica whose disk is full or does not respond leaves the ensemble: it cannot log what
 //! the others commit, and it must not win an election.
 
+use std::cmp::Reverse;
+
 use super::effect::{Effect, RoleKind};
 use super::event::Event;
-use super::leader::Next;
+use super::leader::{Leader, LeaderPhase, LearnerHandler, Next};
+use super::state::ZabState;
 use super::{Role, Zab};
+
+/// How long a sync of an elected leader may take if those of the other voters take no time.
+const CANDIDATE_SYNC_MS: u64 = 500;
+
+impl Leader {
+    /// Returns how long a sync may take while a quorum of other voters waits only for this leader's
+    /// disk, and could elect one of themselves. The limit grows with the time that they have
+    /// needed, so that one of equally slow replicas wins.
+    fn sync_limit_ms(&self, state: &ZabState) -> Option<u64> {
+        let waits = |handler: &&LearnerHandler| match self.phase {
+            LeaderPhase::Promising(_) => !self.genesis && self.promises.contains(&handler.sid),
+            LeaderPhase::Synchronization(_) => handler.phase.is_synced(),
+            LeaderPhase::Discovery | LeaderPhase::EpochAcks | LeaderPhase::Broadcast => false,
+        };
+        let speed = |id| self.handler(id).filter(waits).map(|one| Reverse(one.promise_ms));
+        let Reverse(others_ms) = state.quorum.reached_by_quorum(speed)?;
+        Some(CANDIDATE_SYNC_MS + 2 * others_ms)
+    }
+}
 
 impl Zab {
     /// Leaves the ensemble because the disk is full. A leader appoints a successor, or continues
@@ -32,11 +54,27 @@ impl Zab {
     pub(super) fn disk_deadline(&self) -> u64 {
         let needs_others = |_: &u64| !self.state.quorum.has_quorum(|id| id == self.state.id);
         let since = self.disk_silent_since.filter(needs_others);
-        since.map_or(u64::MAX, |since| since + self.state.settings.sync_limit_ms() + 1)
+        let limit_ms = self.candidate_limit_ms().unwrap_or(self.state.settings.sync_limit_ms());
+        since.map_or(u64::MAX, |since| since + limit_ms + 1)
+    }
+
+    /// Returns the limit for a sync of an elected leader, if it is below `syncLimit`.
+    fn candidate_limit_ms(&self) -> Option<u64> {
+        let limit_ms = match &self.role {
+            Role::Leading(leader) if !leader.is_established() => {
+                leader.sync_limit_ms(&self.state)?
+            }
+            _ => return None,
+        };
+        (limit_ms < self.state.settings.sync_limit_ms()).then_some(limit_ms)
     }
 
     /// Leaves the ensemble until the disk has completed its work. A leader appoints a successor.
     pub(super) fn stall(&mut self) -> Next {
+        if self.candidate_limit_ms().is_some() {
+            return self
+                .leave_ensemble(Role::Stalled, "elected, but other voters have faster disks");
+        }
         if let Role::Leading(leader) = &mut self.role {
             // Without a successor, the others hold an election.
             let _ = leader.appoint_successor(&mut self.state);

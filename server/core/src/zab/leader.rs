@@ -112,6 +112,10 @@ pub(super) struct LearnerHandler {
     /// receive proposals until it reconnects.
     pub(super) observer: bool,
     pub(super) phase: HandlerPhase,
+    /// When it was sent LEADERINFO.
+    pub(super) asked_at: u64,
+    /// How long its promise took, which shows the speed of its disk.
+    pub(super) promise_ms: u64,
     /// Its history, from ACKEPOCH.
     pub(super) current_epoch: Epoch,
     pub(super) last_zxid: Zxid,
@@ -163,6 +167,8 @@ impl LearnerHandler {
             sid,
             observer,
             phase: HandlerPhase::Introduced,
+            asked_at: state.now,
+            promise_ms: 0,
             current_epoch: Epoch(0),
             last_zxid: Zxid::ZERO,
             sent_to: None,

@@ -29,7 +29,7 @@ pub enum WaitingReason {
         /// The reachable voters without data, whose votes do not count until they are synchronized.
         without_vote: Voters,
     },
-    /// The disk has not completed a write for longer than `syncLimit`.
+    /// The disk has not completed a write for longer than `syncLimit`, or has delayed an election.
     Disk,
     /// An election is in progress.
     Election,
