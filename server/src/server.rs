@@ -33,8 +33,8 @@ use crate::shared::clients::ClientLog;
 use crate::shared::connection::Phase;
 use crate::shared::core_event::CoreEvent;
 
-/// Time limit for sending the last bytes to clients at shutdown.
-const CONNECTIONS_STOP_LIMIT: Duration = Duration::from_secs(2);
+/// Time limit for answering pending requests at shutdown, which should end within two seconds.
+const CONNECTIONS_STOP_LIMIT: Duration = Duration::from_millis(1_600);
 
 /// A running replica. Dropping it shuts the replica down without waiting.
 pub struct Server {
@@ -198,7 +198,7 @@ impl Server {
         }
     }
 
-    /// Shuts down cleanly: stops accepting clients, sends the last bytes to connected ones and
+    /// Shuts down cleanly: stops accepting clients and requests, answers the pending ones and
     /// closes the log.
     pub async fn stop(&self) {
         if let Some(audit) = &self.shared.audit {
@@ -207,7 +207,7 @@ impl Server {
         self.tasks.iter().for_each(JoinHandle::abort);
         self.shared.listeners.end_all();
         for connection in self.shared.connections.stop() {
-            connection.close();
+            connection.finish();
         }
         self.shared.connection_tasks.close();
         let drained = self.shared.connection_tasks.wait();

@@ -243,6 +243,7 @@ impl ClientConnection {
     pub fn waits_for(&self) -> Result<WaitReason, CloseReason> {
         let mut outbox = self.connection.outbox();
         outbox.is_idle = false;
+        outbox.close_if_finished();
         if outbox.overflowed {
             return Err(CloseReason::SlowClient("too many unread events or replies"));
         }

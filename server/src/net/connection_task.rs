@@ -31,6 +31,9 @@ const READ_LENGTH_MIN: usize = 2 << 10;
 const READ_LENGTH_MAX: usize = 128 << 10;
 /// How long a connection that is being closed waits until the client has received its last data.
 const LINGER: Duration = Duration::from_secs(2);
+
+/// The part of that time for which a replica that shuts down keeps running.
+const LINGER_AT_STOP: Duration = Duration::from_millis(50);
 /// The period in which a client must read some of its data, or its connection is closed.
 const READ_PERIOD: Duration = Duration::from_secs(10);
 /// The amount that the client must read in this period if more is unsent.
@@ -82,10 +85,15 @@ pub(super) async fn serve(
     while client_connection::remove_watches(&registered.shared, connection) {
         tokio::task::yield_now().await;
     }
-    drop((registered, sending));
+    drop(registered);
     log_ending(&task.client, &ending);
     if matches!(ending, Ok(()) | Err(CloseReason::ByReplica | CloseReason::Tls(_))) {
-        linger(task.stream).await;
+        let mut lingering = std::pin::pin!(linger(task.stream));
+        let stops = connection.outbox().is_finishing();
+        if !stops || tokio::time::timeout(LINGER_AT_STOP, &mut lingering).await.is_err() {
+            drop(sending);
+            lingering.await;
+        }
     }
 }
 
