@@ -156,7 +156,7 @@ impl ConnectionTask {
             Handshake::Word(word, argument) => {
                 return Ok(self.answer_word((word, argument)).await?);
             }
-            Handshake::Connecting => connection.outbox().socket = self.stream.shared_plain(),
+            Handshake::Connecting => connection.outbox().socket = Some(self.stream.shared_tcp()),
         }
         loop {
             self.client.work(|bytes| self.writer.try_write(&mut self.stream, bytes))?;

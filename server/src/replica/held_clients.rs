@@ -105,7 +105,7 @@ impl Replica {
         self.end_revoked_sessions(effects);
         let (mut clients, mut resent) = (0, 0);
         for HeldClient { connection, .. } in std::mem::take(&mut self.held).clients.into_values() {
-            if !connection.outbox().is_held() {
+            if !self.still_waits(&connection) {
                 self.give_up(&connection);
                 continue;
             }
@@ -116,6 +116,13 @@ impl Replica {
         }
         self.process_held(effects);
         info!(clients, resent, "kept the connections of clients");
+    }
+
+    /// Returns whether the client of a held connection still expects its replies there. No move
+    /// shows that it has continued in another session, as it must after a local one.
+    fn still_waits(&self, connection: &Connection) -> bool {
+        let outbox = connection.outbox();
+        outbox.is_held() && !outbox.is_abandoned()
     }
 
     /// Sends the pending requests of a connection to the new leader. Returns how many of them the

@@ -7,15 +7,17 @@
 //!
 //! Lock order: tree, then watches, then one outbox; never two outboxes.
 //!
-//! The only I/O here is a non-blocking write: while a connection without TLS is idle, the thread
+//! No I/O here blocks. While a connection without TLS is idle, the thread
 //! that has a reply sends it itself instead of waking the task.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -164,7 +166,7 @@ pub struct Outbox {
     wake_queued: bool,
     /// Whether the connection waits in the queue of [`super::fan_out`].
     pub(crate) is_in_fan_out: bool,
-    /// The socket if other threads may write to it while [`is_idle`](Self::is_idle).
+    /// The socket. Without TLS, other threads may write to it while [`is_idle`](Self::is_idle).
     pub socket: Option<Arc<TcpStream>>,
     /// Whether the connection's task only waits for requests.
     pub is_idle: bool,
@@ -605,6 +607,14 @@ impl Outbox {
         self.held_after.is_some()
     }
 
+    /// Returns whether the client has closed its socket, even after requests that are not read yet.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.socket.as_ref().is_some_and(|socket| {
+            let closed = PollFd::new(socket.as_fd(), PollFlags::from_bits_retain(libc::POLLRDHUP));
+            poll(&mut [closed], PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
+        })
+    }
+
     /// Returns whether [`Connection::finish`] was called.
     pub(crate) fn is_finishing(&self) -> bool {
         self.is_finishing
@@ -644,7 +654,7 @@ impl Outbox {
     /// has other work, or the socket does not accept everything.
     fn send_if_idle(&mut self) -> Option<SentPackets> {
         let is_idle = self.is_idle && self.sending_bytes == 0 && !self.front_is_local();
-        if !is_idle || self.is_held() || self.phase != Phase::Established {
+        if !is_idle || self.uses_tls || self.is_held() || self.phase != Phase::Established {
             return None;
         }
         // The task will see an error too.

@@ -47,6 +47,11 @@ impl Transport {
         self.tls.is_none().then(|| Arc::clone(&self.tcp))
     }
 
+    /// Returns the socket, for another thread that looks at its state.
+    pub fn shared_tcp(&self) -> Arc<TcpStream> {
+        Arc::clone(&self.tcp)
+    }
+
     /// Returns the socket of a connection without TLS that no other thread shares.
     ///
     /// # Errors
