@@ -139,6 +139,7 @@ pub(super) struct ClientSession<T> {
     pub outgoing: VecDeque<Bytes>,
     last_sent: Duration,
     last_received: Duration,
+    last_ping: Duration,
     /// Since when the server has had requests without answering one.
     waiting_since: Duration,
     disconnected_since: Duration,
@@ -172,6 +173,7 @@ impl<T> ClientSession<T> {
             outgoing: VecDeque::new(),
             last_sent: Duration::ZERO,
             last_received: Duration::ZERO,
+            last_ping: Duration::ZERO,
             waiting_since: Duration::ZERO,
             disconnected_since: Duration::ZERO,
             last_failure: "no connection attempt has finished yet".into(),
@@ -628,8 +630,9 @@ impl<T> ClientSession<T> {
         [deadline, unsent_deadline, self.closing_deadline].into_iter().flatten().min()
     }
 
+    /// A client that keeps sending also pings while it hears nothing: its requests may wait for a disk.
     fn ping_at(&self) -> Duration {
-        self.last_sent + self.timeout / 3
+        self.last_sent.min(self.last_received.max(self.last_ping)) + self.timeout / 3
     }
 
     fn dead_at(&self) -> Duration {
@@ -666,6 +669,7 @@ impl<T> ClientSession<T> {
                     put_request(&mut out, xid::PING, &Request::Ping);
                     self.outgoing.push_back(out.freeze());
                     self.last_sent = now;
+                    self.last_ping = now;
                 }
             }
             _ => self.fail_unsent_after_timeout(now, handler),

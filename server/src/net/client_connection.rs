@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::MutexGuard;
 use rustls::pki_types::CertificateDer;
-use znodefs::wire::{ConnectRequest, RequestHeader, WireError, take_frame};
+use znodefs::OpCode;
+use znodefs::wire::{ConnectRequest, RequestHeader, WireError, take_frame, xid};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX};
 
@@ -36,6 +37,9 @@ const REMOVED_WATCHES_MAX: usize = 1000;
 const IDLE_INPUT_MAX: usize = 128 << 10;
 /// The largest output buffer kept by an idle connection.
 const IDLE_OUTPUT_MAX: usize = 16 << 10;
+
+/// How long requests must have been pending before the reply to a ping overtakes theirs.
+const PING_OVERTAKES_MS: u64 = 500;
 
 /// The reason why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +104,8 @@ pub struct ClientConnection {
     batch: VecDeque<(RequestHeader, Bytes)>,
     /// The monotonic time in milliseconds at which they arrived.
     received_us: u64,
+    /// The monotonic time in milliseconds since which requests have been pending without a break.
+    pending_since_ms: u64,
     /// The monotonic time in milliseconds until which the next request is delayed, because it is a
     /// superuser login after failed ones.
     held_until_ms: Option<u64>,
@@ -138,6 +144,7 @@ impl ClientConnection {
             login,
             batch: VecDeque::new(),
             received_us: 0,
+            pending_since_ms: 0,
             held_until_ms: None,
             needs_room: None,
             listing: None,
@@ -334,6 +341,9 @@ impl ClientConnection {
                 self.batch.iter().any(|(header, body)| may_touch_watches(*header, body));
             let mut watches = watches_needed.then(|| shared.database.watches.lock());
             let mut outbox = connection.outbox();
+            if outbox.pending.is_empty() {
+                self.pending_since_ms = now_ms;
+            }
             while work < WORK_MAX && outbox.takes_requests() {
                 let next = self.batch.pop_front_if(|(header, _)| !Login::handles(header.op_code));
                 let Some((header, body)) = next else { break };
@@ -369,14 +379,7 @@ impl ClientConnection {
                     let answer =
                         answer_within_budget(&tree, watches, &connection, &request, &mut outbox);
                     if let Err(NeedsRoom(bytes)) = answer {
-                        if is_long_listing(&request, bytes) {
-                            let pending = UnansweredRequest::Local { request, reply_length: bytes };
-                            outbox.push_pending(pending);
-                            outbox.stats.received += 1;
-                        } else {
-                            self.batch.push_front((header, request.body));
-                            self.needs_room = Some(bytes);
-                        }
+                        self.postpone(request, bytes, &mut outbox);
                         break;
                     }
                     work += outbox.buffer.len().saturating_sub(before);
@@ -384,7 +387,7 @@ impl ClientConnection {
                     outbox.note_answered(xid, op_code, tree.last_applied(), 0, now_ms);
                     answered += 1;
                 } else {
-                    queue_read(&tree, request, &mut outbox);
+                    queue_read(&tree, request, now_ms - self.pending_since_ms, &mut outbox);
                 }
                 outbox.stats.received += 1;
             }
@@ -393,6 +396,18 @@ impl ClientConnection {
         self.note_reads(answered);
         if !writes.is_empty() {
             submit(&shared, connection, writes);
+        }
+    }
+
+    /// Lets a read wait whose reply needs `bytes`.
+    fn postpone(&mut self, request: RawRequest, bytes: usize, outbox: &mut Outbox) {
+        if is_long_listing(&request, bytes) {
+            outbox.push_pending(UnansweredRequest::Local { request, reply_length: bytes });
+            outbox.stats.received += 1;
+        } else {
+            let header = RequestHeader { xid: request.xid, op_code: request.op_code };
+            self.batch.push_front((header, request.body));
+            self.needs_room = Some(bytes);
         }
     }
 
@@ -513,8 +528,14 @@ impl ClientConnection {
     }
 }
 
-/// Queues a read that must wait for earlier requests.
-fn queue_read(tree: &DataTree, request: RawRequest, outbox: &mut Outbox) {
+/// Queues a read that must wait for earlier requests, which have been pending for `waited_ms`. A
+/// ping does not wait for a slow disk, or its client would give the connection up.
+fn queue_read(tree: &DataTree, request: RawRequest, waited_ms: u64, outbox: &mut Outbox) {
+    let is_ping = (request.xid, request.op_code) == (xid::PING, OpCode::Ping as i32);
+    if is_ping && waited_ms >= PING_OVERTAKES_MS {
+        // A newer zxid would claim that the client has the events of watches that are not set yet.
+        return outbox.put_reply(xid::PING, outbox.stats.last_zxid, |_| Ok(()));
+    }
     let reply_length =
         local_request::reply_length(tree, outbox.session_id, outbox.largest_write(), &request);
     outbox.push_pending(UnansweredRequest::Local { request, reply_length });

@@ -38,8 +38,8 @@ const LINGER_AT_STOP: Duration = Duration::from_millis(50);
 const READ_PERIOD: Duration = Duration::from_secs(10);
 /// The amount that the client must read in this period if more is unsent.
 const READ_BYTES_MIN: u64 = 1 << 20;
-/// How often the session of a client is renewed while it waits for buffer memory and cannot send
-/// pings.
+/// How often the session of a client is renewed while it waits for buffer memory or for the disks,
+/// and its pings are not read.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pending request for buffer memory.
@@ -203,8 +203,7 @@ impl ConnectionTask {
             return self.wait_with_limits(reads, writes).await;
         }
         if !reads {
-            self.client.connection.woken().await;
-            return Ok(());
+            return self.wait_without_reading().await;
         }
         tokio::select! {
             ready = self.stream.readable() => {
@@ -214,6 +213,19 @@ impl ConnectionTask {
             () = self.client.connection.woken() => {}
         }
         Ok(())
+    }
+
+    /// Like [`wait`](Self::wait), for a client that is held or has too many pending requests.
+    async fn wait_without_reading(&mut self) -> Result<(), CloseReason> {
+        let connection = &self.client.connection;
+        if !connection.outbox().is_held() {
+            connection.last_heard.set(self.client.shared.clock.monotonic_ms());
+        }
+        let is_late = tokio::time::timeout(ALIVE_INTERVAL, connection.woken()).await.is_err();
+        match is_late && connection.outbox().is_abandoned() {
+            true => Err(CloseReason::ByClient),
+            false => Ok(()),
+        }
     }
 
     /// Like [`wait`](Self::wait), for a client that reads slowly or whose next reply needs memory.

@@ -206,6 +206,14 @@ impl World {
             return self.clients[client].watches.event(&self.invariants.states, &event);
         }
         let Some(link) = &mut self.clients[client].link else { return Ok(()) };
+        let ping = link.asked.iter().position(|asked| asked.xid == xid::PING);
+        // The reply to a ping may overtake others, and then shows no new state.
+        if let Some(place) = ping.filter(|_| header.xid == xid::PING)
+            && (place > 0 || header.zxid == Zxid::ZERO)
+        {
+            link.asked.remove(place);
+            return Ok(());
+        }
         let asked = link.asked.pop_front().filter(|asked| asked.xid == header.xid);
         let Some(asked) = asked else {
             let detail = format!("client {client} is answered {}", header.xid);
