@@ -268,6 +268,7 @@ impl Replica {
         if self.held.next_due_ms() <= now.monotonic_ms {
             self.disconnect_overdue_clients();
         }
+        self.confirm_late_moves(effects);
         self.end_revoked_sessions(effects);
         self.expire_local_sessions(effects);
         if self.makes_transactions() {
@@ -301,7 +302,8 @@ impl Replica {
     pub fn next_due_ms(&self) -> u64 {
         let local = self.local_sessions().and_then(SessionTracker::next_due_ms);
         let local = local.unwrap_or(u64::MAX).min(self.digests.next_due_ms());
-        let local = local.min(self.held.next_due_ms());
+        let late_move = self.role_state.moves_due.front().map_or(u64::MAX, |(due, _)| *due);
+        let local = local.min(self.held.next_due_ms()).min(late_move);
         if !self.makes_transactions() {
             return local;
         }

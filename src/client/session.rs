@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use self::sasl_login::SaslLogin;
 use self::watch_registry::{SetWatchesKind, WatchRegistry};
@@ -120,6 +120,8 @@ pub(super) struct ClientSession<T> {
     is_global: bool,
     /// The server in use has no quorum.
     is_read_only: bool,
+    /// No write of an earlier connection can still take effect.
+    is_settled: bool,
     /// The newest transaction in any reply.
     last_zxid: Zxid,
     /// The newest transaction in any event. Other events of that transaction may be missing.
@@ -161,6 +163,7 @@ impl<T> ClientSession<T> {
             password: None,
             is_global: false,
             is_read_only: false,
+            is_settled: true,
             last_zxid: Zxid::ZERO,
             last_event_zxid: Zxid::ZERO,
             auth,
@@ -185,6 +188,7 @@ impl<T> ClientSession<T> {
     /// Makes this the session of a ticket, with recursive watches, before its first connection.
     pub(crate) fn resume(&mut self, ticket: &SessionTicket, watched: &[&str]) {
         self.session_id = ticket.id;
+        self.is_settled = false;
         self.password = ticket.password.clone();
         self.is_global = ticket.password.is_some();
         self.timeout = ticket.timeout;
@@ -248,7 +252,12 @@ impl<T> ClientSession<T> {
             read_only: Some(self.config.read_only),
         };
         let mut out = BytesMut::new();
-        put_frame(&mut out, |out| request.encode(out));
+        put_frame(&mut out, |out| {
+            request.encode(out);
+            if self.has_session() && self.is_settled {
+                out.put_u8(ConnectRequest::SETTLED);
+            }
+        });
         self.outgoing.push_back(out.freeze());
     }
 
@@ -562,6 +571,7 @@ impl<T> ClientSession<T> {
                 request.resends += 1;
                 requeued.push_back(request);
             } else {
+                self.is_settled &= request.is_repeatable();
                 let error = self.connection_loss(&request, reason);
                 handler.complete(request.completion, Err(error));
             }

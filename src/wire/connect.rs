@@ -30,6 +30,11 @@ pub struct ConnectRequest {
 }
 
 impl ConnectRequest {
+    /// A byte after the complete record, with which a client that resumes its session says that no
+    /// write of an earlier connection can still take effect. `znoded` then answers its reads
+    /// without waiting for a disk. Other servers ignore it.
+    pub const SETTLED: u8 = b'S';
+
     /// Decodes the record.
     pub fn decode(decoder: &mut Decoder<'_>) -> Result<ConnectRequest, WireError> {
         Ok(ConnectRequest {

@@ -138,6 +138,7 @@ impl Zab {
         std::mem::swap(&mut self.state.effects, effects);
         let served = self.state.serving;
         let next = self.on_event(event);
+        self.state.vouched = None;
         self.follow_up(next);
         let since = self.disk_silent_since.unwrap_or(self.state.now);
         self.disk_silent_since = self.state.disk.is_busy().then_some(since);

@@ -540,6 +540,12 @@ impl Driver {
 
     /// Passes an event to the protocol and executes its effects.
     pub fn step(&mut self, event: zab::Event) -> CoreResult {
+        if let zab::Event::Sync { token }
+        | zab::Event::Packet { packet: zab::Packet::Sync { token }, .. } = event
+            && self.replica.renew_for_sync(token)
+        {
+            self.zab.vouch_for_sync(token);
+        }
         let mut effects = std::mem::take(&mut self.zab_effects);
         self.zab.step(self.running.now_ms(), event, &mut effects);
         for effect in effects.drain(..) {

@@ -36,8 +36,8 @@ impl Protocol {
             b"SSH-" => Protocol::Ssh,
             // Version 1 is text, version 2 begins with two empty lines.
             b"PROX" | b"\r\n\r\n" => Protocol::ProxyHeader,
-            // The length of a ConnectRequest, without and with the flag for read-only sessions.
-            [0, 0, 0, 44 | 45] => Protocol::Client,
+            // The length of a ConnectRequest, with up to two optional bytes.
+            [0, 0, 0, 44..=46] => Protocol::Client,
             // The packet types FOLLOWERINFO and OBSERVERINFO.
             [0, 0, 0, 11 | 16] => Protocol::ApacheFollower,
             // The negative version of the election protocol.

@@ -169,7 +169,11 @@ impl ClientConnection {
         let Some(frame) = take_frame(&mut self.input, limit)? else { return Ok(false) };
         self.note_received(1, 4 + frame.len());
         self.connection.outbox().stats.received += 1;
-        let request = ConnectRequest::decode(&mut znodefs::wire::Decoder::new(&frame))?;
+        let mut decoder = znodefs::wire::Decoder::new(&frame);
+        let request = ConnectRequest::decode(&mut decoder)?;
+        let rest = &frame[frame.len() - decoder.remaining()..];
+        self.connection.outbox().is_settled =
+            request.session_id.0 == 0 || rest == [ConnectRequest::SETTLED];
         if self.shared.config.authentication.has_roles() && self.connection.outbox().key.is_none() {
             return Err(CloseReason::NoCertificate);
         }

@@ -73,6 +73,7 @@ impl Replica {
         effects: &mut Effects,
     ) {
         let view = &mut LockedDatabase { tree, watches };
+        self.apply_move(txn);
         let waiting = self.take_submitted(txn);
         if let Some(WaitingClient::ForTxn(origin)) = &waiting {
             self.answer_reads_before(view, &origin.connection);
@@ -84,7 +85,6 @@ impl Replica {
             self.metrics.propagation.add(age_ms * 1000, 1);
         }
         self.audit(txn, &applied);
-        self.apply_move(txn);
         let view = &mut LockedDatabase { tree, watches };
         match waiting {
             // ZOOKEEPER-710
@@ -96,7 +96,7 @@ impl Replica {
             Some(WaitingClient::ForTxn(origin)) => {
                 self.answer(view, &origin, txn.zxid, effects, |out| put_reply(txn, &applied, out));
             }
-            Some(WaitingClient::ForMove(client)) => self.answer_move(tree, txn, client, effects),
+            Some(WaitingClient::ForMove(moved)) => self.answer_move(tree, txn, moved, effects),
             Some(WaitingClient::ForSession(NewClient {
                 connection,
                 timeout_ms,

@@ -122,7 +122,9 @@ impl Replica {
     /// shows that it has continued in another session, as it must after a local one.
     fn still_waits(&self, connection: &Connection) -> bool {
         let outbox = connection.outbox();
-        outbox.is_held() && !outbox.is_abandoned()
+        // Without its move, the previous connection of the session may continue too.
+        let has_lost_move = self.role_state.submitted.is_moving(connection.id);
+        outbox.is_held() && !outbox.is_abandoned() && !has_lost_move
     }
 
     /// Sends the pending requests of a connection to the new leader. Returns how many of them the

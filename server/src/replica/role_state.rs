@@ -24,7 +24,7 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::sessions::NO_SESSION;
 use super::sessions::moves::MOVE;
-use super::submitted::{Origin, Submission, SubmittedRequests, Turn, WaitingClient};
+use super::submitted::{Origin, Submission, SubmittedRequests, SyncFor, Turn, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
 use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
@@ -61,6 +61,8 @@ pub(super) struct RoleState {
     pub role: ServingRole,
     /// Whether sessions [move by transactions](super::sessions::moves) under this leader.
     pub logs_moves: bool,
+    /// When the moves to these connections are late, in ascending order.
+    pub moves_due: VecDeque<(u64, ConnectionId)>,
     /// Leader: the questions of learners about sessions, until these moves are applied.
     revalidations: VecDeque<(Zxid, Revalidation)>,
     pub submitted: SubmittedRequests,
@@ -70,7 +72,7 @@ pub(super) struct RoleState {
     /// Clients whose session the leader does not know, until a `sync` confirms that it still leads.
     /// The key is the token of the `sync`.
     rejecting: HashMap<u64, Rejecting>,
-    /// Connections whose `sync` was answered, so that later requests can continue.
+    /// Connections whose `sync` was confirmed, so that later requests can continue.
     released: Vec<Arc<Connection>>,
     /// When active sessions were last reported to the leader.
     touches_sent_ms: u64,
@@ -285,7 +287,7 @@ impl Replica {
         self.process_held(effects);
     }
 
-    /// Processes requests that waited for a `sync` that is answered now.
+    /// Processes requests that waited for a `sync` that is confirmed now.
     pub(super) fn process_held(&mut self, effects: &mut Effects) {
         while let Some(connection) = self.role_state.released.pop() {
             let held = self.role_state.submitted.take_held(connection.id);
@@ -360,7 +362,8 @@ impl Replica {
             submitted.push(connection.id, refused);
             return;
         };
-        let token = submitted.push_sync(connection.id, origin, record);
+        let token = self.sync_token(connection);
+        self.role_state.submitted.push_sync(connection.id, origin, record, token);
         effects.zab.push(zab::Event::Sync { token });
     }
 
@@ -697,9 +700,16 @@ impl Replica {
         } else if let Some(rejecting) = role_state.rejecting.remove(&token) {
             let Rejecting { connection, session_id, read_only } = rejecting;
             self.reject_session(connection, session_id, read_only, NO_SESSION, effects);
-        } else if let Some(connection) = role_state.submitted.confirm(token) {
-            self.answer_turns(connection, effects);
-            self.process_held(effects);
+        } else {
+            match role_state.submitted.take_sync(token) {
+                Some(SyncFor::Request(connection)) => {
+                    role_state.released.extend(role_state.submitted.confirm(connection));
+                    self.answer_turns(connection, effects);
+                    self.process_held(effects);
+                }
+                Some(SyncFor::Move(connection)) => self.answer_before_move(connection, effects),
+                None => {}
+            }
         }
     }
 
@@ -707,6 +717,7 @@ impl Replica {
     pub(super) fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
         let turn = self.role_state.submitted.take_turn(connection)?;
         if let Turn::Synced(origin, _) = &turn {
+            origin.connection.outbox().is_settled = true;
             self.role_state.released.push(Arc::clone(&origin.connection));
         }
         Some(turn)

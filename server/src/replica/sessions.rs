@@ -1,6 +1,7 @@
 //! Creating, resuming, expiring and closing sessions.
 
 pub(super) mod moves;
+mod syncs;
 
 use std::sync::Arc;
 

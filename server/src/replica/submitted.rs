@@ -1,7 +1,7 @@
 //! The requests of this replica's clients that wait for an answer, in order for each connection:
 //! those that become transactions, and those that wait for an earlier `sync`. No I/O.
 //!
-//! A request waits until the `sync` before it is answered: a write could otherwise be applied
+//! A request waits until the `sync` before it is confirmed: a write could otherwise be applied
 //! first, and a read between the two would see the write that it precedes.
 
 use std::collections::VecDeque;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use znodefs::{ErrorCode, SessionId};
 
+use super::sessions::moves::MOVE;
 use crate::shared::connection::{Connection, ConnectionId, Identities};
 use crate::shared::core_event::WriteRequest;
 
@@ -29,13 +30,40 @@ impl Origin {
 }
 
 /// A client whose connect request is not answered yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct NewClient {
     pub connection: Arc<Connection>,
     pub session_id: SessionId,
     pub timeout_ms: u64,
     /// The read-only flag of its connect request, if the request had one.
     pub read_only: Option<bool>,
+}
+
+/// The move of a session to a connection, until its transaction is applied.
+#[derive(Debug)]
+pub(super) struct Move {
+    pub client: NewClient,
+    pub stage: MoveStage,
+}
+
+/// What waits for the transaction of a move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MoveStage {
+    /// The reply to the connect request.
+    Unanswered,
+    /// All requests but pings.
+    Gated,
+    /// Only writes, which follow it in the log.
+    Open,
+}
+
+/// The purpose of a `sync`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SyncFor {
+    /// The request of this connection.
+    Request(ConnectionId),
+    /// The reply to the connect request of this connection, before its move is applied.
+    Move(ConnectionId),
 }
 
 /// A client that waits for a transaction.
@@ -46,7 +74,7 @@ pub(super) enum WaitingClient {
     /// The transaction that opens its session.
     ForSession(NewClient),
     /// The transaction that moves its session to this connection.
-    ForMove(NewClient),
+    ForMove(Move),
     /// The transaction that makes its local session one of the ensemble. The client gets no reply.
     Upgrade(Arc<Connection>),
 }
@@ -87,7 +115,8 @@ pub(super) enum Turn {
 #[derive(Debug, Default)]
 struct ConnectionQueue {
     submissions: VecDeque<Submission>,
-    /// Whether a `sync` is pending. There is never more than one.
+    moving: Option<Move>,
+    /// Whether a `sync` is unconfirmed. There is never more than one.
     syncs: bool,
     /// The identities that were last sent to the leader.
     identities_sent: Option<Identities>,
@@ -96,8 +125,8 @@ struct ConnectionQueue {
 #[derive(Debug, Default)]
 pub(super) struct SubmittedRequests {
     queues: HashMap<ConnectionId, ConnectionQueue>,
-    /// The connection of each pending `sync`, by token.
-    syncs: HashMap<u64, ConnectionId>,
+    /// The pending syncs by token, oldest first. Those of a session share a token.
+    syncs: HashMap<u64, VecDeque<SyncFor>>,
     last_token: u64,
 }
 
@@ -107,19 +136,50 @@ impl SubmittedRequests {
         self.queues.entry(connection).or_default().submissions.push_back(submission);
     }
 
-    /// Appends a `sync` to the queue of a connection and returns its token.
+    /// Appends a `sync` to the queue of a connection.
     pub(crate) fn push_sync(
         &mut self,
         connection: ConnectionId,
         origin: Origin,
         record: Bytes,
-    ) -> u64 {
+        token: u64,
+    ) {
         let queue = self.queues.entry(connection).or_default();
         queue.submissions.push_back(Submission::Sync { origin, record, confirmed: false });
         queue.syncs = true;
-        let token = self.next_token();
-        self.syncs.insert(token, connection);
-        token
+        self.expect_sync(token, SyncFor::Request(connection));
+    }
+
+    /// Records the purpose of a `sync` that is sent to the leader.
+    pub(crate) fn expect_sync(&mut self, token: u64, purpose: SyncFor) {
+        self.syncs.entry(token).or_default().push_back(purpose);
+    }
+
+    /// Takes the purpose of a completed `sync`.
+    pub(crate) fn take_sync(&mut self, token: u64) -> Option<SyncFor> {
+        let waiting = self.syncs.get_mut(&token)?;
+        let purpose = waiting.pop_front();
+        if waiting.is_empty() {
+            self.syncs.remove(&token);
+        }
+        purpose
+    }
+
+    /// Records that a client waits for the move of its session.
+    pub(crate) fn begin_move(&mut self, client: NewClient) {
+        let queue = self.queues.entry(client.connection.id).or_default();
+        queue.moving = Some(Move { client, stage: MoveStage::Unanswered });
+    }
+
+    /// Returns whether the move to a connection is not applied yet.
+    pub(crate) fn is_moving(&self, connection: ConnectionId) -> bool {
+        self.queues.get(&connection).is_some_and(|queue| queue.moving.is_some())
+    }
+
+    /// Returns the move to a connection whose connect request is not answered yet.
+    pub(crate) fn unanswered_move(&mut self, connection: ConnectionId) -> Option<&mut Move> {
+        let moving = self.queues.get_mut(&connection)?.moving.as_mut();
+        moving.filter(|moving| moving.stage == MoveStage::Unanswered)
     }
 
     /// Returns the identities to send with the next request of a connection, or `None` if the
@@ -147,16 +207,15 @@ impl SubmittedRequests {
         self.queues.get(&connection).is_some_and(|queue| queue.syncs)
     }
 
-    /// Marks a `sync` as completed and returns its connection.
-    pub(crate) fn confirm(&mut self, token: u64) -> Option<ConnectionId> {
-        let connection = self.syncs.remove(&token)?;
+    /// Marks the `sync` of a connection as completed, and returns the connection.
+    pub(crate) fn confirm(&mut self, connection: ConnectionId) -> Option<Arc<Connection>> {
         let queue = self.queues.get_mut(&connection)?;
-        for submission in &mut queue.submissions {
-            if let Submission::Sync { confirmed, .. } = submission {
-                *confirmed = true;
-            }
-        }
-        Some(connection)
+        queue.syncs = false;
+        queue.submissions.iter_mut().rev().find_map(|submission| {
+            let Submission::Sync { origin, confirmed, .. } = submission else { return None };
+            *confirmed = true;
+            Some(Arc::clone(&origin.connection))
+        })
     }
 
     /// Takes the client that waits for the transaction of request `xid`, or 0 for a new session.
@@ -168,12 +227,14 @@ impl SubmittedRequests {
         xid: i32,
     ) -> Option<WaitingClient> {
         let queue = self.queues.get_mut(&connection)?;
+        if queue.moving.is_some() {
+            let is_own = |moving: &mut Move| xid == MOVE && moving.client.session_id == session_id;
+            return queue.moving.take_if(is_own).map(WaitingClient::ForMove);
+        }
         let submission = queue.submissions.pop_front_if(|submission| match submission {
             Submission::Write(WaitingClient::ForTxn(origin)) => origin.request.request.xid == xid,
             // The number of the connection may be from before a restart of this replica.
-            Submission::Write(WaitingClient::ForSession(new) | WaitingClient::ForMove(new)) => {
-                new.session_id == session_id
-            }
+            Submission::Write(WaitingClient::ForSession(new)) => new.session_id == session_id,
             Submission::Write(_) => true,
             _ => false,
         });
@@ -186,16 +247,16 @@ impl SubmittedRequests {
     /// Takes the next request of a connection that can be answered without a transaction.
     pub(crate) fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
         let queue = self.queues.get_mut(&connection)?;
+        if queue.moving.as_ref().is_some_and(|moving| moving.stage == MoveStage::Gated) {
+            return None;
+        }
         let submission = queue.submissions.pop_front_if(|submission| match submission {
             Submission::Sync { confirmed, .. } => *confirmed,
             Submission::Answered(..) | Submission::Refused(..) | Submission::CloseLocal(_) => true,
             Submission::Write(_) | Submission::Held(_) => false,
         });
         match submission? {
-            Submission::Sync { origin, record, .. } => {
-                queue.syncs = false;
-                Some(Turn::Synced(origin, record))
-            }
+            Submission::Sync { origin, record, .. } => Some(Turn::Synced(origin, record)),
             Submission::Answered(origin, record) => Some(Turn::Answered(origin, record)),
             Submission::Refused(origin, error) => Some(Turn::Refused(origin, error)),
             Submission::CloseLocal(origin) => Some(Turn::CloseLocal(origin)),
@@ -203,15 +264,16 @@ impl SubmittedRequests {
         }
     }
 
-    /// Takes the requests that waited for an answered `sync`.
+    /// Takes the requests that waited for a confirmed `sync`.
     pub(crate) fn take_held(&mut self, connection: ConnectionId) -> Vec<WriteRequest> {
         let Some(queue) = self.queues.get_mut(&connection) else { return Vec::new() };
         let mut held = Vec::new();
-        while !queue.syncs && matches!(queue.submissions.front(), Some(Submission::Held(_))) {
-            if let Some(Submission::Held(request)) = queue.submissions.pop_front() {
-                held.push(request);
-            }
+        let is_released =
+            |last: &mut Submission| !queue.syncs && matches!(last, Submission::Held(_));
+        while let Some(Submission::Held(request)) = queue.submissions.pop_back_if(is_released) {
+            held.push(request);
         }
+        held.reverse();
         held
     }
 
@@ -222,6 +284,7 @@ impl SubmittedRequests {
         self.syncs.clear();
         for queue in self.queues.values_mut() {
             queue.syncs = false;
+            without_session.extend(queue.moving.take().map(|moving| moving.client.connection));
             let waiting = std::mem::take(&mut queue.submissions);
             queue.submissions = waiting
                 .into_iter()
@@ -229,9 +292,7 @@ impl SubmittedRequests {
                     Submission::Write(WaitingClient::ForTxn(origin)) => {
                         Some(Submission::Refused(origin, ErrorCode::SystemError))
                     }
-                    Submission::Write(
-                        WaitingClient::ForSession(new) | WaitingClient::ForMove(new),
-                    ) => {
+                    Submission::Write(WaitingClient::ForSession(new)) => {
                         without_session.push(new.connection);
                         None
                     }
@@ -285,6 +346,7 @@ impl SubmittedRequests {
     ) -> (Vec<WriteRequest>, Vec<WriteRequest>) {
         let (mut lost, mut unsent) = (Vec::new(), Vec::new());
         let Some(queue) = self.queues.get_mut(&connection) else { return (lost, unsent) };
+        queue.syncs = false;
         queue.submissions.retain_mut(|submission| {
             match submission {
                 Submission::Write(WaitingClient::ForTxn(origin)) => {
@@ -338,22 +400,24 @@ mod tests {
     }
 
     #[test]
-    fn requests_after_a_sync_wait_until_it_is_answered() {
+    fn requests_after_a_sync_wait_until_it_is_confirmed() {
         let mut submitted = SubmittedRequests::default();
         submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(1))));
-        let token = submitted.push_sync(CONNECTION, origin(2), Bytes::new());
+        submitted.push_sync(CONNECTION, origin(2), Bytes::new(), 9);
         assert!(submitted.is_held(CONNECTION));
         submitted.push(CONNECTION, held(3));
-        assert_eq!(submitted.confirm(token), Some(CONNECTION));
-        assert!(submitted.take_turn(CONNECTION).is_none(), "the write comes first");
         assert!(submitted.take_held(CONNECTION).is_empty());
+        assert_eq!(submitted.take_sync(9), Some(SyncFor::Request(CONNECTION)));
+        assert!(submitted.confirm(CONNECTION).is_some());
+        assert_eq!(submitted.take_held(CONNECTION).len(), 1);
+        assert!(submitted.take_turn(CONNECTION).is_none(), "the write comes first");
+
         assert!(
             submitted.take_write(CONNECTION, SESSION, 7).is_none(),
             "another request's transaction"
         );
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
         assert!(matches!(submitted.take_turn(CONNECTION), Some(Turn::Synced(..))));
-        assert_eq!(submitted.take_held(CONNECTION).len(), 1);
         assert!(!submitted.is_held(CONNECTION));
     }
 
@@ -379,7 +443,7 @@ mod tests {
         for xid in [1, 2] {
             submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(xid))));
         }
-        submitted.push_sync(CONNECTION, origin(3), Bytes::new());
+        submitted.push_sync(CONNECTION, origin(3), Bytes::new(), 9);
         submitted.push(CONNECTION, held(4));
         submitted.push(ConnectionId(2), held(1));
         assert_eq!(submitted.leave_leader(|connection| connection == CONNECTION), 1);
@@ -396,10 +460,10 @@ mod tests {
     fn removing_a_connection_discards_its_pending_requests() {
         let mut submitted = SubmittedRequests::default();
         submitted.push(CONNECTION, Submission::Write(WaitingClient::ForTxn(origin(1))));
-        let token = submitted.push_sync(CONNECTION, origin(2), Bytes::new());
+        submitted.push_sync(CONNECTION, origin(2), Bytes::new(), 9);
         submitted.push(CONNECTION, held(3));
         assert_eq!(submitted.remove(CONNECTION), 3);
-        assert_eq!(submitted.confirm(token), None);
+        assert!(submitted.confirm(CONNECTION).is_none());
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_none());
     }
 }

@@ -147,6 +147,8 @@ pub struct Outbox {
     pub timeout_ms: u64,
     /// Whether it is a local session in read-only mode.
     pub read_only: bool,
+    /// Whether no write of an earlier connection of the session can still take effect.
+    pub(crate) is_settled: bool,
     /// Whether the client uses TLS.
     pub uses_tls: bool,
     /// With `ssl.roles`, the ID of the client's key, until its session takes it.
@@ -223,6 +225,7 @@ impl Connection {
                 session_id: SessionId(0),
                 timeout_ms: 0,
                 read_only: false,
+                is_settled: false,
                 uses_tls: false,
                 key: None,
                 deletions: Deletions::default(),

@@ -161,6 +161,7 @@ impl<T> ClientSession<T> {
                 Err(reason) => return self.fail_malformed(request, &reason.to_string(), handler),
             },
         };
+        self.is_settled |= request.op_code == OpCode::Sync && result.is_ok() && !self.is_read_only;
         self.update_watches(&request, &result);
         if request.op_code == OpCode::CheckWatches
             && let Some(path) = request.with_server_path(filter_request)

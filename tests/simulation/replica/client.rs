@@ -50,6 +50,9 @@ pub struct Link {
     /// When data was last received and sent.
     pub heard: u64,
     pub sent: u64,
+    pub pinged: u64,
+    /// The last request of earlier connections, until a reply shows that the move is committed.
+    pub moving: Option<i32>,
     pub asked: VecDeque<PendingRequest>,
 }
 
@@ -63,6 +66,8 @@ pub struct Client {
     /// Whether the client only watches the whole tree.
     pub watches_all: bool,
     pub next_xid: i32,
+    /// The number of writes without a reply that may still take effect.
+    pub open_writes: usize,
     /// Whether it accepts read-only service without a quorum.
     pub may_be_read_only: bool,
     /// Its session with a member without a quorum.
@@ -87,6 +92,7 @@ impl Client {
             watches: Watches::default(),
             watches_all: number % 4 == 3,
             next_xid: 1,
+            open_writes: 0,
             may_be_read_only,
             local: None,
             seen_alone: Zxid::ZERO,
@@ -137,7 +143,11 @@ impl World {
             let reason = "requests without a quorum have no effect";
             self.invariants.requests.forbid(alone.session_id, number, reason);
         }
-        link.asked.push_back(PendingRequest { xid: number, ask, floor });
+        state.open_writes += usize::from(ask.is_write());
+        if ask == ClientRequest::Ping {
+            link.pinged = now;
+        }
+        link.asked.push_back(PendingRequest { xid: number, ask, floor, sent_us: now });
         link.sent = now;
         self.counts.requests += 1;
         self.transmit(participant, connection, Wire::Message(bytes));
@@ -216,7 +226,7 @@ impl World {
             }
         } else if now - link.heard > timeout_us * 2 / 3 {
             self.drop_link(client);
-        } else if now - link.sent > timeout_us / 4 {
+        } else if now - link.sent.min(link.heard.max(link.pinged)) > timeout_us / 4 {
             self.ask(client, ClientRequest::Ping);
         }
         if self.is_alone(client) {
@@ -281,6 +291,8 @@ impl World {
             floor,
             heard: now,
             sent: now,
+            pinged: now,
+            moving: None,
             asked: VecDeque::new(),
         });
         if offer == Offer::Session {
@@ -295,7 +307,13 @@ impl World {
             read_only,
         };
         let mut out = BytesMut::new();
-        put_frame(&mut out, |out| request.encode(out));
+        put_frame(&mut out, |out| {
+            request.encode(out);
+            // The other clients are those of ZooKeeper.
+            if client.is_multiple_of(2) && read_only.is_some() && state.open_writes == 0 {
+                out.extend_from_slice(&[ConnectRequest::SETTLED]);
+            }
+        });
         self.log.note(now, || format!("client {client} connects to node {node}"));
         let participant = self.participant(client);
         self.transmit(participant, number, Wire::Message(out.to_vec()));
@@ -330,6 +348,7 @@ impl World {
         let server = link.map(|link| link.end(Side::Leader).node);
         let moved = server.is_some_and(|node| Some(self.nodes[node].adopted) == newest);
         state.next_xid += 1;
+        state.open_writes += 1;
         let number = state.next_xid;
         let ask =
             ClientRequest::Set { path: "/r0".to_owned(), data: "moved".to_owned(), version: -1 };

@@ -300,7 +300,10 @@ impl World {
             let outbox = served.client.connection().outbox();
             let has_waited = std::mem::replace(&mut served.has_waited, outbox.is_held());
             let wakes = has_waited && !outbox.is_held();
-            let waits = outbox.buffer.is_empty() && outbox.takes_output() && !wakes;
+            let waits = outbox.buffer.is_empty()
+                && outbox.takes_output()
+                && !wakes
+                && !outbox.front_is_local();
             self.counts.clients_kept += u64::from(wakes && outbox.takes_output());
             self.counts.clients_given_up += u64::from(wakes && !outbox.takes_output());
             drop(outbox);

@@ -133,6 +133,11 @@ impl Zab {
         self.zab.enable_keeping_clients();
     }
 
+    /// See [`zab::Zab::vouch_for_sync`].
+    pub fn vouch_for_sync(&mut self, token: u64) {
+        self.zab.vouch_for_sync(token);
+    }
+
     /// See [`zab::Zab::keeps_clients`].
     pub fn keeps_clients(&self) -> bool {
         self.zab.keeps_clients() || (!self.serves && self.overlooks_gap())

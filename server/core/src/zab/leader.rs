@@ -1,7 +1,7 @@
 //! The state of a leader, with a handler for each learner. `discovery`, `synchronization` and
 //! `broadcast` implement its phases, and `liveness` its timeouts.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 use znodefs_wire::{Epoch, Zxid};
@@ -72,7 +72,7 @@ pub(super) struct Leader {
     pub(super) ping_sequence: u64,
     /// The ping that must be answered for pending syncs.
     pub(super) confirming: Option<u64>,
-    pub(super) syncs: VecDeque<PendingSync>,
+    pub(super) syncs: Vec<PendingSync>,
     /// Number of log reads so far.
     pub(super) reads: u64,
     /// During a clean shutdown or a transfer, when to stop waiting for the last commits.
@@ -200,7 +200,7 @@ impl Leader {
             ping_at: state.now + state.settings.tick_ms / 2,
             ping_sequence: 0,
             confirming: None,
-            syncs: VecDeque::new(),
+            syncs: Vec::new(),
             reads: 0,
             retire_at: None,
             successor: None,

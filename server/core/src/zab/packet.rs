@@ -257,7 +257,8 @@ pub enum Packet {
     /// Learner: requests a sync. The leader answers after it has confirmed that it still leads and
     /// has committed all earlier proposals.
     Sync {
-        /// The learner's number for the sync.
+        /// The learner's number for the sync. If that is the ID of an open session, the leader
+        /// need not wait for proposals; versions up to 0.4 do.
         token: u64,
     },
     /// Leader: appoints its successor before it shuts down or after it lost its vote. ZooKeeper has

@@ -3,11 +3,12 @@
 //!
 //! The leader answers a sync after a quorum has answered a later ping, which proves that it still
 //! leads (ZOOKEEPER-1675), and after all earlier proposals are committed. One ping serves all
-//! pending syncs.
+//! pending syncs. A sync that the driver [vouches for](Zab::vouch_for_sync) needs no disk.
 
 use bytes::Bytes;
 use znodefs_wire::{SessionId, Zxid};
 
+use super::Zab;
 use super::effect::Effect;
 use super::event::PeerConnectionId;
 use super::follower::Follower;
@@ -21,6 +22,15 @@ pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// The number of a learner's ping that answers none. The leader counts from 1.
 const UNASKED: u64 = 0;
+
+impl Zab {
+    /// Lets the sync with this token, which must be the next event, cover only the transactions
+    /// that are committed. No client can have seen others. The driver vouches that no proposal
+    /// concerns the client that asks.
+    pub fn vouch_for_sync(&mut self, token: u64) {
+        self.state.vouched = Some(token);
+    }
+}
 
 impl Leader {
     /// Handles a forwarded request.
@@ -65,8 +75,8 @@ impl Leader {
             return Next::Stay;
         }
         let sequence = self.ping_sequence + 1;
-        let zxid = state.window.last();
-        self.syncs.push_back(PendingSync { learner, token, sequence, zxid });
+        let zxid = if state.vouched == Some(token) { state.committed } else { state.window.last() };
+        self.syncs.push(PendingSync { learner, token, sequence, zxid });
         if self.confirming.is_none() {
             self.confirm(state);
         }
@@ -123,9 +133,8 @@ impl Leader {
                 .map_or(0, |handler| handler.ponged),
         });
         let committed = state.committed;
-        while let Some(sync) =
-            self.syncs.pop_front_if(|sync| sync.sequence <= confirmed && sync.zxid <= committed)
-        {
+        let is_due = |sync: &mut PendingSync| sync.sequence <= confirmed && sync.zxid <= committed;
+        for sync in self.syncs.extract_if(.., is_due) {
             match sync.learner {
                 None => state.complete_sync(sync.token, sync.zxid),
                 Some(connection) => state.send(connection, Packet::Sync { token: sync.token }),
@@ -133,7 +142,7 @@ impl Leader {
         }
         if self.confirming.is_some_and(|sequence| sequence <= confirmed) {
             self.confirming = None;
-            if self.syncs.back().is_some_and(|sync| sync.sequence > self.ping_sequence) {
+            if self.syncs.last().is_some_and(|sync| sync.sequence > self.ping_sequence) {
                 self.confirm(state);
             }
         }

@@ -57,6 +57,8 @@ pub(super) struct ZabState {
     pub(super) was_not_reached: bool,
     /// Sessions active here since the last ping, with their timeouts.
     pub(super) touched: BTreeMap<SessionId, i32>,
+    /// The token of the next sync, if that need not wait for proposals.
+    pub(super) vouched: Option<u64>,
     /// Confirmed syncs with the zxid that must be delivered first.
     syncs: VecDeque<(Zxid, u64)>,
     /// Committed transactions were lost from the disk.
@@ -95,6 +97,7 @@ impl ZabState {
             elections: 0,
             was_not_reached: false,
             touched: BTreeMap::new(),
+            vouched: None,
             syncs: VecDeque::new(),
             incomplete: recovered.incomplete,
             initialize: recovered.initialize && !recovered.incomplete,

@@ -2,8 +2,13 @@
 //!
 //! A new leader does not know where sessions are connected. Without these transactions, a replica
 //! that [holds](crate::replica::held_clients) a connection could send a write again that its client
-//! has given up, and has found missing through another replica. A client gets its session only when
-//! the move is committed. The transaction is that of a failed request, which all versions apply.
+//! has given up, and has found missing through another replica. The transaction is that of a failed
+//! request, which all versions apply.
+//!
+//! A client gets its session when the move is applied. If the disks are slow, it gets it as soon as
+//! the leader [confirms](super::syncs) that it is open. Its pings are then answered, and its writes
+//! follow the move in the log. Its reads wait for the move, unless it has said that it has given no
+//! write up. If the move is lost in an election, the connection is closed.
 
 use std::sync::Arc;
 
@@ -14,15 +19,19 @@ use znodefs_core::request_processor::SessionOwner;
 use znodefs_core::session_tracker::LastHeard;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
+use znodefs_core::zab;
 
-use super::NO_SESSION;
+use super::{NO_SESSION, syncs};
 use crate::replica::forwarded_request::ForwardedRequest;
-use crate::replica::submitted::{NewClient, Submission, WaitingClient};
+use crate::replica::submitted::{Move, MoveStage, NewClient, SyncFor};
 use crate::replica::{Effects, Replica};
-use crate::shared::connection::Connection;
+use crate::shared::connection::{Connection, ConnectionId, Phase, UnansweredRequest};
 
 /// The opcode of the request for a move, and the xid of its transaction. Clients use it for neither.
 pub(in crate::replica) const MOVE: i32 = -16;
+
+/// How long the reply to a connect request waits for the move.
+const PATIENCE_MS: u64 = 200;
 
 /// Returns whether a transaction has moved its session.
 fn is_move(txn: &Txn) -> bool {
@@ -42,12 +51,50 @@ impl Replica {
             identities: None,
             body: (client.timeout_ms as i32).to_be_bytes().to_vec().into(),
         };
-        let connection = client.connection.id;
-        self.role_state
-            .submitted
-            .push(connection, Submission::Write(WaitingClient::ForMove(client)));
+        let due_ms = self.now.monotonic_ms + PATIENCE_MS;
+        self.role_state.moves_due.push_back((due_ms, client.connection.id));
+        self.role_state.submitted.begin_move(client);
         let database = Arc::clone(&self.database);
         self.submit(&database.tree.read(), &request, effects);
+    }
+
+    /// Asks the leader to confirm the sessions whose moves are late.
+    pub(in crate::replica) fn confirm_late_moves(&mut self, effects: &mut Effects) {
+        let (state, now_ms) = (&mut self.role_state, self.now.monotonic_ms);
+        while let Some((_, connection)) = state.moves_due.pop_front_if(|(due, _)| *due <= now_ms) {
+            let moving = state.submitted.unanswered_move(connection);
+            if let Some(token) = moving.and_then(|it| syncs::token_of(it.client.session_id)) {
+                state.submitted.expect_sync(token, SyncFor::Move(connection));
+                effects.zab.push(zab::Event::Sync { token });
+            }
+        }
+    }
+
+    /// Answers a connect request after that confirmation, which has waited for the end of a session
+    /// that is not open.
+    pub(in crate::replica) fn answer_before_move(
+        &mut self,
+        connection: ConnectionId,
+        effects: &mut Effects,
+    ) {
+        let Some(moving) = self.role_state.submitted.unanswered_move(connection) else { return };
+        let (client, database) = (moving.client.clone(), Arc::clone(&self.database));
+        let tree = database.tree.read();
+        if tree.session_timeout_ms(client.session_id).is_none() {
+            return;
+        }
+        moving.stage = MoveStage::Open;
+        let mut outbox = client.connection.outbox();
+        if !outbox.is_settled && outbox.phase == Phase::Connecting {
+            moving.stage = MoveStage::Gated;
+            outbox.push_pending(UnansweredRequest::Core {
+                xid: MOVE,
+                op_code: MOVE,
+                body_length: 0,
+            });
+        }
+        drop(outbox);
+        self.resume_session(&tree, &client, effects);
     }
 
     /// Leader: handles the request for a move.
@@ -98,9 +145,14 @@ impl Replica {
         Some(zxid)
     }
 
-    /// Closes the connection from which a transaction moves its session.
+    /// Closes the connection from which a transaction moves its session. A connection that waits
+    /// for a move is not that one, but the target of this or a later transaction.
     pub(in crate::replica) fn apply_move(&mut self, txn: &Txn) {
         if is_move(txn)
+            && self
+                .by_session
+                .get(&txn.session_id)
+                .is_some_and(|it| !self.role_state.submitted.is_moving(it.id))
             && let Some(former) = self.by_session.remove(&txn.session_id)
         {
             let to = txn.origin.server;
@@ -110,21 +162,36 @@ impl Replica {
         }
     }
 
-    /// Answers the client that has asked for a move.
+    /// Continues the connection whose move is applied.
     pub(in crate::replica) fn answer_move(
         &mut self,
         tree: &DataTree,
         txn: &Txn,
-        NewClient { connection, session_id, timeout_ms, read_only }: NewClient,
+        Move { client, stage }: Move,
         effects: &mut Effects,
     ) {
-        if !is_move(txn) {
-            return self.reject_session(connection, session_id, read_only, NO_SESSION, effects);
+        client.connection.outbox().is_settled = true;
+        match (stage, is_move(txn)) {
+            (MoveStage::Unanswered, true) => self.resume_session(tree, &client, effects),
+            (MoveStage::Unanswered, false) => {
+                let NewClient { connection, session_id, read_only, .. } = client;
+                self.reject_session(connection, session_id, read_only, NO_SESSION, effects);
+            }
+            (MoveStage::Gated, true) => {
+                client.connection.outbox().pop_core();
+                effects.wake.push(client.connection);
+            }
+            (MoveStage::Open, true) => {}
+            (_, false) => client.connection.close(),
         }
+    }
+
+    fn resume_session(&mut self, tree: &DataTree, client: &NewClient, effects: &mut Effects) {
+        let NewClient { ref connection, session_id, timeout_ms, read_only } = *client;
         debug!(client = %connection.peer, session = %session_id, "client resumed its session");
         connection.last_heard.set(self.now.monotonic_ms);
-        self.track_unless_moved_on(tree, session_id, timeout_ms, &connection);
-        self.establish(&connection, session_id, timeout_ms, read_only, effects);
+        self.track_unless_moved_on(tree, session_id, timeout_ms, connection);
+        self.establish(connection, session_id, timeout_ms, read_only, effects);
     }
 
     /// Leader: lets a connection renew its session, unless a later move has set another timeout.

@@ -16,6 +16,9 @@ use crate::replica::world::World;
 
 const FRAME_LENGTH_MAX: usize = 4 << 20;
 
+/// A session that is resumed within this time has waited for its move, in microseconds.
+const MOVE_AWAITED_US: u64 = 190_000;
+
 impl World {
     /// Receives data on a client's connection.
     pub fn client_receives(&mut self, client: usize, connection: usize, bytes: &[u8]) {
@@ -156,16 +159,24 @@ impl World {
             return violation("a closed session cannot be resumed", detail);
         }
         self.invariants.sessions.negotiated(response.session_id, timeout_ms);
-        if moved {
-            self.counts.sessions_moved += 1;
-            if self.plan.logs_all_moves() {
-                let xid = self.clients[client].next_xid;
-                self.invariants.requests.give_up(response.session_id, xid);
-            }
+        self.counts.sessions_moved += u64::from(moved);
+        self.continue_session(client, response.session_id, moved);
+        Ok(())
+    }
+
+    /// Notes from when on the earlier connections of a session have no effect, and uses both.
+    fn continue_session(&mut self, client: usize, session_id: SessionId, moved: bool) {
+        let state = &mut self.clients[client];
+        let Some(link) = &mut state.link else { return };
+        let is_committed = self.agenda.now() - link.since < MOVE_AWAITED_US;
+        link.moving = (moved && self.plan.logs_all_moves()).then_some(state.next_xid);
+        if let Some(xid) = link.moving.take_if(|_| is_committed) {
+            self.invariants.requests.give_up(session_id, xid);
         }
         self.set_watches_again(client);
-        self.use_former_link(client);
-        Ok(())
+        if is_committed {
+            self.use_former_link(client);
+        }
     }
 
     /// Returns whether there was no disturbance for this time in microseconds.
@@ -224,9 +235,24 @@ impl World {
             error => Err(error),
         };
         self.log.answered(self.agenda.now(), client, &asked, header.zxid, &answer);
+        self.settle_writes(client, &asked);
         match self.is_alone(client) {
             true => self.answered_alone(client, &asked, header.zxid, &answer),
             false => self.answered(client, &asked, header.zxid, &answer),
+        }
+    }
+
+    /// Records what a reply says about the client's other writes, and about its session.
+    fn settle_writes(&mut self, client: usize, asked: &PendingRequest) {
+        let state = &mut self.clients[client];
+        let (Some(link), Some(session)) = (&mut state.link, &state.session) else { return };
+        state.open_writes -= usize::from(asked.ask.is_write());
+        if let Some(xid) = link.moving.take_if(|_| asked.ask != ClientRequest::Ping) {
+            self.invariants.requests.give_up(session.id, xid);
+        }
+        if asked.ask == ClientRequest::Sync && link.alone.is_none() {
+            state.open_writes = link.asked.iter().filter(|later| later.ask.is_write()).count();
+            self.invariants.sessions.confirmed(session.id, asked.sent_us);
         }
     }
 

@@ -74,6 +74,7 @@ pub struct PendingRequest {
     pub ask: ClientRequest,
     /// The newest state that any client had seen when it was sent.
     pub floor: Zxid,
+    pub sent_us: u64,
 }
 
 impl ClientRequest {

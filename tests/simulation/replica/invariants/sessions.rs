@@ -19,6 +19,10 @@ pub const DRIFT_PER_MILLE: u64 = 45;
 #[derive(Clone, Debug, Default)]
 pub struct Life {
     pub closed: Option<Zxid>,
+    /// When its expiry was proposed, in microseconds.
+    pub expired_us: Option<u64>,
+    /// When its last answered `sync` was sent, in microseconds.
+    confirmed_us: u64,
     /// The timeout granted by the request processor in milliseconds.
     pub timeout_ms: u64,
     /// When a serving member last heard from the client, in microseconds, newest last.
@@ -73,6 +77,13 @@ impl Sessions {
         }
     }
 
+    /// Records the reply to a `sync`, on which the lease of a lock holder rests.
+    pub fn confirmed(&mut self, session_id: SessionId, sent_us: u64) {
+        if let Some(life) = self.lives.get_mut(&session_id) {
+            life.confirmed_us = sent_us;
+        }
+    }
+
     /// Records the negotiated timeout.
     pub fn negotiated(&mut self, session_id: SessionId, timeout_ms: u64) {
         if let Some(life) = self.lives.get_mut(&session_id) {
@@ -113,6 +124,11 @@ impl Sessions {
                     return Ok(());
                 }
                 self.expired += 1;
+                life.expired_us = Some(proposed_us);
+                if proposed_us < life.confirmed_us {
+                    let detail = format!("{} ends at {}", txn.session_id, txn.zxid);
+                    return violation("a sync confirms no session that is expiring", detail);
+                }
                 self.check_expiry(txn, proposed_us, disturbed_us)
             }
             _ => Ok(()),

@@ -1,0 +1,44 @@
+//! Lets a `sync` prove a session without a disk, so that lock holders outlast slow ones.
+//!
+//! A `sync` must cover everything that any client has seen, and that is committed. Of the
+//! proposals, only three kinds concern the client that asks:
+//!
+//! | proposal | how the `sync` waits for it |
+//! |---|---|
+//! | a write on the same connection | replies keep the order of the requests |
+//! | a write on an earlier connection | its token is a serial number |
+//! | the end of its session | the leader finds no open session for its token |
+//!
+//! Otherwise its token is the ID of its session, and the leader does not wait for proposals.
+
+use znodefs::SessionId;
+
+use crate::replica::Replica;
+use crate::shared::connection::Connection;
+
+/// Serial numbers stay below this. The ID of a session begins with its replica and the time.
+const SESSION_TOKEN_MIN: u64 = 1 << 48;
+
+/// Returns the token that names a session, unless it could be taken for a serial number.
+pub(super) fn token_of(session_id: SessionId) -> Option<u64> {
+    Some(session_id.0.cast_unsigned()).filter(|token| *token >= SESSION_TOKEN_MIN)
+}
+
+impl Replica {
+    /// Returns the token for a client's `sync`.
+    pub(in crate::replica) fn sync_token(&mut self, connection: &Connection) -> u64 {
+        let outbox = connection.outbox();
+        let token = token_of(outbox.session_id).filter(|_| outbox.is_settled);
+        token.unwrap_or_else(|| self.role_state.submitted.next_token())
+    }
+
+    /// Leader: renews the session that the token of a `sync` names. Returns false unless it is open.
+    pub(crate) fn renew_for_sync(&mut self, token: u64) -> bool {
+        let session_id = SessionId(token.cast_signed());
+        let is_open = token >= SESSION_TOKEN_MIN && self.sessions.is_open(session_id);
+        if is_open {
+            self.sessions.touch(session_id, self.now.monotonic_ms);
+        }
+        is_open
+    }
+}
