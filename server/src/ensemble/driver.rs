@@ -40,6 +40,9 @@ use waiting::WaitingReport;
 /// Time limit for handing over the leadership at shutdown.
 const RETIRE_LIMIT_MS: u64 = 1_000;
 
+/// The syncs that a member needs to join a new leader.
+const ELECTION_SYNCS: u64 = 2;
+
 /// The number of clients to which a turn sends itself if no requests are outstanding. Otherwise the
 /// tasks of the connections send in parallel.
 const DIRECT_SENDS_MAX: usize = 4;
@@ -189,6 +192,10 @@ impl Driver {
         }
         if self.zab.deadline().is_some_and(|due| due <= self.running.now_ms()) {
             self.step(zab::Event::Tick)?;
+        }
+        let election_ms = ELECTION_SYNCS * self.zab.disk_silence_ms(self.running.now_ms());
+        if !self.zab.is_serving() && election_ms > self.shared.config.limits.hold_ms {
+            self.replica.disconnect_held_clients("the disk is too slow for quorum.holdClients");
         }
         self.replica.tick(self.now, &mut self.effects);
         self.retired |= self.stop_by_ms.is_some_and(|by| by <= self.now.monotonic_ms);

@@ -82,6 +82,11 @@ impl Zab {
         self.leave_ensemble(Role::Stalled, "the disk has not responded within syncLimit")
     }
 
+    /// Returns for how long the disk has had work without completing any.
+    pub fn disk_silence_ms(&self, now_ms: u64) -> u64 {
+        self.disk_silent_since.map_or(0, |since| now_ms.saturating_sub(since))
+    }
+
     /// Returns whether the replica has left the ensemble because its disk does not respond.
     pub fn is_stalled(&self) -> bool {
         matches!(self.role, Role::Stalled)
