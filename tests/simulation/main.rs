@@ -93,6 +93,7 @@ fn invariants_hold_while_members_fail_more_often_than_clients_write() {
         total.pauses_of_all,
         total.partial_partitions,
         total.episodes_judged,
+        total.bad_disks_judged,
     ];
     assert!(!tried.contains(&0), "{total:#?}");
 }

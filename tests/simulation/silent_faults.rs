@@ -149,3 +149,43 @@ fn members_that_are_paused_busy_or_behind_slow_links_keep_their_leader() {
         assert_eq!(world.leader(), Some(leader));
     }
 }
+
+#[test]
+fn a_follower_whose_disk_hangs_delays_an_election_by_half_a_second() {
+    let ends: [fn(&mut World, usize); 2] =
+        [World::shut_down, |world, leader| world.nodes[leader].paused_until = u64::MAX];
+    for seed in 0..SEEDS {
+        for (end, limit_ms) in ends.into_iter().zip([1_000, 2_000]) {
+            let (mut world, leader) = start(seed, 5);
+            let best = if leader == 4 { 3 } else { 4 };
+            world.nodes[best].disk_hangs_until = u64::MAX;
+            end(&mut world, leader);
+            within(limit_ms, &mut world, |world| is_replaced(world, leader));
+        }
+    }
+}
+
+#[test]
+fn a_member_that_is_ahead_of_its_disk_survives_a_full_disk_or_a_power_failure() {
+    for seed in 0..SEEDS {
+        let (mut world, _) = start(seed, 3);
+        let node = seed as usize % 3;
+        world.nodes[node].disk_hangs_until = u64::MAX;
+        within(14_000, &mut world, |world| {
+            let zab = world.nodes[node].process.as_ref().expect("it runs").driver.zab();
+            zab.delivered().0 > zab.durable().0 + 10
+        });
+        world.nodes[node].disk_hangs_until = 0;
+        if seed % 2 == 0 {
+            world.end_process(node, true);
+            world.start(node);
+        } else {
+            world.nodes[node].disk_fails = true;
+            world.nodes[node].log_disk.set_capacity(Some(0));
+            world.run_until(world.agenda.now() + 500_000);
+            world.make_room(node);
+        }
+        let last = world.invariants.order.last();
+        within(3_000, &mut world, |world| serves(world, node) && world.nodes[node].durable >= last);
+    }
+}

@@ -1,6 +1,7 @@
 //! Faults of processes and the network: crashes, restarts, partitions, pauses, broken connections
 //! and clock jumps.
 
+pub mod bad_disks;
 pub mod damage;
 pub mod elections;
 pub mod episodes;

@@ -85,6 +85,7 @@ counts!(
     pauses_of_all,
     partial_partitions,
     episodes_judged,
+    bad_disks_judged,
     elections,
     leaders,
     truncations,

@@ -8,6 +8,7 @@ use znodefs_server::harness::{CoreEvent, LogReading};
 
 use super::client::Client;
 use super::clock::NodeClock;
+use super::faults::bad_disks::Progress;
 use super::faults::episodes::Episode;
 use super::faults::slowness::Syncing;
 use super::invariants::Invariants;
@@ -111,6 +112,8 @@ pub enum Happening {
     Fault,
     /// A step in a run with one fault at a time.
     Episode(Episode),
+    /// A look at the service while disks are bad.
+    Progress(Box<Progress>),
     /// A fault during a reconfiguration that this node has in its log, or while it takes over.
     Interrupt {
         node: usize,
@@ -314,6 +317,7 @@ impl World {
             Happening::Heartbeat { node, life } => self.send_heartbeat(node, life),
             Happening::Receiving { connection, to } => self.receive_part(connection, to),
             Happening::Episode(step) => self.continue_episode(step),
+            Happening::Progress(progress) => self.check_progress(progress),
             Happening::Snapshot { node, life } => self.snapshot_steps(node, life),
             Happening::Stream { node, life, connection } => {
                 self.stream_steps(node, life, connection);

@@ -4,6 +4,8 @@
 //! - No election happens without a cause. The only cause is a leader that has failed or has lost
 //!   its connections to a quorum.
 //! - A connected majority serves in bounded time, while the fault lasts.
+//!
+//! A third of the episodes combine [bad disks](super::bad_disks) with another fault.
 
 use crate::replica::invariants::violation;
 use crate::replica::world::{Happening, World};
@@ -39,6 +41,7 @@ impl World {
         let (delay, next) = match step {
             Episode::Recover { until } => self.recover(until),
             Episode::Begin if !self.count_fault() => return,
+            Episode::Begin if self.fault_random.one_in(3) => (self.begin_bad_disks(), Episode::End),
             Episode::Begin => (self.begin_episode(), Episode::Judge),
             Episode::Judge => {
                 self.check_service();
@@ -46,7 +49,7 @@ impl World {
             }
             Episode::End => {
                 // A slow sync that has begun would add to the next fault.
-                let last_sync_us = self.nodes[0].slowness_us;
+                let last_sync_us = self.nodes.iter().map(|one| one.slowness_us).max().unwrap_or(0);
                 (last_sync_us, Episode::Recover { until: self.end_episode() + last_sync_us })
             }
         };
@@ -64,7 +67,7 @@ impl World {
         }
     }
 
-    fn serves(&self, node: usize) -> bool {
+    pub(super) fn serves(&self, node: usize) -> bool {
         self.nodes[node].process.as_ref().is_some_and(|process| process.serving)
     }
 
@@ -135,7 +138,7 @@ impl World {
     }
 
     /// Ends a process until the end of the episode.
-    fn kill(&mut self, node: usize) {
+    pub(super) fn kill(&mut self, node: usize) {
         self.counts.crashes += 1;
         self.log.fault(self.agenda.now(), || format!("node {node} is killed"));
         self.end_process(node, false);
@@ -174,6 +177,7 @@ impl World {
         self.free_all_ways();
         for node in 0..self.nodes.len() {
             self.nodes[node].slowness_us = 0;
+            self.nodes[node].disk_hangs_until = 0;
             self.nodes[node].port_blocked_until = 0;
             self.start(node);
         }
