@@ -2,6 +2,7 @@
 //! core. No I/O: a task or the simulator reads and writes the data.
 
 mod long_listing;
+mod pings;
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,8 +12,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::MutexGuard;
 use rustls::pki_types::CertificateDer;
-use znodefs::OpCode;
-use znodefs::wire::{ConnectRequest, RequestHeader, WireError, take_frame, xid};
+use znodefs::wire::{ConnectRequest, RequestHeader, WireError, take_frame};
 use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX};
 
@@ -37,9 +37,6 @@ const REMOVED_WATCHES_MAX: usize = 1000;
 const IDLE_INPUT_MAX: usize = 128 << 10;
 /// The largest output buffer kept by an idle connection.
 const IDLE_OUTPUT_MAX: usize = 16 << 10;
-
-/// How long requests must have been pending before the reply to a ping overtakes theirs.
-const PING_OVERTAKES_MS: u64 = 500;
 
 /// The reason why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -237,6 +234,7 @@ impl ClientConnection {
             self.needs_room = None;
             let lists = self.continue_listing();
             self.answer_deferred();
+            self.answer_waiting_pings();
             let more_input = self.take_requests()?;
             if !self.batch.is_empty() && self.needs_room.is_none() {
                 self.process_batch();
@@ -272,6 +270,7 @@ impl ClientConnection {
         let input = outbox.takes_requests() && !throttled && self.needs_room.is_none();
         let output = !self.output.is_empty();
         outbox.is_idle = input && !output;
+        let input = input || self.reads_for_pings(&outbox);
         Ok(WaitReason::For { input, output })
     }
 
@@ -391,7 +390,7 @@ impl ClientConnection {
                     outbox.note_answered(xid, op_code, tree.last_applied(), 0, now_ms);
                     answered += 1;
                 } else {
-                    queue_read(&tree, request, now_ms - self.pending_since_ms, &mut outbox);
+                    queue_read(&tree, request, &mut outbox);
                 }
                 outbox.stats.received += 1;
             }
@@ -532,14 +531,8 @@ impl ClientConnection {
     }
 }
 
-/// Queues a read that must wait for earlier requests, which have been pending for `waited_ms`. A
-/// ping does not wait for a slow disk, or its client would give the connection up.
-fn queue_read(tree: &DataTree, request: RawRequest, waited_ms: u64, outbox: &mut Outbox) {
-    let is_ping = (request.xid, request.op_code) == (xid::PING, OpCode::Ping as i32);
-    if is_ping && waited_ms >= PING_OVERTAKES_MS {
-        // A newer zxid would claim that the client has the events of watches that are not set yet.
-        return outbox.put_reply(xid::PING, outbox.stats.last_zxid, |_| Ok(()));
-    }
+/// Queues a read that must wait for earlier requests.
+fn queue_read(tree: &DataTree, request: RawRequest, outbox: &mut Outbox) {
     let reply_length =
         local_request::reply_length(tree, outbox.session_id, outbox.largest_write(), &request);
     outbox.push_pending(UnansweredRequest::Local { request, reply_length });
