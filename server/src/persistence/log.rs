@@ -215,11 +215,10 @@ impl TxnLog {
         self.last = self.durable_zxid();
     }
 
-    /// Lets the next transaction start a new segment. Called for each snapshot, so that old
-    /// segments can be purged. The pending batch must be empty.
+    /// Lets the pending or next batch start a new segment. Called for each snapshot, so that old
+    /// segments can be purged.
     pub fn roll(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
-        assert!(self.pending.is_empty(), "a segment cannot end inside a batch");
         self.end_segment();
         Ok(())
     }

@@ -137,7 +137,7 @@ impl LogHandle {
         self.send(LogCommand::Append(batch));
     }
 
-    /// Starts a new segment after everything queued. Replies with [`LogEvent::Rolled`].
+    /// Starts a new segment with the next group. Replies with [`LogEvent::Rolled`].
     pub fn roll(&self) {
         self.send(LogCommand::Roll);
     }
@@ -349,9 +349,8 @@ impl LogWorker {
                     self.report(LogEvent::Resumed { last: self.log.last_zxid() });
                 }
                 LogCommand::Roll => {
-                    self.flush()?;
                     self.log.roll()?;
-                    self.report(LogEvent::Rolled { last: self.log.last_zxid() });
+                    self.report(LogEvent::Rolled { last: self.log.durable_zxid() });
                 }
                 LogCommand::Truncate(zxid) => {
                     self.flush()?;

@@ -198,11 +198,11 @@ fn a_failed_sync_ends_the_thread_with_an_event() {
 fn requests_are_processed_in_order() {
     let running = start();
     running.append(1..=3);
+    running.expect_durable(3);
     running.handle.roll();
     running.append(4..=6);
     running.handle.truncate(zxid(4));
     running.append([5]);
-    running.expect_durable(3);
     assert!(matches!(running.next(), LogEvent::Rolled { last } if last == zxid(3)));
     running.expect_durable(6);
     assert!(matches!(running.next(), LogEvent::Truncated { last } if last == zxid(4)));
