@@ -307,7 +307,11 @@ impl Zab {
         if self.state.own_disk.deadline() <= self.state.now {
             match &mut self.role {
                 Role::Following(follower) => follower.deliver(&mut self.state),
-                _ => self.state.deliver(),
+                Role::Leading(leader) => {
+                    self.state.deliver();
+                    leader.plan_handover(&self.state);
+                }
+                _ => {}
             }
         }
         match &mut self.role {

@@ -315,7 +315,7 @@ fn a_removed_leader_with_a_slow_disk_replies_before_it_hands_over() {
     let proposed = leader.step(Event::Propose(vec![reconfiguration(2, 1, &[1, 2], &[])]));
     acknowledge(&mut leader, 1, 1);
     acknowledge(&mut leader, 2, 1);
-    leader.pass(500);
+    leader.pass(100);
     assert!(leader.zab.is_serving() && leader.zab.deadline() > Some(leader.now));
     let effects = leader.step(Event::Durable(last_ticket(&proposed).unwrap()));
     assert_eq!(delivered(&effects), [zxid(2, 1)]);
