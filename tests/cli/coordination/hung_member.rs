@@ -1,8 +1,10 @@
-//! Lock holders whose server does not answer move to another one before their lease ends.
+//! Lock holders whose server does not answer move to another one before their lease ends, and need
+//! no disk to renew it.
 
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Ensemble, Proxy, SlowDisks, WireClient};
 
@@ -13,7 +15,11 @@ const SESSION: Duration = Duration::from_secs(12);
 
 /// Starts `znode lock` and a recipe on a follower, lets that fail, and checks that both commands
 /// outlive their leases.
-fn holders_survive(mut ensemble: Ensemble, fail: impl FnOnce(&mut Ensemble, u8)) {
+fn holders_survive(
+    mut ensemble: Ensemble,
+    fail: impl FnOnce(&mut Ensemble, u8),
+    mend: impl FnOnce(),
+) {
     let (follower, leader) = (ensemble.follower(), ensemble.leader());
     let other = Proxy::of(&ensemble.address(leader));
     other.cut();
@@ -31,9 +37,15 @@ fn holders_survive(mut ensemble: Ensemble, fail: impl FnOnce(&mut Ensemble, u8))
     world.shells.wait_for_line("got", "lock");
     world.shells.wait_for_line("got", "recipe");
     other.mend();
+    let mut writer = WireClient::connect(&ensemble.address(leader));
+    writer.create("/unread", Some(b"value"));
     fail(&mut ensemble, follower);
-    WireClient::connect(&ensemble.address(leader)).create("/missing-on-the-follower", None);
+    writer
+        .send(&[&Request::SetData { path: "/", data: None, version: -1 }])
+        .expect("an open socket");
     pause(SESSION * 3 / 4);
+    world.sh("grep -q value $mount/unread").ok();
+    mend();
     std::fs::write(world.shells.path("end"), "").expect("a file in the test's directory");
     for holder in &mut holders {
         let status = holder.wait(SOON).expect("the command ends");
@@ -41,19 +53,29 @@ fn holders_survive(mut ensemble: Ensemble, fail: impl FnOnce(&mut Ensemble, u8))
     }
 }
 
+const HANGS: Duration = Duration::from_secs(600);
+
 const SETTINGS: &str = "syncLimit=30\n";
 
 #[test]
-fn holders_leave_a_member_whose_disk_hangs() {
+fn holders_outlast_a_member_whose_disk_hangs() {
     let disks = SlowDisks::build();
-    holders_survive(disks.start_ensemble(3, SETTINGS), |ensemble, id| {
-        disks.slow_down(ensemble.process(id), Duration::from_secs(600));
-    });
+    let fail = |ensemble: &mut Ensemble, id| disks.slow_down(ensemble.process(id), HANGS);
+    holders_survive(disks.start_ensemble(3, SETTINGS), fail, || ());
+}
+
+#[test]
+fn holders_leave_a_member_that_ends_while_all_disks_hang() {
+    let disks = SlowDisks::build();
+    let fail = |ensemble: &mut Ensemble, id| {
+        disks.slow_down_all(HANGS);
+        ensemble.kill(id);
+    };
+    holders_survive(disks.start_ensemble(3, SETTINGS), fail, || disks.mend_all());
 }
 
 #[test]
 fn holders_leave_a_member_that_is_suspended() {
-    holders_survive(Ensemble::start_with(3, 0, SETTINGS), |ensemble, id| {
-        ensemble.process(id).signal(Signal::SIGSTOP);
-    });
+    let fail = |ensemble: &mut Ensemble, id| ensemble.process(id).signal(Signal::SIGSTOP);
+    holders_survive(Ensemble::start_with(3, 0, SETTINGS), fail, || ());
 }

@@ -73,7 +73,7 @@ pub fn restart_one(replicas: &mut dyn Replicas, random: &mut Random) {
     replicas.start_again(victim);
 }
 
-/// An ensemble of three ZooKeeper servers from Debian.
+/// An ensemble of ZooKeeper servers from Debian, three by default.
 #[derive(Debug)]
 pub struct ZooKeeperEnsemble {
     ports: Vec<u16>,
@@ -90,9 +90,14 @@ impl ZooKeeperEnsemble {
 
     /// The same with more lines for every configuration file, and with this Java.
     pub fn start_with(settings: &str, java: Java) -> ZooKeeperEnsemble {
+        ZooKeeperEnsemble::start_members(3, settings, java)
+    }
+
+    /// The same with this number of members.
+    pub fn start_members(count: u8, settings: &str, java: Java) -> ZooKeeperEnsemble {
         let directory = Directory::new();
         let ports: Vec<[u16; 3]> =
-            (0..3).map(|_| [free_port(), free_port(), free_port()]).collect();
+            (0..count).map(|_| [free_port(), free_port(), free_port()]).collect();
         let lines: Vec<String> = (1..)
             .zip(&ports)
             .map(|(id, [client, quorum, election])| {
@@ -100,16 +105,16 @@ impl ZooKeeperEnsemble {
             })
             .collect();
         let lines = settings.to_string() + &lines.concat();
-        for id in 1..=3 {
+        for id in 1..=count {
             configure(&directory.subdirectory(&id.to_string()), id, &lines);
         }
         let ports = ports.into_iter().map(|[client, ..]| client).collect();
-        let processes = (0..3).map(|_| None).collect();
+        let processes = (0..count).map(|_| None).collect();
         let mut ensemble = ZooKeeperEnsemble { ports, processes, java, directory };
-        for id in 1..=3 {
+        for id in 1..=count {
             ensemble.spawn(id);
         }
-        for id in 1..=3 {
+        for id in 1..=count {
             ensemble.wait_until_serving(id);
         }
         ensemble
@@ -133,8 +138,8 @@ impl ZooKeeperEnsemble {
 
     /// Starts all members with their existing data. None may be running.
     pub fn start_all_again(&mut self) {
-        (1..=3).for_each(|id| self.spawn(id));
-        (1..=3).for_each(|id| self.wait_until_serving(id));
+        (1..=self.count()).for_each(|id| self.spawn(id));
+        (1..=self.count()).for_each(|id| self.wait_until_serving(id));
     }
 
     /// Returns the answer to a four-letter word.
@@ -163,7 +168,7 @@ impl Replicas for ZooKeeperEnsemble {
     }
 
     fn count(&self) -> u8 {
-        3
+        self.ports.len() as u8
     }
 
     fn kill(&mut self, id: u8) {
@@ -183,7 +188,7 @@ impl Replicas for ZooKeeperEnsemble {
             |id: &u8| self.word(*id, "srvr").is_some_and(|answer| answer.contains("Mode: leader"));
         let mut found = None;
         wait_until("a ZooKeeper leads", SERVICE_LIMIT, || {
-            found = (1..=3).find(leads);
+            found = (1..=self.count()).find(leads);
             found.is_some()
         });
         found.unwrap_or_default()

@@ -11,5 +11,6 @@ mod lost_write;
 mod no_quorum;
 mod reachability;
 mod read_only;
+mod slow_disks;
 mod slow_follower;
 mod steadiness;
