@@ -24,7 +24,7 @@ use run::{Failure, run};
 
 const USAGE: &str = "\
 usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
-                     [--frozen-disks] [--mutation NAME]
+                     [--frozen-disks] [--slow-disks] [--mutation NAME]
 
   --minutes N     how long to inject faults. Every two minutes the faults pause and the history is
                   checked; the first violation ends the run
@@ -34,6 +34,7 @@ usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls]
   --tls           use TLS between members
   --power-cuts    discard a member's unsynced data on kill -9, as in a power failure
   --frozen-disks  use ext4 on loop devices, and freeze it for seconds
+  --slow-disks    delay the syncs of one member or of all, during the other faults
   --mutation NAME enable a deliberate bug, which the run must detect;
                   `scripts/chaos --mutation list` lists them
 
@@ -61,6 +62,7 @@ fn plan() -> Result<Plan, String> {
             "--tls" => plan.tls = true,
             "--power-cuts" => plan.forgets = Some(SYNC_MAX),
             "--frozen-disks" => plan.freezes = true,
+            "--slow-disks" => plan.has_slow_disks = true,
             "--mutation" => {
                 let name = value()?;
                 let found = Mutation::ALL.iter().find(|mutation| mutation.name() == name);

@@ -50,7 +50,7 @@ fn assert_keeps_promises(plan: &Plan) {
 
 #[test]
 fn three_members_keep_their_guarantees_under_faults() {
-    assert_keeps_promises(&Plan::new(seed(), 3, 0, TIME));
+    assert_keeps_promises(&Plan { has_slow_disks: true, ..Plan::new(seed(), 3, 0, TIME) });
 }
 
 #[test]

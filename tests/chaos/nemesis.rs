@@ -1,6 +1,6 @@
 //! Injects faults: kills, shutdowns, pauses beyond all timeouts, partitions, filtered ports, full,
-//! frozen and lost disks, transfers of the leadership and reconfigurations. The seed determines all
-//! choices.
+//! slow, frozen and lost disks, transfers of the leadership and reconfigurations. The seed
+//! determines all choices.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use znodefs::wire::membership::parse_line;
 use znodefs_tests::deadline::{Deadline, pause};
 use znodefs_tests::network::CLIENTS;
-use znodefs_tests::{Ensemble, Random, SmallDisk};
+use znodefs_tests::{Ensemble, Random, SlowDisks, SmallDisk};
 
 use crate::members::{self, Changer};
 
@@ -32,6 +32,7 @@ pub enum Fault {
     FilteredPort,
     Transfer,
     FullDisk,
+    SlowDisk,
     FrozenDisk,
     LostDisk,
     Reconfiguration,
@@ -51,6 +52,7 @@ impl Fault {
             Fault::Transfer => "transfer of the leadership",
             Fault::Flap => "flapping link",
             Fault::FullDisk => "full disk",
+            Fault::SlowDisk => "slow disk",
             Fault::FrozenDisk => "frozen disk",
             Fault::LostDisk => "lost disk",
             Fault::Reconfiguration => "reconfiguration requested",
@@ -83,6 +85,8 @@ pub struct Nemesis {
     pub has_mutation: bool,
     /// Whether the disks can be frozen.
     pub freezes: bool,
+    /// The library that delays syncs, if the members load it.
+    pub slow_disks: Option<SlowDisks>,
     /// The error of the last member that has stopped because of a bug.
     pub complaint: Option<String>,
     /// Whether members are reconfigured in this round. Otherwise disks are lost: with only two
@@ -105,6 +109,7 @@ impl Nemesis {
             wiped: None,
             has_mutation: false,
             freezes: false,
+            slow_disks: None,
             complaint: None,
             members_change: false,
             cuts: Vec::new(),
@@ -136,6 +141,7 @@ impl Nemesis {
     /// Injects a fault. Returns an error if a member has stopped by itself.
     fn strike(&mut self, ensemble: &mut Ensemble) -> Result<(), String> {
         self.start_who_gave_up(ensemble)?;
+        self.vary_disks(ensemble);
         let id = self.someone(ensemble);
         match self.random.between(0, 29) {
             0..7 => self.change(ensemble, id),
@@ -222,6 +228,8 @@ impl Nemesis {
             }
             (Condition::Runs, 5..7) if self.full.is_none() => {
                 self.count(Fault::Stop);
+                // A member closes its log before it exits.
+                self.mend_disks();
                 ensemble.stop(id);
                 Condition::Down
             }
@@ -372,6 +380,27 @@ impl Nemesis {
         pause(Duration::from_millis(self.random.between(200, 6000)));
     }
 
+    /// Sometimes changes which disks are slow: none, all, or one that may also hang.
+    fn vary_disks(&mut self, ensemble: &mut Ensemble) {
+        if self.slow_disks.is_none() || self.random.between(0, 4) > 0 {
+            return;
+        }
+        self.mend_disks();
+        let id = self.someone(ensemble);
+        let runs = *self.condition(id) != Condition::Down;
+        let delay = Duration::from_millis(self.random.between(2, 500));
+        match (&self.slow_disks, self.random.between(0, 4)) {
+            (Some(disks), 0) => disks.slow_down_all(delay),
+            (Some(disks), 1 | 2) if runs => disks.slow_down(ensemble.process(id), delay * 10),
+            _ => return,
+        }
+        self.count(Fault::SlowDisk);
+    }
+
+    fn mend_disks(&self) {
+        self.slow_disks.iter().for_each(SlowDisks::mend_all);
+    }
+
     fn fill_or_empty(&mut self, id: u8) {
         if self.full.is_some() {
             self.make_room();
@@ -422,6 +451,7 @@ impl Nemesis {
     pub fn let_go(&mut self, ensemble: &mut Ensemble) {
         self.mend_network(ensemble);
         self.make_room();
+        self.mend_disks();
         for id in ensemble.ids() {
             self.bring_back(ensemble, id);
         }

@@ -25,6 +25,8 @@ pub struct Plan {
     pub forgets: Option<Duration>,
     /// Whether disks are also frozen, which requires loop devices.
     pub freezes: bool,
+    /// Whether syncs are also delayed, which requires a C compiler.
+    pub has_slow_disks: bool,
     /// A deliberate bug.
     pub mutation: Option<Mutation>,
 }
@@ -34,7 +36,18 @@ impl Plan {
     pub fn new(seed: u64, voters: u8, observers: u8, time: Duration) -> Plan {
         let round = Duration::from_secs(120);
         let (tls, forgets, freezes, mutation) = (false, None, false, None);
-        Plan { seed, voters, observers, time, round, tls, forgets, freezes, mutation }
+        Plan {
+            seed,
+            voters,
+            observers,
+            time,
+            round,
+            tls,
+            forgets,
+            freezes,
+            has_slow_disks: false,
+            mutation,
+        }
     }
 
     /// Returns the IDs of all members.
@@ -57,6 +70,9 @@ impl Plan {
         }
         if self.freezes {
             command += " --frozen-disks";
+        }
+        if self.has_slow_disks {
+            command += " --slow-disks";
         }
         if let Some(mutation) = self.mutation {
             command += &format!(" --mutation {}", mutation.name());

@@ -15,7 +15,9 @@ use znodefs_tests::binaries::{example, source_directory};
 use znodefs_tests::certificates::quorum_settings;
 use znodefs_tests::deadline::{Deadline, pause};
 use znodefs_tests::history::{ClientId, Report};
-use znodefs_tests::{Authority, Directory, Ensemble, Network, Random, SmallDisk};
+use znodefs_tests::{
+    Authority, Directory, Ensemble, Network, Random, SlowDisks, SmallDisk, binary,
+};
 
 use crate::clients::{look_at_everything, prepare, work};
 use crate::members;
@@ -104,18 +106,27 @@ impl From<String> for Failure {
 }
 
 /// Starts the members with their own network and disks.
-fn start(plan: &Plan, certificates: &Directory) -> (Ensemble, Vec<SmallDisk>) {
+fn start(
+    plan: &Plan,
+    certificates: &Directory,
+    slow: Option<&SlowDisks>,
+) -> (Ensemble, Vec<SmallDisk>) {
     let network = Network::new(&plan.ids());
     network.become_client();
     let settings = format!("{SETTINGS}{}", members::settings());
     let (voters, observers) = (plan.voters, plan.observers);
     let mut ensemble = Ensemble::configure_on(Some(network), voters, observers, &settings);
+    let mut command = (binary("znoded"), Vec::new());
     if plan.mutation.is_some() || plan.forgets.is_some() {
         let mutation = plan.mutation.map(|mutation| ["--mutation".to_string(), mutation.name()]);
         let forgets = plan.forgets.map(|longest| longest.as_millis().to_string());
         let forgets = forgets.map(|longest| ["--forgets".to_string(), longest]);
         let arguments = mutation.into_iter().flatten().chain(forgets.into_iter().flatten());
-        ensemble.set_program(example("znoded_with_mutation"), arguments.collect());
+        command = (example("znoded_with_mutation"), arguments.collect());
+    }
+    match slow {
+        Some(disks) => disks.preload(&mut ensemble, &command.0, command.1),
+        None => ensemble.set_program(command.0, command.1),
     }
     if plan.tls {
         let authority = Authority::new("chaos");
@@ -138,12 +149,14 @@ fn start(plan: &Plan, certificates: &Directory) -> (Ensemble, Vec<SmallDisk>) {
 /// Executes a plan.
 pub fn run(plan: &Plan, progress: &mut Progress) -> Result<Summary, Failure> {
     let certificates = Directory::new();
+    let slow_disks = plan.has_slow_disks.then(SlowDisks::build);
     // The disks must be dropped before the directories in which they are mounted.
-    let (mut ensemble, disks) = start(plan, &certificates);
+    let (mut ensemble, disks) = start(plan, &certificates, slow_disks.as_ref());
     let members = usize::from(plan.voters + plan.observers);
     let mut nemesis = Nemesis::new(Random::from_seed(plan.seed), members, disks);
     nemesis.has_mutation = plan.mutation.is_some();
     nemesis.freezes = plan.freezes;
+    nemesis.slow_disks = slow_disks;
     let mut summary = Summary::default();
     let end = Deadline::after(plan.time);
     while summary.rounds == 0 || !end.has_passed() {
