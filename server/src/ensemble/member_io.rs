@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use znodefs_core::tree::DataTree;
@@ -23,6 +24,9 @@ use crate::persistence::{EnsembleId, LogThread, LogWorker};
 use crate::replica::snapshot_task::SnapshotTask;
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, Lookup, MemberEvent};
+
+/// The time between two looks at a log that lags behind the tree.
+const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The addresses `HOST:PORT` of the other members.
 #[derive(Clone, Debug, Default)]
@@ -117,7 +121,8 @@ impl Workers for SystemIo {
 
     fn start_snapshot(&self, task: SnapshotTask) -> io::Result<Option<JoinHandle<()>>> {
         let name = "znoded-snapshot".into();
-        std::thread::Builder::new().name(name).spawn(move || task.run()).map(Some)
+        let pause = || std::thread::sleep(LOG_POLL_INTERVAL);
+        std::thread::Builder::new().name(name).spawn(move || task.run(pause)).map(Some)
     }
 
     fn start_saving(&self, save: Box<dyn FnOnce() + Send>) -> io::Result<Option<JoinHandle<()>>> {

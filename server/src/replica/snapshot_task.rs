@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use tracing::warn;
 use znodefs::Zxid;
@@ -18,9 +17,6 @@ use crate::shared::core_event::CoreEvent;
 
 /// The number of bytes copied under one lock of the tree.
 const BLOCK_LENGTH: usize = 64 << 10;
-
-/// The time between two looks at a log that lags behind the tree.
-const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Writes a fuzzy snapshot of the database. Reports the result to the core exactly once, even if it
 /// is dropped early.
@@ -82,11 +78,11 @@ impl SnapshotTask {
         self
     }
 
-    /// Writes the whole snapshot.
-    pub fn run(mut self) {
+    /// Writes the whole snapshot. Calls `pause` while the log lags behind it.
+    pub fn run(mut self, pause: impl Fn()) {
         while self.step() {
             if self.begun.as_ref().is_some_and(|begun| begun.newest.is_some()) {
-                std::thread::sleep(LOG_POLL_INTERVAL);
+                pause();
             }
         }
     }
