@@ -159,8 +159,10 @@ fn a_follower_whose_disk_hangs_delays_an_election_by_half_a_second() {
             let (mut world, leader) = start(seed, 5);
             let best = if leader == 4 { 3 } else { 4 };
             world.nodes[best].disk_hangs_until = u64::MAX;
+            let leaders = world.invariants.order.leaders();
             end(&mut world, leader);
-            within(limit_ms, &mut world, |world| is_replaced(world, leader));
+            // A leader that has shut down may return and win.
+            within(limit_ms, &mut world, |world| world.invariants.order.leaders() > leaders);
         }
     }
 }
