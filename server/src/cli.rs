@@ -15,6 +15,7 @@ use znodefs::program::{descriptors, memory, output, service_manager};
 
 use crate::config::{ConfigError, LoadedConfig, ServerConfig};
 use crate::error::StartError;
+use crate::monitoring::status_line;
 use crate::persistence::StorageError;
 use crate::server::Server;
 use crate::tools::{self, Tool, ToolError};
@@ -206,6 +207,7 @@ fn write_ready_file(path: &Path, address: SocketAddr) -> io::Result<()> {
 }
 
 async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), Failure> {
+    service_manager::survive_hangups();
     let stop_signal =
         |kind| signal(kind).map_err(|error| Failure::System("wait for signals", error));
     let mut terminate = stop_signal(SignalKind::terminate())?;
@@ -226,6 +228,7 @@ async fn serve(arguments: &Arguments, config: ServerConfig) -> Result<(), Failur
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
+        never = status_line::keep_current(server.shared()) => match never {},
         reason = server.failed() => return Err(Failure::Stopped(reason)),
     }
     info!("shutting down");

@@ -6,3 +6,4 @@ pub(crate) mod admin;
 pub(crate) mod certificates;
 pub(crate) mod four_letter_word;
 pub(crate) mod reachability;
+pub(crate) mod status_line;

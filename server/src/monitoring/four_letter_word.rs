@@ -175,7 +175,7 @@ fn server_state(shared: &SharedState) -> String {
 }
 
 /// Returns a line for each part that needs attention.
-fn warning_lines(shared: &SharedState, status: &ReplicaStatus) -> String {
+pub(super) fn warning_lines(shared: &SharedState, status: &ReplicaStatus) -> String {
     let is_full = status.disk_full && status.waiting.is_none();
     let certificates = shared.certificates.lock().warning(shared.clock.wall_ms());
     let network = shared.reachability.lock().warning();

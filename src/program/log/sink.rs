@@ -13,7 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::syslog::{Facility, LogFlags, Priority, Severity, openlog, syslog};
 use tracing::Level;
 
-use super::{LogTarget, open_log_file};
+use super::{LogTarget, open_log_file, stderr_is_journal};
 
 pub(super) struct Line {
     pub level: Level,
@@ -29,6 +29,8 @@ pub(super) struct LogSink {
 
 enum Destination {
     StandardError,
+    /// Standard error, whose reader takes the priority from the start of each line.
+    Journal,
     Syslog,
     File(File, PathBuf),
 }
@@ -36,6 +38,7 @@ enum Destination {
 impl LogSink {
     pub(crate) fn open(target: &LogTarget, program: &'static CStr) -> io::Result<LogSink> {
         let output = match target {
+            LogTarget::StandardError if stderr_is_journal() => Destination::Journal,
             LogTarget::StandardError => Destination::StandardError,
             LogTarget::Syslog => {
                 openlog(Some(program), LogFlags::LOG_PID, Facility::LOG_DAEMON)?;
@@ -64,7 +67,7 @@ impl LogSink {
         let stderr = io::stderr();
         let descriptor = match &self.output {
             // Bypass the lock of the standard library, since other threads may wait for it.
-            Destination::StandardError => stderr.as_fd(),
+            Destination::StandardError | Destination::Journal => stderr.as_fd(),
             Destination::File(file, _) => file.as_fd(),
             Destination::Syslog => {
                 let priority = Priority::new(severity(line.level), Facility::LOG_DAEMON);
@@ -75,7 +78,11 @@ impl LogSink {
             write_all(descriptor, b"\n").map_err(|(errno, _)| errno)?;
             self.is_torn = false;
         }
-        write_all(descriptor, &line.text).map_err(|(errno, written)| {
+        let text = match self.output {
+            Destination::Journal => &with_priority(line),
+            _ => &line.text,
+        };
+        write_all(descriptor, text).map_err(|(errno, written)| {
             self.is_torn = written > 0 && !self.output.remove_end(written);
             errno
         })
@@ -112,6 +119,13 @@ fn write_all(descriptor: BorrowedFd<'_>, bytes: &[u8]) -> Result<(), (Errno, usi
         }
     }
     Ok(())
+}
+
+/// Adds the prefix of sd-daemon(3).
+fn with_priority(line: &Line) -> Vec<u8> {
+    let prefix = format!("<{}>", severity(line.level) as i32);
+    let lines = line.text.split_inclusive(|byte| *byte == b'\n');
+    lines.flat_map(|text| [prefix.as_bytes(), text].concat()).collect()
 }
 
 fn severity(level: Level) -> Severity {
