@@ -21,6 +21,8 @@ pub mod duration;
 #[doc(hidden)]
 pub mod metadata;
 #[doc(hidden)]
+pub mod mount_report;
+#[doc(hidden)]
 pub mod own_access;
 #[doc(hidden)]
 pub mod program;

@@ -22,6 +22,8 @@ pub mod jute;
 pub mod membership;
 mod op_code;
 pub mod path;
+#[doc(hidden)]
+pub mod report;
 pub mod request;
 pub mod response;
 #[doc(hidden)]

@@ -9,6 +9,7 @@ mod change;
 mod expiry;
 mod outstanding;
 mod reconfig;
+mod reports;
 mod roles;
 mod rules;
 mod sessions;

@@ -11,7 +11,7 @@ use znodefs_wire::{CreateMode, Request, condition};
 use super::bounds;
 use super::outstanding::NodeState;
 use super::rules::{changed_acl, check_deletion, writes_only_by_rules};
-use super::{Checked, RequestContext, RequestProcessor, SessionOwner, role_may_change};
+use super::{Checked, RequestContext, RequestProcessor, SessionOwner, reports, role_may_change};
 use crate::tree::{OwnerKind, TTL_MS_MAX, access, ephemeral_length, is_built_in};
 use crate::txn::TxnChange;
 
@@ -71,8 +71,10 @@ impl RequestProcessor {
             | Request::Delete { path, .. }
             | Request::SetData { path, .. }
             | Request::SetAcl { path, .. }
-                if !role_may_change(context.identities, path)
-                    && !writes_only_by_rules(context.identities) =>
+                if !reports::permits(context, &request).unwrap_or_else(|| {
+                    role_may_change(context.identities, path)
+                        || writes_only_by_rules(context.identities)
+                }) =>
             {
                 self.check_owner(context).and(Err(ErrorCode::NoAuth))
             }

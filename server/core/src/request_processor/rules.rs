@@ -129,6 +129,9 @@ impl RequestProcessor {
         parent: &Arc<[Acl]>,
     ) -> Result<Arc<[Acl]>, ErrorCode> {
         let path = create.path;
+        if let Some(acl) = super::reports::acl(context, path) {
+            return Ok(acl);
+        }
         let has_rule = rule::is_ruled(parent);
         let is_sequential =
             CreateMode::from_flags(create.flags).is_some_and(CreateMode::is_sequential);
