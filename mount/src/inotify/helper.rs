@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, OFlag, OpenHow, ResolveFlag, fallocate, openat2, renameat};
@@ -31,6 +32,9 @@ pub(super) const ROLE: Role = Role(c"znode-replay");
 /// A command with its number and the device (major, minor) of the mount. The helper first sends the
 /// IDs of its threads, and then for each order its number and errno, 0 for success.
 pub(super) type Order = (u64, (u32, u32), ReplayCommand);
+
+/// How often the helper shows that it runs, with the answer to the unused number 0.
+pub(super) const PULSE: Duration = Duration::from_secs(1);
 
 /// Returns whether the arguments, including the program name, are those of a helper.
 pub fn is_helper(arguments: &[OsString]) -> bool {
@@ -70,6 +74,11 @@ fn serve(mountpoint: PathBuf) -> io::Result<()> {
     }
     // The kernel reports threads to the mount process, not processes.
     send(&mut io::stdout(), announced.iter().take(WORKERS).collect::<Vec<_>>())?;
+    std::thread::Builder::new().stack_size(128 * 1024).spawn(|| {
+        while send(&mut io::stdout().lock(), (0_u64, 0_i32)).is_ok() {
+            std::thread::sleep(PULSE);
+        }
+    })?;
     // Threads that wait for a mount process that has ended end with this process.
     while let Ok(order) = receive(&mut io::stdin().lock()) {
         orders.send(order).map_err(io::Error::other)?;

@@ -1,7 +1,9 @@
-//! Starts the replay helper, checks that it works, sends it commands, and restarts it if it dies.
+//! Starts the replay helper, checks that it works, sends it commands, and replaces it if it dies or
+//! stops.
 
 use std::collections::HashMap;
 use std::io::{self, BufReader};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -9,11 +11,12 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::WORKERS;
-use super::helper::{Order, ROLE};
+use super::helper::{Order, PULSE, ROLE};
 use crate::kernel::{ReplayAction, ReplayCommand, ReplayError};
 use crate::naming;
 use crate::system::{receive, send};
@@ -23,6 +26,11 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// How often a helper may die during the check. A filter of system calls kills it every time.
 const CHECKS_MAX: u32 = 5;
+
+/// After how many missing pulses a helper is reported, and replaced. They are counted rather than
+/// timed, so a pause of the whole machine counts once.
+const SILENCE_REPORTED: u32 = 4;
+const SILENCE_MAX: u32 = 10;
 
 /// Why programs miss events for remote changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +49,8 @@ pub(crate) enum EventsDefect {
          mount get events"
     )]
     Unmounted,
+    #[error("delayed: the replay helper does not respond, and will be replaced")]
+    Silent,
 }
 
 /// The replay helper of a mount.
@@ -64,6 +74,7 @@ struct SharedHelper {
     /// The helper's standard input while it is running.
     pipe: Mutex<Option<ChildStdin>>,
     is_stopped: AtomicBool,
+    missed_pulses: AtomicU32,
 }
 
 impl ReplayHelper {
@@ -128,7 +139,8 @@ impl ReplayHelper {
     /// Returns what [`ReplayHelper::check`] or a later command has found.
     pub(crate) fn defect(&self) -> Option<EventsDefect> {
         let unmounted = self.unreachable.lock().is_some().then_some(EventsDefect::Unmounted);
-        unmounted.or(self.defect.get().copied())
+        let is_silent = self.shared.missed_pulses.load(Ordering::Relaxed) >= SILENCE_REPORTED;
+        is_silent.then_some(EventsDefect::Silent).or(unmounted).or(self.defect.get().copied())
     }
 
     /// Executes a command in the helper, and returns the result of its system call. If the helper
@@ -236,9 +248,27 @@ impl SharedHelper {
         Ok((process, answers))
     }
 
+    /// Waits for output of the helper, and kills a silent one. Its threads stay known until its
+    /// output ends: their pending calls must not pass for those of a program.
+    fn wait_for_output(&self, process: &mut Child, answers: &BufReader<ChildStdout>) {
+        let mut output = [PollFd::new(answers.get_ref().as_fd(), PollFlags::POLLIN)];
+        let timeout = PollTimeout::try_from(PULSE).unwrap_or(PollTimeout::MAX);
+        while answers.buffer().is_empty()
+            && matches!(poll(&mut output, timeout), Ok(0) | Err(Errno::EINTR))
+        {
+            if self.missed_pulses.fetch_add(1, Ordering::Relaxed) + 1 == SILENCE_MAX {
+                tracing::warn!("the replay helper process does not respond; killing it");
+                let _ = process.kill();
+            }
+        }
+        self.missed_pulses.store(0, Ordering::Relaxed);
+    }
+
     /// Passes answers on until the helper closes its output, which it does by dying.
     fn serve(&self, mut process: Child, mut answers: BufReader<ChildStdout>) {
-        while let Ok((number, errno)) = receive::<(u64, i32)>(&mut answers) {
+        loop {
+            self.wait_for_output(&mut process, &answers);
+            let Ok((number, errno)) = receive::<(u64, i32)>(&mut answers) else { break };
             // The receiver may have been dropped.
             let _ = self.waiting.lock().remove(&number).map(|waiting| waiting.send(errno));
         }
