@@ -72,3 +72,35 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "a certificate of {{ $labels.instance }} is invalid: znode ensemble status says why"
+  # The scrape job of the mounts is named znodefs-mounts.
+  - name: znodefs-mounts
+    rules:
+      - alert: ZnodefsMountDown
+        expr: up{job="znodefs-mounts"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the mount on {{ $labels.instance }} does not answer"
+      - alert: ZnodefsMountDisconnected
+        expr: znodefs_mount_connected == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has no server with a quorum"
+      - alert: ZnodefsMountHasProblems
+        expr: znodefs_mount_problems > 0 and znodefs_mount_connected == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has a problem: znode ensemble mounts says which"
+      - alert: ZnodefsMountLostSession
+        expr: increase(znodefs_mount_sessions_lost_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }} on {{ $labels.instance }} has lost its session, and with it its locks"
+      - alert: ZnodefsMountFencesHolder
+        expr: znodefs_mount_lost_locks > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "a program that has lost its lock in {{ $labels.mountpoint }} on {{ $labels.instance }} still runs, and cannot write"

@@ -2,12 +2,16 @@
 //! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
 //! [`gate`] brings requests to rest, and [`succession`] continues in another process. [`sweep`]
-//! makes all of them forget what no program uses.
+//! makes all of them forget what no program uses. [`patience`] lets calls outlast an outage, and
+//! [`condition`] describes the mount for monitoring.
 
 mod adapter;
 pub(crate) mod call;
+pub(crate) mod condition;
+mod early;
 mod gate;
 mod notify;
+mod patience;
 pub(crate) mod problems;
 pub(crate) mod replay;
 mod reply;
@@ -66,7 +70,8 @@ pub fn serve(
     runtime: Handle,
     watching: Option<Watching>,
 ) -> io::Result<Served> {
-    serve_filesystem(Filesystem::new(service, &options), &options, device, runtime, watching)
+    let filesystem = Filesystem::new(service, &options);
+    serve_filesystem(filesystem, &options, device, runtime, watching, false)
 }
 
 /// Like [`serve`], for a file system with settings that [`MountOptions`] lacks.
@@ -76,10 +81,12 @@ pub(crate) fn serve_filesystem(
     device: OwnedFd,
     runtime: Handle,
     watching: Option<Watching>,
+    is_early: bool,
 ) -> io::Result<Served> {
     let filesystem = Arc::new(filesystem);
     let (events, helper) = watching.map(|watching| (watching.events, watching.helper)).unzip();
     let served = Served::new(filesystem, device.try_clone()?.into(), helper);
+    served.set_early(is_early);
     if let Some(events) = events {
         events.attach(&served.filesystem);
     }
@@ -180,8 +187,9 @@ impl Served {
         owned.iter().any(|path| !path.starts_with(MARKER_PREFIX))
     }
 
-    /// Stops replay, which would keep the mount busy.
+    /// Stops replay and the waits for a server, which would keep the mount busy.
     pub async fn stop_replay(&self) {
+        self.router.waiters.is_stopping.store(true, Ordering::Relaxed);
         if let Some(helper) = &self.helper {
             helper.stop().await;
         }

@@ -81,6 +81,7 @@ pub(crate) struct Behavior {
     pub no_flags: bool,
     pub no_stream: bool,
     pub fresh: bool,
+    pub hard: bool,
     pub close_after_rename: bool,
     pub budget: Budget,
 }

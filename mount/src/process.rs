@@ -7,6 +7,7 @@ mod daemon;
 mod embedded;
 mod fence_files;
 mod guard;
+mod health;
 mod idle;
 mod kernel_mount;
 mod mountpoint;
@@ -54,6 +55,7 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    service_manager::survive_hangups();
     let readiness = Readiness::foreground(&invocation.program);
     match MountPlan::new(invocation) {
         Err(error) => readiness.failed(&error.to_string()),
@@ -180,7 +182,6 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
                 "{}", if is_new { "mounted" } else { "took the mount over" }
             );
         }
-        service_manager::ready();
         running.serve_until_the_end(guard, &mut signals).await
     };
     if let Some(path) = &plan.invocation.pid_file {

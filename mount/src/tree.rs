@@ -199,13 +199,14 @@ impl Tree {
     fn send(&self, request: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
         let service = &self.service;
-        match self.is_absolute {
+        let reply = match self.is_absolute {
             true => send_within_limit(self, request, "", || service.submit_absolute(request)),
             false if self.is_followed => {
                 send_within_limit(self, request, service.chroot(), || service.submit(request))
             }
             false => service.submit_unfollowed(request),
-        }
+        };
+        outage::counted(request, reply)
     }
 
     /// Sends a request with paths from the real root that makes these changes.
@@ -215,10 +216,11 @@ impl Tree {
 
     fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
-        send_within_limit(self, absolute, "", || match self.is_absolute {
+        let reply = send_within_limit(self, absolute, "", || match self.is_absolute {
             true => self.service.submit_absolute(absolute),
             false => self.service.submit_as(absolute, relative),
-        })
+        });
+        outage::counted(absolute, reply)
     }
 
     /// Returns the session, or 0 between its expiry and the next one.

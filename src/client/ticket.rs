@@ -24,6 +24,18 @@ pub struct SessionTicket {
 }
 
 impl SessionTicket {
+    /// Returns the ticket of a client that has not reached a server yet.
+    pub fn without_session(timeout: Duration) -> SessionTicket {
+        SessionTicket {
+            id: SessionId(0),
+            password: None,
+            timeout,
+            last_zxid: Zxid::ZERO,
+            last_event_zxid: Zxid::ZERO,
+            first_server: None,
+        }
+    }
+
     /// Returns the session; 0 if the client had none that the ensemble knows.
     pub fn session_id(&self) -> SessionId {
         self.id

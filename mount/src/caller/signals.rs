@@ -63,12 +63,16 @@ impl InterruptChecks {
 /// checks: it no longer gets signals and cannot use an error. Never returns for thread 0.
 pub(crate) async fn killed(thread: u32) {
     let mut looks_at_exit = 0;
+    wait_for(thread, |signals| (!signals.is_ending(&mut looks_at_exit)).then_some(INTERVAL)).await;
+}
+
+/// Like [`killed`], for a wait without a limit. Handled signals count if they ask a program to give
+/// up. Others do not: after SIGCHLD, a shell would take the EINTR of a pattern for "no such file".
+pub(crate) async fn asked_to_stop(thread: u32) {
+    let mut looks_at_exit = 0;
     wait_for(thread, |signals| {
-        let stat = signals.stat.as_ref();
-        looks_at_exit += u32::from(stat.is_some_and(is_exiting));
-        let is_due =
-            signals.is_fatal() || stat.is_some_and(was_killed) || looks_at_exit > EXIT_LOOKS_MAX;
-        (!is_due).then_some(INTERVAL)
+        let is_due = signals.is_ending(&mut looks_at_exit) || signals.asks_to_stop();
+        (!is_due).then_some(if looks_at_exit > 0 { INTERVAL } else { LOCK_INTERVAL_MAX })
     })
     .await;
 }
@@ -165,6 +169,22 @@ enum PendingSignal {
 }
 
 impl Signals {
+    fn is_ending(&self, looks_at_exit: &mut u32) -> bool {
+        let stat = self.stat.as_ref();
+        *looks_at_exit += u32::from(stat.is_some_and(is_exiting));
+        self.is_fatal() || stat.is_some_and(was_killed) || *looks_at_exit > EXIT_LOOKS_MAX
+    }
+
+    /// While a handled signal is pending, the kernel turns no other one into SIGKILL.
+    fn asks_to_stop(&self) -> bool {
+        use libc::*;
+        let set = |signals: &[i32]| signals.iter().fold(0, |set, signal| set | bit(*signal));
+        let harmless = [SIGCHLD, SIGCONT, SIGURG, SIGWINCH, SIGSTOP, SIGTSTP, SIGTTIN, SIGTTOU];
+        let stopping = set(&[SIGINT, SIGTERM, SIGQUIT, SIGALRM]) | !(self.caught | set(&harmless));
+        let shared = if self.threads == 1 || self.is_receiver { self.for_process } else { 0 };
+        (self.for_thread | shared) & stopping & !self.blocked & !self.ignored != 0
+    }
+
     /// Returns whether a pending signal terminates the process. For most signals the kernel makes
     /// SIGKILL pending for all threads; signals with a core dump remain as they are.
     fn is_fatal(&self) -> bool {

@@ -45,9 +45,11 @@ impl Adapter {
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
         let mut work = Box::pin(self.router.admit(Caller::of(request), inode.0, call, reply));
         let _runtime = self.runtime.enter();
-        if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            self.runtime.spawn(work);
-        }
+        self.router.gate.occupy(|| {
+            if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+                self.runtime.spawn(work);
+            }
+        });
         self.router.gate.pass();
     }
 }

@@ -12,6 +12,8 @@ pub(super) struct Gate {
     opened: Condvar,
     /// The number of calls that were read and are not finished.
     calls: AtomicUsize,
+    /// Counts when the reader begins a request and when it is free again.
+    steps: AtomicUsize,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -37,6 +39,18 @@ impl Gate {
 
     pub(super) fn calls(&self) -> usize {
         self.calls.load(Ordering::Acquire)
+    }
+
+    /// Runs the part of a call that occupies the reader of requests.
+    pub(super) fn occupy(&self, work: impl FnOnce()) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+        work();
+        self.steps.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Identifies the request that occupies the reader.
+    pub(super) fn occupant(&self) -> Option<usize> {
+        Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
     /// Blocks the reader of requests while the gate is not open.

@@ -22,10 +22,26 @@ const INVALIDATE_INODE: i32 = 2;
 const INVALIDATE_ENTRY: i32 = 3;
 /// `FUSE_NOTIFY_STORE`.
 const STORE: i32 = 4;
+/// `FUSE_NOTIFY_RESEND`, since Linux 6.9.
+const RESEND: i32 = 7;
 /// `FUSE_NOTIFY_PRUNE`, since Linux 6.18.
 const PRUNE: i32 = 9;
 /// `FUSE_EXPIRE_ONLY`, a flag of `FUSE_NOTIFY_INVAL_ENTRY`, ignored before Linux 6.2.
 const EXPIRE_ONLY: u32 = 1;
+
+fn send(mut device: &File, code: i32, parts: &[&[u8]]) -> io::Result<()> {
+    const HEADER_LENGTH: usize = 16;
+    let payload = parts.concat();
+    let length = (HEADER_LENGTH + payload.len()) as u32;
+    let message = [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &[0; 8], &payload].concat();
+    // The kernel expects one message per write.
+    device.write(&message).map(drop)
+}
+
+/// Makes the kernel queue all requests again that were read and are not answered.
+pub(super) fn resend(device: &File) -> io::Result<()> {
+    send(device, RESEND, &[])
+}
 
 #[derive(Clone)]
 pub(super) struct MountedKernel {
@@ -41,12 +57,7 @@ impl MountedKernel {
     }
 
     fn send(&self, code: i32, parts: &[&[u8]]) -> io::Result<()> {
-        const HEADER_LENGTH: usize = 16;
-        let payload = parts.concat();
-        let length = (HEADER_LENGTH + payload.len()) as u32;
-        let message = [&length.to_ne_bytes()[..], &code.to_ne_bytes(), &[0; 8], &payload].concat();
-        // The kernel expects one message per write.
-        (&*self.device).write(&message).map(drop)
+        send(&self.device, code, parts)
     }
 
     /// The kernel may not know the name, which needs no invalidation then.

@@ -19,14 +19,23 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Shorter outages, such as elections, are not logged.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns one line for each problem of the caches and the watch.
-pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
-    let overflow = fs.tree.service().has_filter_overflowed().then(|| {
+pub(super) fn of_watch(fs: &Filesystem) -> Option<String> {
+    fs.tree.service().has_filter_overflowed().then(|| {
         "the server sends every change: the mount follows too many directories (keep updatedb, du \
          and find out of it; the filter returns when programs use fewer)"
             .to_string()
-    });
-    overflow.into_iter().chain(sweeps::problems(&fs.cache.lock())).collect()
+    })
+}
+
+/// Returns one line for each problem of the caches and the watch.
+pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
+    of_watch(fs).into_iter().chain(sweeps::problems(&fs.cache.lock())).collect()
+}
+
+/// Returns one line for each problem that may name a file.
+pub(super) fn of_files(fs: &Filesystem) -> Vec<String> {
+    let of_cache = sweeps::problems(&fs.cache.lock());
+    [of_cache, fs.committer.problems()].concat()
 }
 
 /// Returns one line for each problem of the connection.

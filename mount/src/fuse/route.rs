@@ -8,6 +8,7 @@ use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
 use super::gate::Gate;
+use super::patience::{self, Waiters};
 use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
@@ -31,12 +32,14 @@ pub(crate) struct Router {
     filesystem: Arc<Filesystem>,
     pub(super) status: Status,
     pub(super) gate: Arc<Gate>,
+    pub(super) waiters: Waiters,
     helper: Option<Arc<ReplayHelper>>,
 }
 
 impl Router {
     pub(crate) fn new(filesystem: Arc<Filesystem>, helper: Option<Arc<ReplayHelper>>) -> Router {
-        Router { filesystem, status: Status::new(helper.clone()), gate: Arc::default(), helper }
+        let status = Status::new(helper.clone());
+        Router { filesystem, status, gate: Arc::default(), waiters: Waiters::default(), helper }
     }
 
     pub(super) fn filesystem(&self) -> &Filesystem {
@@ -63,6 +66,10 @@ impl Router {
     /// once. The work continues, so that commits are not interrupted.
     async fn serve(&self, caller: Caller, inode: u64, call: Call, reply: Reply) {
         let fs = self.filesystem();
+        if self.waiters.are_wanted(fs) && !self.is_replay(caller) && !status::concerns(inode, &call)
+        {
+            return Box::pin(patience::serve(self, caller, inode, &call, reply)).await;
+        }
         // Locks handle the signals of their callers themselves.
         let thread = if let Call::Lock { .. } = call { 0 } else { caller.thread };
         let mut answer = std::pin::pin!(self.answer(caller, inode, &call));
@@ -74,6 +81,22 @@ impl Router {
                 return Box::pin(undo(fs, answer.await)).await;
             }
         };
+        self.send(caller, inode, &call, answer, reply);
+    }
+
+    fn is_replay(&self, caller: Caller) -> bool {
+        self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread))
+    }
+
+    pub(super) fn send(
+        &self,
+        caller: Caller,
+        inode: u64,
+        call: &Call,
+        answer: Result<Answer>,
+        reply: Reply,
+    ) {
+        let fs = self.filesystem();
         if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
             locking::pitfalls::directory_opened(&self.filesystem, caller, handle);
         }
@@ -86,6 +109,7 @@ impl Router {
             }
             Ok(answer) => reply.send(answer),
             Err(failure) => {
+                self.status.count_failure(failure.errno());
                 let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
                 reply.fail(failure.report(|| path().unwrap_or_default()));
             }
@@ -94,7 +118,7 @@ impl Router {
 
     pub(crate) async fn answer(&self, caller: Caller, inode: u64, call: &Call) -> Result<Answer> {
         let fs = self.filesystem();
-        let is_replay = self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread));
+        let is_replay = self.is_replay(caller);
         let is_status = status::concerns(inode, call);
         if is_status && !is_replay {
             fs.cache.lock().status_looked_up();
@@ -177,10 +201,10 @@ fn is_of_outage(failure: &Failure) -> bool {
 }
 
 /// Precedes each read of `-o fresh`. The root keeps its attributes in an outage, since mountpoint(1)
-/// and the path to `@status` need them.
+/// and the path to `@status` need them, and df(1) may open it.
 async fn catch_up(fs: &Filesystem, inode: u64, call: &Call) -> Result<()> {
     let caught_up = fs.tree.catch_up_together();
-    if inode != ROOT || !matches!(call, Call::GetAttributes(_)) {
+    if inode != ROOT || !matches!(call, Call::GetAttributes(_) | Call::OpenDirectory) {
         return caught_up.await;
     }
     let result = fs.tree.or_known(caught_up, |memory| (memory == Memory::Last).then_some(())).await;
@@ -292,7 +316,7 @@ async fn release(fs: &Filesystem, handle: u64) {
 }
 
 /// Gives back what an answer holds for the kernel, which has not received it.
-async fn undo(fs: &Filesystem, answer: Result<Answer>) {
+pub(super) async fn undo(fs: &Filesystem, answer: Result<Answer>) {
     match answer {
         Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.attributes.ino.0, 1),
         Ok(Answer::Opened(opened)) => release(fs, opened.handle).await,

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileType};
+use parking_lot::Mutex;
 use znodefs::client::{SessionState, format_address};
 
 use super::call::{Answer, Call};
@@ -40,21 +41,54 @@ pub(super) fn concerns(inode: u64, call: &Call) -> bool {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Status {
     helper: Option<Arc<ReplayHelper>>,
     /// The number of the kernel's requests about the tree.
     requests: AtomicU64,
+    /// The number of those that have failed with ETIMEDOUT.
+    pub timeouts: AtomicU64,
+    /// The problems of the process, which the file system cannot see.
+    pub of_process: Mutex<Vec<String>>,
     /// The open files, with their texts at the time of opening.
     pub open: Handles<Bytes>,
 }
 
 impl Status {
     pub(super) fn new(helper: Option<Arc<ReplayHelper>>) -> Status {
-        Status { helper, requests: AtomicU64::default(), open: Handles::default() }
+        Status { helper, ..Status::default() }
     }
 
     pub(super) fn count_request(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_failure(&self, errno: Errno) {
+        self.timeouts.fetch_add((errno == Errno::ETIMEDOUT).into(), Ordering::Relaxed);
+    }
+
+    /// Returns the problems that name no file.
+    pub(super) fn general_problems(&self, fs: &Filesystem) -> Vec<String> {
+        let defect = self.helper.as_ref().and_then(|helper| helper.defect());
+        let mut problems = fs.tree.service().problems();
+        problems.extend(defect.map(|it| format!("inotify events for remote changes: {it}")));
+        problems.extend(super::problems::of_watch(fs));
+        problems.extend(self.of_process.lock().clone());
+        problems
+    }
+
+    pub(super) fn counts(&self, fs: &Filesystem) -> Vec<(&'static str, usize)> {
+        let view = fs.cache.lock();
+        let counts = [
+            ("requests", self.requests.load(Ordering::Relaxed) as usize),
+            ("requests_sent", fs.tree.requests_sent() as usize),
+            ("values_requested_ahead", fs.prefetcher.values_requested()),
+            ("commits", fs.committer.commits() as usize),
+            ("inodes", view.inodes().len()),
+            ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),
+        ];
+        let stale = fs.tree.stale().into_iter().flat_map(|stale| stale.sizes());
+        counts.into_iter().chain(view.sizes()).chain(stale).collect()
     }
 
     pub(super) fn answer(&self, fs: &Filesystem, inode: u64, call: &Call) -> Result<Answer> {
@@ -141,11 +175,8 @@ impl Status {
                 format!("{}\n", format_address(&server.ip().to_string(), server.port()))
             }),
             Some("problems") => {
-                let defect = self.helper.as_ref().and_then(|helper| helper.defect());
-                let events = defect.map(|it| format!("inotify events for remote changes: {it}"));
-                let problems = service.problems().into_iter().chain(events);
-                let problems = problems.chain(super::problems::of_cache(fs));
-                problems.chain(fs.committer.problems()).map(|line| line + "\n").collect()
+                let problems = self.general_problems(fs).into_iter();
+                problems.chain(super::problems::of_files(fs)).map(|line| line + "\n").collect()
             }
             Some("stale") => staleness.map_or_else(String::new, describe_staleness),
             Some("watch") => String::from(match service.state() {
@@ -159,20 +190,8 @@ impl Status {
                 defect.map_or_else(|| "all\n".into(), |defect| format!("{defect}\n"))
             }
             _ => {
-                let view = fs.cache.lock();
-                let counts = [
-                    ("requests", self.requests.load(Ordering::Relaxed) as usize),
-                    ("requests_sent", fs.tree.requests_sent() as usize),
-                    ("values_requested_ahead", fs.prefetcher.values_requested()),
-                    ("commits", fs.committer.commits() as usize),
-                    ("inodes", view.inodes().len()),
-                    ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),
-                ];
-                let lines = counts
-                    .into_iter()
-                    .chain(view.sizes())
-                    .chain(fs.tree.stale().into_iter().flat_map(|stale| stale.sizes()))
-                    .map(|(name, count)| format!("{name} {count}\n"));
+                let lines =
+                    self.counts(fs).into_iter().map(|(name, count)| format!("{name} {count}\n"));
                 lines.chain([format!("last_zxid {}\n", service.last_zxid())]).collect()
             }
         }

@@ -68,6 +68,23 @@ impl Served {
         SavedFilesystem::is_possible(&self.filesystem, self.router.gate.calls())
     }
 
+    /// Returns whether the mount would be quiet without the calls that wait for a server.
+    pub(crate) fn only_waits(&self) -> bool {
+        let waiting = self.router.waiters.count();
+        let others = self.router.gate.calls().saturating_sub(waiting);
+        waiting > 0
+            && !self.filesystem.tree.has_quorum()
+            && SavedFilesystem::is_possible(&self.filesystem, others)
+    }
+
+    /// Gives all pending calls back to the kernel, for whichever process reads next. The gate must be
+    /// closed, and the mount [only wait](Served::only_waits).
+    pub(crate) fn recall(&self) -> io::Result<()> {
+        super::notify::resend(&self.device)?;
+        self.router.waiters.recalled.notify_waiters();
+        Ok(())
+    }
+
     pub(crate) fn device(&self) -> BorrowedFd<'_> {
         self.device.as_fd()
     }
@@ -105,6 +122,10 @@ impl Successor {
         served.router.status.open.load(saved.status_files, |_, text| text);
         let inheritance = saved.filesystem.load(extensions, &served.filesystem);
         Ok(Successor { served, session, options, inheritance })
+    }
+
+    pub(crate) fn served(&self) -> &Served {
+        &self.served
     }
 
     /// Serves the mount, which the predecessor must have given up. `catch_up` is called when the

@@ -106,7 +106,8 @@ impl Listings {
 
     /// Passes entries from an offset to `add` until it returns that the buffer is full. Offset 0
     /// refreshes the names. At the end it returns the directory if the listing is already
-    /// outdated: the kernel must forget it after it has received the answer.
+    /// outdated: the kernel must forget it after it has received the answer. With `-o hard` it
+    /// times out only before the first entry, so that the call can be repeated.
     pub(crate) async fn read(
         &self,
         handle: u64,
@@ -121,28 +122,41 @@ impl Listings {
         let mut dots = dots.map(|(index, (name, inode))| {
             DirectoryEntry::new(inode, index, FileType::Directory, name)
         });
-        if dots.by_ref().skip(offset).any(|entry| add(&entry)) || !directory.is_live() {
-            return Ok(None);
-        }
-        let listing = match &mut *listing {
-            Some(listing) if offset > 0 => listing,
-            listing => listing.insert(loop {
+        if directory.is_live() && (offset == 0 || listing.is_none()) {
+            *listing = Some(loop {
                 let listed = self.list(&open, &directory).await?;
                 if !self.has_moved(&mut directory)? {
                     break listed;
                 }
-            }),
+            });
+        }
+        let is_full = dots.by_ref().skip(offset).any(|entry| add(&entry));
+        let Some(listing) = listing.as_mut().filter(|_| !is_full && directory.is_live()) else {
+            return Ok(None);
         };
+        let mut has_added = offset < 2;
         for index in offset.saturating_sub(2)..listing.items.len() {
             let unknown = listing.unknown_from(index);
             if !unknown.is_empty() {
                 let is_small = listing.items.len() <= KINDS_MAX.get();
                 let items = &mut listing.items[unknown];
-                self.find_kinds(&directory, items, is_small).await?;
-                while self.has_moved(&mut directory)? {
-                    self.find_kinds(&directory, items, is_small).await?;
+                loop {
+                    match self.find_kinds(&directory, items, is_small).await {
+                        Err(failure)
+                            if has_added
+                                && failure.errno() == Errno::ETIMEDOUT
+                                && self.tree.behavior().hard =>
+                        {
+                            return Ok(None);
+                        }
+                        found => found?,
+                    }
+                    if !self.has_moved(&mut directory)? {
+                        break;
+                    }
                 }
             }
+            has_added |= matches!(listing.items[index].kind, EntryKind::Known(..));
             if let Item { kind: EntryKind::Known(shape, number), name, .. } = &listing.items[index]
                 && add(&DirectoryEntry::new(*number, index + 2, shape.file_type(), name))
             {

@@ -8,7 +8,9 @@
 //! The guard does not hold `/dev/fuse`, so the kernel closes the connection as soon as the mount
 //! process dies. It never touches mounts other than its own, even at the same path. The mount
 //! process sends commands to its standard input. The guard detects the death with a pidfd, since
-//! other processes may have inherited the pipe.
+//! other processes may have inherited the pipe. In a service, its [`watchdog`] also notices a hang.
+
+mod watchdog;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -25,12 +27,14 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{Pid, getppid};
 use znodefs::program::log::LogTarget;
+use znodefs::program::service_manager;
 
 use super::cli::Access;
 use super::daemon::start_logging;
 use super::kernel_mount::{self, MountIdentity, MountRequest};
 use crate::caller::mounts::{detach_unless_automounted, mounts_at};
 use crate::system::{Role, pidfd_open, receive, send};
+use watchdog::Watchdog;
 
 pub(crate) const ROLE: Role = Role(c"znode-guard");
 
@@ -100,6 +104,15 @@ impl Guard {
         Ok(move || drop(send(&mut &orders, GuardRequest::Knock)))
     }
 
+    /// Makes the guard take the mount for hung unless the next call follows within `limit`.
+    pub(crate) fn expect_pulse(&mut self, limit: Option<Duration>) {
+        let mut pipe = [PollFd::new(self.orders.as_fd(), PollFlags::POLLOUT)];
+        // A guard that is stopped must not block the mount, and a dead one is replaced.
+        if service_manager::is_present() && poll(&mut pipe, PollTimeout::ZERO) == Ok(1) {
+            let _ = self.order(&GuardRequest::Pulse(limit));
+        }
+    }
+
     /// Returns whether the guard process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         matches!(self.process.try_wait(), Ok(Some(_)))
@@ -149,6 +162,7 @@ enum GuardRequest {
     Arm(MountIdentity),
     Access,
     Knock,
+    Pulse(Option<Duration>),
     Disarm,
 }
 
@@ -170,14 +184,16 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let session =
-        Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), armed: OnceLock::new() });
+        Arc::new(GuardSession { mountpoint: (&arguments[2]).into(), ..GuardSession::default() });
     let obeying = session.clone();
     let obeying = std::thread::spawn(move || obeying.obey());
     match death {
         Ok(death) => {
-            while poll(&mut [PollFd::new(death.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE)
-                .is_err()
-            {}
+            let mut death = [PollFd::new(death.as_fd(), PollFlags::POLLIN)];
+            let tick = service_manager::is_present().then_some(watchdog::TICK_MS);
+            while poll(&mut death, tick) != Ok(1) {
+                session.watchdog.tick(guarded, session.armed.get());
+            }
         }
         // Before Linux 5.3, only the end of the pipe shows the death.
         Err(_) => drop(obeying.join()),
@@ -186,7 +202,9 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+#[derive(Default)]
 struct GuardSession {
+    watchdog: Watchdog,
     mountpoint: PathBuf,
     /// The mount to protect.
     armed: OnceLock<MountIdentity>,
@@ -206,6 +224,10 @@ impl GuardSession {
                 }
                 GuardRequest::Knock => {
                     self.knock();
+                    continue;
+                }
+                GuardRequest::Pulse(limit) => {
+                    self.watchdog.reset(limit);
                     continue;
                 }
                 GuardRequest::Disarm => std::process::exit(0),
@@ -303,6 +325,7 @@ mod tests {
         let session = GuardSession {
             mountpoint: directory.path().to_owned(),
             armed: MountIdentity { id: 0, device: (0, 0) }.into(),
+            ..GuardSession::default()
         };
         session.clean_up(Pid::this());
         assert!(directory.path().is_dir());

@@ -11,6 +11,7 @@ use nix::unistd::{AccessFlags, access};
 use znodefs::Credential;
 use znodefs::connection::SettingError;
 use znodefs::program::log::{self, LogTarget, open_log_file};
+use znodefs::program::service_manager;
 use znodefs::tls::ClientTls;
 use znodefs::wire::role;
 
@@ -34,6 +35,8 @@ pub(crate) struct MountPlan {
     pub log: LogTarget,
     /// The mount to take over.
     pub live_mount: Option<MountEntry>,
+    /// Whether `allow_other` or `allow_root` waits for the next start.
+    pub is_sharing_postponed: bool,
 }
 
 /// Why a mount is not attempted. The messages include the fix.
@@ -69,6 +72,11 @@ impl MountPlan {
                 mountpoint::check_mountpoint(written, options)?
             }
         };
+        // The unit of 0.4 ignored the settings of some mountpoints. The others, such as `ro`, must
+        // not wait for a restart too.
+        let is_sharing_postponed = service_manager::is_reload()
+            && live_mount.as_ref().is_some_and(|live| !live.is_shared())
+            && std::mem::take(&mut invocation.options.access) != Access::Owner;
         let inside = |what: &'static str, path: &Path| match lies_in(path, &invocation.mountpoint) {
             true => Err(PlanError::InsideMountpoint { what, path: path.to_owned() }),
             false => Ok(()),
@@ -113,7 +121,7 @@ impl MountPlan {
         }
         // Certificates are loaded again later, from another working directory.
         let tls = identity.absolute().load_tls()?;
-        Ok(MountPlan { invocation, credentials, tls, log, live_mount })
+        Ok(MountPlan { invocation, credentials, tls, log, live_mount, is_sharing_postponed })
     }
 
     /// Logs a warning during the start, and shows it to the user who waits for that.

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures_util::future::OptionFuture;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, watch};
 use znodefs::client::ConnectString;
 use znodefs::program::service_manager;
 
@@ -17,6 +19,8 @@ use super::cli::{Access, MountSource};
 use super::embedded::EmbeddedReplica;
 use super::fence_files::FenceFiles;
 use super::guard::Guard;
+use super::health::report::Reporter;
+use super::health::{self, Pulse};
 use super::kernel_mount::{self, KernelMountError, MountIdentity, UnmountError};
 use super::plan::MountPlan;
 use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
@@ -35,6 +39,10 @@ const UNMOUNT_TRIES: u32 = 8;
 const UNMOUNT_PAUSE: Duration = Duration::from_millis(100);
 /// How long processes can continue to use a detached mount, or a bind mount, before this one exits.
 const DETACHED_LIMIT: Duration = Duration::from_millis(500);
+/// How long `-o early` waits for a server, so that wrong settings usually fail the start.
+const EARLY_LIMIT: Duration = Duration::from_secs(1);
+/// A mount that shows no life for this long, and for its session timeout, is hung.
+const HANG_LIMIT: Duration = Duration::from_secs(30);
 
 /// The components of a working mount.
 pub(super) struct RunningMount<'a> {
@@ -51,6 +59,8 @@ struct KernelSide {
     identity: MountIdentity,
     mount: Incumbent,
     applicants: Option<Applicants>,
+    /// `None` unless the start has written the first report.
+    reporter: Option<Reporter>,
 }
 
 impl<'a> RunningMount<'a> {
@@ -98,19 +108,33 @@ impl<'a> RunningMount<'a> {
         servers: &ConnectString,
     ) -> Result<KernelSide> {
         let events = Arc::new(EventStream::default());
-        let service = Arc::new(session::open(servers, plan, events.clone()).await?);
+        let opening = async {
+            let service = Arc::new(session::open(servers, plan, events.clone()).await?);
+            let mut reporter = Reporter::new(plan, service.client());
+            let report = OptionFuture::from(reporter.as_mut().map(|it| it.update(Vec::new())));
+            let (has_watches, _) =
+                tokio::join!(session::watch_everything(service.client()), report);
+            anyhow::Ok((service, has_watches.then_some(events), reporter))
+        };
+        let (service, events, reporter) = tokio::select! {
+            opened = opening => opened?,
+            () = tokio::time::sleep(EARLY_LIMIT), if plan.invocation.options.early => {
+                let events = Arc::new(EventStream::default());
+                let service = Arc::new(session::open_later(servers, plan, events.clone())?);
+                return KernelSide::mount(plan, guard, (service, Some(events)), servers, true);
+            }
+        };
         let client = service.client().clone();
-        let events = session::watch_everything(&client).await.then_some(events);
         let mounted = match events {
             None if plan.invocation.options.mount.stale.is_some() => Err(anyhow::anyhow!(
                 "mount option stale requires servers with persistent watches (ZooKeeper 3.6 or newer)"
             )),
-            events => KernelSide::mount(plan, guard, (service, events), &servers.to_string()),
+            events => KernelSide::mount(plan, guard, (service, events), servers, false),
         };
         if mounted.is_err() {
             within_limit("closing the session", client.close()).await;
         }
-        mounted
+        Ok(KernelSide { reporter, ..mounted? })
     }
 
     pub(super) fn mountpoint(&self) -> &Path {
@@ -158,15 +182,22 @@ impl<'a> RunningMount<'a> {
         signals: &mut StopSignals,
     ) -> ExitCode {
         let mut applicants = self.kernel.applicants.take();
+        let (mut pulses, mut shown) = self.announce_health();
+        let mut unusable = self.connect_if_early();
         loop {
             tokio::select! {
                 applicant = self.next_applicant(&mut applicants) => {
                     let Ok(knock) = guard.knocker() else { continue };
+                    guard.expect_pulse(None);
                     if predecessor::hand_over(applicant, self.kernel.mount.clone(), knock).await {
                         return ExitCode::SUCCESS;
                     }
                 }
-                never = self.keep_guarded(guard) => match never {},
+                never = self.keep_guarded(guard, &mut pulses, &mut shown) => match never {},
+                Some(error) = unusable.recv() => {
+                    tracing::error!(error = %format_args!("{error:#}"), "cannot use the tree; exiting");
+                    return self.leave(guard).await;
+                }
                 never = crate::fuse::problems::log(&self.kernel.mount.client) => match never {},
                 never = idle::stay_while_owning(self.mountpoint(), &self.kernel.mount.served) => match never {},
                 () = self.kernel.mount.served.finished() => {
@@ -188,8 +219,38 @@ impl<'a> RunningMount<'a> {
             }
         }
         drop(applicants);
+        guard.expect_pulse(None);
         self.stop(signals).await;
         ExitCode::SUCCESS
+    }
+
+    /// Tells systemd that the mount is ready. Returns its pulses, and the line that systemd has.
+    fn announce_health(&mut self) -> (watch::Receiver<Pulse>, String) {
+        let Incumbent { served, client, .. } = self.kernel.mount.clone();
+        let Pulse { line, .. } = Pulse::of(&served, &client);
+        match self.plan.live_mount.is_none() || service_manager::is_reload() {
+            true => service_manager::ready_with(&line),
+            false => service_manager::ready(),
+        }
+        let reporter = self.kernel.reporter.take().or_else(|| Reporter::new(self.plan, &client));
+        (health::start(self.plan, served, client, reporter), line)
+    }
+
+    /// Completes the start of a mount that has had no server yet. The result gets its failure.
+    fn connect_if_early(&self) -> mpsc::Receiver<anyhow::Error> {
+        let (failed, failure) = mpsc::channel(1);
+        let Incumbent { served, client, .. } = self.kernel.mount.clone();
+        let servers = self.servers.clone();
+        if served.is_early() {
+            tracing::info!("no server has answered yet; calls wait for the first connection");
+            tokio::spawn(async move {
+                match session::first_connection(&client, &servers).await {
+                    Ok(()) => served.end_early().await,
+                    Err(error) => drop(failed.send(error).await),
+                }
+            });
+        }
+        failure
     }
 
     async fn next_applicant(&self, applicants: &mut Option<Applicants>) -> predecessor::Applicant {
@@ -206,12 +267,27 @@ impl<'a> RunningMount<'a> {
         }
     }
 
-    /// Restarts the guard whenever it is killed.
-    async fn keep_guarded(&self, guard: &mut Guard) -> Infallible {
+    /// Passes the pulses on to the guard and systemd, and restarts the guard whenever it is killed.
+    async fn keep_guarded(
+        &self,
+        guard: &mut Guard,
+        pulses: &mut watch::Receiver<Pulse>,
+        shown: &mut String,
+    ) -> Infallible {
         let Ok(mut child_ended) = signal(SignalKind::child()) else {
             return std::future::pending().await;
         };
-        while child_ended.recv().await.is_some() {
+        loop {
+            tokio::select! {
+                _ = child_ended.recv() => {}
+                Ok(()) = pulses.changed() => {
+                    let timeout = self.kernel.mount.client.negotiated_timeout();
+                    guard.expect_pulse(Some(HANG_LIMIT.max(timeout)));
+                    let pulse = pulses.borrow().clone();
+                    health::show(&pulse, shown);
+                    continue;
+                }
+            }
             if !guard.has_ended() {
                 continue;
             }
@@ -351,7 +427,7 @@ impl KernelSide {
         let applicants = applicants.inspect_err(|error| {
             tracing::warn!(%error, "cannot listen for a successor; --take-over will fail");
         });
-        KernelSide { identity, mount, applicants: applicants.ok() }
+        KernelSide { identity, mount, applicants: applicants.ok(), reporter: None }
     }
 
     /// Mounts and serves the tree. Any process can use the mount when this returns.
@@ -359,9 +435,10 @@ impl KernelSide {
         plan: &MountPlan,
         guard: &mut Guard,
         (service, events): (Arc<ClientService>, Option<Arc<EventStream>>),
-        servers: &str,
+        servers: &ConnectString,
+        is_early: bool,
     ) -> Result<KernelSide> {
-        let request = plan.mount_request(servers);
+        let request = plan.mount_request(&servers.to_string());
         let client = service.client().clone();
         let watching = match events.clone() {
             Some(events) => {
@@ -395,8 +472,9 @@ impl KernelSide {
                 filesystem.locks.registry().store = Some(Box::new(fences));
                 filesystem.locks.review_all();
             }
-            let served = serve_filesystem(filesystem, &options, device, runtime, watching)
-                .context("FUSE handshake with the kernel failed")?;
+            let served =
+                serve_filesystem(filesystem, &options, device, runtime, watching, is_early)
+                    .context("FUSE handshake with the kernel failed")?;
             guard.check_access(plan.invocation.options.connect_timeout())?;
             Ok(served)
         };

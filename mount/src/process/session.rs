@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use znodefs::Credential;
 use znodefs::client::{
-    Client, ClientOptions, ConnectString, Delivery, Error, FilterNews, Operations, Sink,
+    Client, ClientOptions, ConnectString, Delivery, Error, FilterNews, Operations, SessionState,
+    SessionTicket, Sink,
 };
 use znodefs::wire::AddWatchMode;
 
@@ -63,7 +64,10 @@ pub(crate) async fn open(
 ) -> Result<ClientService> {
     let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
     let sink = MountSink { outside: outside.clone(), events: events.clone() };
-    let client = Client::connect_with_sink(servers, client_options(plan), sink).await?;
+    let mut options = client_options(plan);
+    // The caller ends that wait.
+    options.connect_timeout.take_if(|_| plan.invocation.options.early);
+    let client = Client::connect_with_sink(servers, options, sink).await?;
     // Markers tell the outcome of a write whose reply is lost.
     client.abandon_writes_on_slow_servers();
     if let Err(error) = check_root(&client, servers).await {
@@ -72,6 +76,39 @@ pub(crate) async fn open(
         return Err(error);
     }
     Ok(ClientService::new(client, outside, events))
+}
+
+/// Like [`open`], but returns at once. [`first_connection`] makes the checks.
+pub(super) fn open_later(
+    servers: &ConnectString,
+    plan: &MountPlan,
+    events: Arc<EventStream>,
+) -> Result<ClientService> {
+    let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
+    let sink = MountSink { outside: outside.clone(), events: events.clone() };
+    let options = client_options(plan);
+    let ticket = SessionTicket::without_session(options.session_timeout);
+    let client = Client::resume(servers, options, &ticket, &[], sink)?;
+    client.abandon_writes_on_slow_servers();
+    Ok(ClientService::new(client, outside, events))
+}
+
+/// Waits for a server, and watches the tree. Fails for the reasons for which a start would.
+pub(super) async fn first_connection(client: &Client, servers: &ConnectString) -> Result<()> {
+    loop {
+        let _ = client.state_changes().wait_for(|state| *state != SessionState::Suspended).await;
+        match check_root(client, servers).await {
+            Err(error) if error.downcast_ref().is_some_and(Error::is_outage) => {
+                tokio::time::sleep(PAUSE).await;
+            }
+            checked => break checked?,
+        }
+    }
+    anyhow::ensure!(
+        watch_everything(client).await,
+        "mount option early requires servers with persistent watches (ZooKeeper 3.6 or newer)"
+    );
+    Ok(())
 }
 
 /// Fails if the root of the mount is missing, or closed to the client.

@@ -290,7 +290,7 @@ fn refuse_markers(tree: &Tree, session: SessionId, reason: &dyn std::fmt::Displa
 
 /// Returns the ACL of a marker, which cannot be changed. Only the mount's identities may set a
 /// private one.
-fn marker_acl(is_private: bool) -> Vec<Acl> {
+pub(crate) fn marker_acl(is_private: bool) -> Vec<Acl> {
     let permissions = Permissions::READ.union(Permissions::WRITE);
     if !is_private {
         return vec![Acl::world(permissions)];

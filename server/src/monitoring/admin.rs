@@ -90,33 +90,60 @@ pub(crate) fn start(
         }
     }
     let admin = Arc::new(Admin { shared, offer, backups: Arc::new(Semaphore::new(1)) });
-    tokio::spawn(async move {
-        let mut newcomers = Newcomers::new(CONNECTIONS_MAX);
-        loop {
-            match listener.accept().await {
-                Ok((stream, peer)) => {
-                    let downloads = InUse::default();
-                    let serving = serve(Arc::clone(&admin), stream, peer, Arc::clone(&downloads));
-                    newcomers.add(tokio::spawn(serving).abort_handle(), downloads);
-                }
-                Err(error) => {
-                    warn!(%error, "cannot accept an HTTP connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            }
-        }
-    })
+    tokio::spawn(accept(listener, move |stream, peer, downloads| {
+        let admin = Arc::clone(&admin);
+        serve(stream, peer, move |request| {
+            let (admin, downloads) = (Arc::clone(&admin), Arc::clone(&downloads));
+            async move { Ok(admin.answer(request, peer, &downloads).await) }
+        })
+    }))
 }
 
-async fn serve(admin: Arc<Admin>, stream: TcpStream, peer: SocketAddr, downloads: InUse) {
-    let answer = service_fn(move |request| {
-        let (admin, downloads) = (Arc::clone(&admin), Arc::clone(&downloads));
-        async move { Ok::<_, Infallible>(admin.answer(request, peer, &downloads).await) }
-    });
+/// Answers `/metrics` for another program, until the task is aborted.
+pub fn serve_metrics(
+    address: SocketAddr,
+    metrics: impl Fn() -> String + Clone + Send + Sync + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let listener = bind(address).map_err(|(_, error)| error)?;
+    let answer = move |request: Request<Incoming>| {
+        std::future::ready(Ok(match (request.method(), request.uri().path()) {
+            (&Method::GET | &Method::HEAD, "/metrics") => {
+                text_response(StatusCode::OK, METRICS_FORMAT, metrics())
+            }
+            _ => text(StatusCode::NOT_FOUND, "see GET /metrics\n"),
+        }))
+    };
+    Ok(tokio::spawn(accept(listener, move |stream, peer, _| serve(stream, peer, answer.clone()))))
+}
+
+async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream, SocketAddr, InUse) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let mut newcomers = Newcomers::new(CONNECTIONS_MAX);
+    loop {
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                let downloads = InUse::default();
+                let serving = serve(stream, peer, Arc::clone(&downloads));
+                newcomers.add(tokio::spawn(serving).abort_handle(), downloads);
+            }
+            Err(error) => {
+                warn!(%error, "cannot accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn serve<F>(stream: TcpStream, peer: SocketAddr, answer: impl Fn(Request<Incoming>) -> F)
+where
+    F: Future<Output = Result<Response<Body>, Infallible>>,
+{
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), answer)
+        .serve_connection(TokioIo::new(stream), service_fn(answer))
         .await;
     if let Err(error) = served {
         debug!(%peer, %error, "admin connection failed");

@@ -6,6 +6,7 @@ mod bound;
 mod embedded;
 mod fstab;
 mod guard;
+mod health;
 mod helper;
 mod lifecycle;
 mod options;
@@ -15,6 +16,7 @@ mod sharing;
 mod take_over;
 mod units;
 mod user;
+mod waiting;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

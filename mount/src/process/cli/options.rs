@@ -3,6 +3,7 @@
 
 mod table;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -37,6 +38,9 @@ pub(crate) struct Options {
     subtype: Option<String>,
     pub allow_nonempty: bool,
     pub seal: bool,
+    pub early: bool,
+    pub no_report: bool,
+    pub metrics: Option<SocketAddr>,
     pub no_exec: bool,
     pub behavior: Behavior,
     session_timeout: Option<Duration>,

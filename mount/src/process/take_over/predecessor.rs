@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -178,13 +178,19 @@ async fn come_to_rest(
     while started.elapsed() < limit {
         ensure!(!served.is_disconnected(), "it was unmounted");
         // During an outage, new calls would wait in vain.
-        if mount.is_connected() || served.is_quiet() {
+        if mount.is_connected() || served.is_quiet() || served.only_waits() {
             let gate = served.close_gate();
             let closed = Instant::now();
             knock();
             while closed.elapsed() < patience {
                 if gate.has_stopped() && served.is_quiet() {
                     return Ok((gate, replay));
+                }
+                if gate.has_stopped() && served.only_waits() {
+                    served.recall().context(
+                        "calls wait for a server, and only Linux 6.9 can pass them on (try again \
+                         after the outage, or stop the programs that wait)",
+                    )?;
                 }
                 sleep(POLL_PAUSE).await;
             }

@@ -209,7 +209,12 @@ impl Attempt<'_> {
         let state = (mount, extensions);
         let successor =
             Successor::load(filesystem.clone(), plan.mount_options(), device, helper, state)?;
-        let resumed = self.wait_for_session(&client, &filesystem, ticket.session_id()).await?;
+        let is_early = ticket.session_id() == SessionId(0) && ticket.last_zxid() == Zxid::ZERO;
+        successor.served().set_early(is_early);
+        let resumed = match is_early {
+            true => None,
+            false => self.wait_for_session(&client, &filesystem, ticket.session_id()).await?,
+        };
         let end = resumed.as_ref().map(|(end, _)| *end);
         let gap = resumed.and_then(|(end, recording)| {
             let is_marker = |event: &_| filesystem.tree.is_marker_change(event);
@@ -231,7 +236,7 @@ impl Attempt<'_> {
             }
             events.attach(&filesystem);
             backlog.release(gap);
-            if end.is_none() {
+            if end.is_none() && !is_early {
                 tokio::spawn(filter_later(client.clone(), filesystem.clone()));
             }
         })?;

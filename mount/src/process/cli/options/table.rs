@@ -1,5 +1,6 @@
 //! The one definition of each mount option: its names, its line in `--help`, and what it sets.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{Access, Accounts, Options, split_option};
@@ -101,6 +102,35 @@ const TABLE: &[Row] = &[
         names: "connect_timeout=30",
         help: ("connect_timeout=SECS", "how long to wait for the first server to answer (10)"),
         set: |to, it| put(&mut to.connect_timeout, Some(seconds(it.value)?)),
+    },
+    Row {
+        names: "early noearly",
+        help: (
+            "early, noearly",
+            "mount without a server too; calls wait for the first one (noearly)",
+        ),
+        set: |to, it| put(&mut to.early, it.name == "early"),
+    },
+    Row {
+        names: "hard soft",
+        help: (
+            "hard, soft",
+            "in an outage, calls wait for a server, or fail after the timeout (soft)",
+        ),
+        set: |to, it| put(&mut to.behavior.hard, it.name == "hard"),
+    },
+    Row {
+        names: "metrics=127.0.0.1:7001",
+        help: (
+            "metrics=ADDR:PORT",
+            "serve /metrics for Prometheus, to everyone who reaches that port",
+        ),
+        set: |to, it| put(&mut to.metrics, Some(listen_address(it.value)?)),
+    },
+    Row {
+        names: "noreport",
+        help: ("noreport", "do not appear in 'znode ensemble mounts'"),
+        set: |to, _| put(&mut to.no_report, true),
     },
     Row {
         names: "nonempty",
@@ -269,6 +299,11 @@ fn set_logging(to: &mut Options, given: Given<'_>) -> Result<()> {
 
 fn is_directory(value: &str) -> Result<bool> {
     matches!(value, "dir" | "file").then_some(value == "dir").ok_or("expected dir or file")
+}
+
+fn listen_address(value: &str) -> Result<SocketAddr> {
+    let address = value.parse().ok().filter(|address: &SocketAddr| address.port() != 0);
+    address.ok_or("expected an IP address and a port, such as 127.0.0.1:7001 or 0.0.0.0:7001")
 }
 
 fn source_name(value: &str) -> Result<String> {

@@ -1,0 +1,59 @@
+//! The state of a mount for those who watch it from outside: systemd, Prometheus and the fleet. It
+//! names no file, since they may have no access to the tree.
+
+use std::sync::atomic::Ordering;
+
+use super::{Served, problems};
+
+pub(crate) struct Condition {
+    pub is_early: bool,
+    pub has_quorum: bool,
+    /// Whether `-o stale` answers reads.
+    pub is_stale: bool,
+    pub has_all_events: bool,
+    pub problems: Vec<String>,
+    /// The number of calls that wait for a server without a limit.
+    pub waiting: usize,
+    /// The number of calls that have failed with ETIMEDOUT.
+    pub timeouts: u64,
+}
+
+impl Served {
+    pub(crate) fn condition(&self) -> Condition {
+        let (fs, status) = (&self.filesystem, &self.router.status);
+        let mut problems = status.general_problems(fs);
+        if !problems::of_files(fs).is_empty() {
+            problems.push("some files or directories need attention (see @status/problems)".into());
+        }
+        Condition {
+            is_early: self.is_early(),
+            has_quorum: fs.tree.has_quorum(),
+            is_stale: fs.tree.is_stale(),
+            has_all_events: self.helper.as_ref().is_some_and(|helper| helper.defect().is_none()),
+            problems,
+            waiting: self.router.waiters.count(),
+            timeouts: status.timeouts.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns the numbers of `@status/stats`.
+    pub(crate) fn counts(&self) -> Vec<(&'static str, usize)> {
+        self.router.status.counts(&self.filesystem)
+    }
+
+    /// Returns the number of locks that are held, and of those that are lost and not given back.
+    pub(crate) fn count_locks(&self) -> (usize, usize) {
+        let registry = self.filesystem.locks.registry();
+        let held = registry.all().filter(|lock| !lock.is_lost()).count();
+        (held, registry.fenced().filter(|lock| lock.is_lost()).count())
+    }
+
+    pub(crate) fn set_problems_of_process(&self, problems: Vec<String>) {
+        *self.router.status.of_process.lock() = problems;
+    }
+
+    /// Identifies the request that keeps the mount from reading the next one.
+    pub(crate) fn request_in_hand(&self) -> Option<usize> {
+        self.router.gate.occupant()
+    }
+}

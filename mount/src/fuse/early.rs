@@ -1,0 +1,58 @@
+//! A mount that is served before it has had a server (`-o early`).
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use fuser::Errno;
+use znodefs::Zxid;
+use znodefs::client::{Operations, SessionState};
+
+use super::{Served, session};
+use crate::cache::view::ViewInput;
+use crate::cache::{Outcome, ROOT};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const COMPARISON_LIMIT: Duration = Duration::from_secs(5);
+
+impl Served {
+    /// Returns whether calls wait because the mount has not seen its tree yet.
+    pub(crate) fn is_early(&self) -> bool {
+        self.router.waiters.is_early()
+    }
+
+    pub(crate) fn set_early(&self, is_early: bool) {
+        self.router.waiters.is_early.store(is_early, Ordering::Release);
+    }
+
+    /// Admits the calls that have waited for the first connection. The tree must be watched.
+    pub(crate) async fn end_early(&self) {
+        let fs = &self.filesystem;
+        {
+            // Nothing that was read before the watch counts, and all entries are new to watchers.
+            let mut view = fs.cache.lock();
+            for state in [SessionState::Suspended, fs.tree.service().state()] {
+                view.step(ViewInput::Session { state, answered: Zxid::ZERO });
+            }
+        }
+        session::follow_again(fs);
+        // The calls are checked against the mode of the root.
+        let root = loop {
+            match fs.tree.accepting_stale().fetch("/", None).await {
+                Err(failure) if failure.errno() == Errno::ETIMEDOUT => {
+                    fs.tree.sleep(RETRY_PAUSE).await
+                }
+                found => break found.ok().flatten(),
+            }
+        };
+        if root.is_some() {
+            fs.cache.lock().record(Outcome::Found(ROOT, root));
+        }
+        // The comparison would also report the old entries of the directories that the calls enter.
+        // With a full queue it waits for these calls in turn.
+        let limit = fs.tree.now() + COMPARISON_LIMIT;
+        while fs.cache.lock().announced().missed().is_some() && fs.tree.now() < limit {
+            fs.tree.sleep(RETRY_PAUSE).await;
+        }
+        self.set_early(false);
+    }
+}
