@@ -2,8 +2,8 @@
 //! it takes a client and returns data.
 //!
 //! [`walk`] and [`read`] visit a subtree, and [`text`] is the format of [`export`] and
-//! [`import`]. [`acl`], [`locks`], [`quota`] and [`remove`] serve the commands of those names,
-//! [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console.
+//! [`import`]. [`acl`], [`locks`], [`mounts`], [`quota`] and [`remove`] serve the commands of those
+//! names, [`rules`] `znode access`, [`sizes`] `znode ls`, and `copy` the console.
 
 pub mod acl;
 #[cfg(feature = "web")]
@@ -11,6 +11,7 @@ pub mod copy;
 pub mod export;
 pub mod import;
 pub mod locks;
+pub mod mounts;
 pub mod quota;
 pub mod remove;
 pub mod rules;

@@ -5,6 +5,7 @@ mod access;
 mod certificates;
 mod closed;
 mod commands;
+mod fleet;
 mod full_tree;
 mod members;
 mod rules;

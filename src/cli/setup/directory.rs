@@ -115,6 +115,14 @@ pub fn roster_beside(file: &Path) -> Option<Roster> {
     Roster::parse(&fs::read_to_string(file.with_file_name(ROSTER_FILE)).ok()?).ok()
 }
 
+/// Returns the readers and writers that are not revoked, if a certificate is that of an
+/// administrator's directory.
+pub fn clients_beside(certificate: Option<&Path>) -> Vec<String> {
+    let hosts = certificate.and_then(roster_beside).into_iter().flat_map(|roster| roster.hosts);
+    let clients = hosts.filter(|it| it.revoked_at.is_none() && !it.identity.role.is_superuser());
+    clients.map(|host| host.identity.name.to_string()).collect()
+}
+
 fn lock(path: &Path) -> Result<File, Failure> {
     let directory = File::open(path).map_err(cannot("open the directory", path))?;
     directory.lock().map_err(cannot("lock", path))?;

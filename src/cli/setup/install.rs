@@ -281,29 +281,39 @@ impl Installation<'_> {
         }
     }
 
-    /// Creates the mountpoint and the settings of its unit, unless these exist.
-    pub fn write_mount(&self, instance: &str, mountpoint: &Path) -> Result<(), Failure> {
+    /// Creates the mountpoint and the settings of its unit. Existing settings change only with
+    /// `options`.
+    pub fn write_mount(
+        &self,
+        instance: &str,
+        mountpoint: &Path,
+        options: Option<&str>,
+    ) -> Result<(), Failure> {
         let path = self.mount_file(instance);
         if self.bundle.for_mounts.is_some() {
             self.write_mount_certificate()?;
         }
-        if path.exists() {
-            return Ok(());
+        let old = files::read(&path)?;
+        match (&old, options) {
+            (None, _) => files::create_directory(mountpoint, 0o755)?,
+            (Some(_), None) => return Ok(()),
+            (Some(_), Some(_)) => {}
         }
-        files::create_directory(mountpoint, 0o755)?;
-        files::write(&path, &settings::mount(&self.mount_options()), PUBLIC, None)
+        let new = settings::mount(old.as_deref(), &self.mount_options(options));
+        files::write(&path, &new, PUBLIC, None)
     }
 
     /// Returns the options of a new mount. Its users must not act as a superuser.
-    pub fn mount_options(&self) -> String {
-        match self.bundle.for_mounts {
+    pub fn mount_options(&self, further: Option<&str>) -> String {
+        let own = match self.bundle.for_mounts {
             None => "allow_other".into(),
             Some(_) => format!(
                 "allow_other,tls_cert={},tls_key={}",
                 self.mount_certificate().display(),
                 self.etc.join(IDENTITY_FILE).display()
             ),
-        }
+        };
+        further.map(|further| format!("{own},{further}")).unwrap_or(own)
     }
 
     fn mount_certificate(&self) -> PathBuf {

@@ -45,6 +45,20 @@ pub fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
     Err(Failure::failed(format!("'systemctl {}' failed: {reason}", arguments.join(" "))))
 }
 
+/// Lets `znode-mount` parse mount options, if it is installed. It then stops at the empty mountpoint.
+pub fn check_mount_options(options: &str) -> Result<(), Failure> {
+    let beside = std::env::current_exe().map(|own| own.with_file_name("znode-mount"));
+    let program = beside.ok().filter(|path| path.exists()).unwrap_or("znode-mount".into());
+    let arguments = [&format!("--options={options}"), "unused.invalid", ""];
+    match Command::new(program).args(arguments).env("ZNODE_CONFIG", "").output() {
+        Ok(output) if output.status.code() == Some(2) => {
+            let message = String::from_utf8_lossy(&output.stderr);
+            Err(Failure::usage(message.trim().trim_start_matches("znode-mount: ")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns where znodefs is mounted.
 pub fn mountpoints() -> Vec<String> {
     let table = std::fs::read("/proc/self/mounts").unwrap_or_default();

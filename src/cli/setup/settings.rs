@@ -19,11 +19,9 @@ const MEMBERS_VERSION: &str = "# version of the list of servers: ";
 /// The certificate that makes the mounts of a superuser writers.
 pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
 
-pub fn mount(options: &str) -> String {
-    format!(
-        "# Options of znode-mount(8). The servers and the identity are in client.conf.\n\
-         OPTIONS={options}\n"
-    )
+pub fn mount(old: Option<&str>, options: &str) -> String {
+    let new = "# Options of znode-mount(8). The servers and the identity are in client.conf.\n";
+    with_lines(old.unwrap_or(new), "OPTIONS=", &format!("OPTIONS={options}\n"))
 }
 
 pub fn client(old: Option<&str>, servers: &ConnectString) -> String {

@@ -11,6 +11,8 @@ use super::changes::{self, AclEdit, Creation, Deletion, Edit, Transfer};
 use super::listing::Selection;
 use super::problem::Problem;
 use super::{Console, reads};
+use crate::cli::setup::directory::clients_beside;
+use crate::cli::tree::mounts;
 
 #[derive(Deserialize)]
 #[serde(tag = "call", rename_all = "lowercase")]
@@ -18,6 +20,7 @@ pub enum Call {
     Status,
     Ensemble,
     Locks,
+    Mounts,
     Znode {
         path: String,
     },
@@ -65,7 +68,7 @@ impl Call {
         use Call::*;
         match self {
             Create(_) | Set(_) | Delete(_) | Copy(_) | Acl(_) => true,
-            Status | Ensemble | Locks | Znode { .. } | Data { .. } | Children(_) => false,
+            Status | Ensemble | Locks | Mounts | Znode { .. } | Data { .. } | Children(_) => false,
             Search { .. } | Count { .. } | Impact { .. } | Difference { .. } | Export { .. } => {
                 false
             }
@@ -90,6 +93,14 @@ impl Console<'_> {
             Call::Status => self.status().await,
             Call::Ensemble => self.ensemble.report(),
             Call::Locks => self.locks.report(&self.connector)?,
+            Call::Mounts => {
+                let expected = clients_beside(self.connector.options.files.tls_cert.as_deref());
+                let listed = mounts::list(&client()?, expected).await;
+                json!(
+                    listed
+                        .map_err(|error| crate::cli::failure::Failure::failed(error.to_string()))?
+                )
+            }
             Call::Znode { path } => reads::znode(&client()?, &path).await?,
             Call::Data { path } => reads::data(&client()?, &path).await?,
             Call::Children(selection) => {

@@ -63,6 +63,7 @@ const FILES: &[(&str, &str)] = files![
     "ensemble.js",
     "locks.js",
     "main.js",
+    "mounts.js",
     "tree.js",
     "value.js",
 ];

@@ -11,7 +11,7 @@ import threading
 
 from kazoo.client import KazooClient
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Id
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import BrowserContext, expect, sync_playwright
 
 URL, OTHER_URL, SERVERS, *SCENARIOS = sys.argv[1:]
 BASE = URL.split("#")[0]
@@ -243,6 +243,14 @@ def locks(context):
     other.close()
     kazoo.delete(queue[0])
     expect(page.locator("tr")).to_contain_text(["State", "holds<b>bob"])
+
+
+def mounts(context: BrowserContext) -> None:
+    kazoo, page = client(), tab(context, "#/mounts")
+    shows(page, "main", "No mount is connected")
+    report = b'{"machine": "<b>web1", "mountpoint": "/mnt/zk", "version": "1.0", "problems": ["<i>ill"]}'
+    kazoo.create(f"/zookeeper/znodefs-{kazoo.client_id[0] % 2**64:x}-mount", report, ephemeral=True)
+    expect(page.locator("tr")).to_contain_text(["Host", "<b>web1degraded/mnt/zk1.0<i>ill"])
 
 
 def ensemble(context):

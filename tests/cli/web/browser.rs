@@ -23,7 +23,7 @@ const PAGES: [&str; 6] = ["changes", "two_tabs", "files", "access", "locks", "en
 
 #[test]
 fn every_page_works() {
-    let others = ["wrong_token", "hostile_names", "interruptions", "proxy"];
+    let others = ["wrong_token", "hostile_names", "interruptions", "proxy", "mounts"];
     run(&Znoded::start().address(), &[&PAGES[..], &others].concat());
 }
 

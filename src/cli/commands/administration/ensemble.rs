@@ -6,6 +6,7 @@ mod administrator;
 mod hosts;
 mod init;
 mod join;
+mod mounts;
 mod rebuild;
 mod renew;
 pub mod replicas;
@@ -46,6 +47,7 @@ enum EnsembleSubcommand {
     Renew(renew::RenewCommand),
     Rebuild(rebuild::RebuildCommand),
     Hosts(hosts::HostsCommand),
+    Mounts(mounts::MountsCommand),
     Status(StatusCommand),
     TransferLeader(transfer_leader::TransferLeaderCommand),
     Verify(verify::VerifyCommand),
@@ -88,6 +90,7 @@ impl EnsembleCommand {
             EnsembleSubcommand::Renew(command) => command.run(),
             EnsembleSubcommand::Rebuild(command) => command.run(given).await,
             EnsembleSubcommand::Hosts(command) => command.run(),
+            EnsembleSubcommand::Mounts(command) => command.run(given).await,
             EnsembleSubcommand::Status(options) => {
                 status(&given.load()?.connector(), &options).await
             }

@@ -13,9 +13,10 @@
  *   lag: string, requests: number | null, connections: number | null, znodes: number | null,
  *   answeredAfter: number, missing: boolean, trouble: string | null, warning: string | null}} Server
  * @typedef {Record<"path" | "kind" | "mode" | "state" | "session", string> & {since: number, owner: string | null}} Claim
+ * @typedef {Record<"machine" | "mountpoint" | "version", string | null> & {host: string, problems: string[]}} Mount
  * @typedef {{start: number, end: number}} Range
  * @typedef {{
- *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null,
+ *   status: Status, ensemble: {servers: Server[], history: Sample[]}, locks: Claim[] | null, mounts: Mount[],
  *   znode: {stat: Stat | null, acl: Acl[] | null, mode: number | null, rule: Rule | null}, data: Data,
  *   children: {total: number, matches: number, page: number, pageLength: number,
  *     children: {name: string, stat: Stat | null}[]},

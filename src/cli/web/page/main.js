@@ -4,6 +4,7 @@ import { call, hasStatus, messageOf, TOKEN_KEY } from "./api.js";
 import { address, badge, decodePart, empty, h, text, update } from "./dom.js";
 import { ensemblePage } from "./ensemble.js";
 import { locksPage } from "./locks.js";
+import { mountsPage } from "./mounts.js";
 import { searchPage, treePage } from "./tree.js";
 
 /** @import {Page, Status} from "./api.js" */
@@ -55,7 +56,7 @@ async function route() {
   const { signal } = leaving = new AbortController();
   // A new token replaces the stored one only after it has worked, so a link cannot lock the user out.
   let token = location.hash.match(/^#token=(.*)/)?.[1];
-  const [, name = "tree", rest = ""] = location.hash.match(/^#\/(ensemble|locks|search|tree)\/?(.*)/) ?? [];
+  const [, name = "tree", rest = ""] = location.hash.match(/^#\/(ensemble|locks|mounts|search|tree)\/?(.*)/) ?? [];
   const path = pathOf(decodePart(rest));
   let isDue = false, resume = () => {};
   const wake = () => {
@@ -72,6 +73,8 @@ async function route() {
     ? searchPage(decodePart(rest), signal)
     : name === "locks"
     ? locksPage()
+    : name === "mounts"
+    ? mountsPage()
     : ensemblePage();
   while (!signal.aborted) {
     isDue = false;

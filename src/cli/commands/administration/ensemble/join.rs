@@ -46,6 +46,9 @@ pub struct JoinCommand {
     /// Mount the tree there for all users, now and at every boot
     #[arg(long, value_name = "DIR", value_parser = parse_mountpoint)]
     mount: Option<String>,
+    /// Options of that mount, such as hard or ro,stale=1h; they replace its earlier ones
+    #[arg(short = 'o', long = "options", value_name = "OPTS", requires = "mount", value_parser = parse_options)]
+    mount_options: Vec<String>,
     /// Start the replica from this backup, after all replicas have lost their data; - reads it from
     /// standard input, after the bundle
     #[arg(long, value_name = "BACKUP")]
@@ -63,6 +66,15 @@ fn parse_mountpoint(text: &str) -> Result<String, &'static str> {
     path.ok_or("expected an absolute path without . and .., such as /mnt/zk")
 }
 
+/// They become a line of an `EnvironmentFile=`, without quotes.
+fn parse_options(text: &str) -> Result<String, &'static str> {
+    let is_plain = !text.is_empty()
+        && text.chars().all(|it| it.is_alphanumeric() || "/-_.:,@+=[]".contains(it));
+    is_plain
+        .then(|| text.into())
+        .ok_or("expected mount options without spaces or quotes, such as hard,stale=1h")
+}
+
 /// The path becomes part of lines in `zoo.cfg`.
 fn parse_root(text: &str) -> Result<PathBuf, &'static str> {
     let is_text =
@@ -76,12 +88,15 @@ struct Service {
     unit: String,
     /// The same without systemd.
     command: String,
-    /// Whether it fails until the ensemble serves.
+    /// Whether it waits until the ensemble serves.
     needs_quorum: bool,
 }
 
 impl JoinCommand {
     pub async fn run(self, given: Given) -> Result<(), Failure> {
+        let options = (!self.mount_options.is_empty()).then(|| self.mount_options.join(","));
+        let options = options.as_deref();
+        options.map_or(Ok(()), machine::check_mount_options)?;
         let bundle = self.read_bundle()?;
         check_clock(&bundle, machine::now())?;
         self.check_name(&bundle)?;
@@ -110,9 +125,9 @@ impl JoinCommand {
         let mut services = Vec::new();
         services.extend(bundle.server_id.map(|_| Service::replica(&installation, owner)));
         if let Some((instance, mountpoint)) = &mount {
-            installation.write_mount(instance, mountpoint)?;
+            installation.write_mount(instance, mountpoint, options)?;
             updatedb::advice(root).inspect(|advice| print_message(advice));
-            services.push(Service::mount(&installation, instance, mountpoint));
+            services.push(Service::mount(&installation, instance, mountpoint, options));
             if bundle.identity.role.is_superuser() && bundle.for_mounts.is_none() {
                 print_message(
                     "warning: with this bundle of 0.3, a new mount gives its users the superuser's \
@@ -145,13 +160,37 @@ impl JoinCommand {
         if !has_units {
             return print_commands(&services, outdates_mounts);
         }
+        self.start(&services, outdates_mounts, &installation, &given).await
+    }
+
+    async fn start(
+        &self,
+        services: &[Service],
+        outdates_mounts: bool,
+        installation: &Installation<'_>,
+        given: &Given,
+    ) -> Result<(), Failure> {
+        let is_replica = services.iter().any(|service| !service.needs_quorum);
         // Mounts without a server may have missed an earlier reload.
-        let disconnected = installation.disconnected_mounts();
-        let serves = async || serves(&installation, &given).await;
-        let may_serve = async || bundle.server_id.is_none() || serves().await;
-        start(&services, outdates_mounts || !disconnected.is_empty(), may_serve).await?;
-        match bundle.server_id.is_none() && !disconnected.is_empty() && serves().await {
-            true => wait_for_mounts(&installation, given.options.timeout).await,
+        let were_disconnected = !installation.disconnected_mounts().is_empty();
+        // A running mount may have older options, or an older program.
+        let is_mounted = self.mount.as_ref().is_some_and(|it| machine::mountpoints().contains(it));
+        // The generator must see the settings. Any trouble with systemd also shows in the next steps.
+        let _ = systemctl(&["daemon-reload"]);
+        if outdates_mounts || were_disconnected || is_mounted {
+            systemctl(&["try-reload-or-restart", "znode-mount@*.service"])?;
+        }
+        for Service { unit, needs_quorum, .. } in services {
+            systemctl(&["enable", "--quiet", "--now", unit])?;
+            // The other replicas may not have joined yet.
+            match *needs_quorum && is_replica && !serves(installation, given).await {
+                true => say(format!("{unit} connects as soon as the ensemble serves"))?,
+                false => say(format!("{unit} is running"))?,
+            }
+        }
+        let is_new = self.mount.is_some() && !is_mounted;
+        match !is_replica && (is_new || were_disconnected && serves(installation, given).await) {
+            true => wait_for_mounts(installation, given.options.timeout).await,
             false => Ok(()),
         }
     }
@@ -213,9 +252,14 @@ impl Service {
         Service { unit: "znoded.service".into(), command, needs_quorum: false }
     }
 
-    fn mount(installation: &Installation<'_>, instance: &str, mountpoint: &Path) -> Service {
+    fn mount(
+        installation: &Installation<'_>,
+        instance: &str,
+        mountpoint: &Path,
+        options: Option<&str>,
+    ) -> Service {
         let file = word(&installation.client_file());
-        let options = shell_word(&installation.mount_options());
+        let options = shell_word(&installation.mount_options(options));
         Service {
             unit: format!("znode-mount@{instance}.service"),
             command: format!("znode-mount -o {options} {file} {}", word(mountpoint)),
@@ -297,27 +341,6 @@ async fn check_servers(
 async fn serves(installation: &Installation<'_>, given: &Given) -> bool {
     let Ok(settings) = given.only(&installation.client_file()) else { return false };
     settings.connector().with_session(async |_| Ok(())).await.is_ok()
-}
-
-async fn start(
-    services: &[Service],
-    outdates_mounts: bool,
-    serves: impl AsyncFn() -> bool,
-) -> Result<(), Failure> {
-    if outdates_mounts {
-        systemctl(&["try-reload-or-restart", "znode-mount@*.service"])?;
-    }
-    for Service { unit, needs_quorum, .. } in services {
-        if *needs_quorum && !serves().await {
-            // The other replicas may not have joined yet. The unit repeats its start.
-            systemctl(&["enable", "--quiet", "--now", "--no-block", unit])?;
-            say(format!("{unit} starts as soon as the ensemble serves"))?;
-            continue;
-        }
-        systemctl(&["enable", "--quiet", "--now", unit])?;
-        say(format!("{unit} is running"))?;
-    }
-    Ok(())
 }
 
 fn print_commands(services: &[Service], outdates_mounts: bool) -> Result<(), Failure> {
