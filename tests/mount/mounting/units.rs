@@ -283,3 +283,26 @@ fn a_mount_that_cannot_generate_events_warns_and_still_shows_changes() {
     }
     unmount(&place);
 }
+
+#[test]
+fn the_generator_orders_units_after_a_mount_with_any_path() {
+    let place = Place::new();
+    let script = r#"mkdir out
+        mount -t tmpfs run /run; mkdir /run/upper /run/work
+        mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work overlay /etc
+        mkdir -p /etc/znodefs /run/systemd/system/a.wants; cd /run/systemd/system
+        touch '/etc/znodefs/mount-srv-a\x2db.conf'
+        ln -s ../znode-mount@.service 'a.wants/znode-mount@srv-a\x2db.service'
+        echo PathChanged=/srv/a-b/f >below.path; echo PathChanged=/srv/a-bc >beside.path
+        cd "$OLDPWD/out"; "$1" . . .
+        grep -h -e ^After -e ^EnvironmentFile srv-a* be*/* znode-mount@srv-a*/*"#;
+    std::fs::write(place.directory.join("script"), script).unwrap();
+    let generator = source_directory().join("scripts/systemd/znodefs-generator");
+    let said = place.sh(&format!("unshare --mount sh -e script {}", generator.display())).ok();
+    let expected = [
+        r"After=znode-mount@srv-a\x2db.service",
+        r"After=znode-online@srv-a\x2db.service",
+        r"EnvironmentFile=-/etc/znodefs/mount-srv-a\\x2db.conf",
+    ];
+    assert_eq!(said.lines().collect::<Vec<_>>(), expected);
+}
