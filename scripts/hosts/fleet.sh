@@ -10,7 +10,7 @@ unit=znode-mount@mnt-zk
 escaped="'znode-mount@srv-app\\x2dconfig'"
 
 step() { echo "+ $* (at $SECONDS s)"; }
-admin() { ZNODE_CONFIG=$prod/client.conf "$machines/zk1/root/usr/bin/znode" "$@"; }
+admin() { ZNODE_CONFIG=$prod/client.conf "$(root_of zk1)/usr/bin/znode" "$@"; }
 install_package() { on "$1" dpkg --install "/packages/$2.deb" </dev/null >/dev/null; }
 join() { on "$1" znode ensemble join "${@:2}" - <"$prod/$1.bundle" >/dev/null; }
 pid() { on "$1" systemctl show --value --property MainPID "$2"; }
@@ -87,7 +87,7 @@ set_up_with_last_release() {
     step "the replicas and web1 join with the last release"
     create "${replicas[@]}" "${webs[@]}"
     for host in "${replicas[@]}" web1; do install_package "$host" old; done
-    "$machines/zk1/root/usr/bin/znode" ensemble init "$prod" "${replicas[@]}" >/dev/null
+    admin ensemble init "$prod" "${replicas[@]}" >/dev/null
     for host in "${replicas[@]}"; do join "$host"; done
     for host in "${webs[@]}"; do admin ensemble add "$prod" "$host" --write >/dev/null; done
     join web1 --mount /mnt/zk

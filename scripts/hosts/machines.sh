@@ -14,6 +14,7 @@ within() {
     done
 }
 
+root_of() { echo "$machines/$1/root"; }
 init_of() { pgrep --parent "$(cat "$machines/$1/pid")" '^systemd'; }
 
 # on HOST [COMMAND…]: runs a command line, or else standard input, as root.
