@@ -22,8 +22,6 @@ pub mod jute;
 pub mod membership;
 mod op_code;
 pub mod path;
-#[doc(hidden)]
-pub mod report;
 pub mod request;
 pub mod response;
 #[doc(hidden)]
@@ -43,6 +41,8 @@ pub use frame::{FRAME_LENGTH_MAX_DEFAULT, put_frame, take_frame};
 pub use jute::{Decoder, Encode, WireError};
 pub use op_code::{CreateMode, OpCode};
 pub use path::condition;
+#[doc(hidden)]
+pub use path::report;
 pub use request::{MultiOp, Request, RequestHeader, WatchSets};
 pub use response::{MultiResult, ReplyHeader, Response, TreeDigest};
 pub use stat::Stat;

@@ -4,6 +4,8 @@
 //! valid path.
 
 pub mod condition;
+#[doc(hidden)]
+pub mod report;
 
 /// An extension of `znoded`: in a multi, a check of a znode with this name succeeds, and the creation
 /// that follows it first raises its parent's counter of sequential names to the checked version.

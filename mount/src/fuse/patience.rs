@@ -181,7 +181,7 @@ pub(super) async fn serve(router: &Router, caller: Caller, inode: u64, call: &Ca
 
 impl Patient<'_> {
     fn is_outage(&self) -> bool {
-        self.router.waiters.is_early() || !self.fs.tree.has_quorum()
+        self.router.waiters.is_early() || !outage::has_quorum(&self.fs.tree)
     }
 
     /// Returns whether [`INIT`] is about to enter a directory in which the kernel would queue it

@@ -24,6 +24,7 @@ use crate::ops::Filesystem;
 use crate::ops::saved::{Extensions, Inheritance, SavedFilesystem};
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
+use crate::tree::outage::has_quorum;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedMount {
@@ -73,7 +74,7 @@ impl Served {
         let waiting = self.router.waiters.count();
         let others = self.router.gate.calls().saturating_sub(waiting);
         waiting > 0
-            && !self.filesystem.tree.has_quorum()
+            && !has_quorum(&self.filesystem.tree)
             && SavedFilesystem::is_possible(&self.filesystem, others)
     }
 
