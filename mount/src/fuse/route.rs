@@ -100,7 +100,7 @@ impl Router {
         if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
             locking::pitfalls::directory_opened(&self.filesystem, caller, handle);
         }
-        record_name(fs, inode, &call, &answer);
+        record_name(fs, inode, call, &answer);
         match answer {
             Ok(Answer::Listed(Some(outdated))) => {
                 reply.send(Answer::Done);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::timeout;
 use znodefs::client::Client;
 use znodefs::program::service_manager;
 
@@ -65,6 +65,7 @@ pub(super) fn start(
     let interval = service_manager::watchdog_timeout().map_or(INTERVAL, |it| INTERVAL.min(it / 4));
     tokio::spawn(async move {
         let mut in_hand = None;
+        let mut states = client.state_changes();
         loop {
             metrics.note_session();
             let closed = port.as_mut().and_then(|port| port.open(&metrics));
@@ -73,7 +74,7 @@ pub(super) fn start(
             if in_hand.is_none() || in_hand != before {
                 sender.send_replace(Pulse::of(&served, &client));
             }
-            sleep(interval).await;
+            let _ = timeout(interval, states.changed()).await;
         }
     });
     pulses
