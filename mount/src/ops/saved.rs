@@ -2,11 +2,13 @@
 
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
+use znodefs::Zxid;
 
 use super::directories::saved::SavedDirectory;
 use super::{Filesystem, lock_znode, locking};
 use crate::cache::inode_table::Numbers;
 use crate::cache::recent::SavedRecent;
+use crate::cache::view::attributes::closed;
 use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
@@ -38,6 +40,8 @@ pub(crate) struct Additions {
 pub(crate) struct Format4 {
     /// The numbers of forgotten inodes, by those that the tree would give them.
     numbers: Vec<(u64, u64)>,
+    /// The directories that an ACL hides, each with the transaction after which that began.
+    closed: Vec<(String, Zxid)>,
 }
 
 /// What formats 2, 3 and 4 append.
@@ -107,15 +111,22 @@ impl SavedFilesystem {
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
         let additions = Additions { files: fs.files.save(FileAdditions::of) };
         let view = fs.cache.lock();
-        (additions, SavedMoves::of(&view), Format4 { numbers: Numbers(view.inodes()).save() })
+        (
+            additions,
+            SavedMoves::of(&view),
+            Format4 { numbers: Numbers(view.inodes()).save(), closed: closed::save(&view) },
+        )
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
     pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
-        let (Additions { files }, moves, Format4 { numbers }) = extensions;
+        let (Additions { files }, moves, Format4 { numbers, closed }) = extensions;
         self.tree.load(&fs.tree);
         self.view.load(moves, numbers, &mut fs.cache.lock());
+        for (directory, after) in closed {
+            closed::close_with_entries(&mut fs.cache.lock(), &directory, after);
+        }
         if fs.tree.behavior().fresh {
             // The predecessor may have let the kernel cache names.
             fs.cache.lock().expire_directories();

@@ -175,3 +175,30 @@ fn a_mount_reports_hidden_changes_although_it_misses_the_mistake_or_its_correcti
     }
     watchers.agree_with(&production);
 }
+
+#[test]
+fn hidden_changes_in_subdirectories_arrive_after_a_take_over() {
+    let production = with_groups();
+    let [admin, db1] = ["admin", "db1"].map(|host| production.host(host));
+    admin.sh("znode access /live --read db; for f in a/gone a/set b/f; do znode create -p /live/$f x; done").ok();
+    let mut mount = db1.mount(&["-o", "cache_time=1"]);
+    mount.sh("ls -lR live").ok();
+    let watcher =
+        Background::in_shell(&mount.shell(), "exec inotifywait -mr --format '%e %w%f' live");
+    watcher.wait_for("Watches established.");
+    let script = "znode access /live --read dv; znode rm /live/a/gone; znode rm -r /live/b
+        znode set /live/a/set y; znode create /live/a/new x; znode create -p /live/c/f x";
+    admin.sh(script).ok();
+    mount.sh("ls live/a").fails("Permission denied");
+    mount.take_over(&["-o", &db1.mount_options(), "-o", "cache_time=1", &db1.servers()]);
+    admin.sh("znode access /live --read db").ok();
+    for event in [
+        "DELETE live/a/gone",
+        "MODIFY live/a/set",
+        "CREATE live/a/new",
+        "DELETE,ISDIR live/b",
+        "CREATE,ISDIR live/c",
+    ] {
+        watcher.wait_for(event);
+    }
+}

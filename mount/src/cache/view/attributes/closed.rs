@@ -72,3 +72,9 @@ pub(crate) fn closed_after(view: &KernelView, directory: &str) -> Option<Zxid> {
 pub(crate) fn compared(view: &mut KernelView, directory: &str) {
     view.attributes.gaps.remove(directory);
 }
+
+/// Returns the arguments of [`close_with_entries`] for a successor.
+pub(crate) fn save(view: &KernelView) -> Vec<(String, Zxid)> {
+    let closed = view.attributes.gaps.iter().filter(|(_, gap)| gap.until.is_none());
+    closed.map(|(directory, gap)| (directory.to_string(), gap.after)).collect()
+}
