@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tokio::runtime::Runtime;
+use znodefs_tests::SlowDisks;
 
 use crate::elections::Elections;
 use crate::tls::Certificates;
@@ -43,6 +44,8 @@ pub struct Settings {
     pub failure_interval: Duration,
     /// Whether clients and servers use TLS. Leaves out what does not depend on it.
     pub has_tls: bool,
+    /// The time that is added to each sync of all servers.
+    pub sync_delay_ms: u64,
 }
 
 const SHORT: Settings = Settings {
@@ -53,6 +56,7 @@ const SHORT: Settings = Settings {
     znodes: 100_000,
     failure_interval: Duration::from_secs(4),
     has_tls: false,
+    sync_delay_ms: 0,
 };
 
 struct Arguments {
@@ -81,11 +85,18 @@ fn arguments() -> Result<Arguments> {
             "--rounds" => settings.rounds = value()?.parse().context("--rounds")?,
             "--znodes" => settings.znodes = value()?.parse().context("--znodes")?,
             "--sessions" => settings.sessions = value()?.parse().context("--sessions")?,
+            "--sync-delay" => {
+                settings.sync_delay_ms =
+                    value()?.parse().context("--sync-delay takes milliseconds")?
+            }
             "--tls" => settings.has_tls = true,
             "--update-docs" => update_docs = true,
             other if other.starts_with("--jars=") => jars = Some(other["--jars=".len()..].into()),
             other => bail!("unknown argument '{other}', see scripts/bench --help"),
         }
+    }
+    if update_docs && settings.sync_delay_ms > 0 {
+        bail!("--update-docs writes the tables without a delay: leave out --sync-delay");
     }
     Ok(Arguments { settings, jars, update_docs })
 }
@@ -96,7 +107,11 @@ pub fn run() -> Result<()> {
     let mut results = Results::default();
     idle_server::measure(&runtime, &settings, &mut results)?;
     let tls = settings.has_tls.then(Certificates::create).transpose()?.map(Rc::new);
-    let mut systems = System::start_all(jars, settings.znodes, tls);
+    let disks = (settings.sync_delay_ms > 0).then(SlowDisks::build);
+    if let Some(disks) = &disks {
+        disks.slow_down_all(Duration::from_millis(settings.sync_delay_ms));
+    }
+    let mut systems = System::start_all(jars, settings.znodes, tls, disks.as_ref());
     for system in &mut systems {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;

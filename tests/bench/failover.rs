@@ -6,8 +6,9 @@
 //! `znoded` and etcd have their default timeouts, and Debian's ZooKeeper those of its sample
 //! configuration. ZooKeeper does not wait for its disk (`forceSync=no`) and so has an advantage,
 //! except with slow disks, where each `fsync` of all servers takes a second. etcd calls the kernel
-//! directly, so its disk cannot be slowed down.
+//! directly, so its disk cannot be slowed down. `bad_disks` adds a table of other faults.
 
+mod bad_disks;
 mod etcd;
 mod writers;
 
@@ -70,6 +71,17 @@ impl System {
     fn new(name: &'static str, protocol: Protocol, servers: impl Replicas + 'static) -> System {
         System { name, protocol, servers: Box::new(servers), gaps_ms: Default::default() }
     }
+
+    /// Starts `znoded` and ZooKeeper with disks that can be slowed down.
+    fn with_disks(disks: &SlowDisks, members: u8) -> [System; 2] {
+        let mut java = Java { preload: Some(disks.library()), ..Java::default() };
+        java.options.retain(|option| !option.contains("forceSync"));
+        let zookeeper = ZooKeeperEnsemble::start_members(members, "", java);
+        [
+            System::new("znoded", Protocol::ZooKeeper, disks.start_ensemble(members, SETTINGS)),
+            System::new("ZooKeeper", Protocol::ZooKeeper, zookeeper),
+        ]
+    }
 }
 
 fn cell(gaps_ms: &[f64]) -> String {
@@ -114,6 +126,7 @@ pub fn run() -> anyhow::Result<()> {
     }
     let [znoded, zookeeper] = slow_gaps_ms.each_ref().map(|gaps_ms| cell(gaps_ms));
     println!("| {} | {znoded} | {zookeeper} | |", SLOW_CASE.name);
+    bad_disks::report(&runtime, rounds);
     let file = Path::new("target/bench/failover.svg");
     std::fs::create_dir_all("target/bench")?;
     draw(file, &systems)?;
@@ -124,13 +137,7 @@ pub fn run() -> anyhow::Result<()> {
 /// Returns the times without a write in milliseconds, for `znoded` and for ZooKeeper.
 fn measure_slow_disks(runtime: &Runtime, rounds: usize) -> [Vec<f64>; 2] {
     let disks = SlowDisks::build();
-    let mut java = Java { preload: Some(disks.library()), ..Java::default() };
-    java.options.retain(|option| !option.contains("forceSync"));
-    let systems = [
-        System::new("znoded", Protocol::ZooKeeper, disks.start_ensemble(3, SETTINGS)),
-        System::new("ZooKeeper", Protocol::ZooKeeper, ZooKeeperEnsemble::start_with("", java)),
-    ];
-    systems.map(|mut system| {
+    System::with_disks(&disks, 3).map(|mut system| {
         let measure_round = |round| {
             let gap_ms = measure(runtime, &mut system, SLOW_CASE, Some(&disks)).as_secs_f64() * 1e3;
             let (name, case) = (system.name, SLOW_CASE.name);

@@ -33,12 +33,17 @@ const LIMIT: Duration = Duration::from_secs(30);
 pub enum Measurement {
     Throughput,
     Latency,
+    Writers,
     Sessions,
 }
 
 impl Measurement {
-    pub const ALL: [Measurement; 3] =
-        [Measurement::Throughput, Measurement::Latency, Measurement::Sessions];
+    pub const ALL: [Measurement; 4] = [
+        Measurement::Throughput,
+        Measurement::Latency,
+        Measurement::Writers,
+        Measurement::Sessions,
+    ];
 
     pub fn run(
         self,
@@ -65,6 +70,9 @@ impl Measurement {
             // Its client has no TLS.
             Measurement::Latency if system.tls.is_some() => Ok(()),
             Measurement::Latency => latency(system, results),
+            Measurement::Writers => [1, 8].into_iter().try_for_each(|count| {
+                runtime.block_on(writers(count, settings.duration, system, results))
+            }),
             Measurement::Sessions => runtime.block_on(sessions(settings.sessions, system, results)),
         }
     }
@@ -119,6 +127,45 @@ fn latency(system: &System, results: &mut Results) -> Result<()> {
             let slow = times[REQUESTS * 99 / 100];
             results.add(system, &format!("{name}, 99th percentile"), Unit::Milliseconds, slow);
         }
+    }
+    Ok(())
+}
+
+/// Measures clients of all servers that each wait for the reply to a write before the next one.
+async fn writers(
+    count: usize,
+    duration: Duration,
+    system: &System,
+    results: &mut Results,
+) -> Result<()> {
+    let (mut writing, end) = (JoinSet::new(), now() + duration);
+    for server in system.addresses().iter().cycle().take(count) {
+        let tls = system.tls.as_ref().map(|tls| tls.client(0));
+        let client =
+            Client::connect(&server.parse()?, ClientOptions { tls, ..workload::options() }).await?;
+        let path = format!("/writer-{}", client.session_id());
+        client.create(&path, None, Acl::open(), CreateMode::Ephemeral).await?;
+        writing.spawn(async move {
+            let mut times = Vec::new();
+            while times.is_empty() || now() < end {
+                let start = now();
+                client.set_data(&path, Some(Bytes::from_static(&[b'x'; 100])), None).await?;
+                times.push(start.elapsed().as_secs_f64() * 1e3);
+            }
+            client.close().await?;
+            anyhow::Ok(times)
+        });
+    }
+    let mut times = writing.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat();
+    times.sort_by(f64::total_cmp);
+    for (name, percent) in [("median", 50), ("99th percentile", 99)] {
+        let time = times[times.len() * percent / 100];
+        results.add(
+            system,
+            &format!("setData, {count} at a time, {name}"),
+            Unit::Milliseconds,
+            time,
+        );
     }
     Ok(())
 }

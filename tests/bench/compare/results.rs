@@ -177,6 +177,13 @@ impl Results {
         for line in machine::description() {
             let _ = writeln!(text, "- {line}");
         }
+        if settings.sync_delay_ms > 0 {
+            let _ = writeln!(
+                text,
+                "- each sync of a server takes {} ms longer",
+                settings.sync_delay_ms
+            );
+        }
         let limits: Vec<String> = self
             .generator
             .iter()
@@ -205,11 +212,14 @@ impl Results {
         timelines: &[Timeline],
         update_docs: bool,
     ) -> Result<()> {
-        let directory = source_directory().join(if settings.has_tls {
+        let mut directory = source_directory().join(if settings.has_tls {
             "target/bench/tls"
         } else {
             "target/bench"
         });
+        if settings.sync_delay_ms > 0 {
+            directory.push(format!("delay-{}ms", settings.sync_delay_ms));
+        }
         fs::create_dir_all(&directory)?;
         let text = format!(
             "Measured on {}:\n\n{}\n{}",

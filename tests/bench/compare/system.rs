@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use znodefs_tests::Ensemble;
 use znodefs_tests::replicas::{Replicas, ZooKeeperEnsemble};
 use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
+use znodefs_tests::{Ensemble, SlowDisks};
 
 use crate::tls::Certificates;
 
@@ -27,18 +27,22 @@ impl System {
         jars: Option<String>,
         znodes: usize,
         tls: Option<Rc<Certificates>>,
+        disks: Option<&SlowDisks>,
     ) -> Vec<System> {
         // The default of the timeout, which `syncLimit` alone would turn off.
         let mut settings = format!("{SETTINGS}maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n");
         settings.extend(tls.iter().map(|tls| tls.settings()));
-        let ensemble = Box::new(Ensemble::start_with(3, 0, &settings));
+        let ensemble = Box::new(match disks {
+            Some(disks) => disks.start_ensemble(3, &settings),
+            None => Ensemble::start_with(3, 0, &settings),
+        });
         let mut systems =
             vec![System { name: "znoded".into(), index: 0, ensemble, tls: tls.clone() }];
         for jars in [Some(DEBIAN_JARS.to_string()), jars].into_iter().flatten() {
             // The default would be a quarter of the machine's memory for each server.
             let heap_mib = 1024.max(znodes * 4 / 1024);
             let options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
-            let mut java = Java { jars, options, preload: None };
+            let mut java = Java { jars, options, preload: disks.map(SlowDisks::library) };
             let mut settings = String::from("maxClientCnxns=0\n");
             settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
             let ensemble = Box::new(ZooKeeperEnsemble::start_with(&settings, java));

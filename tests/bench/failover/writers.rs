@@ -1,6 +1,7 @@
 //! Clients that write one value after the other, and the times of their acknowledgements.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -39,6 +40,7 @@ enum Writer {
 pub struct Writers {
     phase: watch::Sender<Phase>,
     times: Arc<Mutex<Vec<Instant>>>,
+    failures: Arc<AtomicUsize>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -52,7 +54,9 @@ impl Writers {
     ) -> Writers {
         let (phase, times) =
             (watch::Sender::new(Phase::Connected), Arc::<Mutex<Vec<_>>>::default());
+        let failures = Arc::<AtomicUsize>::default();
         let start = |number: usize| {
+            let failures = Arc::clone(&failures);
             let mut writer = runtime.block_on(Writer::connect(protocol, servers, number));
             let (mut phase, times) = (phase.subscribe(), Arc::clone(&times));
             runtime.spawn(async move {
@@ -60,6 +64,8 @@ impl Writers {
                 while *phase.borrow() == Phase::Writing {
                     if writer.write().await {
                         times.lock().push(now());
+                    } else {
+                        failures.fetch_add(1, Ordering::Relaxed);
                     }
                 }
                 if let Writer::ZooKeeper(client) = writer {
@@ -69,11 +75,16 @@ impl Writers {
             })
         };
         let tasks = (0..count).map(start).collect();
-        Writers { phase, times, tasks }
+        Writers { phase, times, failures, tasks }
     }
 
     pub fn start(&self) {
         self.phase.send_replace(Phase::Writing);
+    }
+
+    /// Returns the number of writes that have failed so far.
+    pub fn failures(&self) -> usize {
+        self.failures.load(Ordering::Relaxed)
     }
 
     /// Waits for `count` further acknowledgements.
