@@ -3,6 +3,7 @@
 
 mod effects;
 mod full_disk;
+mod gathering;
 mod reconfiguration;
 mod restored;
 mod waiting;
@@ -35,6 +36,7 @@ use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 use full_disk::FullDisk;
+use gathering::Gathering;
 use waiting::WaitingReport;
 
 /// Time limit for handing over the leadership at shutdown.
@@ -68,6 +70,7 @@ pub struct Driver {
     pub(super) received: Option<ReceivedSnapshot>,
     pub(super) read_only: ReadOnlyMode,
     full_disk: FullDisk,
+    gathering: Gathering,
     /// Whether it has logged that it waits with restored data.
     has_ignored_votes: bool,
     waiting: WaitingReport,
@@ -131,6 +134,7 @@ impl Driver {
             received: None,
             read_only: parts.read_only,
             full_disk: FullDisk::new(),
+            gathering: Gathering::default(),
             has_ignored_votes: false,
             waiting: WaitingReport::default(),
             effects: Effects::default(),
@@ -225,7 +229,11 @@ impl Driver {
         let read_only = self.read_only.next_due_ms(self.delivered());
         let zab = self.running.next_turn_ms(self.zab.deadline());
         let disk = self.full_disk.next_due_ms();
-        self.replica.next_due_ms().min(zab).min(read_only).min(disk).min(stop)
+        let proposal = match self.effects.append.ends.is_empty() {
+            true => u64::MAX,
+            false => self.gathering.due_us().div_ceil(1000),
+        };
+        self.replica.next_due_ms().min(zab).min(proposal).min(read_only).min(disk).min(stop)
     }
 
     /// Closes the log after the last turn.
@@ -547,11 +555,17 @@ impl Driver {
 
     /// Passes an event to the protocol and executes its effects.
     pub fn step(&mut self, event: zab::Event) -> CoreResult {
-        if let zab::Event::Sync { token }
-        | zab::Event::Packet { packet: zab::Packet::Sync { token }, .. } = event
-            && self.replica.renew_for_sync(token)
-        {
-            self.zab.vouch_for_sync(token);
+        match event {
+            zab::Event::Sync { token }
+            | zab::Event::Packet { packet: zab::Packet::Sync { token }, .. } => {
+                match self.replica.renew_for_sync(token) {
+                    true => self.zab.vouch_for_sync(token),
+                    // It must cover the prepared transactions too.
+                    false => self.propose()?,
+                }
+            }
+            zab::Event::Shutdown | zab::Event::TransferLeader(_) => self.propose()?,
+            _ => {}
         }
         let mut effects = std::mem::take(&mut self.zab_effects);
         self.zab.step(self.running.now_ms(), event, &mut effects);
@@ -566,15 +580,30 @@ impl Driver {
         self.leave_if_disk_is_full()
     }
 
+    fn is_proposal_due(&mut self) -> bool {
+        let prepared = self.effects.append.ends.len();
+        let synced = self.zab.durable().max(self.zab.committed());
+        let holds = self.gathering.holds(self.now.monotonic_us, synced, prepared);
+        // Only the protocol keeps a second reconfiguration out after this turn.
+        prepared > 0 && (!holds || self.replica.is_reconfiguring())
+    }
+
+    /// Proposes the prepared transactions, if there are any.
+    fn propose(&mut self) -> CoreResult {
+        let batch = std::mem::take(&mut self.effects.append);
+        let Some((last, _)) = batch.ends.last() else { return Ok(()) };
+        self.gathering.proposed(self.now.monotonic_us, *last, batch.ends.len());
+        self.step(zab::Event::Propose(batch.into_entries()))
+    }
+
     /// Executes the replica's effects, including those that they cause.
     fn execute_effects(&mut self) -> CoreResult {
         loop {
             if let Some(error) = self.effects.fatal.take() {
                 return Err(error);
             }
-            if !self.effects.append.ends.is_empty() {
-                let batch = std::mem::take(&mut self.effects.append);
-                self.step(zab::Event::Propose(batch.into_entries()))?;
+            if self.is_proposal_due() {
+                self.propose()?;
                 continue;
             }
             if self.effects.zab.is_empty() {

@@ -49,6 +49,11 @@ impl Replica {
         self.proposed.push_back(txn);
     }
 
+    /// Leader: returns whether a reconfiguration is prepared and not applied yet.
+    pub(crate) fn is_reconfiguring(&self) -> bool {
+        self.proposed.iter().any(|txn| matches!(txn.body, TxnBody::Reconfig { .. }))
+    }
+
     /// Leader: closes an open tree to all but writers (`ssl.roles`), before the first request.
     pub(crate) fn propose_role_acls(&mut self, effects: &mut Effects) {
         if !self.config.authentication.has_roles() {

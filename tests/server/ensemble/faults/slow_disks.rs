@@ -183,3 +183,19 @@ fn all_writes_that_arrive_during_a_sync_share_the_next_one() {
     (0..8).for_each(|_| assert!(client.receive(&write).expect("a reply").is_ok()));
     assert!(syncs() - before <= 2, "{} syncs", syncs() - before);
 }
+
+#[test]
+#[ignore = "the writers must answer within milliseconds, which needs an idle machine"]
+fn each_of_eight_writers_waits_for_at_most_one_and_a_half_syncs() {
+    let (disks, ensemble) = start(3);
+    let (runtime, leader) = (Runtime::new().expect("a runtime"), ensemble.leader());
+    let load = Load::start(&runtime, &ensemble, 8);
+    disks.slow_down_all(Duration::from_millis(100));
+    let counts = [80, 800].map(|writes| {
+        load.wait_for(writes);
+        (metric(&ensemble, leader, "zk_cnt_fsynctime"), load.count())
+    });
+    let (syncs, writes) = (counts[1].0 - counts[0].0, counts[1].1 - counts[0].1);
+    println!("{syncs} syncs for {writes} writes");
+    assert!(8 * syncs <= writes * 3 / 2);
+}

@@ -1,0 +1,149 @@
+//! Decides when a leader with a slow disk proposes its prepared transactions. No I/O.
+//!
+//! Writers that wait for their replies fall into two groups: one is being synced while the other
+//! queues, so each write takes two syncs. The leader joins the groups: it proposes nothing during a
+//! sync, and then waits briefly for the writers that it has just answered. If each log waited by
+//! itself, the members would form different groups. Other loads gain nothing, so the leader pauses
+//! if the writers do not return.
+
+use std::ops::RangeInclusive;
+
+use znodefs::Zxid;
+
+/// A faster sync ends before a writer could return, and a slower one is a fault. In microseconds.
+const SYNC_US: RangeInclusive<u64> = 1_500..=200_000;
+
+/// The numbers of concurrent writes that are gathered. One program may make two, and with many the
+/// processor needs the time of the sync.
+const WRITES: RangeInclusive<usize> = 3..=64;
+
+/// The number of such syncs in a row after which gathering begins.
+const STEADY_SYNCS: u32 = 4;
+
+/// A wait in vain counts two, and a successful one takes one back. This sum begins a pause.
+const MISSES_MAX: u32 = 8;
+
+/// The length of that pause in syncs.
+const PAUSE_SYNCS: u32 = 128;
+
+/// Times are in microseconds.
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// A group that ends with `last` is being synced. `later` transactions were proposed after it.
+    Syncing { last: Zxid, txns: usize, later: usize, since: u64 },
+    /// The next group waits until it has this size.
+    Waiting { txns: usize, until: u64 },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Gathering {
+    stage: Stage,
+    /// The time that the last group took.
+    sync_us: u64,
+    /// The number of suitable syncs in a row.
+    steady: u32,
+    misses: u32,
+    /// The rest of a pause in syncs.
+    pause: u32,
+}
+
+impl Gathering {
+    /// Records the proposal of `txns` transactions up to `last`.
+    pub(super) fn proposed(&mut self, now_us: u64, last: Zxid, txns: usize) {
+        match &mut self.stage {
+            Stage::Syncing { later, .. } => *later += txns,
+            stage => *stage = Stage::Syncing { last, txns, later: 0, since: now_us },
+        }
+    }
+
+    /// Returns whether the `prepared` transactions wait, at most until [`Gathering::due_us`].
+    /// `synced` is the last one that is on the leader's disk, or on those of a quorum.
+    pub(super) fn holds(&mut self, now_us: u64, synced: Zxid, prepared: usize) -> bool {
+        if let Stage::Syncing { last, txns, later, since } = self.stage
+            && last <= synced
+        {
+            self.sync_us = now_us.saturating_sub(since);
+            let suits =
+                SYNC_US.contains(&self.sync_us) && WRITES.contains(&(txns + later + prepared));
+            self.steady = if suits { self.steady.saturating_add(1) } else { 0 };
+            self.pause = self.pause.saturating_sub(1);
+            self.stage = match self.is_active() {
+                true => {
+                    Stage::Waiting { txns: txns + prepared, until: now_us + self.sync_us * 3 / 4 }
+                }
+                false => Stage::Idle,
+            };
+        }
+        if let Stage::Waiting { txns, until } = self.stage
+            && (prepared >= txns || until <= now_us)
+        {
+            self.stage = Stage::Idle;
+            self.misses =
+                if prepared >= txns { self.misses.saturating_sub(1) } else { self.misses + 2 };
+            if self.misses >= MISSES_MAX {
+                (self.misses, self.pause) = (0, PAUSE_SYNCS);
+            }
+        }
+        now_us < self.due_us() && prepared <= *WRITES.end()
+    }
+
+    /// Returns the time from which no transaction waits.
+    pub(super) fn due_us(&self) -> u64 {
+        match self.stage {
+            Stage::Syncing { since, .. } if self.is_active() => since + 2 * self.sync_us,
+            Stage::Waiting { until, .. } => until,
+            Stage::Syncing { .. } | Stage::Idle => 0,
+        }
+    }
+
+    fn is_active(&self) -> bool {
+        self.steady >= STEADY_SYNCS && self.pause == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SYNC: u64 = 5_000;
+
+    /// Returns the mean time of a write in syncs. `next` takes the times of a write and of its
+    /// reply, and returns that of the writer's next write.
+    fn syncs_per_write(writers: u64, next: fn(u64, u64) -> u64) -> f64 {
+        let mut coming = Vec::from_iter((0..writers).map(|writer| writer * 1_200));
+        let (mut gathering, mut sent, mut syncing) =
+            (Gathering::default(), Vec::<u64>::new(), None::<(usize, u64)>);
+        let (mut proposed, mut synced, mut waited) = (0, 0, 0);
+        for now in (0..1_000 * SYNC).step_by(100) {
+            if let Some((last, _)) = syncing.take_if(|(_, end)| *end <= now) {
+                for at in &sent[synced..last] {
+                    waited += now - at;
+                    coming.push(next(*at, now));
+                }
+                synced = last;
+            }
+            sent.extend(coming.extract_if(.., |at| *at <= now));
+            let prepared = sent.len() - proposed;
+            if !gathering.holds(now, Zxid(synced as i64), prepared) && prepared > 0 {
+                proposed = sent.len();
+                gathering.proposed(now, Zxid(proposed as i64), prepared);
+            }
+            syncing = syncing.or((proposed > synced).then_some((proposed, now + SYNC)));
+        }
+        waited as f64 / (synced as u64 * SYNC) as f64
+    }
+
+    #[test]
+    fn eight_writers_share_a_sync_and_a_lone_one_never_waits() {
+        let soon = |sent, answered| answered + 500 + sent % 1_100;
+        assert!(syncs_per_write(8, soon) < 1.2);
+        assert!(syncs_per_write(1, soon) <= 1.0);
+    }
+
+    #[test]
+    fn writes_at_a_fixed_rate_take_one_and_a_half_syncs_as_without_gathering() {
+        assert!(syncs_per_write(40, |sent, _| sent + 48_100) < 1.55);
+    }
+}
