@@ -9,7 +9,8 @@
 //! | a write on an earlier connection | its token is a serial number |
 //! | the end of its session | the leader finds no open session for its token |
 //!
-//! Otherwise its token is the ID of its session, and the leader does not wait for proposals.
+//! Otherwise its token is the ID of its session, and the leader does not wait for proposals. It
+//! knows no local session, so such a `sync` also covers the writes of the client's previous one.
 
 use znodefs::SessionId;
 
