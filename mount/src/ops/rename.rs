@@ -247,17 +247,8 @@ async fn try_rename(
         require(kind != RenameKind::NoReplace, Errno::EEXIST)?;
         check_kinds(shape, *target_shape, &target.stat)?;
     }
-    // A new znode gets a copy of the ACL, which must be the present one.
-    let may_recall = target.is_some() || fs.cache.reported_state(&from.path).is_some();
-    let recalled = (is_first && may_recall).then(|| from.recall(fs)).flatten();
-    let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
-    let Some(mut sources) = sources else { return Ok(false) };
-    to.confine(fs, &mut sources).await?;
-    let (parents, replaced) = ([from.parent, to.parent], target.as_ref().map(|it| &it.0));
-    let ends = area::adapt_lifetime(fs, parents, &mut sources[0], replaced).await?;
-    if fs.access.stores_metadata() && !to.is_plain {
-        numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);
-    }
+    let read = read_sources(fs, [from, to], shape, target.as_ref().map(|it| &it.0), is_first);
+    let Some((sources, ends)) = read.await? else { return Ok(false) };
     let source = &sources[0];
     if !meant.is(&source.stat) {
         return Ok(false);
@@ -319,6 +310,28 @@ async fn try_rename(
     }
     area::note_renamed(fs, caller.thread, to.dentry(), source).await;
     Ok(true)
+}
+
+/// Returns the znodes that move, as they will be in their new place, and whether the first one stops
+/// being a lock there; `None` after concurrent changes.
+async fn read_sources(
+    fs: &Filesystem,
+    [from, to]: [&Name; 2],
+    shape: Shape,
+    target: Option<&Znode>,
+    is_first: bool,
+) -> Result<Option<(Vec<MovedZnode>, bool)>> {
+    // A new znode gets a copy of the ACL, which must be the present one.
+    let may_recall = target.is_some() || fs.cache.reported_state(&from.path).is_some();
+    let recalled = (is_first && may_recall).then(|| from.recall(fs)).flatten();
+    let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
+    let Some(mut sources) = sources else { return Ok(None) };
+    to.confine(fs, &mut sources).await?;
+    let ends = area::adapt_lifetime(fs, [from.parent, to.parent], &mut sources[0], target).await?;
+    if fs.access.stores_metadata() && !to.is_plain {
+        numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);
+    }
+    Ok(Some((sources, ends)))
 }
 
 /// Adds the stat of a target whose data was set, if the reply was lost. Without it, the source's open
