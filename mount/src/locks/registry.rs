@@ -356,11 +356,13 @@ impl Registry {
         self.get(id).is_some_and(|it| it.is_lost() && it.resembles(found))
     }
 
-    /// Returns the held locks of znodes that were created under the same name as a lost one.
+    /// Returns the held locks of znodes that were created under the same name as a lost one, or were
+    /// renamed to its path.
     pub(crate) fn retakes(&self, lost: &Lock) -> impl Iterator<Item = &Lock> {
         let requested = lost.znode().map(|znode| &znode.requested);
         let is_retake = move |lock: &&Lock| {
-            !lock.is_lost() && lock.znode().is_some_and(|it| Some(&it.requested) == requested)
+            let names = lock.znode().map(|znode| &znode.requested).zip(requested);
+            !lock.is_lost() && names.is_some_and(|(new, old)| new == old || lock.path == lost.path)
         };
         let others = lost.is_lost().then(|| self.fenced().chain(self.at(&lost.path)));
         others.into_iter().flatten().filter(is_retake)

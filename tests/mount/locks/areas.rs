@@ -169,6 +169,12 @@ fn a_lock_with_a_pid_is_fenced(server: &mut dyn Server) {
     here.sh(&format!("set -e; (set -C; echo 1 > run/l); {lose}; touch f")).ok();
 }
 
+fn a_rename_takes_a_broken_lock_again(server: &mut dyn Server) {
+    let [here, _] = hosts(server);
+    let take = "mv -T $(mktemp -d -p run) run/l";
+    here.sh(&format!("set -e; {take}; znode rm -r /run/l; sync .; {take}; rmdir run/l")).ok();
+}
+
 fn a_mount_that_knew_the_directory_before_takes_locks_there(server: &mut dyn Server) {
     let [here, mut there] = [mount(server), mount(server)];
     there.sh("mkdir run run/before").ok();
@@ -194,6 +200,7 @@ on_every_server![steady;
     only_exclusive_creations_in_the_area_end_with_the_mount,
     only_the_pid_of_its_holder_ends_a_lock,
     a_lock_with_a_pid_is_fenced,
+    a_rename_takes_a_broken_lock_again,
     a_mount_that_knew_the_directory_before_takes_locks_there,
 ];
 
