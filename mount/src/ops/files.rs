@@ -369,7 +369,7 @@ async fn read_appends(fs: &Filesystem, file: &FileHandle, length: u64) {
 }
 
 /// Returns the value of an inode's znode, if that still exists.
-async fn newest_content(fs: &Filesystem, inode: &Inode) -> Result<Option<Content>> {
+pub(super) async fn newest_content(fs: &Filesystem, inode: &Inode) -> Result<Option<Content>> {
     let known = fs.cache.known_value(inode, false);
     let content = match known {
         Some(known) => Some(known),

@@ -12,20 +12,22 @@ pub(super) mod repetitions;
 use std::ffi::OsStr;
 use std::time::Duration;
 
-use fuser::Errno;
+use fuser::{Errno, FileType};
 use znodefs::ErrorCode::NoNode;
 use znodefs::client::Operations;
+use znodefs::path;
 
 use super::Filesystem;
 use super::cacheable::{self, LookupOutcome, Validity, has_lost_its_name};
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
-use super::lookup::{self, following};
+use super::lookup::{self, LookupReply, following};
 use crate::cache::view::moved::{LATE_REQUEST, expect_late_requests, unproven};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
-use crate::failure::{Failure, Result};
+use crate::failure::{Failure, Result, require};
+use crate::tree::Content;
 pub(crate) use policy::Request;
 use policy::{Name, Refuse};
 use repetitions::{Purpose, Reached, Repetition};
@@ -76,7 +78,8 @@ impl Arrival<'_> {
         if has_found_removal {
             self.check(request, inode, Name::Removed, &[inode]).await?;
         }
-        if request == Request::Open {
+        if request == Request::Open && !result.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE)
+        {
             self.fs.repetitions.end(self.caller.thread);
         }
         result
@@ -125,7 +128,7 @@ impl Arrival<'_> {
         let Arrival { fs, caller, .. } = *self;
         let was_current = self.name(Request::Change, parent) == Name::Current;
         let is_repeating = self.purpose().is_some() && Box::pin(self.prepare_repetition()).await;
-        let lookup = Box::pin(lookup::lookup(fs, caller, parent, name));
+        let lookup = Box::pin(self.find(parent, name));
         let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
         let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
         if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
@@ -151,6 +154,31 @@ impl Arrival<'_> {
         // Without cached attributes, a stat(2) through an old name sends a request too.
         let validity = if is_current && !is_repeating { validity } else { Validity::default() };
         Ok(LookupOutcome::Found(entry, validity))
+    }
+
+    /// Looks a name up. For a repeated open it also reads the file, which a second `mv t f` could
+    /// take away before the open arrives.
+    async fn find(&self, parent: u64, name: &OsStr) -> Result<LookupReply> {
+        let Arrival { fs, caller, .. } = *self;
+        let opens =
+            self.purpose().is_some() && self.repetition.files.iter().any(|it| name == &**it);
+        let mut attempts = 1..ATTEMPTS_MAX;
+        loop {
+            let entry = lookup::lookup(fs, caller, parent, name).await?;
+            let number = entry.attributes.ino.0;
+            if !opens || entry.attributes.kind != FileType::RegularFile || !fs.tree.is_connected() {
+                return Ok(entry);
+            }
+            match Box::pin(files::newest_content(fs, &fs.cache.inode(number)?)).await {
+                Ok(Some(Content { data, .. })) => {
+                    fs.repetitions.keep_value(caller.thread, number, data.unwrap_or_default());
+                    return Ok(entry);
+                }
+                Ok(None) if attempts.next().is_some() => fs.forget(number, 1),
+                // The open gets that error itself.
+                _ => return Ok(entry),
+            }
+        }
     }
 
     /// Makes a lookup find what needs no further attempt. Returns false if it cannot.
@@ -185,25 +213,39 @@ impl Arrival<'_> {
 
     /// `OPEN`. Only a repetition opens a removed file.
     pub(crate) async fn open(&self, inode: u64, flags: i32) -> Result<Opened> {
+        let is_removed = || self.fs.cache.live_inode(inode).is_err();
+        match cacheable::open(self.fs, self.caller, inode, flags).await {
+            Err(it) if it.errno() == Errno::ESTALE && is_removed() => {
+                Box::pin(self.open_removed(inode, flags)).await
+            }
+            opened => opened,
+        }
+    }
+
+    async fn open_removed(&self, inode: u64, flags: i32) -> Result<Opened> {
         let Arrival { fs, caller, .. } = *self;
-        match cacheable::open(fs, caller, inode, flags).await {
-            Err(it) if it.errno() == Errno::ESTALE && fs.cache.live_inode(inode).is_err() => {}
-            opened => return opened,
+        let (mode, removed) = (fs.access.open_mode(flags), fs.cache.inode(inode)?);
+        let request = if mode.write { Request::Change } else { Request::Open };
+        if !self.is_repeated(request, inode) {
+            return Err(Failure::Outdated(inode));
         }
-        let request =
-            if fs.access.open_mode(flags).write { Request::Change } else { Request::Open };
-        let open = || Box::pin(files::open_removed(fs, caller, inode, flags));
-        match self.reached(inode).filter(|_| self.is_repeated(request, inode)) {
-            None => Err(Failure::Outdated(inode)),
-            // The caller holds it without a name.
-            Some(Reached::Removed) => open().await,
-            // It was removed during the call, and what was last read of it may be old or unknown.
-            Some(_) if fs.tree.behavior().fresh => Err(Errno::ENOENT.into()),
-            Some(_) => open().await.map_err(|failure| match failure.errno() {
-                Errno::ESTALE => Errno::ENOENT.into(),
-                _ => failure,
-            }),
+        let is_held = self.reached(inode) == Some(Reached::Removed);
+        let is_fresh = fs.tree.behavior().fresh;
+        match self.repetition.values.get(&inode) {
+            // A program may have seen a newer one.
+            Some(_) if !is_fresh && fs.cache.lock().last_content(&removed).is_some() => {}
+            Some(value) => fs.cache.lock().keep_removed(&removed, value.clone()),
+            None if is_held || !is_fresh => {}
+            // What was last read of it may be older than the call.
+            None if mode.read => self.refuse_if(Refuse::Always, request, inode, &[inode]).await?,
+            None => require(removed.is_superseded, Errno::ENOENT)?,
         }
+        let opened = files::open_removed(fs, caller, inode, flags).await;
+        if opened.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE) {
+            // Its value is unknown. The repetition may have been that of another call.
+            self.refuse_if(Refuse::Always, request, inode, &[inode]).await?;
+        }
+        opened
     }
 
     /// `OPENDIR`. Only a repetition opens a removed directory.
@@ -301,6 +343,15 @@ impl Arrival<'_> {
         };
         let reached: Vec<_> = named.iter().map(reached).collect();
         fs.repetitions.begin(thread, purpose, reached, fs.tree.now());
+        // With `allow_other`, an open begins with a request for the attributes.
+        if let Ok(file) = fs.cache.inode(inode)
+            && (request == Request::Open || request == Request::Attributes && !file.is_live())
+        {
+            // A renamed inode gets its new name later.
+            for name in [&*file.name, path::name(&file.path)] {
+                fs.repetitions.expect_open(thread, name);
+            }
+        }
         Err(Errno::ESTALE.into())
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use znodefs_tests::{Directory, Feature, Mount, Proxy, Server, Shell, Znoded, wait_until};
@@ -116,4 +117,36 @@ fn a_caller_outside_the_pid_namespace_does_not_write_through_an_old_name() {
         here.shell().sh(&format!("echo {value} > d/f")).ok();
     }
     assert_eq!(here.sh("cat f.bak e/f d/f").ok(), "1\n2\n3\n");
+}
+
+#[test]
+fn no_read_fails_while_another_mount_keeps_publishing_the_file() {
+    if !Feature::PidNamespaces.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let there = server.mount(&[]);
+    // Another mode makes the rename delete its target.
+    let publish =
+        "for mode in $(yes 644 644 640 | head -10); do echo x > t; chmod $mode t; mv t f; done";
+    for here in
+        [server.mount(&[]), server.mount(&["-o", "fresh"]), mount_apart(&server, "allow_other")]
+    {
+        here.sh("echo x > f").ok();
+        let is_done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            for _ in 0..3 {
+                scope.spawn(|| {
+                    while !is_done.load(Ordering::Relaxed) {
+                        // The inode of `t` then follows the rename.
+                        let _ = here.join("t").exists();
+                        assert_eq!(fs::read(here.join("f")).unwrap(), b"x\n");
+                    }
+                });
+            }
+            let published = there.sh(publish);
+            is_done.store(true, Ordering::Relaxed);
+            published.ok();
+        });
+    }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 /// How long a repetition stays open after its last request.
@@ -18,6 +19,9 @@ const LOOKUPS_MAX: usize = 48;
 
 /// How long it is kept after that, since a lookup may be waiting for the servers.
 const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// How many names of refused files a repetition has.
+const FILES_MAX: usize = 32;
 
 /// What the refused call does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +49,10 @@ pub(super) struct Repetition {
     pub refused_at: Option<Duration>,
     purpose: Purpose,
     inodes: Option<Arc<BTreeMap<u64, Reached>>>,
+    /// The names of the files that it may open, newest last.
+    pub files: Vec<Arc<str>>,
+    /// By inode, the values that its lookups of these names have found.
+    pub values: BTreeMap<u64, Bytes>,
     until: Duration,
     lookups: usize,
 }
@@ -105,10 +113,26 @@ impl Repetitions {
         };
     }
 
+    /// Records the name of a file that the refused call may have been opening.
+    pub(super) fn expect_open(&self, thread: u32, name: &str) {
+        if let Some(Repetition { files, .. }) = self.0.lock().get_mut(&thread) {
+            files.retain(|it| &**it != name);
+            files.push(name.into());
+            files.drain(..files.len().saturating_sub(FILES_MAX));
+        }
+    }
+
+    pub(super) fn keep_value(&self, thread: u32, inode: u64, value: Bytes) {
+        if let Some(repetition) = self.0.lock().get_mut(&thread) {
+            repetition.values.insert(inode, value);
+        }
+    }
+
     /// Records a request that ends its system call.
     pub(super) fn end(&self, thread: u32) {
         if let Some(repetition) = self.0.lock().get_mut(&thread).filter(|_| thread != 0) {
-            repetition.inodes = None;
+            let Repetition { refused_at, until, .. } = *repetition;
+            *repetition = Repetition { refused_at, until, ..Repetition::default() };
         }
     }
 
@@ -121,8 +145,9 @@ impl Repetitions {
 
     /// Drops an inode that the kernel has forgotten. A later one may get its number.
     pub(crate) fn forget(&self, inode: u64) {
-        for inodes in self.0.lock().values_mut().filter_map(|it| it.inodes.as_mut()) {
-            if inodes.contains_key(&inode) {
+        for Repetition { inodes, values, .. } in self.0.lock().values_mut() {
+            values.remove(&inode);
+            if let Some(inodes) = inodes.as_mut().filter(|it| it.contains_key(&inode)) {
                 Arc::make_mut(inodes).remove(&inode);
             }
         }
