@@ -36,6 +36,22 @@ pub struct Opened {
     pub needs_flush: bool,
 }
 
+/// An `OPEN` that is under way, until this is dropped.
+pub(super) struct PendingOpen<'a>(&'a Filesystem, u64);
+
+impl PendingOpen<'_> {
+    pub(super) fn begin(fs: &Filesystem, inode: u64) -> PendingOpen<'_> {
+        replaced::count_pending_open(&mut fs.cache.lock(), inode, 1);
+        PendingOpen(fs, inode)
+    }
+}
+
+impl Drop for PendingOpen<'_> {
+    fn drop(&mut self) {
+        replaced::count_pending_open(&mut self.0.cache.lock(), self.1, -1);
+    }
+}
+
 /// Commits the open files of an inode that a thread's call requires.
 pub(crate) async fn commit(
     fs: &Filesystem,

@@ -213,6 +213,7 @@ impl Arrival<'_> {
 
     /// `OPEN`. Only a repetition opens a removed file.
     pub(crate) async fn open(&self, inode: u64, flags: i32) -> Result<Opened> {
+        let _pending = files::PendingOpen::begin(self.fs, inode);
         let is_removed = || self.fs.cache.live_inode(inode).is_err();
         match cacheable::open(self.fs, self.caller, inode, flags).await {
             Err(it) if it.errno() == Errno::ESTALE && is_removed() => {

@@ -27,6 +27,8 @@ pub(crate) struct Replacement {
 pub(super) struct Openings {
     all: u32,
     write_only: u32,
+    /// The opens that are under way.
+    pending: u32,
     /// The newest transaction that one of them has found when it was opened.
     newest: Zxid,
 }
@@ -44,7 +46,7 @@ impl Inode {
 
     /// Returns whether it must keep its old file. A mere guess takes no file from a writer.
     pub(crate) fn is_retired_by(&self, replacement: Replacement) -> bool {
-        let Openings { all, write_only, newest } = self.openings;
+        let Openings { all, write_only, newest, .. } = self.openings;
         !replacement.keeps_znode
             || all > 0 && newest < replacement.zxid && (replacement.is_proven || write_only == 0)
     }
@@ -63,17 +65,23 @@ pub(in crate::cache) fn count_open(
     openings.newest = openings.newest.max(found);
 }
 
-/// Returns whether a retired inode shows its znode again. A bind mount of the file still leads to
-/// it, and must not depend on whether a program was reading at the moment of a rename.
-pub(in crate::cache) fn count_close(
-    table: &mut InodeTable,
-    number: u64,
-    is_write_only: bool,
-) -> bool {
+pub(in crate::cache) fn count_close(table: &mut InodeTable, number: u64, is_write_only: bool) {
+    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
+    openings.all = openings.all.saturating_sub(1);
+    openings.write_only = openings.write_only.saturating_sub(is_write_only.into());
+}
+
+pub(in crate::cache) fn count_pending(table: &mut InodeTable, number: u64, change: i32) {
+    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
+    openings.pending = openings.pending.saturating_add_signed(change);
+}
+
+/// Lets a retired inode show its znode again if no program needs the old file, and returns whether it
+/// does. A bind mount of the file still leads to it, and must not depend on whether a program was
+/// reading at the moment of a rename.
+pub(in crate::cache) fn revive(table: &mut InodeTable, number: u64) -> bool {
     let Some(inode) = table.inodes.get_mut(&number) else { return false };
-    inode.openings.all = inode.openings.all.saturating_sub(1);
-    inode.openings.write_only = inode.openings.write_only.saturating_sub(is_write_only.into());
-    let returns = inode.openings.all == 0
+    let returns = inode.openings.all + inode.openings.pending == 0
         && inode.presence == Presence::Gone
         && inode.replacement.is_some_and(|last| last.keeps_znode)
         && table.retired.contains(&number);

@@ -17,7 +17,18 @@ pub(crate) fn file_opened(view: &mut KernelView, number: u64, found: Zxid, is_wr
 
 /// Records that a closed file has nothing left to commit.
 pub(crate) fn file_closed(view: &mut KernelView, number: u64, is_write_only: bool) {
-    if retired::count_close(&mut view.inodes, number, is_write_only) {
+    retired::count_close(&mut view.inodes, number, is_write_only);
+    revive(view, number);
+}
+
+/// Counts the beginning (1) or the end (-1) of an open, which must find a retired inode unchanged.
+pub(crate) fn count_pending_open(view: &mut KernelView, number: u64, change: i32) {
+    retired::count_pending(&mut view.inodes, number, change);
+    revive(view, number);
+}
+
+fn revive(view: &mut KernelView, number: u64) {
+    if retired::revive(&mut view.inodes, number) {
         view.answers.removed.remove(&number);
         view.effects.push(ViewEffect::Forget(Forget::Attributes(number)));
     }
