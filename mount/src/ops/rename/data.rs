@@ -3,10 +3,11 @@
 
 use fuser::Errno;
 
-use super::{Name, RenameKind, checked, renamer, targets_of};
+use super::{Name, RenameKind, checked, drop_outdated_target, renamer, targets_of};
 use crate::failure::{Result, require};
 use crate::naming::DATA;
 use crate::ops::Filesystem;
+use crate::ops::remove::save_content;
 use crate::tree::rename::{MovedZnode, RenameOperation, move_subtree};
 use crate::tree::{Shape, Target};
 
@@ -28,14 +29,14 @@ pub(super) async fn try_move(
     require(source.data.is_some(), Errno::ENOENT)?;
     let path = to.path.clone();
     let data = source.data.clone();
-    let mut replaced = None;
+    let mut found = None;
     let mut operations = match to.fetch(fs).await? {
         Some((mut target, shape)) => {
             let exists = to.shown != DATA || fs.tree.has_data(&path, &mut target).await?;
             require(!exists || kind != RenameKind::NoReplace, Errno::EEXIST)?;
             require(to.shown == DATA || !shape.is_directory(), Errno::EISDIR)?;
             require(to.shown == DATA || shape == Shape::File, Errno::EXDEV)?;
-            replaced = Some(Target::new(&*path, &target.stat));
+            found = Some(target.stat);
             vec![RenameOperation::Set { path, data, version: target.stat.version }]
         }
         None => {
@@ -55,10 +56,15 @@ pub(super) async fn try_move(
         true => RenameOperation::Set { path, data: None, version },
         false => RenameOperation::Delete { path, version },
     });
-    let targets = targets_of([from, to], &sources, replaced);
+    let targets = targets_of([from, to], &sources, found.map(|stat| Target::new(&*to.path, &stat)));
+    let saved = save_content(fs, to.dentry());
     if fs.tree.rename(&operations, &targets, None).await?.is_none() {
         return Ok(false);
     }
+    saved.await;
+    drop_outdated_target(fs, to, found);
+    let old = fs.cache.lock().unlinked(to.dentry());
+    fs.committer.detach(old);
     // The kernel gives the new name to the source's inode, which shows another znode.
     fs.cache.lock().drop_source(from.dentry(), to.dentry(), false);
     Ok(true)

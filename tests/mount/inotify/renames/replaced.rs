@@ -98,7 +98,20 @@ fn a_file_with_another_mode_is_only_moved(mounts: &mut TwoMounts) {
     watching.expect(&["MOVED_FROM t", "MOVED_TO f", "CREATE,ISDIR end"]);
 }
 
+fn descriptors_keep_the_old_data_of_a_directory(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir -p d/child; echo old > d/@data").ok();
+    mounts.here.sh("sync .").ok();
+    let readers =
+        [&mounts.here, &mounts.there].map(|it| (it, File::open(it.join("d/@data")).unwrap()));
+    mounts.there.sh("sed -i s/old/longer/ d/@data").ok();
+    for (mount, reader) in readers {
+        assert_eq!(mount.sh("sync .; cat d/@data").ok(), "longer\n");
+        assert_eq!(content(&reader), "old\n");
+    }
+}
+
 with_renames![
+    descriptors_keep_the_old_data_of_a_directory,
     descriptors_keep_the_old_file,
     the_watch_of_an_open_file_hears_of_each_later_change,
     a_file_with_another_mode_is_only_moved,
