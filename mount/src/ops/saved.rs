@@ -7,8 +7,10 @@ use znodefs::Zxid;
 use super::directories::saved::SavedDirectory;
 use super::{Filesystem, lock_znode, locking};
 use crate::cache::inode_table::Numbers;
+use crate::cache::inode_table::retired::{self, SavedReplacement};
 use crate::cache::recent::SavedRecent;
 use crate::cache::view::attributes::closed;
+use crate::cache::view::replaced;
 use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
@@ -42,6 +44,7 @@ pub(crate) struct Format4 {
     numbers: Vec<(u64, u64)>,
     /// The directories that an ACL hides, each with the transaction after which that began.
     closed: Vec<(String, Zxid)>,
+    replacements: Vec<SavedReplacement>,
 }
 
 /// What formats 2, 3 and 4 append.
@@ -114,16 +117,21 @@ impl SavedFilesystem {
         (
             additions,
             SavedMoves::of(&view),
-            Format4 { numbers: Numbers(view.inodes()).save(), closed: closed::save(&view) },
+            Format4 {
+                numbers: Numbers(view.inodes()).save(),
+                closed: closed::save(&view),
+                replacements: retired::save(view.inodes()),
+            },
         )
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
     pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
-        let (Additions { files }, moves, Format4 { numbers, closed }) = extensions;
+        let (Additions { files }, moves, Format4 { numbers, closed, replacements }) = extensions;
         self.tree.load(&fs.tree);
         self.view.load(moves, numbers, &mut fs.cache.lock());
+        replaced::load(&mut fs.cache.lock(), replacements);
         for (directory, after) in closed {
             closed::close_with_entries(&mut fs.cache.lock(), &directory, after);
         }

@@ -9,6 +9,7 @@
 //! A *retired* inode has lost its name and keeps the old file, like a removed one. But it keeps its
 //! link too, so the kernel does not end its watches, and they get the events of the new file.
 
+use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
 
 use super::{Inode, InodeTable, Presence};
@@ -171,5 +172,33 @@ pub(in crate::cache) fn set_stat(table: &mut InodeTable, path: &str, stat: Stat)
         if let Some(inode) = table.inodes.get_mut(number).filter(|inode| inode.is_live()) {
             inode.znode.stat = stat;
         }
+    }
+}
+
+/// An inode whose file a rename has replaced, as a successor takes it over.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedReplacement {
+    inode: u64,
+    zxid: Zxid,
+    keeps_znode: bool,
+    is_retired: bool,
+    is_superseded: bool,
+}
+
+pub(crate) fn save(table: &InodeTable) -> Vec<SavedReplacement> {
+    let save = |&Inode { number: inode, replacement, is_superseded, .. }: &Inode| {
+        let Replacement { zxid, keeps_znode, .. } = replacement?;
+        let is_retired = contains(table, inode);
+        Some(SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
+    };
+    table.iter().filter_map(save).collect()
+}
+
+pub(in crate::cache) fn load(table: &mut InodeTable, saved: Vec<SavedReplacement>) {
+    for SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded } in saved {
+        let Some(inode) = table.inodes.get_mut(&inode) else { continue };
+        inode.replacement = Some(Replacement { zxid, keeps_znode, is_proven: is_superseded });
+        inode.is_superseded = is_superseded;
+        table.retired.extend(is_retired.then_some(inode.number));
     }
 }

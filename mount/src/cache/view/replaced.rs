@@ -4,7 +4,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use super::{KernelView, ViewEffect};
 use crate::cache::Inode;
-use crate::cache::inode_table::retired::{self, Replacement};
+use crate::cache::inode_table::retired::{self, Replacement, SavedReplacement};
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
 use crate::kernel::Forget;
@@ -87,4 +87,14 @@ pub(super) fn is_special(view: &KernelView, znode: &str) -> bool {
         Some(known) => is_special(known.shape(None), known),
         None => view.announced().child(znode).is_some_and(|it| it.kind == AnnouncedKind::Directory),
     }
+}
+
+/// Completes a view that was taken over, before its open files are counted.
+pub(crate) fn load(view: &mut KernelView, saved: Vec<SavedReplacement>) {
+    // A mount of 0.4 saves none, but may owe events to the watchers of replaced files.
+    for rename in view.announcer.changes.renames().filter(|rename| rename.keeps_target) {
+        let replacement = Replacement { zxid: rename.zxid, keeps_znode: true, is_proven: false };
+        retired::replace(&mut view.inodes, &rename.to, replacement);
+    }
+    retired::load(&mut view.inodes, saved);
 }

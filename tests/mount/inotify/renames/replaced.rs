@@ -13,6 +13,7 @@ use znodefs_tests::{
 };
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, with_renames};
+use crate::forgetting::{count, free_names};
 
 /// Creates `f` on one mount, and opens and reads it on the other.
 fn open_old(here: &Mount, there: &Mount) -> File {
@@ -261,4 +262,27 @@ fn a_reader_keeps_its_file_beside_the_last_release() {
     here.take_over(&[&server.address()]);
     publish(&there, "the secret", 0o600);
     expect_two_files(&here, &reader, "the secret");
+}
+
+#[test]
+fn a_replaced_file_and_its_watch_outlast_a_take_over_and_their_forgotten_directory() {
+    let server = Znoded::start();
+    let TwoMounts { mut here, there, .. } = TwoMounts::on(&server);
+    here.sh("mkdir d; echo old > d/f").ok();
+    let mut file = File::options().read(true).append(true).open(here.join("d/f")).unwrap();
+    let watching = Inotifywait::of(&here.join("d/f"));
+    expect_event(&watching, "CLOSE_WRITE", &there, "echo longer > t; mv t d/f");
+    here.take_over(&[&server.address()]);
+    assert_eq!(content(&file), "old\n");
+    expect_event(&watching, "CLOSE_WRITE", &there, "echo newer > d/f");
+    file.write_all(b"line\n").unwrap();
+    drop(file);
+    free_names(&here);
+    expect_event(&watching, "ATTRIB", &there, "chmod 755 d/f");
+    assert_eq!(here.sh("cat d/f").ok(), "newer\n");
+    expect_event(&watching, "DELETE_SELF", &there, "rm -r d");
+    wait_until("only the root is left", LIMIT, || {
+        free_names(&here);
+        count(&here, "inodes") == 1
+    });
 }
