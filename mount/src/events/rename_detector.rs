@@ -35,6 +35,8 @@ pub(crate) enum Detected {
     Nothing,
     /// It completes a rename.
     Rename(Rename),
+    /// It completes a rename onto the `@data` of a directory above the source, as by `sed -i`.
+    OntoData(String, Zxid),
     /// It follows what has seemed to be a whole rename.
     Mistake,
 }
@@ -127,6 +129,10 @@ impl RenameDetector {
                 self.names.iter_mut().for_each(|names| names.deleted.push(znode.into()));
                 Stage::Target { is_kept, below: below - 1 }
             }
+            (Stage::Target { is_kept: true, .. }, Deleted) if znode != self.target => {
+                finding = Detected::OntoData(self.target.clone(), zxid);
+                Stage::Other
+            }
             (Stage::Complete, _) => {
                 finding = Detected::Mistake;
                 Stage::Other
@@ -152,7 +158,7 @@ mod tests {
             };
             let change = ZnodeChange { path: word[1..].into(), kind, zxid, after: Zxid::ZERO };
             match renames.step(&change, 0) {
-                Detected::Nothing => {}
+                Detected::Nothing | Detected::OntoData(..) => {}
                 Detected::Rename(Rename { from, to, .. }) => found = Some(format!("{from} {to}")),
                 Detected::Mistake => found = None,
             }

@@ -76,6 +76,14 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
     }
     match view.renames.step(change, view.announcer.changes.next_number()) {
         Detected::Nothing => false,
+        Detected::OntoData(directory, zxid) => {
+            if view.moves.verdicts.get(&zxid) == Some(&true) {
+                let is_proven = view.announced().missed_of(&directory).is_none();
+                let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
+                replaced::replace(view, &directory, replacement);
+            }
+            false
+        }
         Detected::Mistake => {
             view.moves.detected = None;
             view.announcer.changes.cancel_rename(change.zxid);
