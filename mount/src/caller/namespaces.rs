@@ -43,9 +43,12 @@ impl ServiceUnit {
     fn parse(groups: &str) -> Option<ServiceUnit> {
         let is_of_systemd =
             |line: &&str| line.starts_with("0::") || line.contains(":name=systemd:");
-        let (above, name) = groups.lines().find(is_of_systemd)?.rsplit_once('/')?;
+        // A container also sees the hierarchy that only its host's systemd uses.
+        let mut groups = groups.lines().filter(is_of_systemd);
+        let (above, name) = groups.find(|group| group.ends_with(".service"))?.rsplit_once('/')?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);
-        (name.ends_with(".service") && name.chars().all(is_allowed))
+        name.chars()
+            .all(is_allowed)
             .then(|| ServiceUnit { name: name.into(), is_of_user: above.contains("/user@") })
     }
 }
@@ -62,6 +65,7 @@ mod tests {
             ("2:cpu:/\n1:name=systemd:/system.slice/a.service\n0::/\n", unit("a.service", false)),
             ("0::/user.slice/user@7.service/app.slice/a.service\n", unit("a.service", true)),
             ("0::/user.slice/user@7.service/app.slice/terminal.scope\n", None),
+            ("1:name=systemd:/\n0::/system.slice/a.service\n", unit("a.service", false)),
             ("0::/it's.service\n", None),
             ("0::/\n", None),
         ] {
