@@ -153,10 +153,12 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
         return Box::pin(set_times(fs, caller, meant, change)).await;
     }
     let target = inode.target();
-    let Content { data, stat } = fs.tree.content_of(&target).await?;
+    let (content, repeated) =
+        tokio::join!(fs.tree.content_of(&target), Box::pin(acl_to_repeat(fs, &inode)));
+    let Content { data, stat } = content?;
     in_place(fs, &inode)?;
     let set = Box::pin(fs.tree.update_data(&target, data, stat.version, None));
-    let touched = match acl_to_repeat(fs, &inode) {
+    let touched = match repeated {
         Some(Znode { acl, stat, .. }) => {
             let repeat = || target.send_acl(&fs.tree, &acl, Some(stat.aversion));
             fs.tree.send_before(set, repeat).await.0
@@ -174,8 +176,12 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
 
 /// Returns the state of a touched znode, if setting its ACL again makes other mounts raise `IN_ATTRIB`
 /// and has no other effect.
-fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
-    fs.cache.reported_state(&inode.path).filter(|Znode { acl, stat, .. }| {
+async fn acl_to_repeat(fs: &Filesystem, inode: &Inode) -> Option<Znode> {
+    if !fs.tree.service().is_filtered() {
+        return None;
+    }
+    let found = fs.reader.fetch_exactly(&inode.path, Some(&inode.znode)).await.ok()?;
+    found.filter(|Znode { acl, stat, .. }| {
         inode.is(stat)
             && fs.access.stores_metadata()
             && fs.access.is_granted(acl, Permissions::ADMIN)
