@@ -22,7 +22,9 @@ pub(crate) async fn renew(fs: &Filesystem, caller: Caller, file: &FileHandle) {
         fs.barriers.settle(file.inode).await;
     }
     let has_changed = |inode: &&Inode| {
-        inode.is_live() && (inode.is_outdated() || inode.znode.stat.version != held.version)
+        // The versions of a renamed file start again.
+        let may_differ = inode.was_renamed() || inode.znode.stat.version != held.version;
+        inode.is_live() && (inode.is_outdated() || may_differ)
     };
     let changed = fs.cache.inodes().get(file.inode).filter(has_changed).cloned();
     if let Some(inode) = changed.filter(|_| fs.tree.is_connected()) {
