@@ -79,6 +79,22 @@ const AFTER_OPTIONS: &str =
   access. Options of mount(8), fstab and systemd (_netdev, nofail, noauto, user, x-systemd.*,
   noatime, ...) are ignored.
 
+Suffixes of new names (join them with commas, as in job-@seq,eph):
+  NAME@eph          ephemeral: ends with the mount's session
+  NAME@pid=N        ephemeral, and ends with process N
+  NAME@fd           ephemeral, and ends with the last close of the file
+  NAME@seq          sequential: the servers append a counter to the name
+  NAME@ttl=TIME     ends after that time without changes and children
+  NAME@container    ends after its last child; with eph or pid=N, a lock that holds files
+
+Open flags in place of a suffix, together with O_CREAT|O_EXCL:
+  O_NOATIME for @eph, O_ASYNC for @fd, O_NONBLOCK for @seq
+
+Other names:
+  DIRECTORY/@data   the value of a znode that has children
+  FILE@dir          the file as a directory, to create its first child
+  @status           at the root: state, problems, session, server, events, watch, stats, stale
+
 Examples:
   znode-mount --embedded ~/.local/share/znodefs ~/tree    a tree of your own
   znode-mount zk1:2181,zk2:2181,zk3:2181 /mnt/zk          the tree of an ensemble
