@@ -46,6 +46,14 @@ impl LastRelease {
         Some(LastRelease { directory: source_directory().join(directory) })
     }
 
+    /// Returns its major and minor version. `scripts/test-upgrade` also passes an earlier release.
+    pub fn version(&self) -> [u32; 2] {
+        let printed = std::process::Command::new(self.binary("znoded")).arg("--version").output();
+        let printed = String::from_utf8(printed.expect("a program").stdout).expect("text");
+        let mut numbers = printed.split([' ', '.']).filter_map(|word| word.parse().ok());
+        [(); 2].map(|()| numbers.next().expect("a version"))
+    }
+
     /// Returns the path of one of its programs.
     ///
     /// # Panics

@@ -206,7 +206,7 @@ fn recipes_list_and_publish_with_umask_077() {
 }
 
 #[test]
-fn the_last_release_never_widens_a_rule_and_its_replica_stops_the_command() {
+fn the_last_release_never_widens_a_rule_and_a_replica_without_rules_stops_the_command() {
     let Some(release) = LastRelease::find() else { return };
     let mut production = with_groups();
     add_rule(&production, "/db", "--read db --write writers");
@@ -230,6 +230,11 @@ fn the_last_release_never_widens_a_rule_and_its_replica_stops_the_command() {
     production.ensemble.set_program(release.binary("znoded"), Vec::new());
     production.ensemble.start_member(follower);
     production.ensemble.wait_until_serving(follower);
-    production.host("admin").sh(command).fails("upgrade it");
-    assert_eq!(production.client().stat("/new"), None);
+    if release.version() >= [0, 4] {
+        production.host("admin").sh(command).ok();
+        assert!(production.client().stat("/new").is_some());
+    } else {
+        production.host("admin").sh(command).fails("upgrade it");
+        assert_eq!(production.client().stat("/new"), None);
+    }
 }

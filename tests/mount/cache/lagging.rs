@@ -314,7 +314,7 @@ fn fresh_reads_see_every_earlier_change(hosts: &Hosts) {
 }
 
 #[test]
-fn a_leader_of_the_last_release_has_no_conditions_but_changes_hit_their_files() {
+fn changes_hit_their_files_under_a_leader_of_the_last_release() {
     let Some(release) = LastRelease::find() else { return };
     let mut ensemble = znodefs_tests::Ensemble::configure(1, 0, "");
     ensemble.set_program(release.binary("znoded"), Vec::new());
