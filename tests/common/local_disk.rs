@@ -4,15 +4,18 @@
 //! Commands run in rounds. A round ends before the next begins, and has one command or a race of
 //! two. The few names are used again all the time, and each value is unique. Start with [`Oracle`].
 
+mod accepted;
 mod disk;
+mod explanation;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use libc::ENOENT;
 use znodefs::Acl;
 
 use crate::Random;
+pub use accepted::Accepted;
 use disk::{Disk, Progress};
+use explanation::{Explanation, Running, explain, is_of_lookup};
 
 /// The number of mounts.
 pub const HOSTS: usize = 3;
@@ -179,15 +182,6 @@ pub struct Oracle {
     loser: Option<usize>,
 }
 
-/// A command with its result so far.
-#[derive(Clone)]
-struct Running<'a> {
-    host: usize,
-    command: &'a Command,
-    reply: &'a Reply,
-    progress: Progress,
-}
-
 impl Oracle {
     /// Starts with an empty tree.
     pub fn new(seed: u64, promises: Promises) -> Oracle {
@@ -324,29 +318,7 @@ impl Oracle {
             it.command.is_read()
                 || it.reply.as_ref().is_err_and(|errno| is_of_lookup(it.command, *errno))
         });
-        let (mut passed, mut ends) = (Vec::new(), Vec::new());
-        for disk in &self.present {
-            self.explore(disk, &changes, &mut passed, &mut ends);
-        }
-        let is_move = |(_, command): &(usize, Command)| matches!(command, Command::Move(..));
-        // The guide: a transaction cannot contain a mode, so no marker tells about its lost reply.
-        if let [chmod @ Running { command: Command::Chmod(..), reply: Err(ENOENT), .. }] =
-            &reads[..]
-            && !self.promises.keeps_replies
-            && commands.iter().any(is_move)
-        {
-            let applied = Running { reply: &Ok(String::new()), ..chmod.clone() };
-            let both: Vec<_> = changes.iter().cloned().chain([applied]).collect();
-            self.present.iter().for_each(|it| self.explore(it, &both, &mut passed, &mut ends));
-        }
-        // The guide: a rename over a file stores the mode in transactions of its own.
-        if commands.iter().filter(|it| !it.1.is_read()).count() > 1 && commands.iter().any(is_move)
-        {
-            ends.iter_mut().for_each(|disk| disk.take_modes_of_files(tree));
-        }
-        ends.retain(|disk| disk.tree() == *tree);
-        let unexplained = reads.iter().find(|read| !self.is_old_or_present(read, &passed));
-        if ends.is_empty() || unexplained.is_some() {
+        let Some(Explanation { passed, mut ends }) = explain(self, &reads, &changes, tree) else {
             let disk = &self.present[0];
             let expected = commands.iter().map(|(host, command)| disk.reply(*host, command));
             return Err(format!(
@@ -355,7 +327,7 @@ impl Oracle {
                 disk.tree(),
                 expected.collect::<Vec<_>>()
             ));
-        }
+        };
         for read in &reads {
             ends.iter_mut().for_each(|disk| disk.note_failure(read.host, read.command));
         }
@@ -378,84 +350,5 @@ impl Oracle {
         }
         self.past.extend([passed, self.present.clone()]);
         Ok(())
-    }
-
-    /// Tries every order of the remaining steps.
-    fn explore(&self, disk: &Disk, rest: &[Running], passed: &mut Vec<Disk>, ends: &mut Vec<Disk>) {
-        passed.push(disk.clone());
-        if rest.is_empty() {
-            ends.push(disk.clone());
-        }
-        for (index, running) in rest.iter().enumerate() {
-            let (mut next, mut rest) = (disk.clone(), rest.to_vec());
-            let Running { host, command, reply, progress } = running;
-            let is_move = matches!(command, Command::Move(..));
-            let is_stale = **reply == Err(libc::ESTALE)
-                && disk.may_be_stale(*host, command, progress, self.promises.follows_renames);
-            let hit = disk.after_hitting_successor(*host, command, self.promises.follows_renames);
-            if let Some(hit) = hit.filter(|_| reply.is_ok()) {
-                self.explore(&hit, &[&rest[..index], &rest[index + 1..]].concat(), passed, ends);
-            }
-            if is_stale {
-                next.note_failure(*host, command);
-                rest.remove(index);
-            } else {
-                match next.step(*host, command, progress) {
-                    Progress::Done(own) if own == **reply => drop(rest.remove(index)),
-                    // The error depends on whose lock the kernel has found.
-                    Progress::Done(Err(_)) if **command == Command::Unlock && reply.is_err() => {
-                        rest.remove(index);
-                    }
-                    Progress::Done(Err(ENOENT)) if self.is_move_to_itself(running, disk) => {
-                        rest.remove(index);
-                    }
-                    // The kernel compares the parents that it has found at different times.
-                    Progress::Done(Err(_)) if is_move && **reply == Err(libc::ENOTEMPTY) => {
-                        rest.remove(index);
-                    }
-                    Progress::Done(_) => continue,
-                    progress => rest[index].progress = progress,
-                }
-            }
-            self.explore(&next, &rest, passed, ends);
-        }
-    }
-
-    /// The guide: the kernel ends a rename itself if an old name and a new one lead to one inode.
-    fn is_move_to_itself(&self, running: &Running, now: &Disk) -> bool {
-        let Command::Move(from, to) = running.command else { return false };
-        let oldest =
-            if self.promises.is_fresh { self.past.len() - 1 } else { self.oldest[running.host] };
-        let states = || self.past[oldest..].iter().flatten().chain([now]);
-        let is_target = |inode| states().any(|disk| disk.inode(to) == Some(inode));
-        running.reply.is_ok() && states().filter_map(|disk| disk.inode(from)).any(is_target)
-    }
-
-    fn is_old_or_present(&self, read: &Running, passed: &[Disk]) -> bool {
-        let oldest = match read.reply {
-            _ if self.promises.is_fresh => self.past.len(),
-            // The kernel learns an instant later that a name has another type.
-            Err(libc::EISDIR | libc::ENOTDIR) => 0,
-            _ => self.oldest[read.host],
-        };
-        let mut states = self.past[oldest..].iter().flatten().chain(passed);
-        // `cat` opens a name, and then reads the file wherever it is by now.
-        let mut opened = BTreeSet::new();
-        states.any(|disk| match (read.command, read.reply) {
-            (Command::Read(name), Ok(value)) => {
-                opened.extend(disk.inode(name));
-                opened.iter().any(|inode| disk.value_of(*inode) == Some(value))
-            }
-            _ => disk.explains(read.host, read.command, read.reply),
-        })
-    }
-}
-
-/// Returns whether the kernel can return an error without asking for a change.
-fn is_of_lookup(command: &Command, errno: i32) -> bool {
-    match (command, errno) {
-        (Command::Unlock | Command::ChmodHeld(_), _) => false,
-        (Command::Move(from, to), libc::ENOTEMPTY) => from.starts_with(to),
-        _ => [ENOENT, libc::ENOTDIR, libc::EISDIR, libc::EEXIST, libc::EINVAL].contains(&errno),
     }
 }

@@ -217,6 +217,7 @@ fn mount_level(options: &Options, level: mount::Level) -> bool {
         })
     });
     println!("{:#?}", total.into_inner().unwrap_or_default());
+    print!("{}", znodefs_tests::local_disk::Accepted::take_counts());
     failed
 }
 

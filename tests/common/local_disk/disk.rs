@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use libc::{EEXIST, EINVAL, EISDIR, ENOENT, ENOTDIR, ENOTEMPTY, EPERM, ESTALE};
 
-use super::{Command, Entry, HOSTS, LOCK, NAMES, Name, Operation, Reply, Tree, describe};
+use super::{Accepted, Command, Entry, HOSTS, LOCK, NAMES, Name, Operation, Reply, Tree, describe};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Disk {
@@ -88,13 +88,19 @@ impl Disk {
     }
 
     /// Returns whether a read, or a failed lookup, may have found this state.
-    pub(super) fn explains(&self, host: usize, command: &Command, reply: &Reply) -> bool {
+    pub(super) fn explains(
+        &self,
+        host: usize,
+        command: &Command,
+        reply: &Reply,
+        lookups_race: bool,
+    ) -> bool {
         let mut unfenced = self.clone();
         unfenced.shells[host].is_fenced = false;
         match (unfenced.reply(host, command), reply) {
             // The two names of a path are looked up at different times.
-            (Err(ENOENT | ENOTDIR), Err(ENOENT | ENOTDIR)) => true,
-            (Err(_), Err(_)) if matches!(command, Command::Move(..)) => true,
+            (Err(ENOENT | ENOTDIR), Err(ENOENT | ENOTDIR)) if lookups_race => true,
+            (Err(_), Err(_)) if lookups_race && matches!(command, Command::Move(..)) => true,
             // The directory was removed after it was opened.
             (Err(ENOENT | ENOTDIR), Ok(names)) if matches!(command, Command::List(_)) => {
                 names.is_empty()
@@ -103,24 +109,28 @@ impl Disk {
         }
     }
 
-    /// Returns whether the next step may fail with ESTALE, without an effect.
-    pub(super) fn may_be_stale(
+    /// Returns why the next step may fail with ESTALE, without an effect.
+    pub(super) fn why_stale(
         &self,
         host: usize,
         command: &Command,
         progress: &Progress,
         follows_renames: bool,
-    ) -> bool {
+    ) -> Option<Accepted> {
         let Shell { held, redirected, is_fenced } = &self.shells[host];
         let descriptor = match command {
             Command::WriteHeld(_) | Command::ChmodHeld(_) => *held,
             _ => redirected.filter(|_| *progress == Progress::Open),
         };
-        // The guide: two quick renames can look like a removal.
-        let is_lost = |Descriptor { inode, renames, .. }| {
-            self.name_of(inode).is_none() || renames > usize::from(follows_renames)
-        };
-        *is_fenced || descriptor.is_some_and(is_lost)
+        match descriptor {
+            _ if *is_fenced => Some(Accepted::Fenced),
+            Some(open) if self.name_of(open.inode).is_none() => Some(Accepted::RemovedDescriptor),
+            // Two quick renames can look like a removal.
+            Some(open) if open.renames > usize::from(follows_renames) => {
+                Some(Accepted::MissedRename)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the state after a command has changed the successor of its replaced file, if it may.
