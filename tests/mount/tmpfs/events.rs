@@ -1,0 +1,105 @@
+//! Compares the inotify events that one step has caused on tmpfs and on a mount.
+
+use std::time::Duration;
+
+use znodefs_tests::local_disk::Accepted;
+use znodefs_tests::wait_for;
+
+use crate::kernel::{Event, Watch};
+use crate::reference::Reference;
+use crate::step::Step;
+
+/// The wait for an event after the mount has said that it has reported everything.
+const LIMIT: Duration = Duration::from_secs(2);
+
+pub struct Watcher {
+    host: usize,
+    inode: u64,
+    on_tmpfs: Watch,
+    on_mount: Watch,
+    /// Whether its file is gone.
+    pub has_ended: bool,
+}
+
+impl Watcher {
+    pub fn new(host: usize, inode: u64, on_tmpfs: Watch, on_mount: Watch) -> Watcher {
+        Watcher { host, inode, on_tmpfs, on_mount, has_ended: false }
+    }
+
+    pub fn compare(&mut self, step: &Step, reference: &Reference) -> Result<(), String> {
+        self.has_ended = reference.path(self.inode).is_none();
+        self.wait(|expected, found| self.excuse(step, reference, expected, found))
+    }
+
+    /// Each name that was written or has appeared, and is still there, needs an event.
+    pub fn compare_after_outage(&mut self, reference: &Reference) -> Result<(), String> {
+        self.has_ended = reference.missed[self.host].contains(&self.inode);
+        self.wait(|expected, found| {
+            let is_due = |(kind, name): &&Event| {
+                ["CREATE", "MOVED_TO", "MODIFY"].contains(kind)
+                    && expected
+                        .iter()
+                        .all(|it| it.1 != *name || !["DELETE", "MOVED_FROM"].contains(&it.0))
+            };
+            let mut due = expected.iter().filter(is_due);
+            let is_told = due.all(|(_, name)| found.iter().any(|it| it.1 == *name));
+            (self.has_ended || is_told).then_some(Accepted::EventsAfterOutage)
+        })
+    }
+
+    fn wait(&self, excuse: impl Fn(&[Event], &[Event]) -> Option<Accepted>) -> Result<(), String> {
+        let (expected, mut found) = (self.on_tmpfs.take(), Vec::new());
+        let explained = wait_for(LIMIT, || {
+            found.extend(self.on_mount.take());
+            // The kernel merges equal events, unless the first was read already.
+            found.dedup();
+            if found == expected {
+                Some(())
+            } else {
+                excuse(&expected, &found).map(Accepted::count)
+            }
+        });
+        let host = self.host;
+        explained.ok_or_else(|| format!("tmpfs reports {expected:?}, host {host} {found:?}"))
+    }
+
+    fn excuse(
+        &self,
+        step: &Step,
+        reference: &Reference,
+        expected: &[Event],
+        found: &[Event],
+    ) -> Option<Accepted> {
+        let is_remote = step.host != self.host;
+        let without = |events: &[Event], kinds: &str| -> Vec<Event> {
+            events.iter().filter(|it| !kinds.split(' ').any(|kind| kind == it.0)).cloned().collect()
+        };
+        let adds = |kinds| expected == without(found, kinds);
+        let lacks = |kinds| without(expected, kinds) == found;
+        let has = |kind| found.iter().any(|it| it.0 == kind);
+        let deletes_target = reference.replaced().is_some_and(|(old, new)| {
+            let [old, new] =
+                [&reference.before[&old], &reference.tree[&new]].map(|it| it.1.file_type());
+            old != new || old.is_dir()
+        });
+        Some(match () {
+            // tmpfs also waits for the programs of the other hosts to close the file.
+            () if self.has_ended && adds("DELETE_SELF") => Accepted::EarlyDeleteSelf,
+            () if !is_remote => return None,
+            () if self.has_ended && step.is("rename") && has("CLOSE_WRITE") => {
+                Accepted::ReplacedWatch
+            }
+            () if step.is("fwrite truncate") && adds("CLOSE_WRITE") => Accepted::EarlyClose,
+            () if deletes_target && adds("DELETE") => Accepted::ReplacedType,
+            () if reference.replaced().is_some() && adds("ATTRIB") => Accepted::MovedTimes,
+            () if step.is("touch") && adds("MODIFY CLOSE_WRITE") => Accepted::TouchWrites,
+            () if reference.is_unchanged()
+                && !step.is("touch write")
+                && lacks("CLOSE_WRITE ATTRIB MODIFY") =>
+            {
+                Accepted::NoChangeNoEvent
+            }
+            () => return None,
+        })
+    }
+}

@@ -1,0 +1,118 @@
+//! Compares the replies of tmpfs and a mount, and finds the accepted difference that explains them.
+
+use std::collections::BTreeMap;
+
+use nix::errno::Errno::{EISDIR, ENOENT, ENOTDIR, ESTALE};
+use znodefs_tests::local_disk::Accepted;
+
+use crate::program::Reply;
+use crate::reference::Reference;
+use crate::step::{HOSTS, Step};
+
+/// For each host and inode number of tmpfs, the number that the mount has shown.
+#[derive(Default)]
+pub struct Identities([BTreeMap<u64, u64>; HOSTS]);
+
+impl Identities {
+    pub fn compare(&mut self, case: &Case, found: &Reply) -> Result<(), String> {
+        let replies = [case.expected, found];
+        let [wanted, got] = replies.map(|reply| reply.as_ref().map(|it| &it.text));
+        if wanted != got {
+            return Err(format!("tmpfs returns {wanted:?}, the mount {got:?}"));
+        }
+        let [wanted, got] = replies.map(|reply| reply.iter().flat_map(|it| &it.inodes));
+        wanted.zip(got).try_for_each(|(file, number)| self.check(case, *file, *number))
+    }
+
+    /// All mounts show one number for a file, always, and for no other file that exists.
+    fn check(&mut self, case: &Case, file: u64, number: u64) -> Result<(), String> {
+        let Case { step: Step { host, .. }, reference, .. } = case;
+        let is_twin = |(other, known): (&u64, &u64)| {
+            *other != file && *known == number && reference.path(*other).is_some()
+        };
+        if self.0[*host].iter().any(is_twin) {
+            return Err("a file has the inode number of another".into());
+        }
+        let is_other =
+            |known: &BTreeMap<u64, u64>| known.get(&file).is_some_and(|it| *it != number);
+        match reference.replacements.contains(&file) {
+            _ if !self.0.iter().any(is_other) => {}
+            _ if reference.missed.iter().any(|it| it.contains(&file)) => {
+                Accepted::MissedRename.count()
+            }
+            _ if is_other(&self.0[*host]) => return Err("an inode number has changed".into()),
+            true => Accepted::ReplacedNumber.count(),
+            false => return Err("two mounts show different inode numbers".into()),
+        }
+        self.0[*host].insert(file, number);
+        Ok(())
+    }
+
+    /// Forgets the numbers that only a running mount keeps.
+    pub fn restart(&mut self, host: usize, reference: &Reference) {
+        self.0[host].retain(|file, _| !reference.replacements.contains(file));
+    }
+
+    /// Records that a host has renamed a file over another. Other mounts may keep the target's number.
+    pub fn replace(&mut self, host: usize, file: u64) {
+        for other in (0..HOSTS).filter(|other| *other != host) {
+            self.0[other].remove(&file);
+        }
+    }
+}
+
+/// A call whose replies differ.
+pub struct Case<'a> {
+    pub step: &'a Step,
+    /// The inodes at which its paths start, or that of its descriptor.
+    pub starts: &'a [u64],
+    /// Whether the host has the call's file open.
+    pub is_open: bool,
+    pub expected: &'a Reply,
+    /// The state before the call.
+    pub reference: &'a Reference,
+}
+
+impl Case<'_> {
+    /// Returns whether the call has had no effect, and may have met a name that the kernel is about
+    /// to learn more of. It must then be right once the kernel knows.
+    pub fn may_be_of_an_outdated_name(&self, found: &Reply) -> bool {
+        match found {
+            _ if self.step.is("getcwd") => true,
+            Ok(found) => self.step.is("stat lstat") && found.text.ends_with("links=0"),
+            Err(errno) => matches!(errno, ENOTDIR | EISDIR),
+        }
+    }
+
+    pub fn excuse(&self, found: &Reply) -> Option<Accepted> {
+        let Case { step, starts, reference, .. } = self;
+        let was_missed = starts.iter().any(|it| reference.missed[step.host].contains(it));
+        let is_removed = starts.iter().any(|it| reference.path(*it).is_none());
+        let is_own_value = step.is("fread mapped")
+            && self.expected.is_ok()
+            && found.as_ref().is_ok_and(|it| reference.is_from(starts[0], &it.text));
+        let differs_in = |field| match (self.expected, found) {
+            (Ok(wanted), Ok(got)) if step.is("stat lstat fstat") => {
+                let mut fields = wanted.text.split(' ').zip(got.text.split(' '));
+                wanted.text != got.text
+                    && fields.all(|(one, other)| one == other || one.starts_with(field))
+            }
+            _ => false,
+        };
+        Some(match found {
+            Ok(_) if was_missed && is_removed => Accepted::MissedReplacement,
+            Ok(_) if is_removed && differs_in("links") => Accepted::ReplacedLink,
+            Ok(_) if self.is_open && differs_in("size") => Accepted::OwnLength,
+            Err(ESTALE | ENOENT) if was_missed => Accepted::MissedRename,
+            Ok(_) if was_missed && step.is_read() => Accepted::MissedRename,
+            Err(ESTALE) if is_removed && step.is("fwrite fchmod") => Accepted::RemovedDescriptor,
+            _ if is_own_value && step.is("mapped") && reference.was_rewritten(starts[0]) => {
+                Accepted::OldMapping
+            }
+            _ if is_own_value && is_removed && reference.was_rewritten(starts[0]) => {
+                Accepted::RemovedContent
+            }
+            _ => return None,
+        })
+    }
+}

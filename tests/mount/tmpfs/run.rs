@@ -1,0 +1,194 @@
+//! One sequence: makes each step on tmpfs and on a mount, and stops at the first difference.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use tempfile::TempDir;
+use znodefs_tests::local_disk::Accepted;
+
+use crate::events::Watcher;
+use crate::fleet::Fleet;
+use crate::judge::{Case, Identities};
+use crate::program::Program;
+use crate::reference::Reference;
+use crate::step::{HOSTS, SLOTS, Start, Step};
+
+/// Why a sequence ends early.
+pub enum End {
+    /// The trees differ after an accepted difference.
+    Diverged,
+    Difference(String),
+}
+
+struct Twins {
+    on_tmpfs: Program,
+    on_mount: Program,
+    watchers: Vec<Watcher>,
+}
+
+pub struct Run<'a> {
+    pub reference: Reference,
+    /// The steps so far.
+    pub steps: Vec<Step>,
+    identities: Identities,
+    /// `None` while a mount restarts.
+    twins: [Option<Twins>; HOSTS],
+    top: TempDir,
+    fleet: &'a mut Fleet,
+}
+
+impl Run<'_> {
+    pub fn new(fleet: &mut Fleet) -> Run<'_> {
+        fleet.sequences += 1;
+        fleet.hosts.iter_mut().for_each(|host| host.mend());
+        let top = tempfile::tempdir_in("/dev/shm").expect("a directory on tmpfs");
+        let on_mount = fleet.hosts[0].mount.join(fleet.sequences.to_string());
+        fs::create_dir(&on_mount).expect("a directory on the mount");
+        let share = |top: &Path| fs::set_permissions(top, PermissionsExt::from_mode(0o777));
+        share(top.path()).and(share(&on_mount)).expect("a mode");
+        let (reference, steps, identities, twins) = Default::default();
+        let mut run = Run { reference, steps, identities, twins, top, fleet };
+        (0..HOSTS).for_each(|host| run.start_programs(host));
+        run.read_tmpfs();
+        run
+    }
+
+    fn start_programs(&mut self, host: usize) {
+        self.fleet.hosts[host].settle();
+        let top = self.fleet.hosts[host].mount.join(self.fleet.sequences.to_string());
+        let [on_tmpfs, on_mount] = [self.top.path().into(), top].map(Program::start);
+        self.twins[host] = Some(Twins { on_tmpfs, on_mount, watchers: Vec::new() });
+    }
+
+    fn read_tmpfs(&mut self) {
+        self.reference.update(self.top.path(), self.fleet.hosts.each_ref().map(|it| it.is_cut));
+    }
+
+    fn twins(&self, host: usize) -> &Twins {
+        self.twins[host].as_ref().expect("running programs")
+    }
+
+    /// Returns the inode of tmpfs at which a path starts.
+    pub fn inode_at(&self, host: usize, start: Start) -> Option<u64> {
+        self.twins(host).on_tmpfs.inode((start, ""))
+    }
+
+    pub fn step(&mut self, step: &Step) -> Result<(), End> {
+        let host = step.host;
+        let is_top = |start| self.inode_at(host, start) == self.inode_at(host, Start::Top);
+        if step.paths().any(|(start, rest)| rest.starts_with("..") && is_top(start)) {
+            return Ok(());
+        }
+        self.steps.push(step.clone());
+        if self.fleet.hosts[host].is_cut && step.who != "offline" {
+            self.fleet.hosts[host].mend();
+            for watcher in self.twins[host].iter_mut().flat_map(|it| &mut it.watchers) {
+                watcher.compare_after_outage(&self.reference).map_err(End::Difference)?;
+            }
+        }
+        if step.is("restart") {
+            self.twins[host] = None;
+            self.fleet.hosts[host].disturb(&step.verb);
+            self.identities.restart(host, &self.reference);
+            self.start_programs(host);
+        } else if step.who == "mount" {
+            self.fleet.hosts[host].disturb(&step.verb);
+        } else if step.is("watch") {
+            self.watch(step);
+        } else {
+            self.call(step)?;
+        }
+        self.read_tmpfs();
+        if let Some((_, new)) = self.reference.replaced() {
+            self.identities.replace(host, new);
+        }
+        self.tell_hosts(step).map_err(End::Difference)
+    }
+
+    fn watch(&mut self, step: &Step) {
+        self.fleet.hosts[step.host].settle();
+        let Twins { on_tmpfs, on_mount, watchers } = self.twins[step.host].as_mut().expect("twins");
+        let inode = step.paths().find_map(|path| on_tmpfs.inode(path));
+        let inode = inode.filter(|inode| self.reference.path(*inode).is_some());
+        let watches = [on_tmpfs, on_mount].map(|program| program.watch(&step.arguments[0]));
+        if let (Some(inode), [Some(on_tmpfs), Some(on_mount)]) = (inode, watches) {
+            watchers.push(Watcher::new(step.host, inode, on_tmpfs, on_mount));
+        }
+    }
+
+    fn call(&mut self, step: &Step) -> Result<(), End> {
+        let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
+        let Twins { on_tmpfs, on_mount, .. } = self.twins[step.host].as_ref().expect("twins");
+        let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
+        if step.is("write append create fwrite truncate") && expected.is_ok() {
+            let inode = step.paths().find_map(|path| on_tmpfs.inode(path)).expect("the file");
+            let line = step.arguments.get(1).cloned().unwrap_or_default();
+            self.reference.lines.entry(inode).or_default().insert(line);
+        }
+        let held = SLOTS.map(|slot| on_tmpfs.inode((Start::Descriptor(slot), "")));
+        let is_open = expected.iter().flat_map(|it| &it.inodes).any(|it| held.contains(&Some(*it)));
+        let case = Case {
+            is_open,
+            step,
+            starts: &starts,
+            expected: &expected,
+            reference: &self.reference,
+        };
+        let Err(mut difference) = self.identities.compare(&case, &found) else { return Ok(()) };
+        if case.may_be_of_an_outdated_name(&found) {
+            self.fleet.hosts[step.host].settle();
+            found = on_mount.call(step);
+            let Err(remaining) = self.identities.compare(&case, &found) else {
+                Accepted::OutdatedName.count();
+                return Ok(());
+            };
+            difference = remaining;
+        }
+        case.excuse(&found).ok_or(End::Difference(difference))?.count();
+        let has_effect = !step.is_read() && (expected.is_ok() || found.is_ok());
+        if has_effect { Err(End::Diverged) } else { Ok(()) }
+    }
+
+    /// A host without watchers goes on while its kernel is still being told of a change.
+    fn tell_hosts(&mut self, step: &Step) -> Result<(), String> {
+        if step.is_read() {
+            return Ok(());
+        }
+        let all = self.fleet.hosts.iter().zip(self.twins.iter_mut().flatten());
+        for (host, Twins { watchers, .. }) in all.filter(|(host, _)| !host.is_cut) {
+            watchers.retain(|watcher| !watcher.has_ended);
+            match watchers.is_empty() {
+                true => host.sync(),
+                false => host.settle(),
+            }
+            watchers.iter_mut().try_for_each(|it| it.compare(step, &self.reference))?;
+        }
+        Ok(())
+    }
+
+    /// Lets each host read the whole tree.
+    pub fn finish(&mut self) -> Result<(), End> {
+        let mut entries: Vec<_> = self.reference.tree.values().cloned().collect();
+        entries.sort_by(|one, other| one.0.cmp(&other.0));
+        for (path, found) in entries {
+            let path = if path.is_empty() { "/" } else { &path };
+            let read = match () {
+                () if found.is_dir() => "list",
+                () if found.is_symlink() => "readlink",
+                () => "read",
+            };
+            for (host, verb) in (0..HOSTS).flat_map(|host| [(host, "lstat"), (host, read)]) {
+                self.step(&Step::parse(&format!("{host} root {verb} {path}")))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        // The programs could not close their files.
+        self.fleet.hosts.iter_mut().filter(|host| host.is_cut).for_each(|host| host.mend());
+    }
+}
