@@ -4,9 +4,8 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{assert_prints, examples};
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 7] = [
     "docs/creating.md",
-    "docs/file-locks.md",
     "docs/files.md",
     "docs/lagging.md",
     "docs/locks.md",
