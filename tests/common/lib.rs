@@ -1,7 +1,7 @@
 //! The test harness: starts the real binaries, Debian's ZooKeeper and real mounts, runs shell
 //! commands, and cleans up even if the test fails or is killed.
 //!
-//! CONTRIBUTING.md lists the folders of the tests.
+//! tests/README.md lists the folders of the tests.
 
 pub mod background;
 pub mod binaries;
