@@ -122,7 +122,7 @@ impl Workers for SystemIo {
     fn start_snapshot(&self, task: SnapshotTask) -> io::Result<Option<JoinHandle<()>>> {
         let name = "znoded-snapshot".into();
         let pause = || std::thread::sleep(LOG_POLL_INTERVAL);
-        std::thread::Builder::new().name(name).spawn(move || task.run(pause)).map(Some)
+        std::thread::Builder::new().name(name).spawn(move || task.run_with(pause)).map(Some)
     }
 
     fn start_saving(&self, save: Box<dyn FnOnce() + Send>) -> io::Result<Option<JoinHandle<()>>> {

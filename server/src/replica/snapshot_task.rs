@@ -78,8 +78,13 @@ impl SnapshotTask {
         self
     }
 
+    /// Writes the whole snapshot.
+    pub fn run(self) {
+        self.run_with(|| {});
+    }
+
     /// Writes the whole snapshot. Calls `pause` while the log lags behind it.
-    pub fn run(mut self, pause: impl Fn()) {
+    pub(crate) fn run_with(mut self, pause: impl Fn()) {
         while self.step() {
             if self.begun.as_ref().is_some_and(|begun| begun.newest.is_some()) {
                 pause();
