@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # nginx keeps a page open, while another machine publishes shorter and longer ones.
 echo 'the first page' > "$M/page"
 cat > "$OUTSIDE/nginx.conf" <<END

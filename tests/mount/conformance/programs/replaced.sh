@@ -1,5 +1,6 @@
+# shellcheck shell=bash
 # Another machine replaces a running program, a library, a database and an archive that are in use.
-cd "$M"
+cd "$M" || exit
 /usr/bin/python3 <<'END'
 import ctypes, glob, os, shutil, sqlite3, subprocess, zipfile
 
