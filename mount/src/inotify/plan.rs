@@ -290,8 +290,9 @@ pub(super) fn rename(
                 && view.announced().missed_of(&rename.from).is_none()
         }
         None => {
-            !(shape.is_directory() && view.inodes().has_other_directory(&rename.from, inode))
-                && !left.is_some_and(Inode::is_accessed_directory)
+            let has_other =
+                shape.is_directory() && view.inodes().has_other_directory(&rename.from, inode);
+            !has_other && !left.is_some_and(Inode::is_accessed_directory)
         }
     };
     let is_latest = view.announced().missed_of(&rename.to).is_none()

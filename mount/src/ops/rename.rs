@@ -287,16 +287,7 @@ async fn try_rename(
     let states = with_kept_target(fs, &stats, &to.path, kept.as_ref().map(|(kept, _)| kept)).await;
     drop_outdated_source(fs, from, to, source);
     drop_outdated_target(fs, to, target_stat);
-    let replaced = {
-        let mut view = fs.cache.lock();
-        let acl = kept.as_ref().map(|(target, _)| target.acl.clone());
-        let replaced = view.renamed((from.dentry(), to.dentry()), &to.path, &states, acl);
-        for (path, acl) in new_acls(&operations) {
-            view.record(Outcome::AclReplaced(path, &acl.into()));
-        }
-        replaced
-    };
-    fs.committer.detach(replaced);
+    move_inodes(fs, [from, to], &operations, &states, kept.as_ref().map(|(kept, _)| kept));
     for moved in &sources {
         move_files(fs, &format!("{}{}", to.path, &moved.path[from.path.len()..]), moved, &stats);
     }
@@ -310,6 +301,24 @@ async fn try_rename(
     }
     area::note_renamed(fs, caller.thread, to.dentry(), source).await;
     Ok(true)
+}
+
+/// Gives the inodes their new znodes. `kept` is a target whose znode has remained.
+fn move_inodes(
+    fs: &Filesystem,
+    [from, to]: [&Name; 2],
+    operations: &[RenameOperation],
+    stats: &HashMap<String, Stat>,
+    kept: Option<&Znode>,
+) {
+    let mut view = fs.cache.lock();
+    let acl = kept.map(|target| target.acl.clone());
+    let replaced = view.renamed((from.dentry(), to.dentry()), &to.path, stats, acl);
+    for (path, acl) in new_acls(operations) {
+        view.record(Outcome::AclReplaced(path, &acl.into()));
+    }
+    drop(view);
+    fs.committer.detach(replaced);
 }
 
 /// Returns the znodes that move, as they will be in their new place, and whether the first one stops
