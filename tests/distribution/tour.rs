@@ -180,7 +180,7 @@ fn the_tour_works_in_production() {
     let mut production = Production::start();
     let home = production.host("web1").home().to_owned();
     let demo = home.join("znodefs-demo");
-    production.host("web1").sh("mkdir znodefs-demo").ok();
+    production.host("web1").sh("mkdir znodefs-demo; znode locks --create-area /run").ok();
     std::fs::write(demo.join("env"), "cd -P znodefs-demo").unwrap();
     for id in production.ensemble.ids() {
         symlink(production.ensemble.data_directory(id), demo.join(format!("replica{id}"))).unwrap();
