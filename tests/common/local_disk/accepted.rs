@@ -37,6 +37,7 @@ accepted! {
     RemovedContent | "files.md" | "Its file shows what was last read here"
     ReplacedLink | "writing.md" | "The old file keeps a link count of 1"
     ReplacedNumber | "files.md" | "Mounts can then show different numbers."
+    UnseenNumber | "files.md" | "or one on which no program has accessed the file or its new directory"
     OldMapping | "writing.md" | "A mapping need not show later writes."
     OwnLength | "writing.md" | "a process with the file open sees the length of its own value"
     EventsAfterOutage | "events.md" | "The mount compares the tree with what it has reported, and reports the differences"

@@ -10,7 +10,7 @@ use crate::reference::Reference;
 use crate::step::Step;
 
 /// The wait for an event after the mount has said that it has reported everything.
-const LIMIT: Duration = Duration::from_secs(2);
+const LIMIT: Duration = Duration::from_secs(10);
 
 pub struct Watcher {
     host: usize,

@@ -37,11 +37,14 @@ impl Identities {
             |known: &BTreeMap<u64, u64>| known.get(&file).is_some_and(|it| *it != number);
         match reference.replacements.contains(&file) {
             _ if !self.0.iter().any(is_other) => {}
-            _ if reference.missed.iter().any(|it| it.contains(&file)) => {
+            _ if reference.missed.iter().any(|it| reference.is_within(file, it)) => {
                 Accepted::MissedRename.count()
             }
             _ if is_other(&self.0[*host]) => return Err("an inode number has changed".into()),
             true => Accepted::ReplacedNumber.count(),
+            false if reference.is_within(file, &reference.relocated) => {
+                Accepted::UnseenNumber.count()
+            }
             false => return Err("two mounts show different inode numbers".into()),
         }
         self.0[*host].insert(file, number);

@@ -10,6 +10,11 @@ use crate::step::HOSTS;
 /// Each inode with its path, which is empty for the top and else begins with a slash.
 pub type Tree = BTreeMap<u64, (String, Metadata)>;
 
+fn parent(tree: &Tree, inode: u64) -> Option<u64> {
+    let (above, _) = tree.get(&inode)?.0.rsplit_once('/')?;
+    tree.iter().find(|(_, (path, _))| path == above).map(|(number, _)| *number)
+}
+
 #[derive(Default)]
 pub struct Reference {
     pub tree: Tree,
@@ -19,6 +24,8 @@ pub struct Reference {
     pub lines: BTreeMap<u64, BTreeSet<String>>,
     /// The files that were renamed over another.
     pub replacements: BTreeSet<u64>,
+    /// The inodes that were renamed into another directory.
+    pub relocated: BTreeSet<u64>,
     /// For each host, the inodes that were renamed or removed during its outages.
     pub missed: [BTreeSet<u64>; HOSTS],
 }
@@ -30,6 +37,8 @@ impl Reference {
         self.read(top, String::new());
         self.replacements.extend(self.replaced().map(|(_, new)| new));
         let moved: Vec<_> = self.before.keys().copied().filter(|it| self.has_left(*it)).collect();
+        let is_relocated = |it: &&u64| parent(&self.before, **it) != parent(&self.tree, **it);
+        self.relocated.extend(moved.iter().filter(is_relocated));
         for host in (0..HOSTS).filter(|host| is_cut[*host]) {
             self.missed[host].extend(&moved);
         }
@@ -47,6 +56,12 @@ impl Reference {
 
     pub fn path(&self, inode: u64) -> Option<&str> {
         self.tree.get(&inode).map(|(path, _)| path.as_str())
+    }
+
+    /// Returns whether an inode or a directory above it is one of these.
+    pub fn is_within(&self, inode: u64, inodes: &BTreeSet<u64>) -> bool {
+        std::iter::successors(Some(inode), |it| parent(&self.tree, *it))
+            .any(|it| inodes.contains(&it))
     }
 
     /// Returns the old and the new inode of a name, if the last step has renamed one over the other.
