@@ -79,6 +79,7 @@ impl SnapshotTask {
     }
 
     /// Writes the whole snapshot.
+    #[cfg(feature = "harness")]
     pub fn run(self) {
         self.run_with(|| {});
     }

@@ -96,10 +96,6 @@ impl EpochFiles {
         Ok(self.disk.sync_dir()?)
     }
 
-    pub fn ensemble_id(&self) -> EnsembleId {
-        self.ensemble_id
-    }
-
     /// Returns the highest epoch promised.
     pub fn accepted(&self) -> Epoch {
         self.accepted
