@@ -213,8 +213,14 @@ fn the_last_release_never_widens_a_rule_and_a_replica_without_rules_stops_the_co
     let old = production.host("web1").mount_by(&release.binary("znode-mount"), "", &[]);
     old.sh("set -e; echo x | tee db/a b; chmod 666 db/a; mv b db; mkdir db/d; flock db/a true")
         .ok();
-    old.sh("chmod 600 db/a").fails("Permission denied");
-    old.sh("umask 077; echo x > db/own").fails("Permission denied");
+    let knows_rules = release.version() >= [0, 4];
+    for private in ["chmod 600 db/a", "umask 077; echo x > db/own"] {
+        if knows_rules {
+            old.sh(private).ok();
+        } else {
+            old.sh(private).fails("Permission denied");
+        }
+    }
     for path in ["/db/a", "/db/b", "/db/d"] {
         assert_eq!(access(&production, path), ["ci db1 web1", "ci web1"], "{path}");
     }
@@ -230,7 +236,7 @@ fn the_last_release_never_widens_a_rule_and_a_replica_without_rules_stops_the_co
     production.ensemble.set_program(release.binary("znoded"), Vec::new());
     production.ensemble.start_member(follower);
     production.ensemble.wait_until_serving(follower);
-    if release.version() >= [0, 4] {
+    if knows_rules {
         production.host("admin").sh(command).ok();
         assert!(production.client().stat("/new").is_some());
     } else {
