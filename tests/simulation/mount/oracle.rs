@@ -50,6 +50,19 @@ pub(super) async fn simulate(settings: Settings, idle: Idle, steps: Option<Vec<S
     world.outcome(&mounts)
 }
 
+/// Returns the first rounds of every tenth run: an fchmod(2) on the host that lags most, after its
+/// name was reused. Random rounds seldom give both znodes the same version of the ACL.
+fn opening() -> Vec<Step> {
+    use local_disk::Operation::{Create, Delete};
+    let rounds = [
+        Round::Transaction(vec![Create("a", Some("<old>".into()))]),
+        Round::Commands(vec![(HOSTS - 1, Command::Hold("a"))]),
+        Round::Transaction(vec![Delete("a"), Create("a", Some("<new>".into()))]),
+        Round::Commands(vec![(HOSTS - 1, Command::ChmodHeld(0o700))]),
+    ];
+    rounds.map(Step::Round).into()
+}
+
 async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Vec<Step>>) {
     let Settings { seed, is_fresh, .. } = world.settings;
     let has_cuts =
@@ -68,9 +81,11 @@ async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Ve
     };
     let shells: Vec<_> = mounts.iter().map(start).collect();
     let paths = local_disk::paths();
-    for index in 0..steps.as_ref().map_or(ROUNDS, Vec::len) {
+    let rounds = steps.as_ref().map_or(ROUNDS, Vec::len);
+    let steps = steps.or_else(|| (!is_fresh && seed.is_multiple_of(10)).then(opening));
+    for index in 0..rounds {
         disturb(&world, &mounts, has_cuts).await;
-        let given = steps.as_ref().map(|steps| steps[index].clone());
+        let given = steps.as_ref().and_then(|steps| steps.get(index).cloned());
         let commands = match given.unwrap_or_else(|| Step::Round(oracle.next_round())) {
             Step::Cut(host) => {
                 mounts[host].session.cut();
