@@ -180,7 +180,7 @@ fn the_tour_works_in_production() {
     let mut production = Production::start();
     let home = production.host("web1").home().to_owned();
     let demo = home.join("znodefs-demo");
-    production.host("web1").sh("mkdir znodefs-demo; znode locks --create-area /run").ok();
+    production.host("web1").sh("mkdir znodefs-demo").ok();
     std::fs::write(demo.join("env"), "cd -P znodefs-demo").unwrap();
     for id in production.ensemble.ids() {
         symlink(production.ensemble.data_directory(id), demo.join(format!("replica{id}"))).unwrap();
@@ -189,6 +189,7 @@ fn the_tour_works_in_production() {
     }
     let hosts = ["web1", "web2", "admin"].map(|name| production.host(name));
     let mounts = [hosts[0].mount(&[]), hosts[1].mount(&[])];
+    mounts[0].sh("mkdir -m 1777 run; setfattr -n user.znode.locks -v 1 run").ok();
     symlink(&*mounts[0], demo.join("a")).unwrap();
     symlink(&*mounts[1], demo.join("b")).unwrap();
     for host in &hosts[1..] {
