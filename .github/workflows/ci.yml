@@ -22,5 +22,5 @@ jobs:
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
         if: github.event_name != 'schedule'
-      - run: scripts/campaigns
+      - run: scripts/campaigns/all
         if: github.event_name == 'schedule'

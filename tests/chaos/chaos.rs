@@ -1,4 +1,4 @@
-//! `scripts/chaos`: injects faults into an ensemble of real processes, and prints the results.
+//! `scripts/campaigns/chaos`: injects faults into an ensemble of real processes, and prints the results.
 
 #![allow(missing_docs, reason = "a program")]
 
@@ -23,7 +23,7 @@ use progress::Progress;
 use run::{Failure, run};
 
 const USAGE: &str = "\
-usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
+usage: scripts/campaigns/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
                      [--frozen-disks] [--slow-disks] [--mutation NAME]
 
   --minutes N     how long to inject faults. Every two minutes the faults pause and the history is
@@ -36,7 +36,7 @@ usage: scripts/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls]
   --frozen-disks  use ext4 on loop devices, and freeze it for seconds
   --slow-disks    delay the syncs of one member or of all, during the other faults
   --mutation NAME enable a deliberate bug, which the run must detect;
-                  `scripts/chaos --mutation list` lists them
+                  `scripts/campaigns/chaos --mutation list` lists them
 
 Exit status: 0 if no guarantee was violated (with --mutation: if it was detected), 1 otherwise,
 2 on usage errors.

@@ -1,6 +1,6 @@
 //! Chaos tests with real processes, a separate network and separate disks: members are killed,
 //! suspended, isolated, removed and added while clients record what they observe. The history is
-//! checked, and in the end all members must be equal. `scripts/chaos` runs for longer.
+//! checked, and in the end all members must be equal. `scripts/campaigns/chaos` runs for longer.
 
 #![allow(missing_docs, reason = "a test")]
 
@@ -66,7 +66,7 @@ fn acknowledged_writes_survive_power_failures() {
 }
 
 /// Checks a bug that members do not notice themselves, but clients do within seconds.
-/// `scripts/chaos --mutation` tries others, which may take minutes.
+/// `scripts/campaigns/chaos --mutation` tries others, which may take minutes.
 #[track_caller]
 fn assert_clients_notice(mutation: Mutation) {
     if !Feature::NetworkNamespaces.is_available() || !Feature::Tmpfs.is_available() {

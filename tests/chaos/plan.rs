@@ -60,7 +60,7 @@ impl Plan {
         let Plan { seed, voters, observers, .. } = self;
         let minutes = self.time.as_secs().div_ceil(60);
         let mut command = format!(
-            "scripts/chaos --minutes {minutes} --seed {seed} --voters {voters} --observers {observers}"
+            "scripts/campaigns/chaos --minutes {minutes} --seed {seed} --voters {voters} --observers {observers}"
         );
         if self.tls {
             command += " --tls";

@@ -20,7 +20,7 @@ use forgetful_disk::ForgetfulDisk;
 const USAGE: &str = "\
 usage: znoded_with_mutation [--mutation NAME] [--forgets MILLISECONDS] zoo.cfg
 
-  --mutation NAME         `scripts/chaos --mutation list` lists them
+  --mutation NAME         `scripts/campaigns/chaos --mutation list` lists them
   --forgets MILLISECONDS  maximum duration of a sync; unsynced data is lost with the process
 ";
 

@@ -1,5 +1,5 @@
 //! Deterministic simulation of ensembles: a fixed number of seeds, and the proof that the simulator
-//! finds mutations. `scripts/simulate` runs any number of seeds.
+//! finds mutations. `scripts/campaigns/simulate` runs any number of seeds.
 
 #![allow(missing_docs, reason = "a test")]
 
@@ -132,7 +132,7 @@ fn mutations_are_caught() {
 }
 
 #[test]
-#[ignore = "needs hundreds of seeds; scripts/simulate --mutation all checks the same faster"]
+#[ignore = "needs hundreds of seeds; scripts/campaigns/simulate --mutation all checks the same faster"]
 fn all_other_mutations_are_caught() {
     for mutation in Mutation::all().into_iter().filter(|mutation| !EARLY.contains(mutation)) {
         assert_caught(mutation, 1000, Limits::NONE);

@@ -1,4 +1,4 @@
-//! `scripts/simulate`: runs seeds on all cores until one fails or all have passed.
+//! `scripts/campaigns/simulate`: runs seeds on all cores until one fails or all have passed.
 
 #![allow(missing_docs, reason = "a program")]
 
@@ -26,7 +26,7 @@ use replica::plan::Limits;
 use replica::report;
 
 const USAGE: &str = "\
-usage: scripts/simulate --seeds A..B [--level LEVEL] [--small] [--mutation NAME]
+usage: scripts/campaigns/simulate --seeds A..B [--level LEVEL] [--small] [--mutation NAME]
                         [--keep-going] [--trace] [--jobs N] [--seconds N] [--faults N] [--clients N]
 
   --seeds A..B      the seeds to run, B not included

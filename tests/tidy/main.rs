@@ -150,7 +150,7 @@ fn documentation_only_refers_to_existing_scripts_and_pages() {
             }
         }
         for rest in text.split("scripts/").skip(1) {
-            let ends = |c: char| !(c.is_ascii_alphanumeric() || "-_.".contains(c));
+            let ends = |c: char| !(c.is_ascii_alphanumeric() || "-_./".contains(c));
             let script = rest.split(ends).next().unwrap_or_default().trim_end_matches('.');
             if !script.is_empty() && !source_directory().join("scripts").join(script).exists() {
                 findings.push(format!("{}: no scripts/{script}", document.display()));

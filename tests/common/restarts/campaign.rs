@@ -10,7 +10,7 @@ use crate::deadline::pause;
 use crate::{Random, Server};
 
 /// Selects tests: `all`, or a comma-separated list of names. By default, the first and the last of
-/// each module, so that a run can be repeated. `scripts/restarts` runs all.
+/// each module, so that a run can be repeated. `scripts/campaigns/restarts` runs all.
 const CHOICE: &str = "ZNODEFS_RESTARTS";
 
 /// The file to which every module appends its results.

@@ -173,7 +173,7 @@ macro_rules! in_production {
 }
 
 /// Creates one test that runs the first and last of these functions on an ensemble whose members are
-/// restarted. `scripts/restarts` makes it run all of them.
+/// restarted. `scripts/campaigns/restarts` makes it run all of them.
 #[macro_export]
 macro_rules! on_restarts {
     ($($name:ident),* $(,)?) => {

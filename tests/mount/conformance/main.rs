@@ -1,5 +1,5 @@
 //! External test programs for file systems on real mounts: pjdfstest, fsx and stress-ng, installed
-//! by `scripts/test`. `scripts/conformance` runs their long form.
+//! by `scripts/test`. `scripts/campaigns/conformance` runs their long form.
 
 mod fsx;
 mod pjdfstest;

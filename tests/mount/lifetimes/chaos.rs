@@ -1,6 +1,6 @@
 //! Shell scripts on three mounts of three replicas guard a counter and a journal with each kind of
 //! lock, while leaders are killed, replies are lost, and mounts are stopped, killed and taken over.
-//! `scripts/chaos-locks` runs it for longer. Scripts without a lock, and redirections of dash, write
+//! `scripts/campaigns/chaos-locks` runs it for longer. Scripts without a lock, and redirections of dash, write
 //! at the same time.
 
 use std::collections::BTreeSet;
@@ -214,13 +214,13 @@ fn locks_exclude_while_sessions_expire() {
 }
 
 #[test]
-#[ignore = "scripts/chaos-locks runs it"]
+#[ignore = "scripts/campaigns/chaos-locks runs it"]
 fn zookeeper_changes_happen_once_while_sessions_last() {
     run(&mut ZooKeeperEnsemble::start(), false);
 }
 
 #[test]
-#[ignore = "scripts/chaos-locks runs it"]
+#[ignore = "scripts/campaigns/chaos-locks runs it"]
 fn zookeeper_locks_exclude_while_sessions_expire() {
     run(&mut ZooKeeperEnsemble::start(), true);
 }

@@ -89,7 +89,7 @@ fn find_and_rm_handle_many_files(world: &World, directories: usize, files: usize
 }
 
 #[test]
-#[ignore = "scripts/repeat runs it"]
+#[ignore = "scripts/campaigns/repeat runs it"]
 fn find_and_rm_handle_ten_thousand_files() {
     find_and_rm_handle_many_files(&World::new(Backend::Znoded), 10, 1000);
 }

@@ -3,7 +3,7 @@
 //! show it.
 //!
 //! `differential/generator.rs` chooses the steps, `subject.rs` sends them, `normalize.rs` removes
-//! what may differ. `accepted.txt` lists the accepted differences. `scripts/differential` runs the
+//! what may differ. `accepted.txt` lists the accepted differences. `scripts/campaigns/differential` runs the
 //! long form.
 
 mod accepted;

@@ -1,5 +1,5 @@
 //! kazoo's own test suite on ensembles of three `znoded`. By default only the tests of the client
-//! itself run, and all of them with `ZNODEFS_KAZOO=all`. `scripts/clients` also runs those of
+//! itself run, and all of them with `ZNODEFS_KAZOO=all`. `scripts/campaigns/clients` also runs those of
 //! Kerberos.
 
 use std::process::Command;

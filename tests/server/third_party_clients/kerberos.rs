@@ -1,5 +1,5 @@
 //! A Java client logs in with Kerberos, in a realm of its own. Needs a `znoded` with Kerberos:
-//! `scripts/clients` builds it.
+//! `scripts/campaigns/clients` builds it.
 
 use std::path::Path;
 use std::process::Command;

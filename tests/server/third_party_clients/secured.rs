@@ -35,7 +35,7 @@ fn curator_logs_in_with_sasl_over_tls() {
 
 /// It cannot use both on one connection (ZOOKEEPER-3482).
 #[test]
-#[ignore = "scripts/clients builds the C client"]
+#[ignore = "scripts/campaigns/clients builds the C client"]
 fn the_c_client_authenticates_with_tls_or_sasl() {
     let directory = Directory::new();
     let replica = start(&directory);

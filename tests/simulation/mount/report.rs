@@ -18,7 +18,7 @@ pub fn describe(level: Level, seed: u64, mutation: Option<Mutation>) -> String {
     let shown = lines[lines.len().saturating_sub(LINES)..].join("\n");
     let mutation = mutation.map_or(String::new(), |mutation| format!(" --mutation {mutation:?}"));
     format!(
-        "seed {seed}: {}: {}\n{shown}\nagain: scripts/simulate --level {} --seeds {seed}..{}{mutation} --trace",
+        "seed {seed}: {}: {}\n{shown}\nagain: scripts/campaigns/simulate --level {} --seeds {seed}..{}{mutation} --trace",
         violation.invariant,
         violation.detail,
         level.name(),

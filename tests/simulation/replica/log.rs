@@ -21,7 +21,7 @@ pub enum Detail {
     /// Everything, for reports.
     Last,
     /// Everything, printed immediately.
-    #[allow(dead_code, reason = "only scripts/simulate prints a run")]
+    #[allow(dead_code, reason = "only scripts/campaigns/simulate prints a run")]
     All,
 }
 

@@ -195,7 +195,7 @@ pub fn describe(seed: u64, mutation: Option<Mutation>, limits: Limits) -> String
     let flag =
         mutation.map(|mutation| format!(" --mutation {}", mutation.name())).unwrap_or_default();
     format!(
-        "{}\nseed {seed} violates \"{}\": {}\nagain, with every step: scripts/simulate --seeds \
+        "{}\nseed {seed} violates \"{}\": {}\nagain, with every step: scripts/campaigns/simulate --seeds \
          {seed}..{}{flag}{} --trace\n",
         outcome.about.join("\n"),
         violation.invariant,

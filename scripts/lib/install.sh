@@ -1,0 +1,134 @@
+# Sourced by the other scripts. Installs missing programs and prints their names.
+
+. "${BASH_SOURCE[0]%/*}/prerequisites.sh"
+
+# Runs a command and reports how long it took.
+run() {
+    local start=$SECONDS code=0
+    say "+ $*"
+    "$@" || code=$?
+    say "= $((SECONDS - start)) s: ${*:1:3}"
+    return $code
+}
+
+# build_for_tests TARGET…: builds the three programs with tests or examples. Built apart, they would get other
+# features, and every library would compile once more.
+build_for_tests() { cargo build --workspace --locked --bins "$@"; }
+
+# Makes later debug builds optimize the programs a little, which pays off in long runs.
+optimize() { export CARGO_PROFILE_DEV_OPT_LEVEL=1 RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/unoptimized-tests; }
+
+# python_packages NAME==VERSION…: installs packages from PyPI into target/python.
+python_packages() {
+    local package name missing=()
+    for package in "$@"; do
+        name=${package%%==*}
+        find target/python/lib/ -maxdepth 3 -iname "${name//-/_}-${package##*==}.*-info" 2>/dev/null |
+            grep -q . || missing+=("$package")
+    done
+    [ "${#missing[@]}" -eq 0 ] && return
+    debian_packages python3-venv
+    say "installing from PyPI into target/python: ${missing[*]}"
+    [ -x target/python/bin/python3 ] || /usr/bin/python3 -m venv target/python
+    target/python/bin/python3 -m pip install --quiet --disable-pip-version-check "${missing[@]}"
+}
+
+# cargo_tool NAME VERSION: installs the program NAME from the crate NAME into target/tools. It is built
+# without optimization and debug information, which takes a third of the time.
+cargo_tool() {
+    target/tools/bin/"$1" --version 2>/dev/null | grep -qF " $2" && return
+    say "building $1 from crates.io into target/tools (takes a few minutes)"
+    cargo install --quiet --locked --debug --config profile.dev.debug=false --config profile.dev.opt-level=0 \
+        --root target/tools --version "$2" "$1"
+}
+
+# rust_program NAME VERSION: adds a program to PATH unless it is there. It comes from conda-forge if micromamba is
+# installed, and else from its crate.
+rust_program() {
+    PATH=$PATH:$PWD/target/tools/bin
+    command -v "$1" >/dev/null && return
+    if command -v micromamba >/dev/null; then
+        say "installing from conda-forge into target/tools: $1"
+        micromamba create --quiet --yes --prefix "$PWD/target/tools/$1" --override-channels --channel conda-forge "$1=$2" >&2 &&
+            mkdir -p target/tools/bin && ln -sf "../$1/bin/$1" target/tools/bin && return
+    fi
+    cargo_tool "$1" "$2"
+}
+
+nextest_program() { rust_program cargo-nextest 0.9.132; }
+deny_program() { rust_program cargo-deny 0.19.0; }
+
+# Installs Curator, and kazoo with the libraries of its test suite.
+client_programs() {
+    debian_packages zookeeper libcurator-recipes-java default-jdk-headless openssl faketime python3-dev
+    python_packages kazoo==2.10.0 pure-sasl==0.6.2 pytest==9.2.0 gevent==26.9.0 eventlet==0.41.4 objgraph==3.7.0 \
+        pyopenssl==24.3.0 pyjks==20.0.0
+}
+
+# Installs Chromium, and Playwright to drive it.
+browser_programs() {
+    debian_packages chromium
+    python_packages playwright==1.66.1
+}
+
+# Prints the class path of ZooKeeper 3.9. Debian has an older version; Apache Spark publishes this one on PyPI.
+zookeeper_39() {
+    local jars=$PWD/target/tools/zookeeper-3.9 temporary name names=()
+    if [ ! -d "$jars" ]; then
+        say "downloading ZooKeeper 3.9 in Apache Spark from PyPI (430 MB)"
+        debian_packages python3-venv
+        [ -x target/python/bin/python3 ] || /usr/bin/python3 -m venv target/python
+        temporary=$(mktemp --directory)
+        target/python/bin/python3 -m pip download --quiet --disable-pip-version-check --no-deps \
+            --dest "$temporary" pyspark==4.0.0 >&2
+        for name in zookeeper slf4j-api netty snappy-java metrics-core commons-cli commons-io audience log4j-{api,core,slf4j2}; do
+            names+=("*/jars/$name*.jar")
+        done
+        mkdir -p "$jars.new"
+        tar --extract --gzip --file "$temporary"/pyspark-*.tar.gz --directory "$jars.new" --strip-components 3 \
+            --wildcards "${names[@]}"
+        rm -r "$temporary"
+        mv "$jars.new" "$jars"
+    fi
+    printf '%s\n' "$jars/*"
+}
+
+# unpack_package PACKAGE PROGRAM: adds a program of a Debian package to PATH. Installing it would start a service.
+unpack_package() {
+    PATH=$PATH:$PWD/target/tools/$1/${2%/*}
+    has "${2##*/}" && return
+    has apt-get || ask_to_install "$1"
+    say "unpacking the Debian package $1 into target/tools"
+    mkdir -p "target/tools/$1"
+    as_root apt-get update --quiet --quiet
+    (cd "target/tools/$1" && apt-get download --quiet --quiet "$1" && dpkg-deb --extract ./*.deb . && rm ./*.deb)
+}
+
+# The programs of `scripts/lint --rest`.
+lint_programs() {
+    debian_packages shellcheck libkrb5-dev libclang-dev
+    deny_program
+    python_packages deno==2.9.8 ruff==0.17.8
+    PATH=$PATH:$PWD/target/python/bin
+    mdbook_program
+}
+
+mdbook_program() { rust_program mdbook 0.5.2; }
+
+# debian_system PACKAGE,… TEMPORARY: sets debian_archive to a tar file of a minimal Debian 12 with these packages, which
+# is kept in target/package. Requires root. MIRROR sets the Debian mirror, by default that of apt.
+debian_system() {
+    local mirror
+    debian_archive=target/package/bookworm${1:++${1//,/+}}.tar
+    [ ! -e "$debian_archive" ] || return 0
+    debian_packages debootstrap
+    # shellcheck disable=SC2016 # apt expands it
+    mirror=${MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)}
+    [ -n "$mirror" ] || fail "no Debian mirror in apt's lists: run 'apt-get update', or set MIRROR"
+    say "installing Debian 12 into $debian_archive (takes a few minutes)"
+    unshare --mount debootstrap --variant=minbase ${1:+"--include=$1"} bookworm "$2/new" "$mirror" >"$2/log" ||
+        fail "debootstrap failed: $(tail "$2/log")"
+    mkdir -p target/package
+    tar --create --file "$debian_archive.new" --directory "$2/new" --exclude './var/lib/apt/lists/*' --exclude '*.deb' .
+    mv "$debian_archive.new" "$debian_archive"
+}
