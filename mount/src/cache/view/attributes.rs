@@ -9,6 +9,7 @@ use znodefs::{Acl, Stat, Zxid, path};
 
 use super::{KernelView, ViewEffect};
 use crate::cache::answers::Answers;
+use crate::cache::inode_table::Knowledge;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::kernel::Forget;
 use crate::metadata::Metadata;
@@ -130,8 +131,10 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
 /// that the former ACL has hidden: `install`, `cp -a` and users of `mktemp` set the mode last.
 fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
     let is_own = view.attributes.own.iter().any(|(_, own)| own == znode);
-    let held = view.inodes.at_path(znode).next().map(|inode| &inode.znode);
-    let before = view.answers.mirror.entry(znode).map(|entry| &entry.znode).or(held);
+    let held = view.inodes.at_path(znode).next();
+    // An inode that has followed a rename still has the ACL of its former name.
+    let known = held.filter(|it| it.knowledge() == Knowledge::Described).map(|it| &it.znode);
+    let before = view.answers.mirror.entry(znode).map(|entry| &entry.znode).or(known);
     let is_visible = match &view.attributes.described {
         // `touch` sets the same ACL again.
         Some(now) => before.is_none_or(|it| it.acl == now.acl || shown(&it.acl) != shown(&now.acl)),
