@@ -101,8 +101,9 @@ pub struct ClientConnection {
     batch: VecDeque<(RequestHeader, Bytes)>,
     /// The monotonic time in milliseconds at which they arrived.
     received_us: u64,
-    /// The monotonic time in milliseconds since which requests have been pending without a break.
-    pending_since_ms: u64,
+    /// The monotonic time in milliseconds from which pings overtake the pending requests. They
+    /// overtake the move of a session at once.
+    overdue_at_ms: u64,
     /// The monotonic time in milliseconds until which the next request is delayed, because it is a
     /// superuser login after failed ones.
     held_until_ms: Option<u64>,
@@ -141,7 +142,7 @@ impl ClientConnection {
             login,
             batch: VecDeque::new(),
             received_us: 0,
-            pending_since_ms: 0,
+            overdue_at_ms: 0,
             held_until_ms: None,
             needs_room: None,
             listing: None,
@@ -345,7 +346,7 @@ impl ClientConnection {
             let mut watches = watches_needed.then(|| shared.database.watches.lock());
             let mut outbox = connection.outbox();
             if outbox.pending.is_empty() {
-                self.pending_since_ms = now_ms;
+                self.overdue_at_ms = now_ms + pings::PENDING_MS;
             }
             while work < WORK_MAX && outbox.takes_requests() {
                 let next = self.batch.pop_front_if(|(header, _)| !Login::handles(header.op_code));

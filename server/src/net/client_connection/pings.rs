@@ -10,7 +10,7 @@ use super::ClientConnection;
 use crate::shared::connection::{Outbox, Phase};
 
 /// How long requests must have been pending before pings overtake them.
-const PENDING_MS: u64 = 500;
+pub(super) const PENDING_MS: u64 = 500;
 
 /// A connection with a more recent reply is only busy.
 const SILENT_MS: u64 = 50;
@@ -23,8 +23,9 @@ const PING: [i32; 2] = [xid::PING, OpCode::Ping as i32];
 
 impl ClientConnection {
     fn is_stalled(&self, outbox: &Outbox) -> bool {
-        let since_ms =
-            (self.pending_since_ms + PENDING_MS).max(outbox.stats.last_reply_ms + SILENT_MS);
+        let silent_at_ms =
+            outbox.stats.last_op_code.map(|_| outbox.stats.last_reply_ms + SILENT_MS);
+        let since_ms = self.overdue_at_ms.max(silent_at_ms.unwrap_or_default());
         !outbox.pending.is_empty()
             && !outbox.front_is_local()
             && outbox.phase == Phase::Established
