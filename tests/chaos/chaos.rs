@@ -1,4 +1,4 @@
-//! `scripts/campaigns/chaos`: injects faults into an ensemble of real processes, and prints the results.
+//! `scripts/campaigns/chaos`: injects faults into real replicas, and prints the results.
 
 #![allow(missing_docs, reason = "a program")]
 
@@ -23,8 +23,8 @@ use progress::Progress;
 use run::{Failure, run};
 
 const USAGE: &str = "\
-usage: scripts/campaigns/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls] [--power-cuts]
-                     [--frozen-disks] [--slow-disks] [--mutation NAME]
+usage: scripts/campaigns/chaos --minutes N [--seed S] [--voters V] [--observers O] [--tls]
+           [--power-cuts] [--frozen-disks] [--slow-disks] [--mutation NAME]
 
   --minutes N     how long to inject faults. Every two minutes the faults pause and the history is
                   checked; the first violation ends the run

@@ -27,7 +27,7 @@ use replica::report;
 
 const USAGE: &str = "\
 usage: scripts/campaigns/simulate --seeds A..B [--level LEVEL] [--small] [--mutation NAME]
-                        [--keep-going] [--trace] [--jobs N] [--seconds N] [--faults N] [--clients N]
+           [--keep-going] [--trace] [--jobs N] [--seconds N] [--faults N] [--clients N]
 
   --seeds A..B      the seeds to run, B not included
   --level LEVEL     replica: replicas with clients, on disks that fail; mount: mounts of one tree,
