@@ -18,6 +18,8 @@ use crate::deadline::wait_for;
 /// How many bytes at the end of the output a failed test shows.
 const LOG_TAIL_SHOWN: usize = 8192;
 
+const LOG_LIMIT: Duration = Duration::from_secs(30);
+
 /// How long to wait until the threads of a process have stopped.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
@@ -92,6 +94,15 @@ impl Process {
     /// Returns the finished lines of the output, or all of it once the process is known to have ended.
     pub fn log_text(&self) -> String {
         if self.has_ended { text_of(&self.log) } else { finished_lines(&self.log) }
+    }
+
+    /// Waits until the output contains this text, and returns all of it. Programs write their logs
+    /// from another thread, so a line can follow the reply that it explains.
+    #[track_caller]
+    pub fn wait_for_log(&self, text: &str) -> String {
+        let log = wait_for(LOG_LIMIT, || Some(self.log_text()).filter(|log| log.contains(text)));
+        let Some(log) = log else { panic!("'{text}' is not logged: {}", self.log_text()) };
+        log
     }
 
     /// Returns whether the output ends with this text, which may be a part of a line.

@@ -91,7 +91,7 @@ fn jvm_flags_protect_a_container_with_a_mounted_configuration() {
     container.wait_for_success("$ZNODE --auth digest:user:password ls /");
     assert_ne!(container.sh("$ZNODE ls /").code, 0);
     assert_eq!(container.sh("cat other/myid").ok(), "7\n");
-    assert!(process.log_text().contains("ignored ZOO_TICK_TIME"));
+    process.wait_for_log("ignored ZOO_TICK_TIME");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn the_private_lock_of_another_host_is_busy_and_the_log_names_the_remedy() {
     holder.wait_for("held");
     web2.sh("mkdir lock@pid=$$").fails("File exists");
     web2.sh("flock file true").fails("Permission denied");
-    assert!(web2.process().log_text().contains("znode access"));
+    web2.process().wait_for_log("znode access");
     drop(holder);
     let wait =
         "until error=$(mkdir lock@pid=$$ 2>&1); do [[ $error = *'File exists' ]] || exit 1; done";

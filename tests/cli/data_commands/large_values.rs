@@ -55,5 +55,5 @@ fn a_value_above_a_lower_limit_of_the_servers_fails_and_the_mount_goes_on() {
     let script =
         "cat f; test -d lock && mv d e && head -c 490000 /dev/zero > f && cat f e/* | wc -c";
     assert_eq!(mount.sh(script).ok(), "old\n1090000\n");
-    assert!(mount.process().log_text().contains("jute_maxbuffer"));
+    mount.process().wait_for_log("jute_maxbuffer");
 }

@@ -32,8 +32,7 @@ fn without_persistent_watches_every_access_asks_the_server() {
     // Changes through this mount, and locks, need no watches.
     here.sh("mkdir e; echo x > e/f; flock e/f mv e/f e/g; cat e/g").ok();
     assert_eq!(there.sh("flock e/g cat e/g").ok(), "x\n");
-    let log = here.process().log_text();
-    assert!(log.contains("do not support persistent watches"), "{log}");
+    here.process().wait_for_log("do not support persistent watches");
     assert!(here.sh("cat @status/events").ok().starts_with("none: the servers"));
     assert!(proxy.add_watches() >= 1);
 }

@@ -77,7 +77,7 @@ fn a_holder_that_has_lost_its_lock_cannot_write(server: &mut dyn Server) {
         there.sh("sync .; cat counter log; ls").ok(),
         "theirs\ncounter\nlock\nlog\nother\nzookeeper\n"
     );
-    assert!(world.mount.process().log_text().contains("this lock was lost"));
+    world.mount.process().wait_for_log("this lock was lost");
 }
 
 fn a_holder_writes_again_without_the_lock_or_with_a_new_one(server: &mut dyn Server) {

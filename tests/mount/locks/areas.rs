@@ -19,10 +19,6 @@ pub fn wait_until_gone(server: &dyn Server, znode: &str) {
 }
 
 #[track_caller]
-pub fn wait_for_log(mount: &mut Mount, text: &str) {
-    wait_until(&format!("'{text}' is logged"), SOON, || mount.process().log_text().contains(text));
-}
-
 /// Returns a mount whose scripts have `znode`.
 pub fn mount(server: &dyn Server) -> Mount {
     let programs = binary("znode").parent().expect("a directory").display().to_string();
@@ -87,7 +83,7 @@ fn another_host_changes_no_lock_and_its_log_names_the_holder(server: &mut dyn Se
     (0..2).for_each(|_| assert_refuses_changes(&there));
     assert_eq!(last_zxid(&server.address()), Some(before), "a refusal costs no transaction");
     let owner = format!("{}:{}:bash", there.sh("uname -n").ok().trim(), holder.process().pid());
-    wait_for_log(&mut there, "znode locks --create-area");
+    there.process().wait_for_log("znode locks --create-area");
     let named = there.process().log_text().matches(&format!("{owner} holds this lock")).count();
     assert!((5..CHANGES.len()).contains(&named), "{}", there.process().log_text());
     let listed = there.sh("znode locks | awk 'NR > 1 { print $1, $2, $7 }'").ok();
@@ -183,7 +179,7 @@ fn a_mount_that_knew_the_directory_before_takes_locks_there(server: &mut dyn Ser
     let locks = here.sh("znode locks | awk 'NR > 1 { print $1 }'").ok();
     assert_eq!(locks, "/run/app/locks/l\n/run/l\n");
     there.sh("setfattr -n user.znode.locks -v 1 run/l").fails("Invalid argument");
-    wait_for_log(&mut there, "--create-area");
+    there.process().wait_for_log("--create-area");
     there.sh("setfattr -n user.znode.locks -v yes run").fails("Invalid argument");
     there.sh("touch f && setfattr -n user.znode.locks -v 1 f").fails("Not a directory");
     here.sh("znode locks --create-area /run/l/below").fails("/run/l is a lock");

@@ -2,7 +2,7 @@
 
 use znodefs_tests::{Mount, Server, WireClient, on_znoded};
 
-use crate::areas::{hold, mount, wait_for_log};
+use crate::areas::{hold, mount};
 
 fn a_queue_never_turns_a_file_or_a_lock_into_its_directory(server: &mut dyn Server) {
     let here = mount(server);
@@ -41,14 +41,14 @@ fn a_misspelled_suffix_is_refused_or_logged(server: &mut dyn Server) {
     }
     here.sh("znode create /old@eph,x 1 && sync . && echo 2 > old@eph,x && rm old@eph,x").ok();
     here.sh("mkdir ann@example.com web@ephemeral && znode stat /web@ephemeral").ok();
-    wait_for_log(&mut here, "did you mean @eph?");
+    here.process().wait_for_log("did you mean @eph?");
     assert!(!here.process().log_text().contains("example.com"));
 }
 
 fn the_flock_of_a_directory_is_logged(server: &mut dyn Server) {
     let mut here = mount(server);
     let _holder = hold(&here, "mkdir opened locked; exec 8< opened 9< locked; flock 9");
-    wait_for_log(&mut here, "lock a file instead");
+    here.process().wait_for_log("lock a file instead");
     let log = here.process().log_text();
     assert!(log.contains("/locked") && !log.contains("/opened"), "{log}");
 }
@@ -61,7 +61,7 @@ fn the_rename_of_a_locked_file_is_logged(server: &mut dyn Server) {
     here.sh("rm removed && mv local a && mv d e").ok();
     there.sh("sync . && mv remote b").ok();
     for text in ["lock a separate file", "/local", "/d/below", "/remote"] {
-        wait_for_log(&mut here, text);
+        here.process().wait_for_log(text);
     }
     assert!(!here.process().log_text().contains("/removed"));
 }

@@ -19,7 +19,7 @@ fn is_refused_with_the_way_out(server: &mut dyn Server, acl: &str) {
     let lock = "import fcntl; fcntl.lockf(open(\"f\", \"r+\"), fcntl.LOCK_EX)";
     world.sh(&format!("/usr/bin/python3 -c '{lock}'")).fails("Permission denied");
     assert_eq!(world.sh("echo y > f; cat f").ok(), "y\n", "the file itself is open");
-    let log = world.mount.process().log_text();
+    let log = world.mount.process().wait_for_log("no permission");
     let reported: Vec<_> = log.lines().filter(|line| line.contains("no permission")).collect();
     assert_eq!(reported.len(), 1, "{acl}: once: {log}");
     assert!(reported[0].contains("/znodefs/locks/%2Ff") && reported[0].contains("cdrwa"), "{log}");

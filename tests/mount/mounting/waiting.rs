@@ -225,7 +225,7 @@ fn waiting_calls_pass_to_a_successor() {
         host.has_waiting(if options == "hard" { 2 } else { 3 });
         let servers = format!("{},{}", host.link.address(), host.server.address());
         if !host.mount.try_take_over(&["-o", &host.options, &servers]) {
-            assert!(host.mount.process().log_text().contains("Linux 6.9"));
+            host.mount.process().wait_for_log("Linux 6.9");
             host.mount.sh("uname -r | awk -F. '{ exit $1 * 100 + $2 >= 609 }'").ok();
             host.link.mend();
         }

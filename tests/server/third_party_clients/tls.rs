@@ -63,14 +63,13 @@ fn every_wrong_connection_is_rejected_with_the_way_out() {
     fails("-s localhost:$PLAIN --tls-ca ca.pem --tls-cert alice.pem", "use its secureClientPort");
     fails("-s localhost:$SECURE", "the server requires TLS on this port");
     fails("-s localhost:$SECURE --tls-cert alice.pem", "tls-ca is missing");
-    let log = replica.process.log_text();
     for reason in [
         "the client sent no certificate",
         "the client's certificate is not signed by a trusted authority (ssl.trustStore.location)",
         "the client does not use TLS",
         "a TLS connection arrived at the client port without TLS",
     ] {
-        assert!(log.contains(reason), "'{reason}' is not in {log}");
+        replica.process.wait_for_log(reason);
     }
 }
 

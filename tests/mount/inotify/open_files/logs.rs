@@ -97,7 +97,8 @@ fn a_failed_commit_reaches_the_writer_at_its_next_call(mounts: &mut TwoMounts) {
     log.write_all(b"one\n").unwrap();
     log.write_all(b"two\n").unwrap();
     wait_for_value(&mounts.there, "log", "one\ntwo\n");
-    assert_eq!(process.log_text().matches("cannot mark a file as open").count(), 1);
+    let warning = "cannot mark a file as open";
+    assert_eq!(process.wait_for_log(warning).matches(warning).count(), 1);
 }
 
 /// Lets a daemon write a line, and then runs logrotate(8) on the other mount.
@@ -222,7 +223,7 @@ os.close(daemon)",
     let ran = here.shell().variable("SCRIPT", script).sh("python3 -c \"$SCRIPT\" 2>&1; cat log");
     assert_eq!(ran.ok(), "after\n");
     assert!(there.sh("zcat log.1.gz").ok().starts_with("after\nbefore\n"));
-    assert!(here.process().log_text().contains("has removed an open log"));
+    here.process().wait_for_log("has removed an open log");
 }
 
 #[test]
@@ -240,7 +241,7 @@ fn a_large_and_busy_log_is_a_problem_and_not_downloaded_for_each_line() {
     }
     let problem = "appends to /log are expensive";
     assert!(writer.sh("cat @status/problems").ok().contains(problem));
-    assert_eq!(writer.process().log_text().matches(problem).count(), 1);
+    assert_eq!(writer.process().wait_for_log(problem).matches(problem).count(), 1);
     assert!(counter(&reader, "stale_bytes") < 100_000, "it has fetched the last value");
     assert_eq!(reader.sh("tail -c 5 log; wc -c < log").ok(), "line\n500030\n");
 }
