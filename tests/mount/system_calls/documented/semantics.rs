@@ -4,7 +4,8 @@ use znodefs_tests::{Backend, World, binary};
 
 use crate::documented::{assert_prints, examples};
 
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
+    "docs/access.md",
     "docs/creating.md",
     "docs/files.md",
     "docs/lagging.md",
