@@ -1,4 +1,4 @@
-//! Closes a running ensemble as `docs/security.md` prints it, and operates it after each step. Also
+//! Closes a running ensemble as `docs/tls.md` prints it, and operates it after each step. Also
 //! moves the data of a single replica as `docs/ensemble.md` does.
 
 use super::guide::{follow, read};
@@ -53,8 +53,8 @@ fn replace_disk(machines: &Machines, edit: &str) -> String {
 }
 
 #[test]
-fn the_page_on_security_works_as_printed_and_the_plain_port_stays_closed() {
-    let page = read("docs/security.md");
+fn the_page_on_tls_works_as_printed_and_the_plain_port_stays_closed() {
+    let page = read("docs/tls.md");
     let Some(machines) = open_ensemble() else { return };
     for (file, language) in [("issue", "sh"), ("tls.cfg", "properties")] {
         machines.sh("admin", &format!("cat > {file} <<'END'\n{}END", block(&page, language))).ok();
