@@ -33,7 +33,7 @@ use inode_table::InodeTable;
 pub(crate) use inode_table::{Dentry, Inode, Presence, ROOT};
 pub(crate) use journal::Moment;
 pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};
-use view::{ViewEffect, ViewOptions};
+use view::{ViewOptions, effects::ViewEffect};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
 /// must not add up.
@@ -73,7 +73,7 @@ impl DerefMut for LockedView<'_> {
 
 impl Drop for LockedView<'_> {
     fn drop(&mut self) {
-        for effect in self.guard.take().map(|mut view| view.take_effects()).unwrap_or_default() {
+        for effect in self.guard.take().map(|mut view| view.effects.take()).unwrap_or_default() {
             match effect {
                 ViewEffect::Wake => self.cache.wake_replayer(),
                 ViewEffect::Sweep => self.cache.sweep_due.notify_one(),

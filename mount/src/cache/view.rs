@@ -1,6 +1,6 @@
 //! The kernel's view of the tree: what the kernel knows, how long it may cache it, and which remote
 //! changes inotify has not reported yet. A state machine without I/O, clock or locks:
-//! [`KernelView::step`] takes what the servers send, [`KernelView::take_effects`] returns what the
+//! [`KernelView::step`] takes what the servers send, [`Effects::take`] returns what the
 //! kernel must forget at once, and [`KernelView::next_task`] returns work that takes longer.
 //!
 //! It owns all of this state, so one step checks a reply against all reported changes and records
@@ -12,6 +12,7 @@ mod agreement;
 pub(crate) mod aliases;
 pub(crate) mod attributes;
 pub(super) mod calls;
+pub(super) mod effects;
 pub(crate) mod invalidation;
 mod lookups;
 pub(crate) mod moved;
@@ -35,7 +36,6 @@ use znodefs::{Stat, Zxid, path};
 
 use super::answers::Answers;
 use super::directory_times::DirectoryTimes;
-use super::expiring::Expiring;
 use super::inode_table::{Inode, InodeTable};
 use crate::events::announced::{Announced, AnnouncedKind};
 use crate::events::announcer::Announcer;
@@ -43,10 +43,10 @@ use crate::events::described::Described;
 use crate::events::echo::{Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
 use crate::events::remote_changes::RemoteChanges;
 use crate::events::rename_detector::RenameDetector;
-use crate::kernel::Forget;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
 use crate::options::limit::Limit;
+use effects::Effects;
 
 /// The maximum number of names to remember that the kernel has forgotten during an outage.
 const FORGOTTEN_MAX: Limit = Limit::new(65_536, 1);
@@ -64,17 +64,6 @@ pub enum ViewInput<'a> {
     Session { state: SessionState, answered: Zxid },
     /// Whether `-o stale` answers from now on. Nothing may be cached meanwhile.
     Stale(bool),
-}
-
-/// An action to take before any later reply is processed. It never waits for a pending request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ViewEffect {
-    /// Invalidate something that the kernel has cached.
-    Forget(Forget),
-    /// Wake the task that calls [`KernelView::next_task`].
-    Wake,
-    /// Wake the task that makes [`sweeps`].
-    Sweep,
 }
 
 /// The settings of a [`KernelView`].
@@ -100,7 +89,6 @@ pub(crate) struct KernelView {
     described: Described,
     attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
-    expiring: Expiring,
     outdated: invalidation::Outdated,
     sweeps: sweeps::Sweeps,
     relays: aliases::Relays,
@@ -112,7 +100,7 @@ pub(crate) struct KernelView {
     /// The directories above watched inodes that a predecessor has lost.
     unreachable: BTreeSet<String>,
     options: ViewOptions,
-    effects: Vec<ViewEffect>,
+    pub(super) effects: Effects,
     status: StatusWatch,
     /// Whether remote changes are reported to local programs.
     is_announcing: bool,
@@ -145,7 +133,6 @@ impl KernelView {
             described: Described::new(),
             attributes: Default::default(),
             directory_times: DirectoryTimes::new(),
-            expiring: Expiring::default(),
             outdated: Default::default(),
             sweeps: Default::default(),
             relays: Default::default(),
@@ -153,7 +140,7 @@ impl KernelView {
             last_written: None,
             unreachable: BTreeSet::new(),
             options,
-            effects: Vec::new(),
+            effects: Effects::default(),
             status: StatusWatch::Unseen,
             is_announcing: false,
         }
@@ -173,10 +160,6 @@ impl KernelView {
 
     pub(crate) fn changes(&self) -> &RemoteChanges {
         &self.announcer.changes
-    }
-
-    pub(super) fn take_effects(&mut self) -> Vec<ViewEffect> {
-        std::mem::take(&mut self.effects)
     }
 
     pub(crate) fn step(&mut self, event: ViewInput<'_>) {
@@ -278,7 +261,7 @@ impl KernelView {
             self.announcer.miss(*after);
         }
         if is_due {
-            self.effects.push(ViewEffect::Wake);
+            self.effects.wake();
         }
     }
 
@@ -310,7 +293,7 @@ impl KernelView {
         if self.status == StatusWatch::Current {
             self.status = StatusWatch::Due;
         }
-        self.effects.push(ViewEffect::Wake);
+        self.effects.wake();
     }
 
     /// Starts reporting changes of `@status/state`.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{KernelView, ViewEffect};
+use super::KernelView;
 use crate::cache::Inode;
 use crate::cache::inode_table::retired;
 use crate::naming::has_suffix;
@@ -68,7 +68,7 @@ pub(super) fn relay_to(view: &mut KernelView, number: u64, change: Relayed) {
     if view.is_announcing {
         view.relays.queue.retain(|earlier| *earlier != (number, change));
         view.relays.queue.push_back((number, change));
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
 }
 

@@ -7,11 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use znodefs::wire::filter::EventDetail;
 use znodefs::{Acl, Stat, Zxid, path};
 
-use super::{KernelView, ViewEffect};
+use super::KernelView;
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::Knowledge;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::kernel::Forget;
 use crate::metadata::Metadata;
 use crate::options::limit::Limit;
 use crate::tree::Znode;
@@ -99,7 +98,7 @@ pub(crate) fn take_unannounced(view: &mut KernelView, znode: &str) -> bool {
 /// Schedules the request for events about attributes.
 pub(crate) fn want_attribute_events(view: &mut KernelView) {
     view.attributes.is_wanted = true;
-    view.effects.push(ViewEffect::Wake);
+    view.effects.wake();
 }
 
 /// Processes the event for a changed ACL.
@@ -123,8 +122,9 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
         view.answers.values.outdate(znode);
         view.answers.mirror.forget(znode);
     }
-    let inodes = view.inodes.at_path(znode);
-    view.effects.extend(inodes.map(|it| ViewEffect::Forget(Forget::Attributes(it.number))));
+    for inode in view.inodes.at_path(znode) {
+        view.effects.forget_attributes(inode.number);
+    }
 }
 
 /// Queues `IN_ATTRIB` if another client has changed something that programs see, and the changes
@@ -171,7 +171,7 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
     } else {
         view.announcer.miss(*after);
     }
-    view.effects.push(ViewEffect::Wake);
+    view.effects.wake();
 }
 
 /// Returns what has happened to a readable znode while the mount could not read it.
@@ -216,7 +216,7 @@ pub(crate) fn queue_hidden_deletions(
         if !view.announcer.changes.queue_event(&change.path, kind, change.zxid, change.after) {
             view.announcer.miss(change.after);
         }
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
 }
 
@@ -225,7 +225,7 @@ pub(crate) fn hidden_child_changed(view: &mut KernelView, directory: &str, zxid:
     let concealed = view.attributes.concealed.get(directory);
     if concealed.is_some_and(|names| names.values().any(|it| it.was_readable)) {
         view.attributes.doubtful.insert(directory.into());
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
     // It may be the target of a rename.
     view.last_written = zxid;

@@ -142,7 +142,7 @@ impl KernelView {
         if let Some(source) = self.inodes.find(from.parent, from.name) {
             self.inodes.vanish(source.number, lives_on);
         }
-        self.expire(vec![(to.parent, to.name.into())]);
+        self.effects.expire(vec![(to.parent, to.name.into())]);
         // It may be one that has followed a remote rename, and would show another file.
         let left = self.moves.unexpired.iter().filter(|(_, parent)| *parent == from.parent);
         let carried: Vec<_> = left.map(|(inode, _)| (*inode, to.parent)).collect();

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use znodefs::{SessionId, Zxid, path};
 
-use super::{KernelView, ViewEffect, replaced, sweeps};
+use super::{KernelView, replaced, sweeps};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
 use crate::cache::mirror::ACL_VALIDITY;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
-use crate::kernel::Forget;
 use crate::naming;
 
 /// For how long the kernel may use the attributes of an inode: their validity, and a margin.
@@ -55,8 +54,9 @@ impl KernelView {
             self.inodes.changed(path, change.after);
         }
         let touched = paths.into_iter().flatten().flat_map(|path| self.inodes.at_path(path));
-        self.effects
-            .extend(touched.map(|inode| ViewEffect::Forget(Forget::Attributes(inode.number))));
+        for inode in touched {
+            self.effects.forget_attributes(inode.number);
+        }
     }
 
     /// Invalidates the listings and names that a change affects.
@@ -70,7 +70,7 @@ impl KernelView {
             _ => change.path.as_str(),
         };
         for directory in directories(&self.inodes, changed_directories) {
-            self.effects.push(ViewEffect::Forget(Forget::Listing(directory.number)));
+            self.effects.forget_listing(directory.number);
             if !change.is_of_names() {
                 names.push((directory.number, naming::DATA.to_string()));
             } else if let Some(shown) =
@@ -81,7 +81,7 @@ impl KernelView {
             }
         }
         find_disproved_files(&self.inodes, change, &mut names);
-        self.expire(names);
+        self.effects.expire(names);
     }
 
     /// Invalidates other names of a znode after a local change.
@@ -103,7 +103,7 @@ impl KernelView {
         if found.len() > 1 {
             names.extend(found);
         }
-        self.expire(names);
+        self.effects.expire(names);
     }
 
     /// Records that a znode was created here under another name than requested, so that programs
@@ -111,10 +111,10 @@ impl KernelView {
     pub(crate) fn report_under_own_name(&mut self, inode: &Inode, answered: Zxid) {
         if self.is_announcing {
             self.announcer.created_with_suffix(&inode.path, inode.shape, inode.czxid(), answered);
-            self.effects.push(ViewEffect::Wake);
+            self.effects.wake();
         }
         if self.answers.is_caching {
-            self.effects.push(ViewEffect::Forget(Forget::Listing(inode.parent)));
+            self.effects.forget_listing(inode.parent);
         }
     }
 
@@ -123,7 +123,7 @@ impl KernelView {
     pub(crate) fn announce_own_change(&mut self, znode: &str, zxid: Zxid, is_closed: bool) {
         if self.is_announcing {
             self.announcer.set_unnoticed(znode, zxid, !is_closed);
-            self.effects.push(ViewEffect::Wake);
+            self.effects.wake();
         }
     }
 
@@ -133,17 +133,7 @@ impl KernelView {
         let mut names: Vec<_> = held.map(|it| (it.parent, it.name.to_string())).collect();
         // The order of the table differs between runs.
         names.sort_unstable();
-        self.expire(names);
-    }
-
-    /// Makes the kernel look up these names in these directories again.
-    pub(super) fn expire(&mut self, names: Vec<(u64, String)>) {
-        if !names.is_empty() {
-            self.effects.push(ViewEffect::Wake);
-        }
-        for (directory, name) in names {
-            self.expiring.add(directory, name);
-        }
+        self.effects.expire(names);
     }
 
     /// Invalidates the attributes of a znode after a change that no event reports, and replies to
@@ -151,9 +141,9 @@ impl KernelView {
     pub(crate) fn forget_attributes(&mut self, znode: &str) {
         self.answers.journal.written(znode);
         self.described.forget(znode);
-        let inodes = self.inodes.at_path(znode);
-        self.effects
-            .extend(inodes.map(|inode| ViewEffect::Forget(Forget::Attributes(inode.number))));
+        for inode in self.inodes.at_path(znode) {
+            self.effects.forget_attributes(inode.number);
+        }
     }
 
     /// Invalidates everything cached, since no server reports changes any more. Takes effect at
@@ -203,7 +193,7 @@ pub(crate) fn invalidate_more(view: &mut KernelView) -> bool {
     if rest == 0 {
         view.outdated.inodes = Vec::new();
         view.outdated.has_task = false;
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
     rest > 0
 }
@@ -215,15 +205,12 @@ fn invalidate_inodes(view: &mut KernelView, numbers: &[u64]) {
         if view.answers.is_caching && !keeps_name_in_outage(inode) {
             names.push((inode.parent, inode.name.to_string()));
         }
-        view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
-            true => Forget::Listing(number),
-            false => Forget::Attributes(number),
-        }));
+        view.effects.forget_state(inode);
         if inode.shown_at.is_none() {
             view.inodes.attributes_shown(number, Duration::ZERO);
         }
     }
-    view.expire(names);
+    view.effects.expire(names);
 }
 
 /// A directory keeps its name until the comparison finds it deleted. Before Linux 6.2 expiring it,

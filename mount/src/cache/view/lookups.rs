@@ -1,7 +1,7 @@
 //! Counts the kernel's lookups, and records which directories programs have accessed. Only these
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
-use super::{KernelView, ViewEffect, sweeps};
+use super::{KernelView, sweeps};
 use crate::cache::inode_table::{Dentry, Inode};
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::tree::{Shape, Znode};
@@ -35,7 +35,7 @@ impl KernelView {
     ) -> Inode {
         let inode = self.inodes.add_lookup(dentry, shape, path, znode);
         if self.is_announcing && tell_seen(&mut self.announcer.announced, inode) {
-            self.effects.push(ViewEffect::Wake);
+            self.effects.wake();
         }
         let inode = inode.clone();
         self.inodes.attributes_shown(inode.number, self.answers.now);
@@ -68,7 +68,7 @@ impl KernelView {
         while let Some(inode) = self.inodes.access(number) {
             if self.is_announcing && inode.is_live() && inode.shape.is_directory() {
                 self.announcer.announced.hold_anew(&inode.path);
-                self.effects.push(ViewEffect::Wake);
+                self.effects.wake();
             }
             number = inode.parent;
         }
@@ -83,7 +83,7 @@ impl KernelView {
             self.inodes.within(path).into_iter().filter_map(|number| self.inodes.get(number));
         for inode in moved {
             if tell_seen(&mut self.announcer.announced, inode) {
-                self.effects.push(ViewEffect::Wake);
+                self.effects.wake();
             }
         }
     }

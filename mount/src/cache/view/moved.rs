@@ -11,12 +11,11 @@ use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
 use super::aliases::{Relayed, relay_to};
-use super::{KernelView, ViewEffect, replaced};
+use super::{KernelView, replaced};
 use crate::cache::inode_table::{Knowledge, retired};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
-use crate::kernel::Forget;
 use crate::naming::{OWN_ZNODE, has_suffix};
 use crate::options::limit::Limit;
 use crate::tree::Shape;
@@ -216,10 +215,7 @@ pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
             view.moves.unproven.entry(inode.number).or_insert(inode.length() == 0);
         }
         view.inodes.move_along(inode.number, rename);
-        view.effects.push(ViewEffect::Forget(match inode.shape.is_directory() {
-            true => Forget::Listing(inode.number),
-            false => Forget::Attributes(inode.number),
-        }));
+        view.effects.forget_state(inode);
     }
     if moved.iter().any(|inode| inode.shape.is_directory()) {
         view.moves.of_directories.insert(rename.zxid, rename.clone());
@@ -229,14 +225,14 @@ pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
     for file in files.filter_map(|file| rename.new_path(&file.path)) {
         if !view.is_in_accessed_directory(&file) {
             view.moves.unfollowed.push((file, rename.zxid));
-            view.effects.push(ViewEffect::Wake);
+            view.effects.wake();
         }
     }
 }
 
 fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
     view.moves.sources.entry(rename.zxid).or_insert(inode.number);
-    if inode.is_accessed && view.inodes.is_named(inode) && view.expiring.has(inode.parent) {
+    if inode.is_accessed && view.inodes.is_named(inode) && view.effects.expiring.has(inode.parent) {
         view.moves.unexpired.insert((inode.number, inode.parent));
     }
     if inode.is_accessed {
@@ -272,7 +268,7 @@ pub(crate) fn queue_changes_since_move(
     if !is_reported {
         view.forget_attributes(file);
         view.announcer.changes.queue_event(file, kind, Some(as_of), moved);
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
 }
 

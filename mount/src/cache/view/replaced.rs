@@ -2,12 +2,11 @@
 
 use znodefs::{SessionId, Stat, Zxid};
 
-use super::{KernelView, ViewEffect};
+use super::KernelView;
 use crate::cache::Inode;
 use crate::cache::inode_table::retired::{self, Replacement, SavedReplacement};
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
-use crate::kernel::Forget;
 use crate::tree::{Shape, Znode};
 
 /// Counts an open file that has found the state of a transaction.
@@ -30,7 +29,7 @@ pub(crate) fn count_pending_open(view: &mut KernelView, number: u64, change: i32
 fn revive(view: &mut KernelView, number: u64) {
     if retired::revive(&mut view.inodes, number) {
         view.answers.removed.remove(&number);
-        view.effects.push(ViewEffect::Forget(Forget::Attributes(number)));
+        view.effects.forget_attributes(number);
     }
 }
 
@@ -42,7 +41,7 @@ pub(crate) fn replace(view: &mut KernelView, znode: &str, replacement: Replaceme
         if let Some(old) = old {
             view.answers.removed.insert(inode.number.into(), old, view.answers.now);
         }
-        expire_name(view, &inode);
+        view.effects.expire_name_of(&inode);
     }
 }
 
@@ -58,13 +57,8 @@ pub(super) fn replace_target(view: &mut KernelView, rename: &Rename, is_proven: 
     let kept = view.inodes.at_path(&rename.to).filter(|_| is_known).find(has_kept_name).cloned();
     if let Some(inode) = kept {
         retired::take_name(&mut view.inodes, inode.number);
-        expire_name(view, &inode);
+        view.effects.expire_name_of(&inode);
     }
-}
-
-fn expire_name(view: &mut KernelView, inode: &Inode) {
-    view.effects.push(ViewEffect::Forget(Forget::Listing(inode.parent)));
-    view.expire(vec![(inode.parent, inode.name.to_string())]);
 }
 
 /// Returns the replacement that a newly found value would be, if it would retire an inode.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
 pub(crate) use super::moved::saved::SavedMoves;
-use super::{KernelView, StatusWatch, ViewEffect};
+use super::{KernelView, StatusWatch};
 use crate::cache::directory_times::SavedTimes;
 use crate::cache::inode_table::{Inode, InodeTable, Numbers};
 use crate::cache::journal::{Journal, Moment};
@@ -46,7 +46,7 @@ impl SavedView {
             announced: view.announced().clone(),
             changes: view.changes().clone(),
             renames: view.renames.clone(),
-            expiring: view.expiring.pending(),
+            expiring: view.effects.expiring.pending(),
             directory_times: view.directory_times.save(),
             moment: view.answers.journal.now(),
             is_status_seen: view.status != StatusWatch::Unseen,
@@ -71,7 +71,7 @@ impl SavedView {
         if self.is_status_seen {
             view.status_looked_up();
         }
-        view.expire(self.expiring);
+        view.effects.expire(self.expiring);
         moves.load(view);
         // The kernel has cached what the predecessor has allowed.
         let is_caching = std::mem::replace(&mut view.answers.is_caching, self.is_caching);
@@ -83,6 +83,6 @@ impl SavedView {
     pub(crate) fn miss(view: &mut KernelView, reported_up_to: Zxid) {
         view.directory_times.missed(view.answers.now);
         view.announcer.miss(reported_up_to);
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use znodefs::{escape, path};
 
-use super::{KernelView, ViewEffect};
+use super::KernelView;
 use crate::cache::{Inode, ROOT};
 use crate::options::Budget;
 
@@ -62,7 +62,7 @@ fn limit(view: &KernelView) -> usize {
 
 fn request(view: &mut KernelView) {
     if !std::mem::replace(&mut view.sweeps.is_due, true) {
-        view.effects.push(ViewEffect::Sweep);
+        view.effects.sweep();
     }
 }
 
@@ -199,7 +199,7 @@ pub(crate) fn end_pruning(view: &mut KernelView, can_prune: bool) {
     view.sweeps.cannot_prune = !can_prune;
     view.inodes.shrink();
     view.announcer.announced.survey_again();
-    view.effects.push(ViewEffect::Wake);
+    view.effects.wake();
 }
 
 /// Describes what is degraded, for `@status/problems`.

@@ -51,7 +51,7 @@ impl KernelView {
         if std::mem::take(&mut self.attributes.is_wanted) {
             return Some(Task::RequestAttributeEvents);
         }
-        if let Some(directory) = self.expiring.next() {
+        if let Some(directory) = self.effects.expiring.next() {
             return Some(Task::ExpireNames(directory));
         }
         if let Some((file, moved)) = self.moves.unfollowed.pop() {
@@ -94,12 +94,12 @@ impl KernelView {
     /// until they are found.
     pub(super) fn backlog(&self) -> usize {
         let missed = usize::from(self.announced().missed().is_some());
-        self.changes().len().max(self.expiring.directories()) + missed
+        self.changes().len().max(self.effects.expiring.directories()) + missed
     }
 
     /// Returns the names of a directory to expire now. `None` ends [`Task::ExpireNames`].
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
-        let names = self.expiring.take(directory);
+        let names = self.effects.expiring.take(directory);
         if names.is_none() {
             let expired = self.moves.unexpired.extract_if(|(_, left)| *left == directory);
             for (number, _) in expired.collect::<Vec<_>>() {
@@ -111,7 +111,7 @@ impl KernelView {
 
     /// Returns whether the kernel may still use an invalid name in a directory.
     pub(crate) fn is_expiring(&self, directory: u64) -> bool {
-        self.expiring.has(directory)
+        self.effects.expiring.has(directory)
     }
 
     /// Returns the znodes that programs may have seen although they do not count as reported: their

@@ -6,8 +6,10 @@ use znodefs::Acl;
 use znodefs::wire::filter::EventDetail;
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
+use super::effects::ViewEffect;
 use super::*;
 use crate::cache::{Dentry, ROOT};
+use crate::kernel::Forget;
 use crate::tree::{Content, Shape, Znode};
 
 fn znode(czxid: i64, is_null: bool) -> Znode {
@@ -33,7 +35,7 @@ fn report(view: &mut KernelView, event_type: EventType, path: &str, zxid: i64) -
     let (zxid, state) = (Some(Zxid(zxid)), KeeperState::SYNC_CONNECTED);
     let event = WatchedEvent { zxid, event_type, state, path: path.into() };
     view.step(ViewInput::Reported { event: &event, answered: Zxid::ZERO });
-    view.take_effects()
+    view.effects.take()
 }
 
 #[test]
@@ -64,14 +66,14 @@ fn a_lost_connection_makes_everything_invalid() {
     let asked = view.answers.moment();
     let state = SessionState::Suspended;
     view.step(ViewInput::Session { state, answered: Zxid(2) });
-    let effects = view.take_effects();
+    let effects = view.effects.take();
     let expected = [Forget::Listing(directory), Forget::Attributes(file)];
     for forgotten in expected {
         assert!(effects.contains(&ViewEffect::Forget(forgotten)), "{forgotten:?}: {effects:?}");
     }
     assert!(!view.may_keep_name(asked, directory, "f", file));
-    assert_eq!(view.expiring.take(directory), Some(vec!["f".to_string()]));
-    assert_eq!(view.expiring.take(ROOT), None, "a directory keeps its name");
+    assert_eq!(view.effects.expiring.take(directory), Some(vec!["f".to_string()]));
+    assert_eq!(view.effects.expiring.take(ROOT), None, "a directory keeps its name");
 }
 
 #[test]

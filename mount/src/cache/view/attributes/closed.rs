@@ -6,8 +6,7 @@
 
 use znodefs::{Stat, Zxid, path};
 
-use super::{Concealed, KernelView, ViewEffect};
-use crate::kernel::Forget;
+use super::{Concealed, KernelView};
 
 /// The transactions in which the mount has not heard of a directory's entries.
 #[derive(Clone, Copy)]
@@ -43,13 +42,14 @@ pub(super) fn open(view: &mut KernelView, directory: &str, zxid: Zxid) {
         gap.until = Some(zxid);
         view.attributes.doubtful.insert(directory.into());
         forget_listing(view, directory);
-        view.effects.push(ViewEffect::Wake);
+        view.effects.wake();
     }
 }
 
 fn forget_listing(view: &mut KernelView, directory: &str) {
-    let inodes = view.inodes.at_path(directory).filter(|inode| inode.shape.is_directory());
-    view.effects.extend(inodes.map(|inode| ViewEffect::Forget(Forget::Listing(inode.number))));
+    for inode in view.inodes.at_path(directory).filter(|inode| inode.shape.is_directory()) {
+        view.effects.forget_listing(inode.number);
+    }
 }
 
 /// Returns whether a znode was created in a closed directory, and is still to be reported.

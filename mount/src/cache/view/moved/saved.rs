@@ -37,7 +37,8 @@ impl SavedMoves {
     /// Completes a view that has its inodes, its queue and the names to expire.
     pub(in crate::cache) fn load(self, view: &mut KernelView) {
         view.inodes.load_deletions(self.deletions);
-        let unexpired = self.unexpired.into_iter().filter(|(_, left)| view.expiring.has(*left));
+        let unexpired =
+            self.unexpired.into_iter().filter(|(_, left)| view.effects.expiring.has(*left));
         view.moves.unexpired = unexpired.collect();
         view.moves.unfollowed = self.unfollowed;
         view.moves.departures = self.departures;

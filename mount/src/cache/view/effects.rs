@@ -1,0 +1,70 @@
+//! What the view asks of the kernel and of the mount's tasks.
+
+use crate::cache::Inode;
+use crate::cache::expiring::Expiring;
+use crate::kernel::Forget;
+
+/// An action to take before any later reply is processed. It never waits for a pending request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ViewEffect {
+    /// Invalidate something that the kernel has cached.
+    Forget(Forget),
+    /// Wake the task that calls [`next_task`](super::KernelView::next_task).
+    Wake,
+    /// Wake the task that makes [sweeps](super::sweeps).
+    Sweep,
+}
+
+#[derive(Default)]
+pub(crate) struct Effects {
+    immediate: Vec<ViewEffect>,
+    /// Left to tasks, since the kernel expires a name only between the requests in its directory.
+    pub(super) expiring: Expiring,
+}
+
+impl Effects {
+    /// Returns the actions to take at once, in their order.
+    pub(crate) fn take(&mut self) -> Vec<ViewEffect> {
+        std::mem::take(&mut self.immediate)
+    }
+
+    pub(super) fn wake(&mut self) {
+        self.immediate.push(ViewEffect::Wake);
+    }
+
+    pub(super) fn sweep(&mut self) {
+        self.immediate.push(ViewEffect::Sweep);
+    }
+
+    pub(super) fn forget_attributes(&mut self, number: u64) {
+        self.immediate.push(ViewEffect::Forget(Forget::Attributes(number)));
+    }
+
+    pub(super) fn forget_listing(&mut self, directory: u64) {
+        self.immediate.push(ViewEffect::Forget(Forget::Listing(directory)));
+    }
+
+    /// Invalidates the listing of a directory, or the attributes of any other inode.
+    pub(super) fn forget_state(&mut self, inode: &Inode) {
+        match inode.shape.is_directory() {
+            true => self.forget_listing(inode.number),
+            false => self.forget_attributes(inode.number),
+        }
+    }
+
+    /// Makes the kernel look up these names in these directories again.
+    pub(super) fn expire(&mut self, names: Vec<(u64, String)>) {
+        if !names.is_empty() {
+            self.wake();
+        }
+        for (directory, name) in names {
+            self.expiring.add(directory, name);
+        }
+    }
+
+    /// Invalidates the name of an inode, and the listing that shows it.
+    pub(super) fn expire_name_of(&mut self, inode: &Inode) {
+        self.forget_listing(inode.parent);
+        self.expire(vec![(inode.parent, inode.name.to_string())]);
+    }
+}
