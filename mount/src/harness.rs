@@ -13,7 +13,7 @@ use znodefs::recipe::LockTicket;
 
 pub use crate::cache::inode_table::ROOT;
 pub use crate::cache::listing::DirectoryEntry;
-use crate::cache::{Moment, view::ViewInput, view::sweeps};
+use crate::cache::{Moment, view::ViewInput};
 pub use crate::caller::Caller;
 pub use crate::caller::processes::{Opening, ProcessId, Processes, RemovalCall, TICK};
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
@@ -102,7 +102,7 @@ impl Limits {
 
 pub fn set_limits(fs: &Filesystem, limits: Limits) {
     if limits != Limits::Default {
-        sweeps::set_small_limits(&mut fs.cache.lock(), limits == Limits::Tiny);
+        fs.cache.lock().sweeper().set_small_limits(limits == Limits::Tiny);
     }
 }
 
@@ -112,7 +112,7 @@ pub fn make_fresh(fs: &Filesystem) {
 
 /// Makes the mount forget what is unused, as it does regularly.
 pub fn schedule_sweep(fs: &Filesystem) {
-    sweeps::schedule(&mut fs.cache.lock());
+    fs.cache.lock().sweeper().schedule();
 }
 
 pub enum ReadNow {

@@ -28,7 +28,7 @@ use crate::cache::Cache;
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::Reader;
 use crate::cache::recent::Recent;
-use crate::cache::view::{ViewOptions, sweeps};
+use crate::cache::view::ViewOptions;
 use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
 use crate::files::OpenFiles;
@@ -145,7 +145,7 @@ impl Filesystem {
     /// Applies the options that [`MountOptions`] lacks. Call it before the first request.
     pub(crate) fn configure(&self, behavior: Behavior) {
         *self.tree.options.write() = behavior;
-        sweeps::set_budget(&mut self.cache.lock(), behavior.budget);
+        self.cache.lock().sweeper().set_budget(behavior.budget);
     }
 
     /// `FORGET`.

@@ -346,7 +346,7 @@ impl KernelView {
                 self.forgotten.insert((inode.parent, inode.name.clone()), inode);
             }
         }
-        sweeps::check(self);
+        self.sweeper().check();
     }
 
     /// Returns the last known inode of a name, even if the kernel has forgotten it during an

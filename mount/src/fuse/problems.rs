@@ -10,7 +10,6 @@ use znodefs::client::{Client, SessionState};
 use znodefs::escape;
 use znodefs::tls::certificate;
 
-use crate::cache::view::sweeps;
 use crate::ops::Filesystem;
 
 /// How long before its expiry a certificate is reported, as by replicas.
@@ -29,12 +28,12 @@ pub(super) fn of_watch(fs: &Filesystem) -> Option<String> {
 
 /// Returns one line for each problem of the caches and the watch.
 pub(super) fn of_cache(fs: &Filesystem) -> Vec<String> {
-    of_watch(fs).into_iter().chain(sweeps::problems(&fs.cache.lock())).collect()
+    of_watch(fs).into_iter().chain(fs.cache.lock().sweeper().problems()).collect()
 }
 
 /// Returns one line for each problem that may name a file.
 pub(super) fn of_files(fs: &Filesystem) -> Vec<String> {
-    let of_cache = sweeps::problems(&fs.cache.lock());
+    let of_cache = fs.cache.lock().sweeper().problems();
     [of_cache, fs.committer.problems()].concat()
 }
 

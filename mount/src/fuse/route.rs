@@ -13,7 +13,7 @@ use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
 use crate::cache::ROOT;
-use crate::cache::view::sweeps;
+use crate::cache::view::sweeps::Sweeper;
 use crate::caller::signals::killed;
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
@@ -154,12 +154,12 @@ fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Ans
     };
     let Some(name) = name.and_then(|name| name.to_str()) else { return };
     let record = match answer {
-        Ok(Answer::Entry(LookupOutcome::Absent) | Answer::Done) => sweeps::kernel_found_absent,
-        Err(failure) if failure.errno() == Errno::ENOENT => sweeps::kernel_found_absent,
-        Ok(_) if has_suffix(name) => sweeps::kernel_found_present,
+        Ok(Answer::Entry(LookupOutcome::Absent) | Answer::Done) => Sweeper::kernel_found_absent,
+        Err(failure) if failure.errno() == Errno::ENOENT => Sweeper::kernel_found_absent,
+        Ok(_) if has_suffix(name) => Sweeper::kernel_found_present,
         _ => return,
     };
-    record(&mut fs.cache.lock(), directory, name);
+    record(&mut fs.cache.lock().sweeper(), directory, name);
 }
 
 /// Answers the call of a program about the tree.

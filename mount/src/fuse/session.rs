@@ -12,7 +12,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::{ViewInput, attributes, moved, sweeps};
+use crate::cache::view::{ViewInput, attributes, moved};
 use crate::events::echo::EchoFilter;
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
@@ -234,7 +234,7 @@ impl EventStream {
                 attributes::expect_detail(&mut filesystem.cache.lock(), detail, state);
             }
             FilterNews::IsFiltered(false) => filesystem.cache.filter_ended(),
-            FilterNews::Overflowed => sweeps::hurry(&mut filesystem.cache.lock()),
+            FilterNews::Overflowed => filesystem.cache.lock().sweeper().hurry(),
             FilterNews::Progress(zxid) => watch_reached(&filesystem, zxid),
             _ => {}
         }

@@ -33,9 +33,9 @@ struct Renewal(Directories, u64);
 /// Requests the regular sweeps until it is dropped.
 pub(crate) async fn schedule(fs: Arc<Filesystem>) {
     loop {
-        let time = sweeps::budget(&fs.cache.lock()).time;
+        let time = fs.cache.lock().budget().time;
         fs.tree.sleep(time).await;
-        sweeps::schedule(&mut fs.cache.lock());
+        fs.cache.lock().sweeper().schedule();
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn run(fs: Arc<Filesystem>) {
     let (mut last, mut logged) = (Renewal::default(), Vec::new());
     loop {
         fs.cache.sweep_due().await;
-        sweeps::begin(&mut fs.cache.lock());
+        fs.cache.lock().sweeper().begin();
         let problems = super::problems::of_cache(&fs);
         for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!("{problem}");
@@ -61,12 +61,12 @@ pub(crate) async fn run(fs: Arc<Filesystem>) {
 async fn sweep(fs: &Filesystem, last: &mut Renewal) {
     match renew_filter(fs, last).await {
         Some(followed) => *last = Renewal(followed, fs.tree.requests_sent()),
-        None => sweeps::trim(&mut fs.cache.lock(), None),
+        None => fs.cache.lock().sweeper().trim(None),
     }
-    while sweeps::free(&mut fs.cache.lock()) {
+    while fs.cache.lock().sweeper().free() {
         yield_now().await;
     }
-    let time = sweeps::budget(&fs.cache.lock()).time;
+    let time = fs.cache.lock().budget().time;
     fs.prefetcher.trim(time);
     prune(fs).await;
     drop_changed_directories(fs).await;
@@ -78,7 +78,7 @@ async fn drop_changed_directories(fs: &Filesystem) {
     let mut changed: Vec<_> = fs.cache.inodes().iter().filter_map(number).collect();
     // The order of the table differs between runs.
     changed.sort_unstable();
-    let slice = sweeps::budget(&fs.cache.lock()).slice();
+    let slice = fs.cache.lock().budget().slice();
     for numbers in changed.chunks(slice) {
         // After a failure, the directory stays until the next sweep.
         join_all(numbers.iter().map(|number| lookup::getattr(fs, *number))).await;
@@ -88,7 +88,7 @@ async fn drop_changed_directories(fs: &Filesystem) {
 
 /// Returns the znodes that the filter must follow.
 fn needed(fs: &Filesystem) -> Directories {
-    let mut held = sweeps::held_directories(&fs.cache.lock());
+    let mut held = fs.cache.lock().sweeper().held_directories();
     held.extend(fs.locks.registry().held_paths().map(Arc::from));
     held.extend(fs.tree.stale().into_iter().flat_map(|stale| stale.directories()));
     held
@@ -117,8 +117,8 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
     }
     let ended = {
         let view = &mut fs.cache.lock();
-        drop(follow(&mut followed, sweeps::held_directories(view)));
-        sweeps::trim(view, Some(&followed));
+        drop(follow(&mut followed, view.sweeper().held_directories()));
+        view.sweeper().trim(Some(&followed));
         end_renewal(&fs.tree)
     };
     fs.prefetcher.filter_renewed();
@@ -131,10 +131,10 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
 /// Makes the kernel forget every inode that no program uses, if it can.
 pub(super) async fn prune(fs: &Filesystem) {
     let Some(kernel) = fs.cache.kernel() else { return };
-    let gone = sweeps::begin_pruning(&mut fs.cache.lock());
+    let gone = fs.cache.lock().sweeper().begin_pruning();
     let mut first = 0;
     loop {
-        let Some((directory, names)) = sweeps::take_absent(&mut fs.cache.lock(), first) else {
+        let Some((directory, names)) = fs.cache.lock().sweeper().take_absent(first) else {
             break;
         };
         kernel.drop_absent_names(directory, names).await;
@@ -154,6 +154,6 @@ pub(super) async fn prune(fs: &Filesystem) {
         before = count();
         fs.tree.sleep(LOOK_PAUSE).await;
     }
-    sweeps::end_pruning(&mut fs.cache.lock(), can_prune);
+    fs.cache.lock().sweeper().end_pruning(can_prune);
     kernel.return_memory().await;
 }

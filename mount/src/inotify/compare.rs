@@ -17,7 +17,7 @@ use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
 use crate::cache::view::attributes::closed;
-use crate::cache::view::{attributes, replays, sweeps};
+use crate::cache::view::{attributes, replays};
 use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};
@@ -237,7 +237,7 @@ impl Replayer {
     async fn names_to_remember(&self, directory: &str) -> Result<Vec<String>> {
         let found = self.reader.fetch(directory, None).await?.ok_or(Errno::ENOENT)?;
         let names = found.stat.num_children.max(0) as usize;
-        require(sweeps::may_survey(&mut self.cache.lock(), directory, names), Errno::EFBIG)?;
+        require(self.cache.lock().sweeper().may_survey(directory, names), Errno::EFBIG)?;
         Ok(self.reader.names(directory).await?.0)
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use znodefs::{SessionId, Zxid, path};
 
-use super::{KernelView, replaced, sweeps};
+use super::{KernelView, replaced};
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
 use crate::cache::mirror::ACL_VALIDITY;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
@@ -152,7 +152,7 @@ impl KernelView {
         self.answers.restart_mirror();
         self.described.interrupt();
         self.answers.values.outdate_all();
-        let is_small = self.inodes.len() <= 4 * sweeps::budget(self).slice();
+        let is_small = self.inodes.len() <= 4 * self.budget().slice();
         let is_urgent = |inode: &&Inode| {
             is_small
                 || inode.shown_at.is_none_or(|at| self.answers.now < at + SHOWN_TIME_MAX)
@@ -187,7 +187,7 @@ fn mark_removed(view: &mut KernelView, change: &ZnodeChange) {
 
 /// Continues [`KernelView::invalidate_all`]. Returns false at its end.
 pub(crate) fn invalidate_more(view: &mut KernelView) -> bool {
-    let rest = view.outdated.inodes.len().saturating_sub(sweeps::budget(view).slice());
+    let rest = view.outdated.inodes.len().saturating_sub(view.budget().slice());
     let inodes = view.outdated.inodes.split_off(rest);
     invalidate_inodes(view, &inodes);
     if rest == 0 {

@@ -1,7 +1,7 @@
 //! Counts the kernel's lookups, and records which directories programs have accessed. Only these
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
-use super::{KernelView, sweeps};
+use super::KernelView;
 use crate::cache::inode_table::{Dentry, Inode};
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::tree::{Shape, Znode};
@@ -39,7 +39,7 @@ impl KernelView {
         }
         let inode = inode.clone();
         self.inodes.attributes_shown(inode.number, self.answers.now);
-        sweeps::check(self);
+        self.sweeper().check();
         inode
     }
 

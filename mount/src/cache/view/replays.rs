@@ -94,6 +94,6 @@ pub(crate) fn surveyed(
     names: &[String],
 ) -> bool {
     let is_current = view.announcer.announced.listed(path, ticket, names);
-    super::sweeps::check(view);
+    view.sweeper().check();
     is_current
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::{KernelView, StatusWatch, moved, sweeps};
+use super::{KernelView, StatusWatch, moved};
 use crate::events::remote_changes::ReplayBatch;
 
 /// A task of the replayer.
@@ -118,7 +118,7 @@ impl KernelView {
     /// events are still to be replayed, or were lost with the connection.
     /// Call it until the cursor is `None` again.
     pub(crate) fn unreported(&self, cursor: &mut Option<Arc<str>>) -> Vec<Arc<str>> {
-        let slice = self.inodes.slice(cursor, 4 * sweeps::budget(self).slice());
+        let slice = self.inodes.slice(cursor, 4 * self.budget().slice());
         let held = slice.into_iter().filter_map(|number| self.inodes.get(number));
         let held = held.filter(|it| it.is_accessed && it.is_live() && !it.is_root());
         let mut seen: Vec<_> = held.map(|inode| inode.path.clone()).collect();
