@@ -187,7 +187,7 @@ impl KernelView {
                 self.invalidate(&change);
                 // The kernel already knows local changes.
                 if !self.echoes.may_be_own(&change) {
-                    self.invalidate_names(&change);
+                    self.caches().invalidate_names(&change);
                 }
                 self.echoes.event(change, &mut decided);
             }
@@ -229,12 +229,12 @@ impl KernelView {
         if decided.is_own {
             // The kernel has reported it as part of the operation.
             self.announcer.changed_here(&decided.change, self.inodes.shown_shape(znode));
-            self.invalidate_other_names(&decided.change);
+            self.caches().invalidate_other_names(&decided.change);
             if *kind == ZnodeChangeKind::Changed {
                 aliases::relay(self, znode, aliases::Relayed::Write);
             }
         } else if decided.was_uncertain {
-            self.invalidate_names(&decided.change);
+            self.caches().invalidate_names(&decided.change);
         }
         // Programs know their own changes.
         let mut has_room = true;
@@ -285,7 +285,7 @@ impl KernelView {
         match state {
             SessionState::Suspended => {
                 self.answers.mirror.begin_outage();
-                self.invalidate_all();
+                self.caches().invalidate_all();
             }
             SessionState::Expired => self.inodes.expect_restore(),
             _ => self.answers.mirror.end_outage(),

@@ -20,7 +20,6 @@ use crate::cache::reader::Reader;
 use crate::cache::view::aliases::take_relay;
 use crate::cache::view::attributes;
 use crate::cache::view::attributes::take_unannounced;
-use crate::cache::view::invalidation::invalidate_more;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView, ReplayProgress};
 use crate::events::announcer::Replayed;
@@ -151,7 +150,7 @@ impl Replayer {
                 }
             }
             Task::Invalidate => {
-                while invalidate_more(&mut self.cache.lock()) {
+                while self.cache.lock().caches().invalidate_more() {
                     self.tree.sleep(SLICE_PAUSE).await;
                 }
             }

@@ -150,7 +150,7 @@ async fn try_open(
             inode = update_inode(fs, &inode, znode).await.ok_or(Failure::Outdated(number))?;
             if inode.length() != length {
                 // The event may arrive later, and fstat must not return the old length until then.
-                fs.cache.lock().forget_attributes(&inode.path);
+                fs.cache.lock().caches().forget_attributes(&inode.path);
             }
             content.map(Value::of)
         }

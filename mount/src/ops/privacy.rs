@@ -77,7 +77,7 @@ async fn adapt(
             }
             let mut view = fs.cache.lock();
             view.record(Outcome::AclReplaced(path, &acl));
-            view.forget_attributes(path);
+            view.caches().forget_attributes(path);
         }
         if !is_directory || rule::is_ruled(&acl) {
             break;

@@ -137,7 +137,7 @@ impl SavedFilesystem {
         }
         if fs.tree.behavior().fresh {
             // The predecessor may have let the kernel cache names.
-            fs.cache.lock().expire_directories();
+            fs.cache.lock().caches().expire_directories();
         }
         fs.repetitions.load(fs.recent.load(self.recent));
         fs.committer.load_files(self.files, &self.locks.registry);

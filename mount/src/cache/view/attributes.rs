@@ -153,7 +153,7 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
         return;
     }
     if let Some(&kind) = missed.last() {
-        view.invalidate_names(&ZnodeChange {
+        view.caches().invalidate_names(&ZnodeChange {
             path: znode.clone(),
             kind,
             zxid: *zxid,
@@ -212,7 +212,7 @@ pub(crate) fn queue_hidden_deletions(
             continue;
         }
         let change = ZnodeChange { path, kind, zxid: Some(changed), after: since };
-        view.invalidate_names(&change);
+        view.caches().invalidate_names(&change);
         if !view.announcer.changes.queue_event(&change.path, kind, change.zxid, change.after) {
             view.announcer.miss(change.after);
         }
@@ -234,7 +234,7 @@ pub(crate) fn hidden_child_changed(view: &mut KernelView, directory: &str, zxid:
         view.attributes.hidden.pop_first();
     }
     view.answers.mirror.outdate(directory);
-    view.forget_attributes(directory);
+    view.caches().forget_attributes(directory);
 }
 
 /// Returns the parts of an ACL that programs see, without the marks that mounts leave for each other.

@@ -105,7 +105,7 @@ impl KernelView {
             }
             self.inodes.update(inode.number, Some(znode));
         }
-        self.forget_attributes(&inode.path);
+        self.caches().forget_attributes(&inode.path);
         relay(self, &inode.path, Relayed::Attributes);
     }
 

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use znodefs::{SessionId, Zxid, path};
 
-use super::{KernelView, replaced};
+use super::{Effects, KernelView, replaced};
+use crate::cache::answers::Answers;
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
 use crate::cache::mirror::ACL_VALIDITY;
+use crate::events::described::Described;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::naming;
 
@@ -19,14 +21,51 @@ const SHOWN_TIME_MAX: Duration = ACL_VALIDITY.saturating_mul(3);
 #[derive(Default)]
 pub(super) struct Outdated {
     /// The inodes whose names are still to be expired.
-    pub inodes: Vec<u64>,
+    inodes: Vec<u64>,
     /// Whether a task works on them.
-    pub has_task: bool,
+    has_task: bool,
     /// How often each directory is open. Otherwise the next open discards the kernel's listing.
-    pub open_directories: HashMap<u64, usize>,
+    open_directories: HashMap<u64, usize>,
+}
+
+impl Outdated {
+    /// Returns whether names are still to be expired.
+    pub(super) fn is_pending(&self) -> bool {
+        !self.inodes.is_empty()
+    }
+
+    /// Returns whether the caller must start a task, which calls [`Caches::invalidate_more`].
+    pub(super) fn needs_task(&mut self) -> bool {
+        self.is_pending() && !std::mem::replace(&mut self.has_task, true)
+    }
+
+    pub(super) fn opened_or_closed(&mut self, directory: u64, is_open: bool) {
+        let open = self.open_directories.entry(directory).or_default();
+        *open = if is_open { *open + 1 } else { open.saturating_sub(1) };
+        if *open == 0 {
+            self.open_directories.remove(&directory);
+        }
+    }
+}
+
+/// The parts of the view that tell what the kernel and this process have cached.
+pub(crate) struct Caches<'a> {
+    inodes: &'a mut InodeTable,
+    answers: &'a mut Answers,
+    described: &'a mut Described,
+    outdated: &'a mut Outdated,
+    effects: &'a mut Effects,
+    /// How many inodes to invalidate in one step.
+    slice: usize,
 }
 
 impl KernelView {
+    pub(crate) fn caches(&mut self) -> Caches<'_> {
+        let slice = self.budget().slice();
+        let KernelView { inodes, answers, described, outdated, effects, .. } = self;
+        Caches { inodes, answers, described, outdated, effects, slice }
+    }
+
     /// Invalidates the value and attributes of a changed znode, and replies to earlier requests
     /// about it.
     pub(super) fn invalidate(&mut self, change: &ZnodeChange) {
@@ -59,53 +98,6 @@ impl KernelView {
         }
     }
 
-    /// Invalidates the listings and names that a change affects.
-    pub(super) fn invalidate_names(&mut self, change: &ZnodeChange) {
-        if !self.answers.is_caching {
-            return;
-        }
-        let mut names = Vec::new();
-        let changed_directories = match path::parent(&change.path) {
-            Some(parent) if change.is_of_names() => parent,
-            _ => change.path.as_str(),
-        };
-        for directory in directories(&self.inodes, changed_directories) {
-            self.effects.forget_listing(directory.number);
-            if !change.is_of_names() {
-                names.push((directory.number, naming::DATA.to_string()));
-            } else if let Some(shown) =
-                naming::file_name(path::name(&change.path), directory.number == ROOT)
-            {
-                names.push((directory.number, format!("{shown}@dir")));
-                names.push((directory.number, shown));
-            }
-        }
-        find_disproved_files(&self.inodes, change, &mut names);
-        self.effects.expire(names);
-    }
-
-    /// Invalidates other names of a znode after a local change.
-    pub(super) fn invalidate_other_names(&mut self, change: &ZnodeChange) {
-        if !self.answers.is_caching {
-            return;
-        }
-        let mut names = Vec::new();
-        find_disproved_files(&self.inodes, change, &mut names);
-        let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
-        let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
-        let found: Vec<_> = match change.kind {
-            ZnodeChangeKind::Changed => {
-                directories(&self.inodes, &change.path).map(of_directories).collect()
-            }
-            ZnodeChangeKind::Deleted => self.inodes.at_path(&change.path).map(of_itself).collect(),
-            ZnodeChangeKind::Created => Vec::new(),
-        };
-        if found.len() > 1 {
-            names.extend(found);
-        }
-        self.effects.expire(names);
-    }
-
     /// Records that a znode was created here under another name than requested, so that programs
     /// that watch the directory are notified.
     pub(crate) fn report_under_own_name(&mut self, inode: &Inode, answered: Zxid) {
@@ -125,6 +117,55 @@ impl KernelView {
             self.announcer.set_unnoticed(znode, zxid, !is_closed);
             self.effects.wake();
         }
+    }
+}
+
+impl Caches<'_> {
+    /// Invalidates the listings and names that a change affects.
+    pub(super) fn invalidate_names(&mut self, change: &ZnodeChange) {
+        if !self.answers.is_caching {
+            return;
+        }
+        let mut names = Vec::new();
+        let changed_directories = match path::parent(&change.path) {
+            Some(parent) if change.is_of_names() => parent,
+            _ => change.path.as_str(),
+        };
+        for directory in directories(self.inodes, changed_directories) {
+            self.effects.forget_listing(directory.number);
+            if !change.is_of_names() {
+                names.push((directory.number, naming::DATA.to_string()));
+            } else if let Some(shown) =
+                naming::file_name(path::name(&change.path), directory.number == ROOT)
+            {
+                names.push((directory.number, format!("{shown}@dir")));
+                names.push((directory.number, shown));
+            }
+        }
+        find_disproved_files(self.inodes, change, &mut names);
+        self.effects.expire(names);
+    }
+
+    /// Invalidates other names of a znode after a local change.
+    pub(super) fn invalidate_other_names(&mut self, change: &ZnodeChange) {
+        if !self.answers.is_caching {
+            return;
+        }
+        let mut names = Vec::new();
+        find_disproved_files(self.inodes, change, &mut names);
+        let of_directories = |inode: &Inode| (inode.number, naming::DATA.to_string());
+        let of_itself = |inode: &Inode| (inode.parent, inode.name.to_string());
+        let found: Vec<_> = match change.kind {
+            ZnodeChangeKind::Changed => {
+                directories(self.inodes, &change.path).map(of_directories).collect()
+            }
+            ZnodeChangeKind::Deleted => self.inodes.at_path(&change.path).map(of_itself).collect(),
+            ZnodeChangeKind::Created => Vec::new(),
+        };
+        if found.len() > 1 {
+            names.extend(found);
+        }
+        self.effects.expire(names);
     }
 
     /// Makes the kernel look up the names of all directories again, which nothing else invalidates.
@@ -152,7 +193,7 @@ impl KernelView {
         self.answers.restart_mirror();
         self.described.interrupt();
         self.answers.values.outdate_all();
-        let is_small = self.inodes.len() <= 4 * self.budget().slice();
+        let is_small = self.inodes.len() <= 4 * self.slice;
         let is_urgent = |inode: &&Inode| {
             is_small
                 || inode.shown_at.is_none_or(|at| self.answers.now < at + SHOWN_TIME_MAX)
@@ -168,7 +209,35 @@ impl KernelView {
             numbers
         });
         self.outdated.inodes = later;
-        invalidate_inodes(self, &urgent);
+        self.invalidate_inodes(&urgent);
+    }
+
+    /// Continues [`Self::invalidate_all`]. Returns false at its end.
+    pub(crate) fn invalidate_more(&mut self) -> bool {
+        let rest = self.outdated.inodes.len().saturating_sub(self.slice);
+        let inodes = self.outdated.inodes.split_off(rest);
+        self.invalidate_inodes(&inodes);
+        if rest == 0 {
+            self.outdated.inodes = Vec::new();
+            self.outdated.has_task = false;
+            self.effects.wake();
+        }
+        rest > 0
+    }
+
+    fn invalidate_inodes(&mut self, numbers: &[u64]) {
+        let mut names = Vec::new();
+        for &number in numbers {
+            let Some(inode) = self.inodes.get(number) else { continue };
+            if self.answers.is_caching && !keeps_name_in_outage(inode) {
+                names.push((inode.parent, inode.name.to_string()));
+            }
+            self.effects.forget_state(inode);
+            if inode.shown_at.is_none() {
+                self.inodes.attributes_shown(number, Duration::ZERO);
+            }
+        }
+        self.effects.expire(names);
     }
 }
 
@@ -183,34 +252,6 @@ fn mark_removed(view: &mut KernelView, change: &ZnodeChange) {
     {
         view.inodes.removed(&change.path);
     }
-}
-
-/// Continues [`KernelView::invalidate_all`]. Returns false at its end.
-pub(crate) fn invalidate_more(view: &mut KernelView) -> bool {
-    let rest = view.outdated.inodes.len().saturating_sub(view.budget().slice());
-    let inodes = view.outdated.inodes.split_off(rest);
-    invalidate_inodes(view, &inodes);
-    if rest == 0 {
-        view.outdated.inodes = Vec::new();
-        view.outdated.has_task = false;
-        view.effects.wake();
-    }
-    rest > 0
-}
-
-fn invalidate_inodes(view: &mut KernelView, numbers: &[u64]) {
-    let mut names = Vec::new();
-    for &number in numbers {
-        let Some(inode) = view.inodes.get(number) else { continue };
-        if view.answers.is_caching && !keeps_name_in_outage(inode) {
-            names.push((inode.parent, inode.name.to_string()));
-        }
-        view.effects.forget_state(inode);
-        if inode.shown_at.is_none() {
-            view.inodes.attributes_shown(number, Duration::ZERO);
-        }
-    }
-    view.effects.expire(names);
 }
 
 /// A directory keeps its name until the comparison finds it deleted. Before Linux 6.2 expiring it,

@@ -266,7 +266,7 @@ pub(crate) fn queue_changes_since_move(
     };
     let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
     if !is_reported {
-        view.forget_attributes(file);
+        view.caches().forget_attributes(file);
         view.announcer.changes.queue_event(file, kind, Some(as_of), moved);
         view.effects.wake();
     }
@@ -315,7 +315,8 @@ pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
         for znode in view.changes().within(&rename.to) {
             let path = znode.to_string();
             let kind = ZnodeChangeKind::Created;
-            view.invalidate_names(&ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO });
+            let change = ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO };
+            view.caches().invalidate_names(&change);
         }
     }
 }

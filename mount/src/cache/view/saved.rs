@@ -75,7 +75,7 @@ impl SavedView {
         moves.load(view);
         // The kernel has cached what the predecessor has allowed.
         let is_caching = std::mem::replace(&mut view.answers.is_caching, self.is_caching);
-        view.invalidate_all();
+        view.caches().invalidate_all();
         view.answers.is_caching = is_caching;
     }
 

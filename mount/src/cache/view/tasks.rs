@@ -21,7 +21,7 @@ pub(crate) enum Task {
     Compare,
     /// List the children of this directory.
     Survey(Arc<str>),
-    /// Call [`invalidate_more`](super::invalidation::invalidate_more) until it is done.
+    /// Call [`invalidate_more`](super::invalidation::Caches::invalidate_more) until it is done.
     Invalidate,
     /// Expire names in this directory.
     ExpireNames(u64),
@@ -70,12 +70,11 @@ impl KernelView {
             self.status = StatusWatch::Current;
             return Some(Task::Status);
         }
-        let is_invalidating = !self.outdated.inodes.is_empty();
-        if is_invalidating && !std::mem::replace(&mut self.outdated.has_task, true) {
+        if self.outdated.needs_task() {
             return Some(Task::Invalidate);
         }
         // With an old name in its cache, the kernel would send no lookup for the helper.
-        if !is_invalidating && self.announcer.take_comparison() {
+        if !self.outdated.is_pending() && self.announcer.take_comparison() {
             return Some(Task::Compare);
         }
         if capacity.replays
@@ -133,11 +132,7 @@ impl KernelView {
 
     /// Records that a program has opened or closed a directory.
     pub(crate) fn directory_opened_or_closed(&mut self, directory: u64, is_open: bool) {
-        let open = self.outdated.open_directories.entry(directory).or_default();
-        *open = if is_open { *open + 1 } else { open.saturating_sub(1) };
-        if *open == 0 {
-            self.outdated.open_directories.remove(&directory);
-        }
+        self.outdated.opened_or_closed(directory, is_open);
         if let Some(inode) = self.inodes.get(directory) {
             self.announcer.announced.opened_or_closed(&inode.path, is_open, self.answers.now);
         }
