@@ -7,7 +7,6 @@ use std::time::Duration;
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
-use super::view::replaced;
 use super::{Cache, Turn};
 use crate::cache::view::absence::Proof;
 use crate::failure::Result;
@@ -95,7 +94,7 @@ impl Reader {
     /// Finds out whether a rename has brought a value, if its events may not tell: the same
     /// transaction has then changed the directory. Call it before an inode gets the stat.
     pub(crate) async fn notice_replacement(&self, znode: &str, found: &Stat) {
-        let suspect = || replaced::suspect(&self.cache.lock(), znode, found);
+        let suspect = || self.cache.lock().replacements().suspect(znode, found);
         let is_told = || {
             self.tree.service().is_filtered()
                 && self.cache.lock().announced().missed_of(znode).is_none()
@@ -107,7 +106,7 @@ impl Reader {
             && let Ok(Some(directory)) = Box::pin(self.fetch(directory, None)).await
             && let Some(replacement) = suspect().filter(|it| it.zxid == directory.stat.pzxid)
         {
-            replaced::replace(&mut self.cache.lock(), znode, replacement);
+            self.cache.lock().replacements().replace(znode, replacement);
         }
     }
 

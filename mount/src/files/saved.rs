@@ -16,7 +16,6 @@ use super::looks::EarlyLook;
 use super::open_file::OpenFile;
 use super::open_file::stream::Stream;
 use super::{FileHandle, LockMark};
-use crate::cache::view::replaced::file_opened;
 use crate::caller::processes::Opening;
 use crate::locks::registry::{Fence, Registry};
 
@@ -116,7 +115,7 @@ impl Committer {
         files.sort_by_key(|file| (file.last_change(), file.opening.time));
         for file in &files {
             let is_write_only = !file.state().mode().read;
-            file_opened(&mut self.cache.lock(), file.inode, Zxid::ZERO, is_write_only);
+            self.cache.lock().replacements().file_opened(file.inode, Zxid::ZERO, is_write_only);
             file.state().promised_at = Some(self.tree.now());
             file.lock_mark().iter_mut().for_each(|mark| share(&mut mark.fence));
             let mut fences = file.fences().clone();

@@ -15,7 +15,7 @@ use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::view::{moved, replaced};
+use crate::cache::view::moved;
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
@@ -41,14 +41,14 @@ pub(super) struct PendingOpen<'a>(&'a Filesystem, u64);
 
 impl PendingOpen<'_> {
     pub(super) fn begin(fs: &Filesystem, inode: u64) -> PendingOpen<'_> {
-        replaced::count_pending_open(&mut fs.cache.lock(), inode, 1);
+        fs.cache.lock().replacements().count_pending_open(inode, 1);
         PendingOpen(fs, inode)
     }
 }
 
 impl Drop for PendingOpen<'_> {
     fn drop(&mut self) {
-        replaced::count_pending_open(&mut self.0.cache.lock(), self.1, -1);
+        self.0.cache.lock().replacements().count_pending_open(self.1, -1);
     }
 }
 
@@ -270,14 +270,14 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened 
         fs.committer.number_change(&file, true);
         fs.cache.truncated(inode.number, 0);
     }
-    replaced::file_opened(&mut fs.cache.lock(), inode.number, inode.existed_at(), !mode.read);
+    fs.cache.lock().replacements().file_opened(inode.number, inode.existed_at(), !mode.read);
     Opened { handle: fs.files.insert(inode.number, file), is_stream, needs_flush }
 }
 
 /// Ends what [`add`] has begun, after the file's last commit.
 pub(crate) fn closed(fs: &Filesystem, file: &FileHandle) {
     let is_write_only = !file.state().mode().read;
-    replaced::file_closed(&mut fs.cache.lock(), file.inode, is_write_only);
+    fs.cache.lock().replacements().file_closed(file.inode, is_write_only);
 }
 
 /// Records the stat of a value that a program reads, so that others see the same length.

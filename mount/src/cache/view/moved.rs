@@ -10,8 +10,8 @@ use std::time::Duration;
 use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
+use super::KernelView;
 use super::aliases::{Relayed, relay_to};
-use super::{KernelView, replaced};
 use crate::cache::inode_table::{Knowledge, retired};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
@@ -34,7 +34,7 @@ pub(super) struct Moves {
     pub detected: Option<Rename>,
     /// Whether that rename replaces a file.
     replaces: bool,
-    /// The last transaction that has deleted a [special](replaced::is_special) znode.
+    /// The last transaction that has deleted a [special](super::replaced::is_special) znode.
     pub special_deletion: Option<Zxid>,
     /// The inode of the source of each rename that is still to be replayed.
     sources: BTreeMap<Zxid, u64>,
@@ -79,7 +79,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
             if view.moves.verdicts.get(&zxid) == Some(&true) {
                 let is_proven = view.announced().missed_of(&directory).is_none();
                 let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
-                replaced::replace(view, &directory, replacement);
+                view.replacements().replace(&directory, replacement);
             }
             false
         }
@@ -182,7 +182,7 @@ pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
         if view.moves.replaces {
             let is_proven = view.moves.verdicts.contains_key(&rename.zxid)
                 && view.announced().missed_of(&rename.to).is_none();
-            replaced::replace_target(view, &rename, is_proven);
+            view.replacements().replace_target(&rename, is_proven);
         }
         move_inodes(view, &rename);
         if view.changes().renames().next_back() != Some(&rename) {

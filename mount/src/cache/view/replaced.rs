@@ -2,72 +2,93 @@
 
 use znodefs::{SessionId, Stat, Zxid};
 
-use super::KernelView;
+use super::{Effects, KernelView};
 use crate::cache::Inode;
+use crate::cache::answers::Answers;
+use crate::cache::inode_table::InodeTable;
 use crate::cache::inode_table::retired::{self, Replacement, SavedReplacement};
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
 use crate::tree::{Shape, Znode};
 
-/// Counts an open file that has found the state of a transaction.
-pub(crate) fn file_opened(view: &mut KernelView, number: u64, found: Zxid, is_write_only: bool) {
-    retired::count_open(&mut view.inodes, number, found, is_write_only);
+/// The parts of the view that keep a replaced file for the programs that have it open.
+pub(crate) struct Replacements<'a> {
+    inodes: &'a mut InodeTable,
+    answers: &'a mut Answers,
+    effects: &'a mut Effects,
 }
 
-/// Records that a closed file has nothing left to commit.
-pub(crate) fn file_closed(view: &mut KernelView, number: u64, is_write_only: bool) {
-    retired::count_close(&mut view.inodes, number, is_write_only);
-    revive(view, number);
-}
-
-/// Counts the beginning (1) or the end (-1) of an open, which must find a retired inode unchanged.
-pub(crate) fn count_pending_open(view: &mut KernelView, number: u64, change: i32) {
-    retired::count_pending(&mut view.inodes, number, change);
-    revive(view, number);
-}
-
-fn revive(view: &mut KernelView, number: u64) {
-    if retired::revive(&mut view.inodes, number) {
-        view.answers.removed.remove(&number);
-        view.effects.forget_attributes(number);
+impl KernelView {
+    pub(crate) fn replacements(&mut self) -> Replacements<'_> {
+        let KernelView { inodes, answers, effects, .. } = self;
+        Replacements { inodes, answers, effects }
     }
 }
 
-/// Leaves the old file to the programs that have it open, and frees its name for the new one.
-pub(crate) fn replace(view: &mut KernelView, znode: &str, replacement: Replacement) {
-    for inode in retired::replace(&mut view.inodes, znode, replacement) {
-        let last = view.answers.values.peek(znode);
-        let old = last.filter(|it| inode.is(&it.stat) && it.stat.mzxid < replacement.zxid).cloned();
-        if let Some(old) = old {
-            view.answers.removed.insert(inode.number.into(), old, view.answers.now);
+impl Replacements<'_> {
+    /// Counts an open file that has found the state of a transaction.
+    pub(crate) fn file_opened(&mut self, number: u64, found: Zxid, is_write_only: bool) {
+        retired::count_open(self.inodes, number, found, is_write_only);
+    }
+
+    /// Records that a closed file has nothing left to commit.
+    pub(crate) fn file_closed(&mut self, number: u64, is_write_only: bool) {
+        retired::count_close(self.inodes, number, is_write_only);
+        self.revive(number);
+    }
+
+    /// Counts the beginning (1) or the end (-1) of an open, which must find a retired inode unchanged.
+    pub(crate) fn count_pending_open(&mut self, number: u64, change: i32) {
+        retired::count_pending(self.inodes, number, change);
+        self.revive(number);
+    }
+
+    fn revive(&mut self, number: u64) {
+        if retired::revive(self.inodes, number) {
+            self.answers.removed.remove(&number);
+            self.effects.forget_attributes(number);
         }
-        view.effects.expire_name_of(&inode);
     }
-}
 
-/// Like [`replace`]. If programs know the inode of the rename's source, that gets the name in any
-/// case: after `mv log log.1`, logtail2 looks for its number there.
-pub(super) fn replace_target(view: &mut KernelView, rename: &Rename, is_proven: bool) {
-    let Rename { zxid, keeps_target: keeps_znode, .. } = *rename;
-    replace(view, &rename.to, Replacement { zxid, keeps_znode, is_proven });
-    let is_known = is_proven && view.inodes.at_path(&rename.from).any(|inode| inode.is_accessed);
-    let has_kept_name = |inode: &&Inode| {
-        inode.shape.is_leaf() && inode.is_replaced_since(zxid) && view.inodes.is_named(inode)
-    };
-    let kept = view.inodes.at_path(&rename.to).filter(|_| is_known).find(has_kept_name).cloned();
-    if let Some(inode) = kept {
-        retired::take_name(&mut view.inodes, inode.number);
-        view.effects.expire_name_of(&inode);
+    /// Leaves the old file to the programs that have it open, and frees its name for the new one.
+    pub(crate) fn replace(&mut self, znode: &str, replacement: Replacement) {
+        for inode in retired::replace(self.inodes, znode, replacement) {
+            let last = self.answers.values.peek(znode);
+            let old =
+                last.filter(|it| inode.is(&it.stat) && it.stat.mzxid < replacement.zxid).cloned();
+            if let Some(old) = old {
+                self.answers.removed.insert(inode.number.into(), old, self.answers.now);
+            }
+            self.effects.expire_name_of(&inode);
+        }
     }
-}
 
-/// Returns the replacement that a newly found value would be, if it would retire an inode.
-pub(crate) fn suspect(view: &KernelView, znode: &str, found: &Stat) -> Option<Replacement> {
-    let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
-    let is_retired = |inode: &Inode| {
-        inode.is(found) && inode.existed_at() < found.mzxid && inode.is_retired_by(replacement)
-    };
-    view.inodes.at_path(znode).any(is_retired).then_some(replacement)
+    /// Like [`Self::replace`]. If programs know the inode of the rename's source, that gets the
+    /// name in any case: after `mv log log.1`, logtail2 looks for its number there.
+    pub(super) fn replace_target(&mut self, rename: &Rename, is_proven: bool) {
+        let Rename { zxid, keeps_target: keeps_znode, .. } = *rename;
+        self.replace(&rename.to, Replacement { zxid, keeps_znode, is_proven });
+        let is_known =
+            is_proven && self.inodes.at_path(&rename.from).any(|inode| inode.is_accessed);
+        let has_kept_name = |inode: &&Inode| {
+            inode.shape.is_leaf() && inode.is_replaced_since(zxid) && self.inodes.is_named(inode)
+        };
+        let kept =
+            self.inodes.at_path(&rename.to).filter(|_| is_known).find(has_kept_name).cloned();
+        if let Some(inode) = kept {
+            retired::take_name(self.inodes, inode.number);
+            self.effects.expire_name_of(&inode);
+        }
+    }
+
+    /// Returns the replacement that a newly found value would be, if it would retire an inode.
+    pub(crate) fn suspect(&self, znode: &str, found: &Stat) -> Option<Replacement> {
+        let replacement = Replacement { zxid: found.mzxid, keeps_znode: true, is_proven: false };
+        let is_retired = |inode: &Inode| {
+            inode.is(found) && inode.existed_at() < found.mzxid && inode.is_retired_by(replacement)
+        };
+        self.inodes.at_path(znode).any(is_retired).then_some(replacement)
+    }
 }
 
 /// Returns whether a znode is known to be a directory, a link or ephemeral. The watchers of these
