@@ -210,7 +210,7 @@ impl KernelView {
         described.reported(change);
         announcer.hear(change, described.is_whole());
         if let Some((zxid, is_rename)) = change.zxid.zip(described.is_rename()) {
-            moved::keep_verdict(self, zxid, is_rename);
+            self.proofs().keep_verdict(zxid, is_rename);
         }
     }
 

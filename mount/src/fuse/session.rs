@@ -12,7 +12,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::{ViewInput, attributes, moved};
+use crate::cache::view::{ViewInput, attributes};
 use crate::events::echo::EchoFilter;
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
@@ -185,7 +185,7 @@ impl EventStream {
             // Every change of every mount sets a marker.
             Delivery::Event(event) if filesystem.tree.is_marker_change(event) => {
                 // A mount makes no other transaction that looks like a rename.
-                let keep = |zxid| moved::keep_verdict(&mut filesystem.cache.lock(), zxid, true);
+                let keep = |zxid| filesystem.cache.lock().proofs().keep_verdict(zxid, true);
                 return event.zxid.into_iter().for_each(keep);
             }
             Delivery::Event(event) if event.event_type == ACL_CHANGED => {

@@ -15,7 +15,6 @@ use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::view::moved;
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::caller::processes::Opening;
@@ -175,12 +174,12 @@ async fn try_open(
 
 /// Ends the doubt about a rename that an inode has followed, before a call acts on its new znode.
 pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
-    if !moved::is_unproven(&fs.cache.lock(), number) {
+    if !fs.cache.lock().proofs().is_unproven(number) {
         return Ok(());
     }
     let (inode, files) = (fs.cache.live_inode(number)?, fs.files.of(number));
     if files.is_empty() {
-        moved::needs_no_proof(&mut fs.cache.lock(), number);
+        fs.cache.lock().proofs().needs_no_proof(number);
         return Ok(());
     }
     let found = Box::pin(newest_content(fs, &inode))
@@ -190,7 +189,7 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
         .map(Value::of);
     let last = files.iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
-    if !moved::confirm(&mut view, number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
+    if !view.proofs().confirm(number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
         view.record(Outcome::Found(number, None));
     }
     Ok(())

@@ -23,7 +23,7 @@ use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
 use super::lookup::{self, LookupReply, following};
-use crate::cache::view::moved::{LATE_REQUEST, expect_late_requests, unproven};
+use crate::cache::view::moved::{LATE_REQUEST, expect_late_requests};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, require};
@@ -191,7 +191,7 @@ impl Arrival<'_> {
         if self.purpose() > Some(Purpose::Read) && fs.tree.catch_up().await.is_err() {
             return false;
         }
-        let doubtful = unproven(&fs.cache.lock());
+        let doubtful = fs.cache.lock().proofs().unproven();
         for number in doubtful {
             // The call itself gets the error of a file that it needs.
             let _ = files::prove_rename(fs, number).await;

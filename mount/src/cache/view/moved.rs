@@ -1,6 +1,7 @@
 //! Follows remote renames. The inodes that programs hold get their new znodes before any later reply
 //! is processed, while the replay still works on earlier changes under the old paths.
 
+mod proofs;
 pub(super) mod saved;
 mod transit;
 
@@ -17,12 +18,9 @@ use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
 use crate::naming::{OWN_ZNODE, has_suffix};
-use crate::options::limit::Limit;
 use crate::tree::Shape;
+use proofs::Proofs;
 use transit::Transit;
-
-/// How many verdicts are kept for events that wait for the reply to a local change.
-const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
 /// How long after the expiry of an old name a request may arrive from a thread that has used it.
 pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);
@@ -56,6 +54,11 @@ pub(super) struct Moves {
 }
 
 impl KernelView {
+    pub(crate) fn proofs(&mut self) -> Proofs<'_> {
+        let Moves { verdicts, unproven, .. } = &mut self.moves;
+        Proofs { verdicts, unproven, removed: &self.answers.removed }
+    }
+
     pub(crate) fn transit(&self) -> Transit<'_> {
         let KernelView { moves, inodes, answers, announcer, .. } = self;
         Transit { moves, inodes, answers, announcer }
@@ -109,14 +112,6 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
     }
 }
 
-/// Records whether a transaction moves the values of the znodes that it deletes.
-pub(crate) fn keep_verdict(view: &mut KernelView, zxid: Zxid, is_rename: bool) {
-    view.moves.verdicts.insert(zxid, is_rename);
-    if view.moves.verdicts.len() > VERDICTS_MAX.get() {
-        view.moves.verdicts.pop_first();
-    }
-}
-
 /// Returns whether a transaction only has the operations of a rename.
 fn is_disproved(view: &KernelView, rename: &Rename) -> bool {
     if let Some(is_rename) = view.moves.verdicts.get(&rename.zxid) {
@@ -133,39 +128,6 @@ fn is_disproved(view: &KernelView, rename: &Rename) -> bool {
             || inode.shape == Shape::Directory && inode.znode.null_data == Some(true) && !is_null
     };
     view.inodes.within(&rename.from).into_iter().filter_map(|it| view.inodes.get(it)).any(differs)
-}
-
-pub(crate) fn is_unproven(view: &KernelView, number: u64) -> bool {
-    view.moves.unproven.contains_key(&number)
-}
-
-pub(crate) fn unproven(view: &KernelView) -> Vec<u64> {
-    view.moves.unproven.keys().copied().collect()
-}
-
-/// Records that a file has no descriptors from before its rename.
-pub(crate) fn needs_no_proof(view: &mut KernelView, number: u64) {
-    view.moves.unproven.remove(&number);
-}
-
-/// Returns whether a file that has followed a rename may be written. Without a verdict, the value
-/// that was `found` must continue the `last` one that is known here.
-pub(crate) fn confirm(
-    view: &mut KernelView,
-    number: u64,
-    last: Option<&[u8]>,
-    found: Option<&[u8]>,
-) -> bool {
-    let Some(was_empty) = view.moves.unproven.get(&number).copied() else { return true };
-    let read = view.answers.removed.peek(&number).and_then(|value| value.data.as_deref());
-    let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
-    let is_copy = found.is_some_and(|found| {
-        known.any(|known| found == known || !known.is_empty() && found.starts_with(known))
-    });
-    if is_copy {
-        view.moves.unproven.remove(&number);
-    }
-    is_copy
 }
 
 /// Moves the inodes at a path that late answers have added after the event of their rename.

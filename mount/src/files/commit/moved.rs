@@ -4,7 +4,6 @@ use znodefs::ErrorCode::NoAuth;
 
 use super::Committer;
 use crate::cache::Inode;
-use crate::cache::view::moved::confirm;
 use crate::failure::{Result, Unless};
 use crate::files::open_file::{Commit, Value};
 
@@ -25,7 +24,7 @@ impl Committer {
         self.check_not_replaced(inode.number, &inode.target())?;
         let found = found.map(Value::of);
         let [last, now] = [commit.base(), found.as_ref()].map(|value| Some(&*value?.data));
-        if !confirm(&mut self.cache.lock(), inode.number, last, now) {
+        if !self.cache.lock().proofs().confirm(inode.number, last, now) {
             return Err(inode.target().missing());
         }
         match commit {

@@ -7,7 +7,6 @@ use znodefs::wire::{EventType, Request};
 
 use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
 use super::*;
-use crate::cache::view::moved::keep_verdict;
 use crate::fuse::route::answer_program;
 use crate::options::Behavior;
 use crate::tree::Service;
@@ -26,7 +25,7 @@ async fn move_elsewhere(mount: &Mount, from: &str, to: &str) -> u64 {
     let create = CreateRequest::new(to, data, Acl::open(), CreateMode::Persistent, 0);
     let requests = vec![Request::Create(create), Request::Delete { path: from, version: -1 }];
     filesystem.tree.multi(requests).await.unwrap();
-    keep_verdict(&mut filesystem.cache.lock(), mount.tree.last_zxid(), true);
+    filesystem.cache.lock().proofs().keep_verdict(mount.tree.last_zxid(), true);
     change_elsewhere(mount, filesystem, to, EventType::NodeCreated);
     change_elsewhere(mount, filesystem, from, EventType::NodeDeleted);
     mount.tree.set("/d/other", "the next transaction");

@@ -1,0 +1,62 @@
+//! Whether a transaction that looks like a rename is one. Without a *verdict*, a file that has
+//! followed the transaction may be written only after its value has proved the rename.
+
+use std::collections::BTreeMap;
+
+use znodefs::Zxid;
+
+use crate::cache::value_cache::ValueCache;
+use crate::options::limit::Limit;
+
+/// How many verdicts are kept for events that wait for the reply to a local change.
+const VERDICTS_MAX: Limit = Limit::new(1024, 2);
+
+/// The parts of the view that prove renames.
+pub(crate) struct Proofs<'a> {
+    pub(super) verdicts: &'a mut BTreeMap<Zxid, bool>,
+    pub(super) unproven: &'a mut BTreeMap<u64, bool>,
+    pub(super) removed: &'a ValueCache<u64>,
+}
+
+impl Proofs<'_> {
+    /// Records whether a transaction moves the values of the znodes that it deletes.
+    pub(crate) fn keep_verdict(&mut self, zxid: Zxid, is_rename: bool) {
+        self.verdicts.insert(zxid, is_rename);
+        if self.verdicts.len() > VERDICTS_MAX.get() {
+            self.verdicts.pop_first();
+        }
+    }
+
+    pub(crate) fn is_unproven(&self, number: u64) -> bool {
+        self.unproven.contains_key(&number)
+    }
+
+    pub(crate) fn unproven(&self) -> Vec<u64> {
+        self.unproven.keys().copied().collect()
+    }
+
+    /// Records that a file has no descriptors from before its rename.
+    pub(crate) fn needs_no_proof(&mut self, number: u64) {
+        self.unproven.remove(&number);
+    }
+
+    /// Returns whether a file that has followed a rename may be written. Without a verdict, the value
+    /// that was `found` must continue the `last` one that is known here.
+    pub(crate) fn confirm(
+        &mut self,
+        number: u64,
+        last: Option<&[u8]>,
+        found: Option<&[u8]>,
+    ) -> bool {
+        let Some(was_empty) = self.unproven.get(&number).copied() else { return true };
+        let read = self.removed.peek(&number).and_then(|value| value.data.as_deref());
+        let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
+        let is_copy = found.is_some_and(|found| {
+            known.any(|known| found == known || !known.is_empty() && found.starts_with(known))
+        });
+        if is_copy {
+            self.unproven.remove(&number);
+        }
+        is_copy
+    }
+}
