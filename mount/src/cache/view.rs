@@ -334,8 +334,7 @@ impl KernelView {
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
             self.answers.removed.remove(&inode.number);
-            self.moves.unproven.remove(&inode.number);
-            self.moves.unrepeated.remove(&inode.number);
+            self.moves.forget_inode(inode.number);
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
                 self.announcer.announced.release(&inode.path);

@@ -23,7 +23,8 @@ use super::directories::ListingValidity;
 use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
 use super::lookup::{self, LookupReply, following};
-use crate::cache::view::moved::{LATE_REQUEST, expect_late_requests};
+use crate::cache::Outcome;
+use crate::cache::view::moved::LATE_REQUEST;
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, require};
@@ -133,7 +134,7 @@ impl Arrival<'_> {
         let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
         if !is_current && fs.tree.now() > self.time + LATE_REQUEST / 2 {
             // The request that completes the call must still find the doubt.
-            expect_late_requests(&mut fs.cache.lock(), parent);
+            fs.cache.lock().record(Outcome::ReachedByOldName(parent));
         }
         let is_sound = is_current || self.reached(parent).is_some();
         let record = |found| {

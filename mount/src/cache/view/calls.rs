@@ -35,13 +35,15 @@ pub(crate) enum Outcome<'a> {
     NameTaken(&'a str, Zxid),
     /// The kernel reports an existing file as created, so watchers must also hear of its deletion.
     OpenedAsNew(&'a str),
+    /// A thread may have reached this inode by an old name until now.
+    ReachedByOldName(u64),
     /// Neither this reply nor earlier pending ones may be cached.
     AnsweredFromMemory,
 }
 
 impl KernelView {
     pub(crate) fn record(&mut self, outcome: Outcome<'_>) {
-        let KernelView { inodes, answers, announcer, .. } = self;
+        let KernelView { inodes, answers, announcer, moves, .. } = self;
         match outcome {
             Outcome::Found(number, znode) => {
                 inodes.update(number, znode);
@@ -63,6 +65,7 @@ impl KernelView {
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
+            Outcome::ReachedByOldName(number) => moves.expect_late_requests(number, answers.now),
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }
@@ -144,9 +147,7 @@ impl KernelView {
         }
         self.effects.expire(vec![(to.parent, to.name.into())]);
         // It may be one that has followed a remote rename, and would show another file.
-        let left = self.moves.unexpired.iter().filter(|(_, parent)| *parent == from.parent);
-        let carried: Vec<_> = left.map(|(inode, _)| (*inode, to.parent)).collect();
-        self.moves.unexpired.extend(carried);
+        self.moves.carry_old_names(from.parent, to.parent);
     }
 
     /// Returns the content of a removed file, which is kept until the kernel forgets the inode.

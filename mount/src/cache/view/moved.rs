@@ -13,7 +13,7 @@ use znodefs::{Stat, Zxid, path};
 
 use super::KernelView;
 use super::aliases::{Relayed, relay_to};
-use crate::cache::inode_table::{Knowledge, retired};
+use crate::cache::inode_table::{InodeTable, Knowledge, retired};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
@@ -39,7 +39,7 @@ pub(super) struct Moves {
     /// Those of these renames that have moved directories.
     of_directories: BTreeMap<Zxid, Rename>,
     /// The inodes whose old names the kernel has not expired yet, with the directories of these.
-    pub unexpired: HashSet<(u64, u64)>,
+    unexpired: HashSet<(u64, u64)>,
     /// Files that have moved into directories which a filtered watch may not follow.
     pub unfollowed: Vec<(String, Zxid)>,
     /// The inodes that have lost their names within [`LATE_REQUEST`], and when.
@@ -50,7 +50,43 @@ pub(super) struct Moves {
     pub unproven: BTreeMap<u64, bool>,
     /// The number of renames of each file that the kernel has not repeated. It goes on reporting the
     /// writes of older descriptors under the name that it knows.
-    pub unrepeated: HashMap<u64, usize>,
+    unrepeated: HashMap<u64, usize>,
+}
+
+impl Moves {
+    /// Records that a thread may have reached an inode by an old name until now.
+    pub(super) fn expect_late_requests(&mut self, number: u64, now: Duration) {
+        while self.departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
+        self.departures.push_back((number, now));
+    }
+
+    /// Records that the kernel has expired the old names in a directory.
+    pub(super) fn names_expired(&mut self, directory: u64, now: Duration) {
+        let expired = self.unexpired.extract_if(|(_, left)| *left == directory);
+        for (number, _) in expired.collect::<Vec<_>>() {
+            self.expect_late_requests(number, now);
+        }
+    }
+
+    /// Records that a local rename may have carried an old name into another directory.
+    pub(super) fn carry_old_names(&mut self, from: u64, to: u64) {
+        let left = self.unexpired.iter().filter(|(_, parent)| *parent == from);
+        let carried: Vec<_> = left.map(|(inode, _)| (*inode, to)).collect();
+        self.unexpired.extend(carried);
+    }
+
+    pub(super) fn forget_inode(&mut self, number: u64) {
+        self.unproven.remove(&number);
+        self.unrepeated.remove(&number);
+    }
+
+    fn forget_move(&mut self, rename: &Rename, inodes: &mut InodeTable) {
+        self.of_directories.remove(&rename.zxid);
+        let Some(number) = self.sources.remove(&rename.zxid) else { return };
+        if !self.sources.values().any(|source| *source == number) {
+            inodes.drop_former_name(number);
+        }
+    }
 }
 
 impl KernelView {
@@ -148,7 +184,7 @@ pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
         }
         move_inodes(view, &rename);
         if view.changes().renames().next_back() != Some(&rename) {
-            forget_move(view, &rename);
+            view.moves.forget_move(&rename, &mut view.inodes);
         }
     }
 }
@@ -198,19 +234,12 @@ fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
         view.moves.unexpired.insert((inode.number, inode.parent));
     }
     if inode.is_accessed {
-        expect_late_requests(view, inode.number);
+        view.moves.expect_late_requests(inode.number, view.answers.now);
     }
     view.inodes.depart(inode.number);
     if inode.shape.is_leaf() {
         *view.moves.unrepeated.entry(inode.number).or_default() += 1;
     }
-}
-
-/// Records that a thread may have reached an inode by an old name until now.
-pub(crate) fn expect_late_requests(view: &mut KernelView, number: u64) {
-    let (departures, now) = (&mut view.moves.departures, view.answers.now);
-    while departures.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
-    departures.push_back((number, now));
 }
 
 /// Queues what has happened to a moved file before a filtered watch followed its directory.
@@ -256,18 +285,10 @@ pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>)
     view.accessed(to.parent);
 }
 
-fn forget_move(view: &mut KernelView, rename: &Rename) {
-    view.moves.of_directories.remove(&rename.zxid);
-    let Some(number) = view.moves.sources.remove(&rename.zxid) else { return };
-    if !view.moves.sources.values().any(|source| *source == number) {
-        view.inodes.drop_former_name(number);
-    }
-}
-
 /// Records that a rename was replayed, and ends the inodes that have not followed it.
 pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
     let has_directories = view.moves.of_directories.contains_key(&rename.zxid);
-    forget_move(view, rename);
+    view.moves.forget_move(rename, &mut view.inodes);
     view.inodes.displace_within(&rename.from, rename.zxid);
     view.announcer.announced.release_within(&rename.from);
     view.moved_to(&rename.from);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use znodefs::Zxid;
 
-use super::{KernelView, StatusWatch, moved};
+use super::{KernelView, StatusWatch};
 use crate::events::remote_changes::ReplayBatch;
 
 /// A task of the replayer.
@@ -100,10 +100,7 @@ impl KernelView {
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.effects.expiring.take(directory);
         if names.is_none() {
-            let expired = self.moves.unexpired.extract_if(|(_, left)| *left == directory);
-            for (number, _) in expired.collect::<Vec<_>>() {
-                moved::expect_late_requests(self, number);
-            }
+            self.moves.names_expired(directory, self.answers.now);
         }
         names
     }
