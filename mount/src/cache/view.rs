@@ -4,7 +4,8 @@
 //! kernel must forget at once, and [`KernelView::next_task`] returns work that takes longer.
 //!
 //! It owns all of this state, so one step checks a reply against all reported changes and records
-//! that the kernel knows it.
+//! that the kernel knows it. A job that needs only some parts borrows these, as
+//! [`KernelView::caches`] and [`KernelView::sweeper`] do.
 
 pub(crate) mod absence;
 #[cfg(any(test, feature = "harness"))]
@@ -78,7 +79,8 @@ pub(crate) struct ViewOptions {
 }
 
 /// The state machine of what the kernel knows about the tree. Code outside `cache` only reads
-/// its parts, and reports what has happened: see [`calls`] and [`replays`].
+/// its parts, calls the handlers that borrow them, and reports what has happened: see [`calls`]
+/// and [`replays`].
 pub(crate) struct KernelView {
     pub(super) inodes: InodeTable,
     pub(super) answers: Answers,

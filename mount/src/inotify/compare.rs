@@ -16,7 +16,6 @@ use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
-use crate::cache::view::attributes::closed;
 use crate::cache::view::{attributes, replays};
 use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
@@ -118,16 +117,17 @@ impl Replayer {
     ) -> Result<Vec<(&'a str, Stat)>> {
         let mut others = Vec::new();
         for (directory, stat) in directories {
-            let closed_after = closed::closed_after(&self.cache.lock(), directory);
+            let closed_after = self.cache.lock().closed_directories().closed_after(directory);
             // A hidden znode has an empty stat, and so may one that has no changes.
             if stat == Stat::default()
                 && self.tree.exists(directory, false).await.unless(NoAuth)?.is_none()
             {
-                closed::close_with_entries(&mut self.cache.lock(), directory, reported_up_to);
+                let mut view = self.cache.lock();
+                view.closed_directories().close_with_entries(directory, reported_up_to);
             } else if let Some(up_to) = closed_after.map(|after| after.min(reported_up_to)) {
                 let children = self.compare_names(directory, stat, up_to).await?;
                 self.compare_children(children, up_to).await?;
-                closed::compared(&mut self.cache.lock(), directory);
+                self.cache.lock().closed_directories().compared(directory);
             } else {
                 others.push((directory, stat));
             }

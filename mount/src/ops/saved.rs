@@ -9,7 +9,6 @@ use super::{Filesystem, lock_znode, locking};
 use crate::cache::inode_table::Numbers;
 use crate::cache::inode_table::retired::{self, SavedReplacement};
 use crate::cache::recent::SavedRecent;
-use crate::cache::view::attributes::closed;
 use crate::cache::view::replaced;
 use crate::cache::view::saved::{SavedMoves, SavedView};
 use crate::files::handles::SavedHandles;
@@ -113,13 +112,13 @@ impl SavedFilesystem {
 
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
         let additions = Additions { files: fs.files.save(FileAdditions::of) };
-        let view = fs.cache.lock();
+        let mut view = fs.cache.lock();
         (
             additions,
             SavedMoves::of(&view),
             Format4 {
                 numbers: Numbers(view.inodes()).save(),
-                closed: closed::save(&view),
+                closed: view.closed_directories().save(),
                 replacements: retired::save(view.inodes()),
             },
         )
@@ -133,7 +132,7 @@ impl SavedFilesystem {
         self.view.load(moves, numbers, &mut fs.cache.lock());
         replaced::load(&mut fs.cache.lock(), replacements);
         for (directory, after) in closed {
-            closed::close_with_entries(&mut fs.cache.lock(), &directory, after);
+            fs.cache.lock().closed_directories().close_with_entries(&directory, after);
         }
         if fs.tree.behavior().fresh {
             // The predecessor may have let the kernel cache names.

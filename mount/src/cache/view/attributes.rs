@@ -1,6 +1,6 @@
 //! The events about ACLs and hidden children, which only `znoded` sends, on request.
 
-pub(crate) mod closed;
+mod closed;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,6 +10,7 @@ use znodefs::{Acl, Stat, Zxid, path};
 use super::KernelView;
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::Knowledge;
+use crate::events::announcer::Announcer;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::metadata::Metadata;
 use crate::options::limit::Limit;
@@ -56,6 +57,24 @@ impl AttributeEvents {
 
     fn take_concealed(&mut self, znode: &str) -> Option<Concealed> {
         self.concealed.get_mut(path::parent(znode)?)?.remove(path::name(znode))
+    }
+
+    /// Returns what has happened to a readable znode while the mount could not read it.
+    fn hidden_changes(
+        &mut self,
+        announcer: &Announcer,
+        znode: &str,
+        now: &Stat,
+    ) -> &'static [ZnodeChangeKind] {
+        use ZnodeChangeKind::{Changed, Created, Deleted};
+        let is_new = self.hidden.remove(&now.czxid);
+        match self.take_concealed(znode) {
+            _ if self.has_missed_creation(announcer, znode, now) => &[Created],
+            Some(Concealed { since, .. }) if now.czxid > since => &[Deleted, Created],
+            _ if is_new => &[Created],
+            Some(Concealed { since, .. }) if now.mzxid > since => &[Changed],
+            _ => &[],
+        }
     }
 
     /// Forgets the hidden znodes of a directory that no program can watch.
@@ -115,9 +134,9 @@ pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
         view.inodes.acl_reported(znode, state);
         view.answers.journal.acl_set(znode);
         view.attributes.mirror_change(&change, &mut view.answers);
-        closed::open(view, znode, zxid);
+        view.closed_directories().open(znode, zxid);
     } else {
-        closed::close(view, znode, change.after);
+        view.closed_directories().close(znode, change.after);
         view.answers.journal.deleted(znode);
         view.answers.values.outdate(znode);
         view.answers.mirror.forget(znode);
@@ -142,7 +161,9 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
         None => held.is_some(),
     };
     let described = view.attributes.described.as_ref().map(|state| state.stat);
-    let missed = described.map(|now| hidden_changes(view, znode, &now)).unwrap_or_default();
+    let missed = described
+        .map(|now| view.attributes.hidden_changes(&view.announcer, znode, &now))
+        .unwrap_or_default();
     if !view.is_announcing || !view.concerns(znode) {
         return;
     }
@@ -172,19 +193,6 @@ fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .
         view.announcer.miss(*after);
     }
     view.effects.wake();
-}
-
-/// Returns what has happened to a readable znode while the mount could not read it.
-fn hidden_changes(view: &mut KernelView, znode: &str, now: &Stat) -> &'static [ZnodeChangeKind] {
-    use ZnodeChangeKind::{Changed, Created, Deleted};
-    let is_new = view.attributes.hidden.remove(&now.czxid);
-    match view.attributes.take_concealed(znode) {
-        _ if closed::has_missed_creation(view, znode, now) => &[Created],
-        Some(Concealed { since, .. }) if now.czxid > since => &[Deleted, Created],
-        _ if is_new => &[Created],
-        Some(Concealed { since, .. }) if now.mzxid > since => &[Changed],
-        _ => &[],
-    }
 }
 
 /// Records that a survey has found a znode that the mount may not read.
