@@ -7,9 +7,10 @@ use std::collections::HashMap;
 use fuser::{Errno, FileType};
 use znodefs::Zxid;
 
+use crate::cache::inode_table::InodeTable;
 use crate::cache::view::moved;
 use crate::cache::{Dentry, Inode, KernelView, Outcome, ROOT, ReplayProgress};
-use crate::events::remote_changes::LocalChange;
+use crate::events::remote_changes::{LocalChange, RemoteChanges};
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
 use crate::tree::{Shape, Znode};
@@ -71,8 +72,8 @@ impl Intent {
     }
 
     /// Returns `None` if a local program has changed the name, whose event must remain the last.
-    fn unless_overtaken(self, view: &KernelView) -> Option<Intent> {
-        let local = self.znode().and_then(|znode| view.changes().overtaken_by(znode));
+    fn unless_overtaken(self, changes: &RemoteChanges) -> Option<Intent> {
+        let local = self.znode().and_then(|znode| changes.overtaken_by(znode));
         match self {
             Intent::Late(intent) => (local == Some(LocalChange::Created)).then_some(*intent),
             intent => local.is_none().then_some(intent),
@@ -111,9 +112,9 @@ impl ReplayStep {
 }
 
 /// Returns a name with the number of its directory as intents have it.
-fn as_intended<'a>(view: &KernelView, dentry: Dentry<'a>) -> Dentry<'a> {
+fn as_intended<'a>(inodes: &InodeTable, dentry: Dentry<'a>) -> Dentry<'a> {
     let is_outside = |inode: &Inode| !inode.is_live() && &*inode.name == OUTSIDE_NAME;
-    let parent = view.inodes().get(dentry.parent);
+    let parent = inodes.get(dentry.parent);
     if parent.is_some_and(is_outside) { Dentry { parent: OUTSIDE, ..dentry } } else { dentry }
 }
 
@@ -135,12 +136,12 @@ impl Intents {
     }
 
     fn get(&self, view: &KernelView, Dentry { parent, name }: Dentry) -> Option<Intent> {
-        self.0.get(&(parent, name.into()))?.clone().unless_overtaken(view)
+        self.0.get(&(parent, name.into()))?.clone().unless_overtaken(view.changes())
     }
 
     /// `LOOKUP`: `None` for a name that is about to be created or that the kernel does not know.
     pub(crate) fn lookup(&mut self, view: &mut KernelView, dentry: Dentry) -> Option<Inode> {
-        let intent = self.get(view, as_intended(view, dentry));
+        let intent = self.get(view, as_intended(view.inodes(), dentry));
         if dentry == Dentry::new(ROOT, OUTSIDE_NAME) {
             return Some(view.add_placeholder(dentry, Shape::Directory, "/"));
         }
@@ -201,7 +202,7 @@ impl Intents {
 
     /// `UNLINK` and `RMDIR`. A znode newer than the deleted one stays.
     pub(crate) fn remove(&self, view: &mut KernelView, dentry: Dentry) -> Result<(), Errno> {
-        let dentry = as_intended(view, dentry);
+        let dentry = as_intended(view.inodes(), dentry);
         let meant = match self.get(view, dentry) {
             Some(Intent::Vanish(meant)) => meant,
             Some(Intent::Placeholder { .. } | Intent::Inode(_)) => return Ok(()),
@@ -226,8 +227,8 @@ impl Intents {
         from: Dentry,
         to: Dentry,
     ) -> Result<(), Errno> {
-        let from = as_intended(view, from);
-        let to = as_intended(view, to);
+        let from = as_intended(view.inodes(), from);
+        let to = as_intended(view.inodes(), to);
         let rename = match self.get(view, to) {
             Some(Intent::Arrive(rename)) => rename,
             Some(Intent::Vacant) => return Ok(()),

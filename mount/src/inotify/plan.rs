@@ -7,10 +7,10 @@ use znodefs::{Zxid, path};
 use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Course, State, Step, Target, decide};
-use crate::cache::inode_table::retired;
+use crate::cache::inode_table::{InodeTable, retired};
 use crate::cache::view::aliases::{Relayed, aliases};
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
-use crate::events::announced::AnnouncedKind;
+use crate::events::announced::{Announced, AnnouncedKind};
 use crate::events::remote_changes::LocalChange;
 use crate::events::rename_detector::Rename;
 use crate::kernel::{ReplayAction, ReplayCommand};
@@ -79,12 +79,12 @@ fn places(view: &KernelView, znode: &str) -> Vec<Place> {
 
 /// Returns the steps that update the kernel after a change of a znode.
 pub(super) fn change(view: &KernelView, case: &Case<'_>) -> Vec<ReplayStep> {
-    as_reported(view, case, closed_change(view, case))
+    as_reported(view.announced(), case, closed_change(view, case))
 }
 
 /// Leaves out the close of a file that its writer still has open.
-fn as_reported(view: &KernelView, case: &Case<'_>, steps: Vec<ReplayStep>) -> Vec<ReplayStep> {
-    match case.omits_close(view.announced()) {
+fn as_reported(announced: &Announced, case: &Case<'_>, steps: Vec<ReplayStep>) -> Vec<ReplayStep> {
+    match case.omits_close(announced) {
         true => steps.into_iter().flat_map(without_close).collect(),
         false => steps,
     }
@@ -173,7 +173,7 @@ fn name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<ReplayS
             }
             Step::Move | Step::Refresh => None,
             Step::Remove | Step::Hide => {
-                Some(place.remove(case, old_shape(view, znode, held), held, step))
+                Some(place.remove(case, old_shape(view.announced(), znode, held), held, step))
             }
         });
     }
@@ -192,7 +192,7 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
         .or(held.filter(|held| view.transit().is_moving(held)))
         .filter(|it| it.shape.is_leaf());
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
-    let old = old_shape(view, znode, held);
+    let old = old_shape(view.announced(), znode, held);
     let placeholder = |shape, appears| Intent::Placeholder { shape, path: znode.into(), appears };
     let command = |&step: &Step| match (step, held) {
         (Step::Create, _) => {
@@ -228,7 +228,7 @@ pub(super) fn late_step(view: &KernelView, case: &Case<'_>, appears: bool) -> Ve
         && !(appears && case.later.is_suffixed);
     let step = |place: Place| {
         let held = view.inodes().find(place.parent, &place.name);
-        let (shape, path) = (old_shape(view, case.znode, held), case.znode.into());
+        let (shape, path) = (old_shape(view.announced(), case.znode, held), case.znode.into());
         let intent = match held.filter(|_| appears) {
             Some(held) => Intent::Appear { shape, path, znode: held.znode.clone() },
             None => Intent::Placeholder { shape, path, appears },
@@ -244,8 +244,8 @@ pub(super) fn late_step(view: &KernelView, case: &Case<'_>, appears: bool) -> Ve
 }
 
 /// Returns the type under which programs know a name.
-fn old_shape(view: &KernelView, znode: &str, held: Option<&Inode>) -> Shape {
-    let announced = view.announced().child(znode).unwrap_or_default();
+fn old_shape(announced: &Announced, znode: &str, held: Option<&Inode>) -> Shape {
+    let announced = announced.child(znode).unwrap_or_default();
     held.map_or(announced.kind.shape(), |held| held.shape)
 }
 
@@ -327,11 +327,15 @@ pub(super) fn rename(
 }
 
 /// Returns the steps of [`Step::Refresh`], for the files at a rename's target other than its source.
-pub(super) fn refresh(view: &KernelView, rename: &Rename, source: Option<u64>) -> Vec<ReplayStep> {
+pub(super) fn refresh(
+    inodes: &InodeTable,
+    rename: &Rename,
+    source: Option<u64>,
+) -> Vec<ReplayStep> {
     let is_replaced = |it: &&Inode| {
         it.is_accessed && it.is_replaced_since(rename.zxid) && Some(it.number) != source
     };
-    retired::linked_at(view.inodes(), &rename.to).filter(is_replaced).map(modify_unnamed).collect()
+    retired::linked_at(inodes, &rename.to).filter(is_replaced).map(modify_unnamed).collect()
 }
 
 /// Returns the step that reports a new value to the watchers of a file, but not of its directory.
@@ -368,7 +372,8 @@ pub(super) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplaySt
         case.remote.was_there && case.remote.zxid.is_some_and(|it| alias.is_replaced_since(it))
     };
     let is_due = |alias: &&Inode| !alias.shape.is_directory() && (is_set || is_replaced(alias));
-    as_reported(view, case, aliases(view, case.znode).filter(is_due).map(modify_unnamed).collect())
+    let steps = aliases(view, case.znode).filter(is_due).map(modify_unnamed).collect();
+    as_reported(view.announced(), case, steps)
 }
 
 /// Returns the step that reports a change to the watchers of an alias, but not of its directory.

@@ -213,7 +213,9 @@ pub(crate) async fn opendir(
 ) -> Result<(u64, ListingValidity)> {
     let open = async {
         let inode = fs.cache.inode(number)?;
-        if !fs.tree.is_connected() && !lookup::has_seen_more(fs, &fs.cache.lock(), &inode) {
+        if !fs.tree.is_connected()
+            && !lookup::has_seen_more(fs, fs.cache.lock().announced(), &inode)
+        {
             // The known state must not answer a getattr after the reconnection.
             fs.cache.lock().record(Outcome::AnsweredFromMemory);
         } else if fs.cache.lock().may_be_deleted(&inode.path) {

@@ -18,6 +18,7 @@ use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
+use crate::events::announced::Announced;
 use crate::failure::{Result, Unless, require};
 use crate::metadata::{Metadata, natural_time};
 use crate::naming::{self, FileName};
@@ -112,7 +113,7 @@ fn last_known(
                 }
                 _ => return None,
             };
-            let is_usable = !has_seen_more(fs, view, directory) && !fs.tree.is_stale();
+            let is_usable = !has_seen_more(fs, view.announced(), directory) && !fs.tree.is_stale();
             let znode =
                 view.answers().last_known(&path).filter(|it| is_usable && !it.is_abandoned())?;
             (shape.unwrap_or_else(|| znode.shape(None)), path, znode)
@@ -132,14 +133,14 @@ fn may_use(fs: &Filesystem, view: &KernelView, memory: Memory, inode: &Inode) ->
     let is_passable = memory == Memory::Last
         && inode.shape.is_directory()
         && view.changes().deletions(&inode.path).next().is_none();
-    (is_passable || !inode.is_outdated()) && !has_seen_more(fs, view, inode) && !fs.tree.is_stale()
+    (is_passable || !inode.is_outdated())
+        && !has_seen_more(fs, view.announced(), inode)
+        && !fs.tree.is_stale()
 }
 
 /// Returns whether programs may have seen, between two outages, changes of an inode without events.
-pub(super) fn has_seen_more(fs: &Filesystem, view: &KernelView, inode: &Inode) -> bool {
-    view.announced()
-        .missed_of(&inode.path)
-        .is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
+pub(super) fn has_seen_more(fs: &Filesystem, announced: &Announced, inode: &Inode) -> bool {
+    announced.missed_of(&inode.path).is_some_and(|up_to| up_to < fs.tree.service().last_zxid())
 }
 
 async fn request_entry(

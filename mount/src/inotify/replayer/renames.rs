@@ -119,7 +119,7 @@ impl Replayer {
             for number in older.map(|inode| inode.number).collect::<Vec<_>>() {
                 view.record(Outcome::Found(number, target.now.cloned()));
             }
-            plan::refresh(view, rename, moved)
+            plan::refresh(view.inodes(), rename, moved)
         };
         for step in &steps {
             self.execute_patiently(kernel, step).await;
