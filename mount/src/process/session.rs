@@ -19,9 +19,22 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) const UNREADABLE_ROOT: &str = "cannot read the root znode";
 
+#[derive(Clone)]
 struct MountSink {
     outside: RootEvents,
     events: Arc<EventStream>,
+}
+
+impl MountSink {
+    fn new(servers: &ConnectString, events: Arc<EventStream>) -> MountSink {
+        let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
+        MountSink { outside, events }
+    }
+
+    /// Returns the service of the client that delivers to this sink.
+    fn into_service(self, client: Client) -> ClientService {
+        ClientService::new(client, self.outside, self.events)
+    }
 }
 
 impl Sink for MountSink {
@@ -62,12 +75,11 @@ pub(crate) async fn open(
     plan: &MountPlan,
     events: Arc<EventStream>,
 ) -> Result<ClientService> {
-    let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
-    let sink = MountSink { outside: outside.clone(), events: events.clone() };
+    let sink = MountSink::new(servers, events);
     let mut options = client_options(plan);
     // The caller ends that wait.
     options.connect_timeout.take_if(|_| plan.invocation.options.early);
-    let client = Client::connect_with_sink(servers, options, sink).await?;
+    let client = Client::connect_with_sink(servers, options, sink.clone()).await?;
     // Markers tell the outcome of a write whose reply is lost.
     client.abandon_writes_on_slow_servers();
     if let Err(error) = check_root(&client, servers).await {
@@ -75,7 +87,7 @@ pub(crate) async fn open(
         let _ = client.close().await;
         return Err(error);
     }
-    Ok(ClientService::new(client, outside, events))
+    Ok(sink.into_service(client))
 }
 
 /// Like [`open`], but returns at once. [`first_connection`] makes the checks.
@@ -84,13 +96,12 @@ pub(super) fn open_later(
     plan: &MountPlan,
     events: Arc<EventStream>,
 ) -> Result<ClientService> {
-    let outside = RootEvents::new(servers.chroot.as_deref().unwrap_or_default());
-    let sink = MountSink { outside: outside.clone(), events: events.clone() };
+    let sink = MountSink::new(servers, events);
     let options = client_options(plan);
     let ticket = SessionTicket::without_session(options.session_timeout);
-    let client = Client::resume(servers, options, &ticket, &[], sink)?;
+    let client = Client::resume(servers, options, &ticket, &[], sink.clone())?;
     client.abandon_writes_on_slow_servers();
-    Ok(ClientService::new(client, outside, events))
+    Ok(sink.into_service(client))
 }
 
 /// Waits for a server, and watches the tree. Fails for the reasons for which a start would.
