@@ -260,9 +260,8 @@ impl Committer {
                     drop(self.renaming.write().await);
                     let mut view = self.cache.lock();
                     move_late_inodes(&mut view, &inode.path);
-                    if view.inodes().get(file.inode).is_none_or(|now| {
-                        now.path == inode.path && now.czxid() == inode.czxid() && now.is_live()
-                    }) {
+                    let is_same = |now: &Inode| now.is_in_place_of(&inode) && now.is_live();
+                    if view.inodes().get(file.inode).is_none_or(is_same) {
                         view.record(Outcome::Found(file.inode, None));
                         if !view.inodes().get(file.inode).is_some_and(|now| file.outlives(now)) {
                             break gone(&inode.path);
