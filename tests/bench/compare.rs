@@ -14,6 +14,7 @@ mod results;
 mod system;
 mod workload;
 
+use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,8 @@ pub struct Settings {
     pub has_tls: bool,
     /// The time that is added to each sync of all servers.
     pub sync_delay_ms: u64,
+    /// `snapCount` of all servers. With the default, single writers meet no snapshot or new log.
+    pub snap_count: u32,
 }
 
 const SHORT: Settings = Settings {
@@ -57,6 +60,7 @@ const SHORT: Settings = Settings {
     failure_interval: Duration::from_secs(4),
     has_tls: false,
     sync_delay_ms: 0,
+    snap_count: 100_000,
 };
 
 struct Arguments {
@@ -89,6 +93,11 @@ fn arguments() -> Result<Arguments> {
                 settings.sync_delay_ms =
                     value()?.parse().context("--sync-delay takes milliseconds")?
             }
+            "--snap-count" => settings.snap_count = value()?.parse().context("--snap-count")?,
+            "--seconds" => {
+                let seconds: NonZeroU64 = value()?.parse().context("--seconds")?;
+                settings.duration = Duration::from_secs(seconds.get());
+            }
             "--tls" => settings.has_tls = true,
             "--update-docs" => update_docs = true,
             other if other.starts_with("--jars=") => jars = Some(other["--jars=".len()..].into()),
@@ -111,7 +120,7 @@ pub fn run() -> Result<()> {
     if let Some(disks) = &disks {
         disks.slow_down_all(Duration::from_millis(settings.sync_delay_ms));
     }
-    let mut systems = System::start_all(jars, settings.znodes, tls, disks.as_ref());
+    let mut systems = System::start_all(jars, &settings, tls, disks.as_ref());
     for system in &mut systems {
         results.add_system(system);
         measurements::warm_up(&runtime, system)?;

@@ -198,9 +198,10 @@ impl Results {
         );
         let _ = writeln!(
             text,
-            "- {} rounds of {:.0} s for each throughput, the systems in turn",
+            "- {} rounds of {:.0} s for each throughput, the systems in turn; `snapCount` is {}",
             settings.rounds,
-            settings.duration.as_secs_f64()
+            settings.duration.as_secs_f64(),
+            settings.snap_count
         );
         text
     }

@@ -7,6 +7,7 @@ use znodefs_tests::server::four_letter_word_to;
 use znodefs_tests::zookeeper::{DEBIAN_JARS, Java};
 use znodefs_tests::{Ensemble, SlowDisks};
 
+use crate::compare::Settings;
 use crate::tls::Certificates;
 
 /// Both have the same limits for clients, all of which come from one address.
@@ -25,12 +26,13 @@ impl System {
     /// Starts `znoded`, Debian's ZooKeeper, and the ZooKeeper in `jars`.
     pub fn start_all(
         jars: Option<String>,
-        znodes: usize,
+        &Settings { znodes, snap_count, .. }: &Settings,
         tls: Option<Rc<Certificates>>,
         disks: Option<&SlowDisks>,
     ) -> Vec<System> {
         // The default of the timeout, which `syncLimit` alone would turn off.
         let mut settings = format!("{SETTINGS}maxSessionsPerAddress=0\nquorum.peerTimeout=1000\n");
+        settings += &format!("snapCount={snap_count}\n");
         settings.extend(tls.iter().map(|tls| tls.settings()));
         let ensemble = Box::new(match disks {
             Some(disks) => disks.start_ensemble(3, &settings),
@@ -43,7 +45,7 @@ impl System {
             let heap_mib = 1024.max(znodes * 4 / 1024);
             let options = vec![format!("-Xms{heap_mib}m"), format!("-Xmx{heap_mib}m")];
             let mut java = Java { jars, options, preload: disks.map(SlowDisks::library) };
-            let mut settings = String::from("maxClientCnxns=0\n");
+            let mut settings = format!("maxClientCnxns=0\nsnapCount={snap_count}\n");
             settings.extend(tls.iter().map(|tls| tls.zookeeper_settings(&mut java)));
             let ensemble = Box::new(ZooKeeperEnsemble::start_with(&settings, java));
             let version = version(&ensemble.connect_string());
