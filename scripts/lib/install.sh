@@ -15,6 +15,13 @@ run() {
 # features, and every library would compile once more.
 build_for_tests() { cargo build --workspace --locked --bins "$@"; }
 
+# test_program NAME: builds a program of end-to-end tests, and prints its path.
+test_program() {
+    local built
+    built=$(cargo test --workspace --locked --color never --no-run --test "$1" 2>&1) || fail "$built"
+    sed -n 's/^ *Executable .*(\(.*\))$/\1/p' <<<"$built"
+}
+
 # Makes later debug builds optimize the programs a little, which pays off in long runs.
 optimize() { export CARGO_PROFILE_DEV_OPT_LEVEL=1 RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/unoptimized-tests; }
 
