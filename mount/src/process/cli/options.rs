@@ -178,7 +178,7 @@ fn refused_or_unknown(name: &str, written: &str) -> OptionError {
     match name {
         "remount" => OptionError::Refused {
             name: "remount",
-            reason: "unmount it and mount it again with the new options",
+            reason: "change options with --take-over, or unmount it and mount it again",
         },
         "bind" | "rbind" | "move" => {
             OptionError::Refused { name: "bind", reason: "use mount --bind on an existing mount" }
