@@ -44,6 +44,7 @@ accepted! {
     EarlyDeleteSelf | "events.md" | "IN_DELETE_SELF does not wait for programs on other machines to close the file."
     ReplacedWatch | "events.md" | "survives: it gets IN_MODIFY and IN_CLOSE_WRITE"
     ReplacedType | "events.md" | "reports IN_DELETE for the target first"
+    ReplacedDirectory | "events.md" | "A watch on a replaced directory gets no IN_ATTRIB before its IN_DELETE_SELF."
     MovedTimes | "events.md" | "IN_ATTRIB follows IN_MOVED_TO if the rename stores the file's times"
     EarlyClose | "events.md" | "causes IN_CLOSE_WRITE each time"
     TouchWrites | "writing.md" | "`touch` writes the same data again, so it notifies watchers"

@@ -82,6 +82,12 @@ impl Watcher {
                 [&reference.before[&old], &reference.tree[&new]].map(|it| it.1.file_type());
             old != new || old.is_dir()
         });
+        let is_replaced_directory = reference
+            .replaced()
+            .is_some_and(|(old, _)| old == self.inode && reference.before[&old].1.is_dir());
+        // Either side may still wait for a program that uses the directory.
+        let only_ends =
+            without(found, "DELETE_SELF").is_empty() && (has("DELETE_SELF") || lacks("ATTRIB"));
         Some(match () {
             // tmpfs also waits for the programs of the other hosts to close the file.
             () if self.has_ended && adds("DELETE_SELF") => Accepted::EarlyDeleteSelf,
@@ -89,6 +95,7 @@ impl Watcher {
             () if self.has_ended && step.is("rename") && has("CLOSE_WRITE") => {
                 Accepted::ReplacedWatch
             }
+            () if is_replaced_directory && only_ends => Accepted::ReplacedDirectory,
             () if step.is("fwrite truncate") && adds("CLOSE_WRITE") => Accepted::EarlyClose,
             () if deletes_target && adds("DELETE") => Accepted::ReplacedType,
             () if reference.replaced().is_some() && adds("ATTRIB") => Accepted::MovedTimes,

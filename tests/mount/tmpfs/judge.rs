@@ -94,18 +94,26 @@ impl Case<'_> {
         let is_own_value = step.is("fread mapped")
             && self.expected.is_ok()
             && found.as_ref().is_ok_and(|it| reference.is_from(starts[0], &it.text));
-        let differs_in = |field| match (self.expected, found) {
+        let differs_in = |names: &[&str]| match (self.expected, found) {
             (Ok(wanted), Ok(got)) if step.is("stat lstat fstat") => {
                 let mut fields = wanted.text.split(' ').zip(got.text.split(' '));
+                let may_differ = |field: &str| names.iter().any(|name| field.starts_with(name));
                 wanted.text != got.text
-                    && fields.all(|(one, other)| one == other || one.starts_with(field))
+                    && fields.all(|(one, other)| one == other || may_differ(one))
             }
             _ => false,
         };
         Some(match found {
             Ok(_) if was_missed && is_removed => Accepted::MissedReplacement,
-            Ok(_) if is_removed && differs_in("links") => Accepted::ReplacedLink,
-            Ok(_) if self.is_open && differs_in("size") => Accepted::OwnLength,
+            Ok(_) if is_removed && differs_in(&["links"]) => Accepted::ReplacedLink,
+            Ok(_) if self.is_open && differs_in(&["size"]) => Accepted::OwnLength,
+            Ok(_)
+                if is_removed
+                    && reference.was_rewritten(starts[0])
+                    && differs_in(&["size", "links"]) =>
+            {
+                Accepted::RemovedContent
+            }
             Err(ESTALE | ENOENT) if was_missed => Accepted::MissedRename,
             Ok(_) if was_missed && step.is_read() => Accepted::MissedRename,
             Err(ESTALE) if is_removed && step.is("fwrite fchmod") => Accepted::RemovedDescriptor,
