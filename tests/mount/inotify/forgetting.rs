@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use nix::mount::MsFlags;
 use znodefs_tests::{Mount, Shell, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_both_servers, on_steady_znoded};
@@ -44,10 +45,31 @@ fn an_idle_watch_follows_the_rename_of_a_forgotten_directory(mounts: &mut TwoMou
     }
 }
 
+fn a_directory_that_is_forgotten_during_its_replay_is_still_renamed(mounts: &mut TwoMounts) {
+    const COUNT: usize = 100;
+    mounts.there.sh(&format!("mkdir $(seq {COUNT})")).ok();
+    mounts.here.sh("sync .").ok();
+    let watching = Inotifywait::without_subdirectories(&mounts.here);
+    for number in 1..=COUNT {
+        let [from, to] = [format!("{number}"), format!("{number}.new")];
+        let held = std::fs::File::open(mounts.here.join(&from)).unwrap();
+        std::fs::rename(mounts.there.join(&from), mounts.there.join(&to)).unwrap();
+        drop(held);
+        let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT);
+        for _ in 0..20 {
+            nix::mount::mount(none, &*mounts.here, none, flags, none).unwrap();
+        }
+        watching.wait_for(&format!("MOVED_TO,ISDIR {to}"));
+    }
+}
+
 on_both_servers![idle_watches_outlast_the_directories_above_them];
 
 mod renames {
     use super::*;
 
-    on_steady_znoded![an_idle_watch_follows_the_rename_of_a_forgotten_directory];
+    on_steady_znoded![
+        a_directory_that_is_forgotten_during_its_replay_is_still_renamed,
+        an_idle_watch_follows_the_rename_of_a_forgotten_directory
+    ];
 }

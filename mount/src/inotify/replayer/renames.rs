@@ -19,8 +19,8 @@ use crate::inotify::policy::{Step, decide};
 use crate::kernel::{Kernel, ReplayError};
 use crate::options::limit::Limit;
 
-/// How often the rename of a file is planned. A program that looks up the old name meanwhile makes
-/// the kernel forget the inode that the plan names.
+/// How often a rename is planned. A sweep or a lookup of the old name meanwhile makes the kernel
+/// forget the inode that the plan names.
 const PLANS_MAX: Limit = Limit::new(4, 2);
 
 /// Directories that stay in the inode table until this is dropped. No program uses the target of a
@@ -74,10 +74,14 @@ impl Replayer {
             let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
             let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
             let steps = decide(plan.state);
-            if !steps.contains(&Step::Move) || self.rename(kernel, rename, &source, &plan).await {
+            if !steps.contains(&Step::Move) {
                 break (steps, moved);
             }
-            if plan.shape.is_directory() || plans.next().is_none() {
+            let Err(error) = self.rename(kernel, rename, &source, &plan).await else {
+                break (steps, moved);
+            };
+            let is_forgotten = error == ReplayError::Refused(Errno::ENOENT);
+            if plan.shape.is_directory() && !is_forgotten || plans.next().is_none() {
                 break (decide(plan.state.refused()), moved);
             }
         };
@@ -126,14 +130,14 @@ impl Replayer {
         }
     }
 
-    /// Executes [`Step::Move`], and returns whether the kernel has reported it.
+    /// Executes [`Step::Move`]. Succeeds if the kernel has reported it.
     async fn rename(
         &self,
         kernel: &dyn Kernel,
         rename: &Rename,
         source: &Case<'_>,
         plan: &RenamePlan,
-    ) -> bool {
+    ) -> std::result::Result<(), ReplayError> {
         let mut result = Err(ReplayError::Lost);
         for attempt in 0..ATTEMPTS_MAX.get() {
             // The helper must be told that the target is absent, and the source must not be cached
@@ -159,7 +163,7 @@ impl Replayer {
                 view.advance(ReplayProgress::ReplayedPast(&rename.to, &created, Some(plan.shape)));
             }
         }
-        result.is_ok()
+        result
     }
 
     /// Looks up a directory and those above it as a program would, as far as they exist.
