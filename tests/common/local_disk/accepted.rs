@@ -35,6 +35,7 @@ accepted! {
     MissedReplacement | "guarantees.md" | "on a mount that has missed the rename, as in an outage"
     RemovedDescriptor | "guarantees.md" | "The data of a descriptor goes to its own file, or the write fails with ESTALE."
     RemovedContent | "files.md" | "Its file shows what was last read here"
+    RemovedMode | "files.md" | "A removed file keeps its mode, owner and times"
     ReplacedLink | "writing.md" | "The old file keeps a link count of 1"
     ReplacedNumber | "files.md" | "Mounts can then show different numbers."
     UnseenNumber | "files.md" | "or one on which no program has accessed the file or its new directory"

@@ -91,6 +91,7 @@ impl Case<'_> {
         let Case { step, starts, reference, .. } = self;
         let was_missed = starts.iter().any(|it| reference.missed[step.host].contains(it));
         let is_removed = starts.iter().any(|it| reference.path(*it).is_none());
+        let is_changed_late = starts.iter().any(|it| reference.changed_late.contains(it));
         let is_own_value = step.is("fread mapped")
             && self.expected.is_ok()
             && found.as_ref().is_ok_and(|it| reference.is_from(starts[0], &it.text));
@@ -106,6 +107,7 @@ impl Case<'_> {
         Some(match found {
             Ok(_) if was_missed && is_removed => Accepted::MissedReplacement,
             Ok(_) if is_removed && differs_in(&["links"]) => Accepted::ReplacedLink,
+            Ok(_) if is_changed_late && differs_in(&["mode", "owner"]) => Accepted::RemovedMode,
             Ok(_) if self.is_open && differs_in(&["size"]) => Accepted::OwnLength,
             Ok(_)
                 if is_removed

@@ -217,7 +217,7 @@ fn describe(found: FileStat) -> io::Result<Output> {
     let FileStat { st_mode, st_uid, st_gid, .. } = found;
     let size = if st_mode & libc::S_IFMT == libc::S_IFDIR { 0 } else { found.st_size };
     let links = found.st_nlink.min(1);
-    let text = format!("{st_mode:o} {st_uid}:{st_gid} size={size} links={links}");
+    let text = format!("mode={st_mode:o} owner={st_uid}:{st_gid} size={size} links={links}");
     Ok(Output { text, inodes: vec![found.st_ino] })
 }
 

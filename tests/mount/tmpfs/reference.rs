@@ -26,6 +26,8 @@ pub struct Reference {
     pub replacements: BTreeSet<u64>,
     /// The inodes that were renamed into another directory.
     pub relocated: BTreeSet<u64>,
+    /// The inodes that have got a mode or an owner after their removal.
+    pub changed_late: BTreeSet<u64>,
     /// For each host, the inodes that were renamed or removed during its outages.
     pub missed: [BTreeSet<u64>; HOSTS],
 }

@@ -126,6 +126,11 @@ impl Run<'_> {
             let line = step.arguments.get(1).cloned().unwrap_or_default();
             self.reference.lines.entry(inode).or_default().insert(line);
         }
+        if step.is("fchmod chmod chown") && expected.is_ok() {
+            let inode = step.paths().find_map(|path| on_tmpfs.inode(path));
+            let removed = inode.filter(|inode| self.reference.path(*inode).is_none());
+            self.reference.changed_late.extend(removed);
+        }
         let held = SLOTS.map(|slot| on_tmpfs.inode((Start::Descriptor(slot), "")));
         let is_open = expected.iter().flat_map(|it| &it.inodes).any(|it| held.contains(&Some(*it)));
         let case = Case {
