@@ -49,6 +49,7 @@ accepted! {
     MovedTimes | "events.md" | "IN_ATTRIB follows IN_MOVED_TO if the rename stores the file's times"
     EarlyClose | "events.md" | "causes IN_CLOSE_WRITE each time"
     TouchWrites | "writing.md" | "`touch` writes the same data again, so it notifies watchers"
+    DroppedName | "events.md" | "A watch with this flag can miss the writes and the close of a local descriptor"
     NoChangeNoEvent | "events.md" | "A call that changes nothing has no event on other machines"
 }
 

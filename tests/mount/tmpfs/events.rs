@@ -17,18 +17,28 @@ pub struct Watcher {
     inode: u64,
     on_tmpfs: Watch,
     on_mount: Watch,
+    /// On the mount too, but without `IN_EXCL_UNLINK`.
+    plain: Watch,
     /// Whether its file is gone.
     pub has_ended: bool,
 }
 
 impl Watcher {
-    pub fn new(host: usize, inode: u64, on_tmpfs: Watch, on_mount: Watch) -> Watcher {
-        Watcher { host, inode, on_tmpfs, on_mount, has_ended: false }
+    pub fn new(host: usize, inode: u64, [on_tmpfs, on_mount, plain]: [Watch; 3]) -> Watcher {
+        Watcher { host, inode, on_tmpfs, on_mount, plain, has_ended: false }
     }
 
     pub fn compare(&mut self, step: &Step, reference: &Reference) -> Result<(), String> {
         self.has_ended = reference.path(self.inode).is_none();
-        self.wait(|expected, found| self.excuse(step, reference, expected, found))
+        let plain = self.plain.take();
+        self.wait(|expected, found| {
+            let is_of_writes = |it: &&Event| ["MODIFY", "CLOSE_WRITE"].contains(&it.0);
+            let lacks_writes = expected.iter().filter(|it| !is_of_writes(it)).eq(found);
+            if step.host == self.host && lacks_writes && plain.ends_with(expected) {
+                return Some(Accepted::DroppedName);
+            }
+            self.excuse(step, reference, expected, found)
+        })
     }
 
     /// Each name that was written or has appeared, and is still there, needs an event.
@@ -59,6 +69,7 @@ impl Watcher {
                 excuse(&expected, &found).map(Accepted::count)
             }
         });
+        self.plain.take();
         let host = self.host;
         explained.ok_or_else(|| format!("tmpfs reports {expected:?}, host {host} {found:?}"))
     }

@@ -66,12 +66,12 @@ pub type Event = (&'static str, String);
 pub struct Watch(File);
 
 impl Watch {
-    pub fn of(path: &Path) -> io::Result<Watch> {
+    pub fn of(path: &Path, flags: u32) -> io::Result<Watch> {
         // SAFETY: the call takes no pointer.
         let raw = unsafe { libc::inotify_init1(libc::IN_NONBLOCK | libc::IN_CLOEXEC) };
         // SAFETY: the descriptor is new.
         let watch = Watch(unsafe { File::from_raw_fd(Errno::result(raw).expect("an instance")) });
-        let mask = KINDS.iter().fold(libc::IN_EXCL_UNLINK, |mask, (bit, _)| mask | bit);
+        let mask = KINDS.iter().fold(flags, |mask, (bit, _)| mask | bit);
         Errno::result(path.with_nix_path(|path| {
             // SAFETY: the path ends with a null byte.
             unsafe { libc::inotify_add_watch(raw, path.as_ptr(), mask) }

@@ -100,5 +100,6 @@ fn calls_that_once_differed_have_the_results_of_tmpfs() {
             play(&mut fleet, |run| steps.lines().try_for_each(|line| run.step(&Step::parse(line))));
         failed += failure.inspect(|failure| failure.print(title)).iter().count();
     }
+    eprint!("{}", Accepted::take_counts());
     assert_eq!(failed, 0, "sequences differ from tmpfs");
 }

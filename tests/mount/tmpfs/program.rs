@@ -74,9 +74,9 @@ impl Program {
         self.ask(move |state| Some(stat::stat(&state.whole((start, &rest)).ok()?).ok()?.st_ino))
     }
 
-    pub fn watch(&self, path: &str) -> Option<Watch> {
+    pub fn watch(&self, path: &str, flags: u32) -> Option<Watch> {
         let path = path.to_string();
-        self.ask(move |state| Watch::of(&state.whole(split(&path)).ok()?).ok())
+        self.ask(move |state| Watch::of(&state.whole(split(&path)).ok()?, flags).ok())
     }
 }
 

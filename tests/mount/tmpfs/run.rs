@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use libc::IN_EXCL_UNLINK;
 use tempfile::TempDir;
 use znodefs_tests::local_disk::Accepted;
 
@@ -111,9 +112,10 @@ impl Run<'_> {
         let Twins { on_tmpfs, on_mount, watchers } = self.twins[step.host].as_mut().expect("twins");
         let inode = step.paths().find_map(|path| on_tmpfs.inode(path));
         let inode = inode.filter(|inode| self.reference.path(*inode).is_some());
-        let watches = [on_tmpfs, on_mount].map(|program| program.watch(&step.arguments[0]));
-        if let (Some(inode), [Some(on_tmpfs), Some(on_mount)]) = (inode, watches) {
-            watchers.push(Watcher::new(step.host, inode, on_tmpfs, on_mount));
+        let watches = [(&*on_tmpfs, IN_EXCL_UNLINK), (on_mount, IN_EXCL_UNLINK), (on_mount, 0)]
+            .map(|(program, flags)| program.watch(&step.arguments[0], flags));
+        if let (Some(inode), [Some(on_tmpfs), Some(on_mount), Some(plain)]) = (inode, watches) {
+            watchers.push(Watcher::new(step.host, inode, [on_tmpfs, on_mount, plain]));
         }
     }
 
