@@ -109,7 +109,7 @@ impl Replayer {
         self.compare_children(due, reported_up_to).await
     }
 
-    /// Deals with the directories that are or were [`closed`], and returns the others.
+    /// Deals with the directories that are or were closed, and returns the others.
     async fn compare_closed<'a>(
         &self,
         directories: Vec<(&'a str, Stat)>,
