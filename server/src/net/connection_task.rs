@@ -88,7 +88,8 @@ pub(super) async fn serve(
     drop(registered);
     log_ending(&task.client, &ending);
     if matches!(ending, Ok(()) | Err(CloseReason::ByReplica | CloseReason::Tls(_))) {
-        let mut lingering = std::pin::pin!(linger(task.stream));
+        // Otherwise its buffer would be a part of each connection's task.
+        let mut lingering = Box::pin(linger(task.stream));
         let stops = connection.outbox().is_finishing();
         if !stops || tokio::time::timeout(LINGER_AT_STOP, &mut lingering).await.is_err() {
             drop(sending);
