@@ -18,7 +18,6 @@ pub fn wait_until_gone(server: &dyn Server, znode: &str) {
     wait_until(&format!("{znode} is gone"), SOON, || client.stat(znode).is_none());
 }
 
-#[track_caller]
 /// Returns a mount whose scripts have `znode`.
 pub fn mount(server: &dyn Server) -> Mount {
     let programs = binary("znode").parent().expect("a directory").display().to_string();
