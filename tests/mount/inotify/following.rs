@@ -171,6 +171,17 @@ fn a_mount_that_lags_reports_the_whole_way(mounts: &mut TwoMounts) {
     resident.wait_until_in(&mounts.here, "near/b/sub");
 }
 
+/// A filtered watch does not report the removal, so the file seems to move with its directory.
+fn a_file_that_was_removed_unseen_does_not_move_on(mounts: &mut TwoMounts) {
+    mounts.there.sh("mkdir far; echo 1 > f").ok();
+    let file = watch_itself(&mounts.here, "f");
+    mounts.here.process().signal(Signal::SIGSTOP);
+    let ran = mounts.there.sh("mv f far; rm far/f; mv far near");
+    mounts.here.process().signal(Signal::SIGCONT);
+    ran.ok();
+    file.wait_for("DELETE_SELF");
+}
+
 fn a_working_directory_moves_into_an_unknown_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p jobs/7 done/today; echo value > jobs/7/f").ok();
     let mut resident = Resident::of(&mounts.here, "jobs/7");
@@ -317,6 +328,7 @@ with_renames![
     a_change_after_a_read_conflicts_only_with_another_value,
     a_watch_and_tail_follow_a_file,
     a_mount_that_lags_reports_the_whole_way,
+    a_file_that_was_removed_unseen_does_not_move_on,
     a_working_directory_moves_into_an_unknown_directory,
     a_transaction_that_copies_nothing_gets_no_output,
 ];

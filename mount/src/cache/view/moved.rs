@@ -258,7 +258,9 @@ pub(crate) fn queue_changes_since_move(
     let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
     if !is_reported {
         view.caches().forget_attributes(file);
-        view.announcer.changes.queue_event(file, kind, Some(as_of), moved);
+        // A file that was deleted unseen seems to have followed the next rename of its directory.
+        let zxid = as_of.max(Zxid(moved.0.saturating_add(1)));
+        view.announcer.changes.queue_event(file, kind, Some(zxid), moved);
         view.effects.wake();
     }
 }
