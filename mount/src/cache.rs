@@ -83,6 +83,21 @@ impl Drop for LockedView<'_> {
     }
 }
 
+/// A local change whose znode has no inode yet. Its task may run after the events of later renames,
+/// so their replays wait until this is dropped, and then take the inode along.
+pub(crate) struct Arrival<'a> {
+    cache: &'a Cache,
+    begun: u64,
+}
+
+impl Drop for Arrival<'_> {
+    fn drop(&mut self) {
+        if self.cache.view.lock().announcer.changes.end_arrival(self.begun) {
+            self.cache.wake_replayer();
+        }
+    }
+}
+
 impl Cache {
     pub(crate) fn new(options: ViewOptions, clock: Arc<dyn Timer>) -> Cache {
         let view = Mutex::new(KernelView::new(options));
@@ -178,6 +193,11 @@ impl Cache {
     /// Returns the moment before a request, which determines the validity of its answer.
     pub(crate) fn moment(&self) -> Moment {
         self.view.lock().answers().moment()
+    }
+
+    /// Call it before the request, and drop the result while the view is unlocked.
+    pub(crate) fn begin_arrival(&self) -> Arrival<'_> {
+        Arrival { cache: self, begun: self.view.lock().announcer.changes.begin_arrival() }
     }
 
     pub(crate) fn inode(&self, number: u64) -> Result<Inode> {

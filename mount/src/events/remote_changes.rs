@@ -170,6 +170,9 @@ pub(crate) struct RemoteChanges {
     /// The last local change of their targets, whose own changes are finished first.
     #[serde(skip)]
     overtaken_targets: HashMap<u64, LocalChange>,
+    /// For each local call that is about to give a znode its inode, the next number at its start.
+    #[serde(skip)]
+    arrivals: Vec<u64>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
     next_number: u64,
@@ -242,6 +245,21 @@ impl RemoteChanges {
             self.queue_event(&rename.from, ZnodeChangeKind::Deleted, Some(rename.zxid), after);
         }
         has_room
+    }
+
+    /// Holds back the renames that are queued from now on, until [`RemoteChanges::end_arrival`] gets
+    /// the result.
+    pub(crate) fn begin_arrival(&mut self) -> u64 {
+        self.arrivals.push(self.next_number);
+        self.next_number
+    }
+
+    /// Returns whether a rename may have become due.
+    pub(crate) fn end_arrival(&mut self, begun: u64) -> bool {
+        if let Some(index) = self.arrivals.iter().position(|it| *it == begun) {
+            self.arrivals.swap_remove(index);
+        }
+        !self.renames.is_empty()
     }
 
     /// Returns the renames to replay, oldest first.
@@ -370,7 +388,10 @@ impl RemoteChanges {
         let is_earlier = |numbers: &VecDeque<u64>| numbers.front().is_some_and(|it| *it < number);
         match self.renames.keys().next() {
             Some(rename) if *rename < number => false,
-            Some(rename) if *rename == number => self.changes.keys().next() == Some(rename),
+            Some(rename) if *rename == number => {
+                self.changes.keys().next() == Some(rename)
+                    && self.arrivals.iter().all(|begun| begun > rename)
+            }
             // The queue of the root contains the root too.
             _ if &**znode == directory => true,
             _ => {
@@ -572,6 +593,18 @@ mod tests {
         assert_eq!(queue.take(10), None);
         finish(&mut queue, &other);
         assert_eq!([next(&mut queue), next(&mut queue)], [["/a/from"], ["/b/to"]]);
+    }
+
+    #[test]
+    fn a_rename_waits_only_for_the_calls_that_have_begun_before_it() {
+        let mut queue = RemoteChanges::default();
+        let earlier = queue.begin_arrival();
+        let (from, to, zxid) = ("/from".into(), "/to".into(), Zxid(5));
+        queue.queue_rename(&Rename { from, to, zxid, keeps_target: false, first: 0 }, Zxid(4));
+        queue.begin_arrival();
+        assert_eq!(queue.take(10), None);
+        assert!(queue.end_arrival(earlier));
+        assert_eq!(next(&mut queue), ["/from"]);
     }
 
     #[test]

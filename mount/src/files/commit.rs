@@ -26,7 +26,7 @@ use super::{FileHandle, OpenFiles};
 use crate::cache::inode_table::retired;
 use crate::cache::view::aliases::{Relayed, relay};
 use crate::cache::view::moved::move_late_inodes;
-use crate::cache::{Cache, Inode, Moment, Outcome, Presence};
+use crate::cache::{Arrival, Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless};
 use crate::locks::Locks;
@@ -125,9 +125,10 @@ impl Committer {
         }
     }
 
-    /// Makes commits that miss their znode wait until the guard is dropped.
-    pub(crate) async fn begin_rename(&self) -> RwLockReadGuard<'_, ()> {
-        self.renaming.read().await
+    /// Makes commits that miss their znode, and replays of later renames, wait until the guards are
+    /// dropped.
+    pub(crate) async fn begin_rename(&self) -> (RwLockReadGuard<'_, ()>, Arrival<'_>) {
+        (self.renaming.read().await, self.cache.begin_arrival())
     }
 
     /// Commits those of the files that the policy selects, in the order of their changes. Returns

@@ -328,6 +328,7 @@ async fn create_znode(
     let ttl_ms = kind.time_to_live_ms();
     let mut request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
     let asked = fs.cache.moment();
+    let _arrival = fs.cache.begin_arrival();
     let creation = async {
         // A lock directory ends with the session that holds it.
         let session = (kind != *suffix).then(|| fs.tree.live_session());

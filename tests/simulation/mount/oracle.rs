@@ -27,11 +27,13 @@ const ROUNDS: usize = 120;
 type Order = (Command, oneshot::Sender<Reply>);
 
 #[derive(Clone)]
+#[cfg_attr(not(test), expect(dead_code, reason = "only tests have given steps"))]
 pub(super) enum Step {
     Round(Round),
     /// The connection of this host breaks.
-    #[cfg_attr(not(test), expect(dead_code, reason = "only tests have given steps"))]
     Cut(usize),
+    /// This host processes events for a while between the reply to its next change and its return.
+    Stall(usize),
 }
 
 /// Runs these steps, or random ones.
@@ -91,6 +93,10 @@ async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Ve
                 mounts[host].session.cut();
                 continue;
             }
+            Step::Stall(host) => {
+                mounts[host].session.stall();
+                continue;
+            }
             Step::Round(Round::Commands(commands)) => commands,
             Step::Round(Round::Transaction(operations)) => {
                 world.note(9, || format!("{operations:?}"));
@@ -135,6 +141,7 @@ async fn disturb(world: &Arc<World>, mounts: &[Arc<Mount>], has_cuts: bool) {
                 mount.session.cut();
             });
         }
+        5..8 if world.settings.is_fresh => mount.session.stall(),
         _ => {}
     }
 }

@@ -46,6 +46,7 @@ struct Line {
     /// The least duration of the next outage.
     outage_us: u64,
     is_busy: bool,
+    stalls: bool,
     may_expire: bool,
 }
 
@@ -82,6 +83,7 @@ impl Session {
             expiries: 0,
             outage_us: 0,
             is_busy: false,
+            stalls: false,
             may_expire: true,
         };
         let (submitted, cut) = (Notify::new(), Notify::new());
@@ -109,6 +111,11 @@ impl Session {
     /// On a busy machine, the task of a reply may run only after later replies have been processed.
     pub fn set_busy(&self, is_busy: bool) {
         self.line.lock().is_busy = is_busy;
+    }
+
+    /// Makes the task of the next transaction run long after its reply.
+    pub fn stall(&self) {
+        self.line.lock().stalls = true;
     }
 
     pub fn never_expire(&self) {
@@ -308,10 +315,11 @@ impl Session {
         let (op_code, body) = (request.op_code(), encode(request));
         line.unsent.push_back(Asked { id, op_code, body, path, follows, complete });
         let is_late = line.is_busy && self.random.one_in(20);
+        let stalls = matches!(request, Request::Multi(_)) && std::mem::take(&mut line.stalls);
         drop(line);
         self.submitted.notify_one();
         let clock = self.clock.clone();
-        let delay_us = is_late.then(|| self.random.around(3000));
+        let delay_us = stalls.then_some(500_000).or(is_late.then(|| self.random.around(3000)));
         (id, async move {
             let reply = reply.await.unwrap_or(Err(Error::Closed));
             if let Some(delay_us) = delay_us {

@@ -150,3 +150,50 @@ fn a_rename_back_to_the_name_of_an_open_file() {
     ];
     check(Level::Fresh, &steps);
 }
+
+#[test]
+fn a_rename_of_a_file_before_its_creation_has_returned() {
+    let steps = [
+        Step::Stall(1),
+        race([(1, Hold("a")), (0, Move("a", "b"))]),
+        on(1, WriteHeld("<1>".into())),
+    ];
+    check(Level::Fresh, &steps);
+}
+
+#[test]
+fn a_second_rename_before_the_first_has_returned() {
+    for second in [Move("b/c", "a"), Move("b", "a")] {
+        let steps = [
+            on(1, MakeDirectory("b")),
+            on(1, Hold("a")),
+            Step::Stall(1),
+            race([(1, Move("a", "b/c")), (0, second)]),
+            on(1, WriteHeld("<1>".into())),
+        ];
+        check(Level::Fresh, &steps);
+    }
+}
+
+#[test]
+fn a_rename_of_a_directory_before_its_creation_has_returned() {
+    let steps = [
+        Step::Stall(1),
+        race([(1, MakeDirectory("a")), (0, Move("a", "b"))]),
+        on(1, write("a/c", 1)),
+        on(1, write("b/c", 2)),
+    ];
+    check(Level::Fresh, &steps);
+}
+
+#[test]
+fn a_rename_of_a_directory_before_a_creation_in_it_has_returned() {
+    let steps = [
+        on(1, MakeDirectory("a")),
+        Step::Stall(1),
+        race([(1, write("a/c", 1)), (0, Move("a", "b"))]),
+        on(1, write("b/c", 2)),
+        on(1, Read("b/c")),
+    ];
+    check(Level::Fresh, &steps);
+}
