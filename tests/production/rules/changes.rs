@@ -131,7 +131,7 @@ fn watchers_hear_what_a_mistyped_rule_has_hidden() {
     admin.sh("for f in gone set same again; do znode create /live/$f old; done").ok();
     watchers.agree_with(&production);
     mount.sh("ls -l live; cat live/*; ! test -e live/new").ok();
-    let one = "znode watch -i /live/gone | while read -r type _; do echo $type; done";
+    let one = "exec znode watch -i /live/gone > >(while read -r type _; do echo $type; done)";
     let one = Background::in_shell(&db1.shell(), one);
     one.wait_for("ready");
     let modified = |it: &mut Watchers| it.inotify.process().log_text().matches("MODIFY s").count();

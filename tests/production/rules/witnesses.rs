@@ -17,8 +17,9 @@ impl Watchers {
     pub fn start(mount: &Mount) -> Watchers {
         let start = |script| Background::in_shell(&mount.shell(), script);
         let inotify = start("exec inotifywait -m -e create,delete,modify --format '%e %f' live");
-        let znode =
-            start("znode watch -ri /live | while read -r a b _; do echo $a ${b#/live/}; done");
+        let znode = start(
+            "exec znode watch -ri /live > >(while read -r a b _; do echo $a ${b#/live/}; done)",
+        );
         inotify.wait_for("Watches established.");
         znode.wait_for("ready /live");
         Watchers { inotify, znode }
