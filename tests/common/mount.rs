@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
+use nix::mount::MsFlags;
 use nix::sys::signal::Signal;
 
 use crate::deadline::wait_for;
@@ -149,6 +150,13 @@ impl Mount {
     /// Returns the entry in the mount table, or `None` if it is not mounted.
     pub fn table_entry(&self) -> Option<MountTableEntry> {
         mount_table::find(&self.mountpoint)
+    }
+
+    /// Makes the kernel free the unused names, as it does at a remount. Requires root.
+    pub fn free_names(&self) {
+        let none = None::<&str>;
+        nix::mount::mount(none, &self.mountpoint, none, MsFlags::MS_REMOUNT, none)
+            .expect("a remount");
     }
 
     /// Returns the process.

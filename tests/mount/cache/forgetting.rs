@@ -2,15 +2,12 @@
 //! or watch stays.
 
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
-use std::path::Path;
 use std::time::Duration;
 
 use znodefs::wire::Request;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::server::four_letter_word_to;
-use znodefs_tests::{
-    Background, Mount, Proxy, Server, Shell, WireClient, Znoded, wait_for, wait_until,
-};
+use znodefs_tests::{Background, Mount, Proxy, Server, WireClient, Znoded, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -58,8 +55,7 @@ fn can_prune() -> bool {
 fn wait_for_inodes(mount: &Mount, inodes: usize) {
     wait_until("the unused inodes are gone", LIMIT, || {
         if !can_prune() {
-            let remount = format!("mount -i -o remount {}", mount.display());
-            Shell::new(Path::new("/")).sh(&remount).ok();
+            mount.free_names();
         }
         count(mount, "inodes") == inodes
     });

@@ -1,9 +1,6 @@
 //! An idle watch gets its events after the kernel has freed unused names, as any busy machine does.
 
-use std::path::Path;
-
-use nix::mount::MsFlags;
-use znodefs_tests::{Mount, Shell, wait_until};
+use znodefs_tests::{Mount, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_both_servers, on_steady_znoded};
 
@@ -13,20 +10,15 @@ pub fn count(mount: &Mount, name: &str) -> usize {
     line.unwrap().parse().unwrap()
 }
 
-/// Makes the kernel free the unused names of one mount.
-pub fn free_names(mount: &Mount) {
-    Shell::new(Path::new("/")).sh(&format!("mount -i -o remount {}", mount.display())).ok();
-}
-
 fn idle_watches_outlast_the_directories_above_them(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p app/conf etc/app; echo 1 > etc/app/file").ok();
     let directory = Inotifywait::of(&mounts.here.join("app/conf"));
     let file = Inotifywait::of(&mounts.here.join("etc/app/file"));
-    free_names(&mounts.here);
+    mounts.here.free_names();
     mounts.there.sh("echo 1 > app/conf/new; echo 2 > etc/app/file").ok();
     directory.expect(&["CREATE new", "MODIFY new", "CLOSE_WRITE new"]);
     file.expect(&["MODIFY .", "CLOSE_WRITE ."]);
-    free_names(&mounts.here);
+    mounts.here.free_names();
     mounts.there.sh("rm -r app etc").ok();
     directory.wait_for("DELETE new");
     directory.wait_for("DELETE_SELF ");
@@ -38,7 +30,7 @@ fn an_idle_watch_follows_the_rename_of_a_forgotten_directory(mounts: &mut TwoMou
     mounts.there.sh("mkdir -p a/b/c elsewhere").ok();
     let watching = Inotifywait::of(&mounts.here.join("a/b/c"));
     for (rename, directory) in [("a moved", "moved/b/c"), ("moved/b elsewhere", "elsewhere/b/c")] {
-        free_names(&mounts.here);
+        mounts.here.free_names();
         let name = directory.replace('/', "-");
         mounts.there.sh(&format!("mv {rename}; mkdir {directory}/{name}")).ok();
         watching.wait_for(&format!("CREATE,ISDIR {name}"));
@@ -55,9 +47,8 @@ fn a_directory_that_is_forgotten_during_its_replay_is_still_renamed(mounts: &mut
         let held = std::fs::File::open(mounts.here.join(&from)).unwrap();
         std::fs::rename(mounts.there.join(&from), mounts.there.join(&to)).unwrap();
         drop(held);
-        let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT);
         for _ in 0..20 {
-            nix::mount::mount(none, &*mounts.here, none, flags, none).unwrap();
+            mounts.here.free_names();
         }
         watching.wait_for(&format!("MOVED_TO,ISDIR {to}"));
     }

@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::time::Duration;
 
-use nix::mount::MsFlags;
 use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Mount, Proxy, Server, Znoded, wait_until};
@@ -79,10 +78,7 @@ impl Host {
         match how {
             "sweep" => pause(3 * CACHE_TIME),
             // The kernel forgets all that is unused, also if it is too old for sweeps.
-            "remount" => {
-                let (none, flags) = (None::<&str>, MsFlags::MS_REMOUNT);
-                nix::mount::mount(none, &*self.mount, none, flags, none).expect("a remount");
-            }
+            "remount" => self.mount.free_names(),
             "restart" => drop(self.mount.restart(Signal::SIGTERM, &arguments)),
             "take-over" => self.mount.take_over(&arguments),
             "cut" => {

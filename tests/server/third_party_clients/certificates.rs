@@ -209,13 +209,6 @@ fn encrypted_and_traditional_keys_are_accepted() {
     convert("-newkey rsa", "-des3 -passout file:password");
 }
 
-/// Waits until a log contains `reason`.
-#[track_caller]
-fn assert_logged(reason: &str, log: impl Fn() -> String) {
-    let found = wait_for(LIMIT, || log().contains(reason).then_some(()));
-    assert!(found.is_some(), "no '{reason}' in {}", log());
-}
-
 /// Presents `bad.pem` to a replica's port for clients, to its election port, and to `znode`.
 fn assert_rejected(script: &str, reason: &str) {
     let directory = make(&format!("all_issued $leaf\n{script}"));
@@ -236,7 +229,7 @@ fn assert_rejected(script: &str, reason: &str) {
         connect(&replica.secure.to_string(), "client").fails(&said);
     });
     for peer in ["client", "peer"] {
-        assert_logged(&format!("the {peer}'s certificate {reason}"), || ensemble.log_text(1));
+        ensemble.process(1).wait_for_log(&format!("the {peer}'s certificate {reason}"));
     }
 }
 
@@ -308,7 +301,7 @@ fn a_certificate_for_another_host_is_rejected() {
         let directory = make(&format!("all_issued; issue 2 {second}"));
         let (mut ensemble, [_, port]) = ensemble(&directory, "127.0.0.1");
         [1, 2].into_iter().for_each(|id| ensemble.start_member(id));
-        assert_logged("is for other, not for ", || ensemble.log_text(1));
+        ensemble.process(1).wait_for_log("is for other, not for ");
         let tls = "--tls-ca trust.pem --tls-cert client.pem --connect-timeout 5s";
         znode(&directory, &format!("-s 127.0.0.1:{port} {tls} ls /"))
             .fails("the server's certificate is for other, not for 127.0.0.1");

@@ -33,11 +33,6 @@ fn replace(ensemble: &mut Ensemble, id: u8, file: &Path, ensemble_id: Option<&st
 }
 
 #[track_caller]
-fn wait_for_log(ensemble: &Ensemble, id: u8, text: &str) {
-    wait_until(text, SOON, || ensemble.log_text(id).contains(text));
-}
-
-#[track_caller]
 fn assert_everywhere(ensemble: &Ensemble, path: &str) {
     for id in ensemble.ids() {
         ensemble.wait_until_serving(id);
@@ -57,7 +52,7 @@ fn a_restored_member_cannot_join_the_running_ensemble() {
     assert!(!ensemble.data_directory(3).exists());
     replace(&mut ensemble, 3, &file, None).ok();
     ensemble.start_member(3);
-    wait_for_log(&ensemble, 3, "to replace a member, start it with an empty dataDir");
+    ensemble.process(3).wait_for_log("to replace a member, start it with an empty dataDir");
     ensemble.kill(3);
     ensemble.wipe(3);
     ensemble.start_member(3);
@@ -77,7 +72,7 @@ fn members_of_different_backups_refuse_each_other() {
         replace(&mut ensemble, id, file, Some(INVENTED)).ok();
         ensemble.start_member(id);
     }
-    wait_for_log(&ensemble, 4, "restored from another backup");
+    ensemble.process(4).wait_for_log("restored from another backup");
     assert!(!ensemble.is_serving(4));
     ensemble.wait_until_serving(1);
     // The observer catches up from the backup of the others, and a voter from nothing.
@@ -106,7 +101,7 @@ fn restoring_the_first_backup_again_rolls_back_no_member() {
     // Member 3 has forgotten the write, so it must not elect member 2, which lacks it.
     replace(&mut ensemble, 3, &file, Some(INVENTED)).ok();
     [2, 3].into_iter().for_each(|id| ensemble.start_member(id));
-    wait_for_log(&ensemble, 3, "the ensemble has run since the restore");
+    ensemble.process(3).wait_for_log("the ensemble has run since the restore");
     assert!(!ensemble.is_serving(2));
 
     // Two such members elect each other, but member 1 keeps its data.

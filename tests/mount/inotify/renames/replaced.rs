@@ -13,7 +13,7 @@ use znodefs_tests::{
 };
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, with_renames};
-use crate::forgetting::{count, free_names};
+use crate::forgetting::count;
 
 /// Creates `f` on one mount, and opens and reads it on the other.
 fn open_old(here: &Mount, there: &Mount) -> File {
@@ -277,12 +277,12 @@ fn a_replaced_file_and_its_watch_outlast_a_take_over_and_their_forgotten_directo
     expect_event(&watching, "CLOSE_WRITE", &there, "echo newer > d/f");
     file.write_all(b"line\n").unwrap();
     drop(file);
-    free_names(&here);
+    here.free_names();
     expect_event(&watching, "ATTRIB", &there, "chmod 755 d/f");
     assert_eq!(here.sh("cat d/f").ok(), "newer\n");
     expect_event(&watching, "DELETE_SELF", &there, "rm -r d");
     wait_until("only the root is left", LIMIT, || {
-        free_names(&here);
+        here.free_names();
         count(&here, "inodes") == 1
     });
 }
