@@ -1,6 +1,7 @@
 //! Takes three members from an older `znoded` to this one, one at a time and under load:
 //! `scripts/test-upgrade`. Fails after an outage, an expired session or a lost write. An older
-//! mount beside that `znoded` holds a lock and a watch meanwhile, and is taken over at the end.
+//! mount beside that `znoded` holds a lock and a watch meanwhile, and is then taken over. With
+//! `--and-back`, the members return to the older program in the same way.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,20 +23,20 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 fn main() -> Result<()> {
     let old = PathBuf::from(std::env::args_os().nth(1).context("expected the older znoded")?);
+    let returns = std::env::args().any(|argument| argument == "--and-back");
     let runtime = Runtime::new()?;
     println!("the leader last, as the guide recommends");
-    upgrade(&runtime, &old, false)?;
+    upgrade(&runtime, &old, false, returns)?;
     println!("whichever member leads first, so that the new version also leads the old one");
-    upgrade(&runtime, &old, true)
+    upgrade(&runtime, &old, true, returns)
 }
 
 /// Upgrades a new ensemble.
-#[allow(clippy::disallowed_methods, reason = "measures the service in real time")]
-fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
+fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool, returns: bool) -> Result<()> {
     let settings =
         format!("reconfigEnabled=true\nsnapCount=2000\nsuperDigest={}", digest_id(SUPER));
     let mut ensemble = Ensemble::configure(3, 0, &settings);
-    let mut ids = ensemble.ids();
+    let ids = ensemble.ids();
     ensemble.set_program(old.into(), Vec::new());
     ids.iter().for_each(|id| ensemble.start_member(*id));
     ids.iter().for_each(|id| ensemble.wait_until_serving(*id));
@@ -45,28 +46,16 @@ fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
             znode(&ensemble, &[command]).ends_saying(1, &["does not support this command"]);
         }
     }
-    ensemble.set_program(binary("znoded"), Vec::new());
     let mount = OldMount::start(&old.with_file_name("znode-mount"), &ensemble);
     let load = Load::start(runtime, &ensemble, WRITERS);
-    let let_writes_flow = || {
-        let seen = load.count();
-        wait_until("writes flow", SERVICE_LIMIT, || load.count() >= seen + WRITES);
-    };
-    let mut steps = Vec::new();
-    while !ids.is_empty() {
-        let_writes_flow();
-        let leader = ensemble.leader();
-        ids.sort_by_key(|id| (*id == leader) != leader_first);
-        let id = ids.remove(0);
-        let role = ensemble.role(id).unwrap_or_default();
-        steps
-            .push((Instant::now(), format!("server.{id} ({role}; the leader is server.{leader})")));
-        ensemble.stop(id);
-        ensemble.start_again(id);
-    }
-    let_writes_flow();
+    let mut steps = replace_members(&mut ensemble, &load, binary("znoded"), leader_first);
     if let Some(mount) = mount {
         mount.upgrade(&ensemble);
+    }
+    if returns {
+        znode(&ensemble, &["verify"]).ok();
+        let back = replace_members(&mut ensemble, &load, old.into(), leader_first);
+        steps.extend(back.into_iter().map(|(moment, member)| (moment, format!("back: {member}"))));
     }
     let verified = znode(&ensemble, &["verify"]);
     let report = load.stop(runtime);
@@ -85,6 +74,35 @@ fn upgrade(runtime: &Runtime, old: &Path, leader_first: bool) -> Result<()> {
     );
     ensure!(longest <= PAUSE_MAX, "outage: {longest:?} without a write");
     Ok(())
+}
+
+/// Restarts each member with another program. Returns when which one was stopped.
+#[allow(clippy::disallowed_methods, reason = "measures the service in real time")]
+fn replace_members(
+    ensemble: &mut Ensemble,
+    load: &Load,
+    program: PathBuf,
+    leader_first: bool,
+) -> Vec<(Instant, String)> {
+    let let_writes_flow = || {
+        let seen = load.count();
+        wait_until("writes flow", SERVICE_LIMIT, || load.count() >= seen + WRITES);
+    };
+    ensemble.set_program(program, Vec::new());
+    let (mut ids, mut steps) = (ensemble.ids(), Vec::new());
+    while !ids.is_empty() {
+        let_writes_flow();
+        let leader = ensemble.leader();
+        ids.sort_by_key(|id| (*id == leader) != leader_first);
+        let id = ids.remove(0);
+        let role = ensemble.role(id).unwrap_or_default();
+        steps
+            .push((Instant::now(), format!("server.{id} ({role}; the leader is server.{leader})")));
+        ensemble.stop(id);
+        ensemble.start_again(id);
+    }
+    let_writes_flow();
+    steps
 }
 
 /// A mount of the older release, with a program that holds a lock and watches.
