@@ -19,7 +19,7 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
 use crate::naming::{OWN_ZNODE, has_suffix};
 use crate::tree::Shape;
-use proofs::Proofs;
+use proofs::{Doubt, Proofs};
 use transit::Transit;
 
 /// How long after the expiry of an old name a request may arrive from a thread that has used it.
@@ -46,8 +46,8 @@ pub(super) struct Moves {
     departures: VecDeque<(u64, Duration)>,
     /// Whether each of the last transactions is a rename if it looks like one, as far as known.
     verdicts: BTreeMap<Zxid, bool>,
-    /// The files that have followed a transaction without a verdict, with whether they were empty.
-    pub unproven: BTreeMap<u64, bool>,
+    /// The files that have followed a transaction without a verdict.
+    pub unproven: BTreeMap<u64, Doubt>,
     /// The number of renames of each file that the kernel has not repeated. It goes on reporting the
     /// writes of older descriptors under the name that it knows.
     unrepeated: HashMap<u64, usize>,
@@ -210,7 +210,8 @@ pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
             depart(view, inode, rename);
         }
         if inode.shape.is_leaf() && !view.moves.verdicts.contains_key(&rename.zxid) {
-            view.moves.unproven.entry(inode.number).or_insert(inode.length() == 0);
+            let doubt = Doubt { since: rename.zxid, was_empty: inode.length() == 0 };
+            view.moves.unproven.entry(inode.number).or_insert(doubt);
         }
         view.inodes.move_along(inode.number, rename);
         view.effects.forget_state(inode);

@@ -197,3 +197,22 @@ fn a_rename_of_a_directory_before_a_creation_in_it_has_returned() {
     ];
     check(Level::Fresh, &steps);
 }
+
+#[test]
+fn a_rename_of_a_file_whose_creation_has_looked_like_one() {
+    let lookalike =
+        [Create("b", None), Create("b/c", Some("<2>".into())), Delete("a/c"), Delete("a")];
+    // Only some hosts have a server that gives no verdict.
+    for host in 0..3 {
+        let steps = [
+            on(host, MakeDirectory("a")),
+            on(host, Hold("a/c")),
+            on(host, WriteHeld("<1>".into())),
+            transaction(lookalike.clone()),
+            on(host, write("a", 3)),
+            on(host, Move("b/c", "a")),
+            on(host, WriteHeld("<4>".into())),
+        ];
+        check(Level::Fresh, &steps);
+    }
+}

@@ -11,10 +11,18 @@ use crate::options::limit::Limit;
 /// How many verdicts are kept for events that wait for the reply to a local change.
 const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
+/// The first transaction without a verdict that a file has followed.
+#[derive(Clone, Copy)]
+pub(in crate::cache::view) struct Doubt {
+    /// A value from this transaction on may be that of another file, and proves nothing.
+    pub since: Zxid,
+    pub was_empty: bool,
+}
+
 /// The parts of the view that prove renames.
 pub(crate) struct Proofs<'a> {
     pub(super) verdicts: &'a mut BTreeMap<Zxid, bool>,
-    pub(super) unproven: &'a mut BTreeMap<u64, bool>,
+    pub(super) unproven: &'a mut BTreeMap<u64, Doubt>,
     pub(super) removed: &'a ValueCache<u64>,
 }
 
@@ -48,8 +56,11 @@ impl Proofs<'_> {
         last: Option<&[u8]>,
         found: Option<&[u8]>,
     ) -> bool {
-        let Some(was_empty) = self.unproven.get(&number).copied() else { return true };
-        let read = self.removed.peek(&number).and_then(|value| value.data.as_deref());
+        let Some(Doubt { since, was_empty }) = self.unproven.get(&number).copied() else {
+            return true;
+        };
+        let read = self.removed.peek(&number).filter(|value| value.stat.mzxid < since);
+        let read = read.and_then(|value| value.data.as_deref());
         let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
         let is_copy = found.is_some_and(|found| {
             known.any(|known| found == known || !known.is_empty() && found.starts_with(known))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
 
-use super::move_inodes;
+use super::{Doubt, move_inodes};
 use crate::cache::inode_table::Deletion;
 use crate::cache::{Dentry, Inode, KernelView};
 
@@ -30,7 +30,7 @@ impl SavedMoves {
             unfollowed: view.moves.unfollowed.clone(),
             departures: view.moves.departures.clone(),
             verdicts: view.moves.verdicts.clone(),
-            unproven: view.moves.unproven.clone(),
+            unproven: view.moves.unproven.iter().map(|(file, it)| (*file, it.was_empty)).collect(),
         }
     }
 
@@ -43,7 +43,11 @@ impl SavedMoves {
         view.moves.unfollowed = self.unfollowed;
         view.moves.departures = self.departures;
         view.moves.verdicts = self.verdicts;
-        view.moves.unproven = self.unproven;
+        // A rename leaves its zxid in the stat, and a file has no children that would change it.
+        let doubt = |(file, was_empty)| {
+            Some((file, Doubt { since: view.inodes.get(file)?.znode.stat.pzxid, was_empty }))
+        };
+        view.moves.unproven = self.unproven.into_iter().filter_map(doubt).collect();
         resume_queued(view);
     }
 }
