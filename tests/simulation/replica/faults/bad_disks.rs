@@ -16,6 +16,10 @@ const LOOK_US: u64 = 100_000;
 /// The limit for what needs no disk, in microseconds.
 const DISKLESS_US: u64 = 1_000_000;
 
+/// A ping that follows a reply this closely may wait its turn, in microseconds. The next one
+/// overtakes, long before a client gives its connection up.
+const BUSY_US: u64 = 500_000;
+
 /// The longest delay that a minority of bad disks may cause, in microseconds.
 const DELAY_US: u64 = 2_000_000;
 
@@ -150,7 +154,9 @@ impl World {
         let (now, state) = (self.agenda.now(), &self.clients[client]);
         let (Some(link), Some(session)) = (&state.link, &state.session) else { return Ok(()) };
         let fail = |what| {
-            violation(what, format!("client {client} with {} at node {}", session.id, link.node))
+            let (id, node, heard, pinged) = (session.id, link.node, link.heard, link.pinged);
+            let times = format!("last reply at {heard} µs, last ping at {pinged}, now {now}");
+            violation(what, format!("client {client} with {id} at node {node}: {times}"))
         };
         let life = self.invariants.sessions.life(session.id);
         // Members like those of version 0.3 wait for the moves that their leader logs.
@@ -166,7 +172,7 @@ impl World {
         }
         let is_ignored = match link.established {
             true => {
-                link.pinged > link.heard.max(oldest + DISKLESS_US)
+                link.pinged > (link.heard + BUSY_US).max(oldest + DISKLESS_US)
                     && waited(link.pinged) > DISKLESS_US
             }
             false => !is_mixed && link.offer == Offer::Session && waited(link.since) > DISKLESS_US,
