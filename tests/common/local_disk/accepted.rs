@@ -38,6 +38,7 @@ accepted! {
     RemovedMode | "files.md" | "A removed file keeps its mode, owner and times"
     ReplacedLink | "writing.md" | "The old file keeps a link count of 1"
     ReplacedNumber | "files.md" | "Mounts can then show different numbers."
+    EarlyDescriptor | "writing.md" | "A descriptor that is opened in the instant after the `mv` can show that number even if the name does not."
     UnseenNumber | "files.md" | "or one on which no program has accessed the file or its new directory"
     OldMapping | "writing.md" | "A mapping need not show later writes."
     OwnLength | "writing.md" | "a process with the file open sees the length of its own value"

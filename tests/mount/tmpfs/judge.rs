@@ -1,6 +1,6 @@
 //! Compares the replies of tmpfs and a mount, and finds the accepted difference that explains them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use nix::errno::Errno::{EISDIR, ENOENT, ENOTDIR, ESTALE};
 use znodefs_tests::local_disk::Accepted;
@@ -9,9 +9,13 @@ use crate::program::Reply;
 use crate::reference::Reference;
 use crate::step::{HOSTS, Step};
 
-/// For each host and inode number of tmpfs, the number that the mount has shown.
 #[derive(Default)]
-pub struct Identities([BTreeMap<u64, u64>; HOSTS]);
+pub struct Identities {
+    /// For each host and inode number of tmpfs, the number that the mount has shown.
+    shown: [BTreeMap<u64, u64>; HOSTS],
+    /// For each host, the files that another host has renamed over others.
+    published: [BTreeSet<u64>; HOSTS],
+}
 
 impl Identities {
     pub fn compare(&mut self, case: &Case, found: &Reply) -> Result<(), String> {
@@ -30,36 +34,43 @@ impl Identities {
         let is_twin = |(other, known): (&u64, &u64)| {
             *other != file && *known == number && reference.path(*other).is_some()
         };
-        if self.0[*host].iter().any(is_twin) {
+        if self.shown[*host].iter().any(is_twin) {
             return Err("a file has the inode number of another".into());
         }
         let is_other =
             |known: &BTreeMap<u64, u64>| known.get(&file).is_some_and(|it| *it != number);
+        if case.step.is("fstat") && self.published[*host].contains(&file) {
+            if is_other(&self.shown[*host]) {
+                Accepted::EarlyDescriptor.count();
+            }
+            return Ok(());
+        }
         match reference.replacements.contains(&file) {
-            _ if !self.0.iter().any(is_other) => {}
+            _ if !self.shown.iter().any(is_other) => {}
             _ if reference.missed.iter().any(|it| reference.is_within(file, it)) => {
                 Accepted::MissedRename.count()
             }
-            _ if is_other(&self.0[*host]) => return Err("an inode number has changed".into()),
+            _ if is_other(&self.shown[*host]) => return Err("an inode number has changed".into()),
             true => Accepted::ReplacedNumber.count(),
             false if reference.is_within(file, &reference.relocated) => {
                 Accepted::UnseenNumber.count()
             }
             false => return Err("two mounts show different inode numbers".into()),
         }
-        self.0[*host].insert(file, number);
+        self.shown[*host].insert(file, number);
         Ok(())
     }
 
     /// Forgets the numbers that only a running mount keeps.
     pub fn restart(&mut self, host: usize, reference: &Reference) {
-        self.0[host].retain(|file, _| !reference.replacements.contains(file));
+        self.shown[host].retain(|file, _| !reference.replacements.contains(file));
     }
 
     /// Records that a host has renamed a file over another. Other mounts may keep the target's number.
     pub fn replace(&mut self, host: usize, file: u64) {
         for other in (0..HOSTS).filter(|other| *other != host) {
-            self.0[other].remove(&file);
+            self.shown[other].remove(&file);
+            self.published[other].insert(file);
         }
     }
 }
