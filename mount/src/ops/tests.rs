@@ -8,6 +8,7 @@ mod lookups;
 mod metadata;
 mod once;
 mod privacy;
+mod races;
 mod read_only;
 mod renames;
 mod successors;

@@ -176,6 +176,11 @@ impl TestTree {
         self.theirs(&Request::SetData { path, data: None, version: -1 });
     }
 
+    /// Another client sets an ACL.
+    pub(crate) fn set_acl(&self, path: &str, acl: &str) {
+        self.theirs(&Request::SetAcl { path, acl: Acl::parse_list(acl).unwrap(), version: -1 });
+    }
+
     /// Another client deletes a znode.
     pub(crate) fn delete(&self, path: &str) {
         self.theirs(&Request::Delete { path, version: -1 });
