@@ -392,3 +392,30 @@ fn fresh_reads_fail_without_a_quorum() {
     link.speak();
     wait_until("it is served again", LIMIT, || fs::read(mount.join("f")).is_ok());
 }
+
+/// On ZooKeeper 3.9 with a chroot, only the value tells a rename from a similar transaction.
+#[test]
+fn without_a_verdict_a_descriptor_follows_only_its_own_value() {
+    let server = Znoded::start();
+    let mut client = WireClient::connect(&server.address());
+    client.create("/top", None);
+    let link = Proxy::without_filters(&server.address());
+    let mount = Mount::of(&format!("{}/top", link.address()), &[]);
+    let cases = [("same", ""), ("same", "+"), ("else", ""), ("else", "+")];
+    for (index, (value, appended)) in cases.into_iter().enumerate() {
+        let (old, new) = (format!("/top/old{index}"), format!("/top/new{index}"));
+        mount.sh(&format!("printf same > old{index}; ls; cat old{index}")).ok();
+        let mut held =
+            File::options().append(true).open(mount.join(format!("old{index}"))).unwrap();
+        client.multi(vec![create(&new, Some(value)), Request::Delete { path: &old, version: -1 }]);
+        mount.sh("sync .").ok();
+        if !appended.is_empty() {
+            mount.sh(&format!("printf {appended} >> new{index}")).ok();
+        }
+        let written = held.write_all(b"held").and_then(|()| held.sync_all());
+        assert_eq!(written.is_ok(), value == "same", "{index}: {written:?}");
+        drop(held);
+        let rest = written.map_or("", |()| "held");
+        assert_eq!(client.data(&new).unwrap(), format!("{value}{appended}{rest}"));
+    }
+}

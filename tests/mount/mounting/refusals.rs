@@ -1,8 +1,9 @@
 //! Errors that are detected before anything is changed, with one line each.
 
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
-use znodefs_tests::{Server, Znoded, free_port};
+use znodefs_tests::{Server, Znoded, binary, free_port};
 
 use crate::Place;
 
@@ -104,6 +105,8 @@ fn usage_errors_exit_with_2_and_change_nothing() {
     let place = Place::new();
     for (arguments, part) in [
         (&["-o", "uid=nosuchuser", "127.0.0.1:1"][..], "no such user"),
+        (&["-o", "gid=nosuchgroup", "127.0.0.1:1"], "no such group"),
+        (&["-o", "bind", "127.0.0.1:1"], "mount --bind"),
         (&["-o", "umask=888", "127.0.0.1:1"], "octal"),
         (&["-o", "timeout=never", "127.0.0.1:1"], "expected a time"),
         (&["-o", "ro=1", "127.0.0.1:1"], "takes no value"),
@@ -117,4 +120,22 @@ fn usage_errors_exit_with_2_and_change_nothing() {
         place.mount(arguments).says_only(2, &["znode-mount: ", part]);
     }
     assert!(!place.directory.join("data").exists());
+}
+
+#[test]
+fn unusable_paths_are_named_and_nothing_stays_mounted() {
+    let server = Znoded::start();
+    let (place, address) = (Place::new(), server.address());
+    place.sh("touch file; mkdir directory; ln -s loop loop").ok();
+    for (arguments, parts) in [
+        (&["--embedded", "file"][..], ["file", "not a directory"]),
+        (&["--embedded", "loop"], ["loop", "symbolic links"]),
+        (&["--pid-file", "missing/pid", &address], ["missing/pid", "No such file"]),
+        (&["--pid-file", "directory", &address], ["pid file", "Is a directory"]),
+    ] {
+        place.mount(arguments).says_only(1, &parts);
+        assert!(!place.is_mounted(), "{arguments:?}");
+    }
+    let ran = place.run(Command::new(binary("znode-mount")).args([&address, "loop"]));
+    ran.says_only(1, &["mountpoint", "symbolic links"]);
 }

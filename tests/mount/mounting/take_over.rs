@@ -164,6 +164,29 @@ fn locks_end_with_their_holders_and_fence_them_when_lost() {
 }
 
 #[test]
+fn a_shared_posix_lock_ends_when_its_holder_closes_the_file_afterwards() {
+    let server = Znoded::start();
+    let mut mount = Mount::of(&server.address(), &[]);
+    let mut client = WireClient::connect(&server.address());
+    mount.sh("touch f").ok();
+    let script = "exec python3 -u -c '
+import fcntl, os, signal, time
+first, second = os.open(\"f\", os.O_RDONLY), os.open(\"f\", os.O_RDONLY)
+for file in first, second:
+    fcntl.lockf(file, fcntl.LOCK_SH)
+signal.signal(signal.SIGUSR1, lambda *_: (os.close(first), os.close(second)))
+print(\"held\")
+while True:
+    time.sleep(0.1)'";
+    let mut holder = Background::start(&mount, script);
+    holder.wait_for("held");
+    mount.take_over(&[&server.address()]);
+    assert_eq!(contenders(&mut client, "f"), 1);
+    holder.process().signal(Signal::SIGUSR1);
+    wait_until("it is released", LIMIT, || contenders(&mut client, "f") == 0);
+}
+
+#[test]
 fn servers_credentials_and_options_can_change() {
     let server = Znoded::start();
     let proxy = Proxy::of(&server.address());

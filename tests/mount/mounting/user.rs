@@ -112,6 +112,27 @@ fn options_forbidden_by_fusermount3_are_rejected_early() {
     }
     let ran = as_nobody(&place, "znode-mount 127.0.0.1:1 /usr/share");
     ran.says_only(1, &["/usr/share", "not writable"]);
+    let ran = as_nobody(&place, "znode-mount --embedded /usr/share $MNT");
+    ran.says_only(1, &["/usr/share", "read and write"]);
+}
+
+#[test]
+fn a_users_mount_takes_names_and_noexec_and_stops_while_it_is_busy() {
+    let server = Znoded::start();
+    let place = Place::new();
+    std::os::unix::fs::chown(place.directory.subdirectory("run"), Some(65534), None).unwrap();
+    let script = format!(
+        r#"set -e
+        znode-mount -o noexec,uid=root,gid=root --pid-file run/pid {} $MNT > /dev/null
+        grep " $MNT " /proc/mounts | grep -o noexec
+        stat --format=%u:%g $MNT
+        exec 3< $MNT
+        kill $(< run/pid)
+        while [ -e run/pid ]; do sleep 0.01; done
+        {GONE}"#,
+        server.address()
+    );
+    assert_eq!(as_nobody(&place, &script).ok(), "noexec\n0:0\n");
 }
 
 /// Takes a lock on a mount of `first`, and checks that its holder is fenced after `steps`.

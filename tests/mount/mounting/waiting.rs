@@ -186,6 +186,31 @@ fn a_lock_that_is_lost_during_the_wait_fences_and_a_bystander_keeps_its_data() {
 }
 
 #[test]
+fn a_signal_ends_a_read_that_was_sent_before_the_outage() {
+    let host = Host::new("hard", ":");
+    let mut reader = host.start("stat e/b; stand_by; exec cat e/b");
+    reader.wait_for("ready");
+    host.link.fall_silent();
+    host.go_on();
+    wait_until("it is cut off", LIMIT, || metric(host.port, "connected") == Some(0));
+    reader.process().signal(Signal::SIGTERM);
+    assert_eq!(reader.code(), 143);
+    host.link.speak();
+    assert_eq!(host.mount.sh("cat e/b").ok(), "2\n");
+    wait_until("no file stays open", LIMIT, || metric(host.port, "open_handles") == Some(0));
+}
+
+#[test]
+fn a_caller_whose_signals_cannot_be_seen_does_not_wait_forever() {
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    link.cut();
+    let mount = Mount::in_pid_namespace(link.address(), &["-o", "early,hard,timeout=4"]);
+    let error = std::fs::read(mount.join("f")).unwrap_err();
+    assert_eq!(error.raw_os_error(), Some(libc::ETIMEDOUT));
+}
+
+#[test]
 fn a_change_with_an_unknown_outcome_fails() {
     let host = Host::new("hard", ":");
     let script = "exec 3>>d/a; echo 2 >&3; sync d/a; (stand_by) 3>&-; echo 3 | dd conv=fsync >&3";

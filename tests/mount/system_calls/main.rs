@@ -13,3 +13,4 @@ mod programs;
 mod reference;
 mod refusals;
 mod rename;
+mod reserved;

@@ -99,6 +99,7 @@ fn invalid_acls_are_logged_with_the_expected_format(server: &mut dyn Server) {
         ("0sgP8=", "not UTF-8"),
         ("nowhere:me:r", "scheme"),
         ("digest:bob:r", "USER:HASH"),
+        ("digest:bob:x:r", "in place of its hash"),
         ("auth::r", "credentials"),
     ] {
         let script = format!("setfattr -n user.znode.acl -v '{text}' d/f");
@@ -136,6 +137,14 @@ fn writes_beyond_the_limit_are_logged_once(server: &mut dyn Server) {
     assert_eq!(world.client().data("/f").unwrap().len(), LIMIT);
 }
 
+fn what_a_lock_directory_cannot_hold_is_logged(server: &mut dyn Server) {
+    let mut world = World::of(server, &[]);
+    world.sh("mkdir l@eph,container").ok();
+    let mut log = Log::of(&mut world.mount);
+    log.refuses("echo x > l/@data", "not permitted", &["path=/l", "has no @data"]);
+    log.refuses("mkdir l/d@container", "Invalid argument", &["path=/l", "ends with it"]);
+}
+
 #[test]
 fn unsupported_ttls_are_logged_with_the_required_setting() {
     // Debian's ZooKeeper does not allow TTLs by default.
@@ -149,4 +158,5 @@ on_znoded![
     invalid_processes_are_logged_with_the_reason,
     invalid_acls_are_logged_with_the_expected_format,
     writes_beyond_the_limit_are_logged_once,
+    what_a_lock_directory_cannot_hold_is_logged,
 ];
