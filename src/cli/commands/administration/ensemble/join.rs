@@ -181,11 +181,14 @@ impl JoinCommand {
             systemctl(&["try-reload-or-restart", "znode-mount@*.service"])?;
         }
         for Service { unit, needs_quorum, .. } in services {
-            systemctl(&["enable", "--quiet", "--now", unit])?;
-            // The other replicas may not have joined yet.
-            match *needs_quorum && is_replica && !serves(installation, given).await {
-                true => say(format!("{unit} connects as soon as the ensemble serves"))?,
-                false => say(format!("{unit} is running"))?,
+            if *needs_quorum && is_replica && !serves(installation, given).await {
+                // The other replicas may not have joined yet. A copy of the unit from before 0.5
+                // lacks `-o early`, and repeats its start until they have.
+                systemctl(&["enable", "--quiet", "--now", "--no-block", unit])?;
+                say(format!("{unit} connects as soon as the ensemble serves"))?;
+            } else {
+                systemctl(&["enable", "--quiet", "--now", unit])?;
+                say(format!("{unit} is running"))?;
             }
         }
         let is_new = self.mount.is_some() && !is_mounted;
