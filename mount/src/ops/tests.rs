@@ -35,6 +35,10 @@ struct Mount {
 const ROOT_USER: Caller = Caller { uid: 0, gid: 0, thread: 0 };
 const STRANGER: Caller = Caller { uid: 4711, gid: 4711, thread: 0 };
 
+fn mode(mode: u32) -> AttributeChange {
+    AttributeChange { mode: Some(mode), ..AttributeChange::default() }
+}
+
 impl Mount {
     fn new() -> Mount {
         Mount::with(|_| {})
@@ -136,6 +140,10 @@ impl Mount {
     async fn call(&self, inode: u64, call: Call) -> Result<Answer, Errno> {
         let router = Router::new(self.filesystem.clone(), None);
         router.answer(ROOT_USER, inode, &call).await.map_err(|failure| failure.errno())
+    }
+
+    async fn set_attributes(&self, path: &str, change: AttributeChange) -> Result<(), Errno> {
+        self.call(self.inode(path).await, Call::SetAttributes(None, change)).await.map(drop)
     }
 
     /// The last close by the process that opened the file.

@@ -32,6 +32,11 @@ pub(crate) fn as_nobody(place: &Place, script: &str) -> Ran {
     place.sh(&format!("BINARY={} ; export BINARY; {line}", binary("znode-mount").display()))
 }
 
+/// Creates `run` for the user's PID file.
+fn create_run_directory(place: &Place) {
+    std::os::unix::fs::chown(place.directory.subdirectory("run"), Some(65534), None).unwrap();
+}
+
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
@@ -97,8 +102,7 @@ fn a_users_killed_mount_fails_until_it_is_mounted_again() {
         {GONE}
         rmdir $MNT/lock 2>&1 | grep 'No such file'"#
     );
-    let run = place.directory.subdirectory("run");
-    std::os::unix::fs::chown(&run, Some(65534), None).unwrap();
+    create_run_directory(&place);
     as_nobody(&place, &script).ok();
 }
 
@@ -120,7 +124,7 @@ fn options_forbidden_by_fusermount3_are_rejected_early() {
 fn a_users_mount_takes_names_and_noexec_and_stops_while_it_is_busy() {
     let server = Znoded::start();
     let place = Place::new();
-    std::os::unix::fs::chown(place.directory.subdirectory("run"), Some(65534), None).unwrap();
+    create_run_directory(&place);
     let script = format!(
         r#"set -e
         znode-mount -o noexec,uid=root,gid=root --pid-file run/pid {} $MNT > /dev/null
@@ -138,7 +142,7 @@ fn a_users_mount_takes_names_and_noexec_and_stops_while_it_is_busy() {
 /// Takes a lock on a mount of `first`, and checks that its holder is fenced after `steps`.
 fn the_fence_outlasts(place: &Place, first: &str, steps: &str) {
     let server = Znoded::start();
-    std::os::unix::fs::chown(place.directory.subdirectory("run"), Some(65534), None).unwrap();
+    create_run_directory(place);
     let script = format!(
         r#"set -e
         start() {{ "$@" --pid-file run/pid {} $MNT > /dev/null; }}

@@ -18,16 +18,11 @@ fn stored(mount: &Mount, path: &str) -> String {
     Acl::format_list(&crate::metadata::Metadata::without(&acl(&mount.tree.acl(path))))
 }
 
-async fn change(mount: &Mount, path: &str, change: AttributeChange) {
-    mount.call(mount.inode(path).await, Call::SetAttributes(None, change)).await.unwrap();
-}
-
 #[tokio::test]
 async fn a_private_directory_keeps_its_contents_private() {
     let mount = private();
     mount.create("/private/new", libc::O_WRONLY).await.unwrap();
-    change(&mount, "/private/new", AttributeChange { mode: Some(0o666), ..Default::default() })
-        .await;
+    mount.set_attributes("/private/new", mode(0o666)).await.unwrap();
     mount.mkdir("/private/d").await.unwrap();
     mount.create("/private/d/deep", libc::O_WRONLY).await.unwrap();
     mount.tree.create("/public", Some("x"));
@@ -51,7 +46,10 @@ async fn nometadata_leaves_acls_alone() {
     let mount = Mount::with(|options| options.metadata = false);
     mount.create("/f", libc::O_WRONLY).await.unwrap();
     let mtime = Some(fuser::TimeOrNow::SpecificTime(std::time::UNIX_EPOCH));
-    change(&mount, "/f", AttributeChange { mode: Some(0o700), mtime, ..Default::default() }).await;
+    mount
+        .set_attributes("/f", AttributeChange { mode: Some(0o700), mtime, ..Default::default() })
+        .await
+        .unwrap();
     mount.rename("/f", "/g").await.unwrap();
     assert_eq!(mount.tree.acl("/g"), "world:anyone:cdrwa");
 }

@@ -6,14 +6,6 @@ use super::*;
 
 const OTHER_ACL: &str = "world:anyone:cdrwa,ip:10.0.0.1:r";
 
-async fn change(mount: &Mount, path: &str, change: AttributeChange) -> Result<(), Errno> {
-    mount.call(mount.inode(path).await, Call::SetAttributes(None, change)).await.map(drop)
-}
-
-fn mode(mode: u32) -> AttributeChange {
-    AttributeChange { mode: Some(mode), ..AttributeChange::default() }
-}
-
 fn before_1970() -> SystemTime {
     UNIX_EPOCH - Duration::from_secs(5)
 }
@@ -23,7 +15,10 @@ async fn begin_a_copy(mount: &Mount) -> u64 {
     let handle = mount.create("/f", libc::O_WRONLY | libc::O_EXCL).await.unwrap().1.handle;
     mount.write(handle, 0, "copy").await.unwrap();
     let (atime, mtime) = (Some(TimeOrNow::Now), Some(TimeOrNow::SpecificTime(before_1970())));
-    change(mount, "/f", AttributeChange { atime, mtime, ..Default::default() }).await.unwrap();
+    mount
+        .set_attributes("/f", AttributeChange { atime, mtime, ..Default::default() })
+        .await
+        .unwrap();
     handle
 }
 
@@ -56,7 +51,7 @@ async fn chmod_keeps_a_concurrent_acl_and_spares_a_successor() {
     let mount = Mount::new();
     mount.tree.create("/f", Some("x"));
     mount.tree.before(OpCode::SetAcl, |tree| tree.set_acl("/f", OTHER_ACL));
-    change(&mount, "/f", mode(0o755)).await.unwrap();
+    mount.set_attributes("/f", mode(0o755)).await.unwrap();
     assert_eq!(mount.walk("/f").await.unwrap().perm, 0o755);
     assert!(mount.tree.acl("/f").contains("ip:10.0.0.1:r"));
 
@@ -64,7 +59,7 @@ async fn chmod_keeps_a_concurrent_acl_and_spares_a_successor() {
         tree.delete("/f");
         tree.create("/f", Some("y"));
     });
-    assert_eq!(change(&mount, "/f", mode(0o700)).await, Err(Errno::ESTALE));
+    assert_eq!(mount.set_attributes("/f", mode(0o700)).await, Err(Errno::ESTALE));
     assert_eq!(mount.walk("/f").await.unwrap().perm, 0o644);
 }
 
@@ -79,7 +74,7 @@ async fn a_rename_to_data_moves_the_newest_value() {
 }
 
 #[tokio::test]
-async fn a_rename_gives_up_on_a_file_that_never_rests() {
+async fn a_rename_gives_up_on_a_file_that_keeps_changing() {
     fn keep_writing(tree: &TestTree) {
         tree.set("/f", "busy");
         tree.before(OpCode::Multi, keep_writing);
@@ -92,13 +87,13 @@ async fn a_rename_gives_up_on_a_file_that_never_rests() {
 }
 
 #[tokio::test]
-async fn a_target_that_cannot_be_created_again_is_closed_before_it_gets_a_secret() {
+async fn a_target_that_cannot_be_created_again_is_restricted_before_it_gets_a_secret() {
     for kind in [RenameKind::Replace, RenameKind::Exchange] {
         let mount = Mount::new();
         mount.tree.create("/d", None);
         mount.tree.create("/d/f", Some("public"));
         mount.tree.create("/secret", Some("secret"));
-        change(&mount, "/secret", mode(0o600)).await.unwrap();
+        mount.set_attributes("/secret", mode(0o600)).await.unwrap();
         mount.tree.set_acl("/d", "world:anyone:drwa");
         let (sender, seen) = std::sync::mpsc::channel();
         mount.tree.before(OpCode::Multi, move |tree| {

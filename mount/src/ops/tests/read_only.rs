@@ -9,10 +9,6 @@ fn bob() -> Mount {
     Mount::with(|options| options.identities = vec![("digest".into(), "bob:x=".into())])
 }
 
-fn mode(mode: u32) -> AttributeChange {
-    AttributeChange { mode: Some(mode), ..AttributeChange::default() }
-}
-
 async fn create_read_only(mount: &Mount, name: &str) -> u64 {
     let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL;
     let name = OsStr::new(name);
