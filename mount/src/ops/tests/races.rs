@@ -40,8 +40,9 @@ async fn the_time_of_a_failed_copy_does_not_reach_another_file() {
     let mount = Mount::new();
     let handle = begin_a_copy(&mount).await;
     mount.tree.delete("/f");
-    assert_eq!(mount.close(handle).await, Err(Errno::ESTALE));
     mount.tree.create("/f", Some(""));
+    assert_eq!(mount.close(handle).await, Err(Errno::ESTALE));
+    // The time would apply to the version that the copy would have written.
     mount.tree.set("/f", "other");
     assert_ne!(mount.walk("/f").await.unwrap().mtime, before_1970());
 }
