@@ -80,7 +80,8 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     if earlier.is_none() {
         fs.committer.fence_truncations(caller.thread, &fence).await;
     }
-    Ok(())
+    // The lock, or the one that was converted, may have been lost during the call.
+    require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)
 }
 
 /// Returns the caller's process if that will own the lock, as opposed to the open file.

@@ -4,6 +4,7 @@ mod appends;
 mod comparison;
 
 mod lifetimes;
+mod locks;
 mod lookups;
 mod metadata;
 mod once;
