@@ -2,7 +2,6 @@
 //! ([`commit`]), also while they stay open ([`timer`]), and what other programs see until then
 //! ([`length`], [`looks`]).
 
-pub(crate) mod barriers;
 pub(crate) mod changes;
 pub(crate) mod commit;
 pub(crate) mod fences;

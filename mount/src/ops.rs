@@ -32,7 +32,6 @@ use crate::cache::view::ViewOptions;
 use crate::caller::process::Proc;
 use crate::caller::processes::Processes;
 use crate::files::OpenFiles;
-use crate::files::barriers::Barriers;
 use crate::files::commit::Committer;
 use crate::inotify::replayer::Replayer;
 use crate::kernel::{Kernel, Timer};
@@ -41,6 +40,7 @@ use crate::metadata::permission::ProvedIdentities;
 use crate::naming::flags::FlagUsers;
 use crate::options::{Behavior, MountOptions};
 use crate::system::SystemTimer;
+use crate::tree::barriers::Barriers;
 use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
 use access::Access;
@@ -61,7 +61,7 @@ pub struct Filesystem {
     pub(crate) access: Access,
     pub(crate) files: Arc<OpenFiles>,
     pub(crate) committer: Arc<Committer>,
-    pub(crate) barriers: Barriers,
+    pub(crate) barriers: Barriers<u64>,
     pub(crate) listings: Listings,
     pub(crate) replayer: Arc<Replayer>,
     pub(crate) locks: Arc<Locks>,

@@ -3,6 +3,7 @@
 //! with the markers of [`once`]. Each change names its [`Target`]. [`stale`] answers reads without a
 //! quorum.
 
+pub(crate) mod barriers;
 mod binding;
 pub(crate) mod catch_up;
 mod change;
@@ -141,6 +142,8 @@ struct Shared {
     outage: outage::Outage,
     markers: once::Markers,
     refusal: target::Refusal,
+    /// The targets of the changes between their comparison and their reply.
+    compared: barriers::Barriers<Target>,
     shared_sync: catch_up::SharedSync,
     oversize: Oversize,
     /// The last number of znodes that the servers have reported.

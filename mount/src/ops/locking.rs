@@ -14,7 +14,6 @@ use crate::cache::Outcome;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
-use crate::files::barriers::Barrier;
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
@@ -23,6 +22,7 @@ use crate::locks::queues::succession::Waiter;
 use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::registry::{Fence, Lock, LockKind};
 use crate::locks::table::{LockKey, Range};
+use crate::tree::barriers::Barrier;
 
 /// `SETLK`. `id` is that of the kernel's request.
 pub(crate) async fn lock(

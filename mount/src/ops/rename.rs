@@ -25,12 +25,12 @@ use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
-use crate::files::barriers::Barrier;
 use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
 use crate::metadata::permission::is_masked;
 use crate::metadata::{nanoseconds, natural_time};
 use crate::naming::{self, FileName};
+use crate::tree::barriers::Barrier;
 use crate::tree::catch_up::has_caught_up;
 use crate::tree::rename::{
     MovedZnode, NotAtomic, RenameOperation, Renamer, move_subtree, new_acls, replace_file,

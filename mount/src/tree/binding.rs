@@ -10,7 +10,8 @@ use znodefs::client::Error;
 use znodefs::wire::condition;
 use znodefs::{ErrorCode, SessionId};
 
-use super::target::{compare, has_conditions, pause_conditions};
+use super::barriers::Barrier;
+use super::target::{compare, has_conditions, pause_conditions, take_turn};
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
@@ -97,13 +98,15 @@ pub(super) struct Assumptions<'a> {
     deleted: Vec<Target>,
     /// Whether the request has room for conditions.
     pub has_room: bool,
+    /// Taken before the first comparison.
+    turn: Option<Barrier>,
 }
 
 impl Assumptions<'_> {
     pub(super) fn new<'a>(tree: &'a Tree, targets: &[Target]) -> Assumptions<'a> {
         let targets = targets.iter().map(|target| target.absolute(tree));
         let targets = targets.filter(|target| target.condition().is_some()).collect();
-        Assumptions { tree, targets, deleted: Vec::new(), has_room: true }
+        Assumptions { tree, targets, deleted: Vec::new(), has_room: true, turn: None }
     }
 
     /// Checks what the leader will not, and returns the targets for the conditions of the next
@@ -115,6 +118,9 @@ impl Assumptions<'_> {
             all.extend(self.targets.iter().cloned());
             if self.has_room && has_conditions(self.tree) {
                 return Ok(all);
+            }
+            if self.turn.is_none() {
+                self.turn = Some(take_turn(self.tree, self.targets.clone()).await);
             }
             match compare(self.tree, &all).await? {
                 Some((target, code)) => self.condition_failed(target, code)?,

@@ -51,6 +51,8 @@ enum Interlude {
     LoseReply,
     /// The request is lost.
     LoseRequest,
+    /// The request is executed, and other tasks run before its reply arrives.
+    DelayReply,
 }
 
 /// The service. Clones share the tree.
@@ -128,6 +130,11 @@ impl TestTree {
     /// Loses the mount's next request of this type.
     pub(crate) fn lose_request(&self, op_code: OpCode) {
         self.0.lock().interludes.push_back((op_code, Interlude::LoseRequest));
+    }
+
+    /// Delays the reply to the mount's next request of this type.
+    pub(crate) fn delay_reply(&self, op_code: OpCode) {
+        self.0.lock().interludes.push_back((op_code, Interlude::DelayReply));
     }
 
     /// Returns the requests since the last call.
@@ -313,6 +320,7 @@ impl Service for TestTree {
             let due = state.interludes.front().is_some_and(|(next, _)| *next == op_code);
             if due { state.interludes.pop_front().map(|(_, interlude)| interlude) } else { None }
         };
+        let is_late = matches!(interlude, Some(Interlude::DelayReply));
         let lost = match interlude {
             Some(Interlude::LoseRequest) => {
                 return Box::pin(std::future::ready(Err(lost_reply(request))));
@@ -322,13 +330,18 @@ impl Service for TestTree {
                 act(self);
                 false
             }
-            None => false,
+            Some(Interlude::DelayReply) | None => false,
         };
         let mut state = self.0.lock();
         let (session, identities) = (state.session, state.identities.clone());
         let reply = state.serve(session, &identities, request);
         let reply = if lost { Err(lost_reply(request)) } else { reply };
-        Box::pin(std::future::ready(reply))
+        Box::pin(async move {
+            if is_late {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            reply
+        })
     }
 
     fn session_id(&self) -> SessionId {

@@ -46,7 +46,7 @@ impl Tree {
         let (tree, path) = self.as_remote(&znode.path);
         let with_access = || async {
             let found = tree.stat(&path, false).await?;
-            let target = [Target::new(&*path, &found)];
+            let target = [Target::new(&*path, &found).expired()];
             if !znode.is(&found) {
                 Ok(())
             } else if may_be_lock_directory(&found) {
@@ -90,5 +90,5 @@ async fn delete_without_access(tree: &Tree, znode: &str, czxid: Option<Zxid>) ->
         return Ok(());
     }
     let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
-    tree.remove_with(&[target], deletions).await
+    tree.remove_with(&[target.expired()], deletions).await
 }

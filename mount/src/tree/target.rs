@@ -10,10 +10,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use znodefs::ErrorCode::{BadVersion, NoAuth, NoNode};
 use znodefs::client::{Error, Operations};
+use znodefs::path::is_within;
 use znodefs::wire::{Request, Response, condition};
 use znodefs::{Acl, ErrorCode, OpCode, Stat, Zxid};
 
 use super::Tree;
+use super::barriers::Barrier;
 use crate::failure::{Failure, Result, Unless};
 
 /// How long to do without conditions after a leader has not known them. The next may be newer.
@@ -27,6 +29,8 @@ pub(crate) struct Target {
     existed_at: Option<Zxid>,
     /// The version that its ACL must have, or the change fails with `BadVersion`.
     aversion: Option<i32>,
+    /// Whether the mount deletes it without the request of a program.
+    has_expired: bool,
 }
 
 impl Target {
@@ -38,7 +42,8 @@ impl Target {
     /// Returns the znode that had a path at a transaction.
     pub(crate) fn at(path: impl Into<Arc<str>>, existed_at: Zxid) -> Target {
         let path = path.into();
-        Target { existed_at: (&*path != "/").then_some(existed_at), path, aversion: None }
+        let existed_at = (&*path != "/").then_some(existed_at);
+        Target { existed_at, path, aversion: None, has_expired: false }
     }
 
     /// Returns the znode of a path that is never used again.
@@ -49,6 +54,11 @@ impl Target {
     /// Like [`Target::new`], for a change that also depends on the ACL.
     pub(crate) fn with_acl(path: &str, stat: &Stat) -> Target {
         Target { aversion: Some(stat.aversion), ..Target::new(path, stat) }
+    }
+
+    /// Marks it as a znode whose process or open file has ended, for [`take_turn`].
+    pub(super) fn expired(self) -> Target {
+        Target { has_expired: true, ..self }
     }
 
     /// Returns whether the znode that was found at its path is this one.
@@ -82,6 +92,16 @@ pub(super) fn has_conditions(tree: &Tree) -> bool {
 
 pub(super) fn pause_conditions(tree: &Tree) {
     *tree.shared.refusal.0.lock() = Some(tree.now());
+}
+
+/// Keeps the mount from deleting an expired lock between the comparison and the reply of its own
+/// change of that lock, and the reverse. The later one would hit the lock of the next holder. The
+/// targets have paths from the real root.
+pub(super) async fn take_turn(tree: &Tree, targets: Vec<Target>) -> Barrier {
+    fn ends(lock: &Target, other: &Target) -> bool {
+        lock.has_expired && is_within(&other.path, &lock.path)
+    }
+    tree.shared.compared.take_turn(targets, |one, other| ends(one, other) || ends(other, one)).await
 }
 
 /// Compares targets, with paths from the real root, with the present tree. Returns the first
@@ -136,13 +156,14 @@ impl Target {
                 result => return result.unless(condition::UNMET)?.ok_or_else(|| self.missing()),
             }
         }
+        let _turn = take_turn(tree, vec![self.absolute(tree)]).await;
         if !self.is_current(tree).await? {
             return Err(self.missing());
         }
         Ok(tree.set_acl(&self.path, acl.to_vec(), aversion).await?)
     }
 
-    /// Sends a `setACL` at once, right after another change of the same self.
+    /// Sends a `setACL` at once, right after another change of the same znode.
     pub(crate) fn send_acl(
         &self,
         tree: &Tree,

@@ -3,6 +3,7 @@
 use znodefs::{CreateMode, OpCode};
 
 use super::*;
+use crate::tree::own_znode::OwnZnode;
 
 const EXCLUSIVE: i32 = libc::O_RDWR | libc::O_EXCL;
 
@@ -152,4 +153,55 @@ async fn a_read_leaves_an_abandoned_lock_directory() {
     assert_eq!(mount.names("/").await, [""; 0]);
     assert!(mount.tree.stat("/l").is_some());
     mount.mkdir("/l").await.unwrap();
+}
+
+fn own_lock(mount: &Mount) -> OwnZnode {
+    let czxid = mount.tree.stat("/l").map(|stat| stat.czxid);
+    OwnZnode { path: "/l".into(), session: Some(OURS), czxid }
+}
+
+#[tokio::test]
+async fn a_lock_that_ends_while_a_program_removes_it_is_deleted_once() {
+    for moves in [false, true] {
+        let mount = Mount::new();
+        // The mount then compares before each change, as with a leader without conditions.
+        mount.tree.forbid_markers();
+        mount.write_file("/l@eph", libc::O_EXCL, "").await.unwrap();
+        let lock = own_lock(&mount);
+        mount.tree.delay_reply(OpCode::Sync);
+        let steal = async {
+            let stolen =
+                if moves { mount.rename("/l", "/m").await } else { mount.unlink("/l").await };
+            mount.tree.create("/l", Some("next holder"));
+            stolen
+        };
+        let ((), stolen) = tokio::join!(biased; mount.filesystem.tree.delete_own(lock), steal);
+        assert_eq!(mount.tree.data("/l").as_deref(), Some("next holder"));
+        assert!(matches!(stolen, Err(Errno::ENOENT | Errno::ESTALE)), "{stolen:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_write_into_a_lock_that_ends_meanwhile_spares_the_next_holder() {
+    for file in ["/l", "/l/pid"] {
+        let mount = Mount::new();
+        mount.tree.forbid_markers();
+        match file {
+            "/l" => mount.write_file("/l@eph", libc::O_EXCL, "").await.unwrap(),
+            _ => drop(mount.mkdir("/l@eph,container").await.unwrap()),
+        }
+        mount.write_file(file, 0, "1").await.unwrap();
+        let handle = mount.open(file, libc::O_WRONLY | libc::O_TRUNC).await.unwrap();
+        mount.write(handle, 0, "2").await.unwrap();
+        mount.tree.delay_reply(OpCode::Sync);
+        let pass_on = async {
+            mount.filesystem.tree.delete_own(own_lock(&mount)).await;
+            if file != "/l" {
+                mount.tree.create("/l", None);
+            }
+            mount.tree.create(file, Some("next holder"));
+        };
+        let (written, ()) = tokio::join!(biased; mount.filesystem.fsync(handle), pass_on);
+        assert_eq!((written, mount.tree.data(file).as_deref()), (Ok(()), Some("next holder")));
+    }
 }
