@@ -153,4 +153,34 @@ mod tests {
         assert_eq!(SystemCall::parse("72 0x3 0x7 0x7ffc\n"), Some(call));
         assert_eq!(SystemCall::parse("running\n"), None);
     }
+
+    #[test]
+    fn flags_tell_a_path_from_a_descriptor_and_a_read_from_a_change() {
+        use PathCall::{Examines, Opens, SetsAttributes};
+        let call = |number, arguments: [i32; 5]| SystemCall {
+            number,
+            arguments: arguments.map(|it| it as u64).into(),
+        };
+        for (number, arguments, expected) in [
+            (libc::SYS_faccessat2, [3, 1, 0, 0, 0], Some(Examines)),
+            (libc::SYS_faccessat2, [3, 1, 0, libc::AT_EMPTY_PATH, 0], None),
+            (libc::SYS_fchownat, [3, 1, 0, 0, 0], Some(SetsAttributes)),
+            (libc::SYS_fchownat, [3, 1, 0, 0, libc::AT_EMPTY_PATH], None),
+            (libc::SYS_setxattr, [1; 5], Some(SetsAttributes)),
+            (libc::SYS_lremovexattr, [1; 5], Some(SetsAttributes)),
+            (libc::SYS_fsetxattr, [1; 5], None),
+            (libc::SYS_execve, [1; 5], Some(Opens { only_reads: true })),
+            (libc::SYS_openat2, [3, 1, 0, 0, 0], Some(Opens { only_reads: false })),
+            #[cfg(target_arch = "x86_64")]
+            (libc::SYS_open, [1, libc::O_TRUNC, 0, 0, 0], Some(Opens { only_reads: false })),
+            #[cfg(target_arch = "x86_64")]
+            (libc::SYS_rmdir, [1; 5], Some(PathCall::ChangesName)),
+            #[cfg(target_arch = "x86_64")]
+            (libc::SYS_rename, [1; 5], Some(PathCall::ChangesName)),
+        ] {
+            assert_eq!(call(number, arguments).path_call(), expected, "{number} {arguments:?}");
+        }
+        let rmdir = call(libc::SYS_unlinkat, [3, 1, libc::AT_REMOVEDIR, 0, 0]);
+        assert_eq!(rmdir.removal(), Some(RemovalCall::Rmdir));
+    }
 }

@@ -422,3 +422,41 @@ impl Registry {
 pub(crate) fn ids<'a>(locks: impl Iterator<Item = &'a Lock>) -> Vec<LockId> {
     locks.map(Lock::id).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take(registry: &mut Registry, path: &str, is_fenced: bool) -> LockId {
+        let kind = LockKind::Znode(LockZnode {
+            requested: path.into(),
+            czxid: None,
+            process: None,
+            is_directory: true,
+            excludes: true,
+        });
+        let lock = Lock {
+            path: path.into(),
+            holder: Holder::NONE,
+            since: Duration::ZERO,
+            handles: Vec::new(),
+            kind,
+            fence: registry.new_fence(None),
+            is_leaving: false,
+        };
+        registry.begin(lock, is_fenced).id
+    }
+
+    #[test]
+    fn old_locks_are_forgotten_unless_they_are_fenced() {
+        for (count, paths) in [(OF_PATH_MAX + 2, 1), (UNFENCED_MAX + 1, usize::MAX)] {
+            let mut registry = Registry::default();
+            let fenced = take(&mut registry, "/0", true);
+            let ids: Vec<_> = (0..count)
+                .map(|it| take(&mut registry, &format!("/{}", it % paths), false))
+                .collect();
+            let kept = [fenced, ids[0], ids[1]].map(|id| registry.get(id).is_some());
+            assert_eq!(kept, [true, false, true], "{count}");
+        }
+    }
+}

@@ -11,6 +11,7 @@ mod once;
 mod privacy;
 mod races;
 mod read_only;
+mod rejections;
 mod renames;
 mod successors;
 mod unmarked;

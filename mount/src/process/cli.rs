@@ -434,4 +434,15 @@ mod tests {
             assert!(help.contains(part), "{part}");
         }
     }
+
+    #[test]
+    fn an_embedded_replica_listens_on_localhost_by_name() {
+        let invocation =
+            run("znode-mount --log-file log --embedded d --listen localhost:7 /mnt").unwrap();
+        assert_eq!(invocation.options.log_file, Some("log".into()));
+        let MountSource::Embedded { listen, .. } = invocation.source else {
+            panic!("not embedded")
+        };
+        assert_eq!(listen, Some(([127, 0, 0, 1], 7).into()));
+    }
 }

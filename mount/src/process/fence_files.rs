@@ -172,4 +172,19 @@ mod tests {
         directory.write(id, lock).unwrap();
         assert_eq!(fs::read(directory.file(id)).unwrap(), bytes);
     }
+
+    #[test]
+    fn a_directory_that_others_control_is_not_read() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let temporary = tempfile::tempdir().unwrap();
+        let mut directory = FenceFiles::of(Path::new("/mnt")).0.remove(0);
+        directory.path = temporary.path().into();
+        fs::write(directory.file(LockId(1)), "").unwrap();
+        let mut files = FenceFiles(vec![directory]);
+        for (mode, count) in [(0o700, 1), (0o770, 0)] {
+            fs::set_permissions(&temporary, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!((files.stored().len(), files.0[0].is_failure_logged), (count, count == 0));
+        }
+    }
 }

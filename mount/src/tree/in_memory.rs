@@ -13,7 +13,7 @@ use znodefs::client::{Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{Decoder, Encode, Request, Response, condition};
-use znodefs::{Acl, CreateMode, OpCode, SessionId, Stat, Zxid};
+use znodefs::{Acl, CreateMode, ErrorCode, OpCode, SessionId, Stat, Zxid};
 use znodefs_core::request_processor::{
     PendingRequest, RequestProcessor, RequestProcessorOptions, SessionOwner,
 };
@@ -42,6 +42,7 @@ struct Server {
     interludes: VecDeque<(OpCode, Interlude)>,
     /// All requests as opcode and path.
     log: Vec<String>,
+    request_length_max: usize,
 }
 
 enum Interlude {
@@ -53,6 +54,8 @@ enum Interlude {
     LoseRequest,
     /// The request is executed, and other tasks run before its reply arrives.
     DelayReply,
+    /// The server answers with an error.
+    Reject(ErrorCode),
 }
 
 /// The service. Clones share the tree.
@@ -78,6 +81,7 @@ impl TestTree {
             identities: Vec::new(),
             interludes: VecDeque::new(),
             log: Vec::new(),
+            request_length_max: usize::MAX,
         };
         let tree = TestTree(Arc::new(Mutex::new(state)), EventHub::new());
         tree.open_session(OURS);
@@ -111,6 +115,11 @@ impl TestTree {
         self.theirs(&Request::SetAcl { path: "/zookeeper", acl, version: -1 });
     }
 
+    /// Treats longer requests as ZooKeeper does with `jute.maxbuffer`.
+    pub(crate) fn close_connections_above(&self, length: usize) {
+        self.0.lock().request_length_max = length;
+    }
+
     /// Authenticates the mount.
     pub(crate) fn authenticate(&self, scheme: &str, id: &str) {
         let identity = Identity { scheme: scheme.into(), id: id.into() };
@@ -135,6 +144,11 @@ impl TestTree {
     /// Delays the reply to the mount's next request of this type.
     pub(crate) fn delay_reply(&self, op_code: OpCode) {
         self.0.lock().interludes.push_back((op_code, Interlude::DelayReply));
+    }
+
+    /// Rejects the mount's next request of this type.
+    pub(crate) fn reject(&self, op_code: OpCode, code: ErrorCode) {
+        self.0.lock().interludes.push_back((op_code, Interlude::Reject(code)));
     }
 
     /// Returns the requests since the last call.
@@ -221,6 +235,9 @@ impl Server {
         let op_code = request.op_code();
         let mut body = BytesMut::new();
         request.encode(&mut body);
+        if body.len() > self.request_length_max {
+            return Err(lost_reply(request));
+        }
         let body = body.freeze();
         let mut out = BytesMut::new();
         let error = if is_write(op_code) {
@@ -324,6 +341,11 @@ impl Service for TestTree {
         let lost = match interlude {
             Some(Interlude::LoseRequest) => {
                 return Box::pin(std::future::ready(Err(lost_reply(request))));
+            }
+            Some(Interlude::Reject(code)) => {
+                let path = change.path().unwrap_or_default().into();
+                let error = Error::Service { code, operation: op_code, path };
+                return Box::pin(std::future::ready(Err(error)));
             }
             Some(Interlude::LoseReply) => true,
             Some(Interlude::Act(act)) => {

@@ -42,3 +42,13 @@ fn listen_opens_the_port_to_everyone() {
         assert_eq!(answer.ok(), "secret\n");
     }
 }
+
+#[test]
+fn two_embedded_replicas_get_different_ports() {
+    let places = [Place::new(), Place::new()];
+    let [first, second] = places.each_ref().map(|place| {
+        let text = place.mount(&["--embedded", "data"]).ok();
+        text.split_whitespace().nth(1).expect("an address").to_string()
+    });
+    assert_ne!(first, second);
+}

@@ -8,6 +8,11 @@ use crate::Place;
 
 /// Runs `script` as nobody in a new mount namespace, with the programs in its path.
 pub(crate) fn as_nobody(place: &Place, script: &str) -> Ran {
+    as_nobody_after(place, "", script)
+}
+
+/// Like [`as_nobody`], after root has run `preparation` in that namespace.
+fn as_nobody_after(place: &Place, preparation: &str, script: &str) -> Ran {
     let setup = r#"
         chmod 755 . && mkdir -p bin
         for program in znode znoded znode-mount; do
@@ -21,11 +26,13 @@ pub(crate) fn as_nobody(place: &Place, script: &str) -> Ran {
         fi
         mount -t tmpfs shm /dev/shm
         chown 65534 "$MNT"
+        eval "$PREPARATION"
         exec setpriv --reuid=65534 --regid=65534 --clear-groups \
             env PATH="$PWD/bin:/usr/bin:/bin" bash -c "$SCRIPT"
     "#;
     let line = format!(
-        "SCRIPT={} exec unshare --mount --propagation private bash -ec {}",
+        "PREPARATION={} SCRIPT={} exec unshare --mount --propagation private bash -ec {}",
+        quoted(preparation),
         quoted(script),
         quoted(setup)
     );
@@ -118,6 +125,36 @@ fn options_forbidden_by_fusermount3_are_rejected_early() {
     ran.says_only(1, &["/usr/share", "not writable"]);
     let ran = as_nobody(&place, "znode-mount --embedded /usr/share $MNT");
     ran.says_only(1, &["/usr/share", "read and write"]);
+}
+
+#[test]
+fn a_closed_device_and_a_failing_fusermount3_are_explained() {
+    let server = Znoded::start();
+    let mount = format!("znode-mount {} $MNT", server.address());
+    let closed = "mkdir closed; mount -t tmpfs closed closed
+                  mknod -m 600 closed/fuse c 10 229; mount --bind closed/fuse /dev/fuse";
+    let without_setuid =
+        "install /usr/bin/fusermount3 .; mount --bind fusermount3 /usr/bin/fusermount3";
+    for (preparation, message) in
+        [(closed, "chmod 666 /dev/fuse"), (without_setuid, "Operation not permitted")]
+    {
+        as_nobody_after(&Place::new(), preparation, &mount).fails(message);
+    }
+}
+
+#[test]
+fn a_user_shares_a_mount_if_fuse_conf_allows_it() {
+    let server = Znoded::start();
+    let allow = "echo user_allow_other > conf; mount --bind conf /etc/fuse.conf";
+    let script = format!(
+        r#"set -e
+        znode-mount -o allow_root {} $MNT > /dev/null
+        grep " $MNT " /proc/mounts | grep -o allow_other
+        fusermount3 -u $MNT
+        {GONE}"#,
+        server.address()
+    );
+    assert_eq!(as_nobody_after(&Place::new(), allow, &script).ok(), "allow_other\n");
 }
 
 #[test]

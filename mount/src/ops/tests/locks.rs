@@ -29,3 +29,18 @@ async fn a_conversion_fails_if_the_session_ends_before_it_returns() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_holder_is_fenced_after_its_contender_was_deleted_during_an_outage() {
+    let mount = Mount::new();
+    let file = open(&mount).await;
+    lock(&mount, file, LockMode::Exclusive).await.unwrap();
+    // The task that watches the contender must not be the one that finds it deleted.
+    tokio::task::yield_now().await;
+    let held = mount.filesystem.locks.queues.table().held(file.0).cloned().unwrap();
+    mount.tree.delete(&held.contender);
+    mount.filesystem.tree.doubt();
+    mount.filesystem.locks.verify().await.unwrap();
+    let written = mount.write(file.1, 0, "late").await.and(mount.filesystem.fsync(file.1).await);
+    assert_eq!((written, mount.tree.data("/f").as_deref()), (Err(Errno::ESTALE), Some("")));
+}

@@ -76,3 +76,28 @@ async fn only_one_concurrent_rename_succeeds_despite_lost_replies() {
     mount.rename("/item", "/ours").await.unwrap();
     assert_eq!(mount.tree.data("/ours").as_deref(), Some("1"));
 }
+
+#[tokio::test]
+async fn a_write_takes_effect_once_despite_a_lost_connection() {
+    for lose in [TestTree::lose_reply, TestTree::lose_request] {
+        for (flags, expected) in [(libc::O_APPEND, "123x"), (libc::O_TRUNC, "x"), (0, "x23")] {
+            let mount = Mount::new();
+            mount.tree.forbid_markers();
+            mount.tree.create("/f", Some("123"));
+            lose(&mount.tree, OpCode::SetData);
+            mount.write_file("/f", flags, "x").await.unwrap();
+            assert_eq!(mount.tree.data("/f").as_deref(), Some(expected));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lock_directory_is_removed_despite_two_lost_connections() {
+    let mount = Mount::new();
+    mount.tree.forbid_markers();
+    mount.mkdir("/l@eph,container").await.unwrap();
+    mount.tree.lose_reply(OpCode::Multi);
+    mount.tree.lose_request(OpCode::Sync);
+    mount.rmdir("/l").await.unwrap();
+    assert_eq!(mount.tree.stat("/l"), None);
+}

@@ -1,0 +1,83 @@
+//! Servers that reject a request.
+
+use znodefs::ErrorCode;
+
+use super::*;
+
+#[tokio::test]
+async fn a_rejected_change_fails_with_its_errno_and_may_be_repeated() {
+    for (code, errno) in [
+        (ErrorCode::NoChildrenForEphemerals, Errno::EPERM),
+        (ErrorCode::SessionMoved, Errno::ESTALE),
+        (ErrorCode::NotReadOnly, Errno::EROFS),
+        (ErrorCode::EphemeralOnLocalSession, Errno::EOPNOTSUPP),
+        (ErrorCode::OperationTimeout, Errno::ETIMEDOUT),
+        (ErrorCode::ThrottledOp, Errno::EAGAIN),
+        (ErrorCode::Unknown(-999), Errno::EIO),
+    ] {
+        let mount = Mount::new();
+        mount.tree.reject(OpCode::Create2, code);
+        assert_eq!(mount.mkdir("/d").await, Err(errno), "{code:?}");
+        mount.mkdir("/d").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn marks_and_inode_numbers_are_omitted_if_the_servers_reject_them() {
+    let mount = Mount::new();
+    mount.tree.reject(OpCode::Create2, ErrorCode::InvalidAcl);
+    mount.write_file("/f", 0, "x").await.unwrap();
+    assert_eq!(mount.tree.acl("/f"), "world:anyone:cdrwa");
+    mount.tree.reject(OpCode::Multi, ErrorCode::InvalidAcl);
+    mount.rename("/f", "/g").await.unwrap();
+    assert!(!mount.tree.acl("/g").contains(";ino"));
+    mount.rename("/g", "/h").await.unwrap();
+    assert!(mount.tree.acl("/h").contains(";ino"));
+}
+
+#[tokio::test]
+async fn a_server_that_cannot_count_znodes_is_asked_once() {
+    let mount = Mount::new();
+    mount.tree.lose_request(OpCode::GetAllChildrenNumber);
+    for requests in [1, 0] {
+        let space = mount.filesystem.statfs().await;
+        assert_eq!((space.files_free, mount.tree.take_log().len()), (space.files, requests));
+    }
+}
+
+#[tokio::test]
+async fn a_close_returns_although_its_znode_cannot_be_deleted() {
+    for code in [ErrorCode::SystemError, ErrorCode::UnknownSession] {
+        let mount = Mount::new();
+        let handle = mount.create("/f@fd", libc::O_EXCL).await.unwrap().1.handle;
+        mount.tree.reject(OpCode::Delete, code);
+        mount.close(handle).await.unwrap();
+        assert_eq!(mount.tree.stat("/f").unwrap().ephemeral_owner, OURS);
+    }
+}
+
+#[tokio::test]
+async fn rmdir_finds_a_directory_not_empty_that_is_large_or_cannot_be_listed() {
+    for (children, acl) in [(1, "world:anyone:cdwa"), (1025, "world:anyone:cdrwa")] {
+        let mount = Mount::new();
+        mount.tree.create("/d", None);
+        (0..children).for_each(|name| mount.tree.create(&format!("/d/{name}"), None));
+        mount.tree.before(OpCode::GetChildren2, move |tree| tree.set_acl("/d", acl));
+        assert_eq!(mount.rmdir("/d").await, Err(Errno::ENOTEMPTY));
+    }
+}
+
+#[tokio::test]
+async fn a_length_that_ends_each_connection_is_not_sent_again() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("old"));
+    mount.tree.close_connections_above(50_000);
+    for _ in 0..2 {
+        mount.tree.take_log();
+        let written = mount.write_file("/f", libc::O_TRUNC, &"x".repeat(100_000)).await;
+        assert_eq!((written, mount.tree.data("/f").as_deref()), (Err(Errno::EFBIG), Some("old")));
+    }
+    assert!(!mount.tree.take_log().contains(&"setData /f".into()));
+    mount.write_file("/f", libc::O_TRUNC, &"x".repeat(40_000)).await.unwrap();
+    assert!(mount.tree.take_log().contains(&"setData /f".into()));
+}
