@@ -41,10 +41,14 @@ const SETTINGS: &str = "initLimit=10\nsyncLimit=5\nforceSync=no\nextendedTypesEn
     reconfigEnabled=true\nznode.container.checkIntervalMs=100000000\n\
     DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=\n";
 
-/// Returns settings for an ensemble of one, which can be reconfigured. In the short form ZooKeeper
-/// 3.8 runs standalone, because as a member of an ensemble it sometimes does not answer a write.
+/// In the short form ZooKeeper 3.8 runs standalone, because as a member of an ensemble it sometimes
+/// does not answer a write. Otherwise each server is an ensemble of one, which can be reconfigured.
+fn is_standalone() -> bool {
+    std::env::var_os("ZNODEFS_TEST_JARS").is_none() && chosen_seeds().is_none()
+}
+
 fn settings() -> String {
-    if std::env::var_os("ZNODEFS_TEST_JARS").is_none() && chosen_seeds().is_none() {
+    if is_standalone() {
         return SETTINGS.to_string();
     }
     let (quorum, election) = (free_port(), free_port());
@@ -151,6 +155,7 @@ fn clients_observe_the_same_as_with_zookeeper() {
     let zookeeper = Box::new(DebianZooKeeper::configured(&settings(), ""));
     let znoded = Box::new(Znoded::configured(&settings(), ""));
     let mut pair = Pair::new(zookeeper, znoded, None);
+    pair.expected.pads_resumptions = !is_standalone();
     let chosen = chosen_seeds();
     let tally = pair.compare(chosen.clone().unwrap_or(SEEDS));
     println!("{tally}{}", pair.accepted);

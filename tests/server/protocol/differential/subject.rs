@@ -88,6 +88,9 @@ pub struct Subject {
     runs: u32,
     normalizer: Normalizer,
     defect: Option<Defect>,
+    /// Whether a failed write follows each resumed session. In an ensemble, `znoded` uses up a zxid
+    /// then, and ZooKeeper must keep in step.
+    pub pads_resumptions: bool,
 }
 
 impl Subject {
@@ -101,7 +104,7 @@ impl Subject {
         let acl = acl.expect("a valid list");
         admin.call(&Request::SetAcl { path: CONFIG, acl, version: -1 }).expect("the superuser's");
         let (clients, normalizer) = (Default::default(), Normalizer::default());
-        Subject { server, admin, clients, runs: 0, normalizer, defect }
+        Subject { server, admin, clients, runs: 0, normalizer, defect, pads_resumptions: false }
     }
 
     /// Creates the directory of a run.
@@ -210,6 +213,10 @@ impl Subject {
         let opened = opened.filter(|connection| connection.session_id.0 != 0);
         if let Some(connection) = &opened {
             slot.session = Some((connection.session_id, connection.password.clone()));
+            if self.pads_resumptions && connection.session_id == session_id {
+                let failed = self.admin.call(&Request::Delete { path: "/missing", version: -1 });
+                assert_eq!(failed, Err(ErrorCode::NoNode));
+            }
         }
         slot.connection = opened;
         connected
