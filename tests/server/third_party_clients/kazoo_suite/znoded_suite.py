@@ -39,10 +39,12 @@ def request_before_rejection(request, monkeypatch):
 
 
 @pytest.fixture(autouse=True)
-def secure_ports(monkeypatch, tmp_path):
+def secure_ports(request, monkeypatch, tmp_path):
     """With ZNODEFS_KAZOO_TLS, each session uses the port for TLS of the server that it has chosen."""
     if not os.environ.get("ZNODEFS_KAZOO_TLS"):
         return
+    if request.node.name == "test_create_makepath_incompatible_acls":
+        pytest.skip("all clients share one certificate, which an `auth` ACL admits too")
     connect = ConnectionHandler._connect
 
     def with_tls(connection, host, address, port):
