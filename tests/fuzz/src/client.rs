@@ -89,8 +89,8 @@ impl Client {
     pub fn send(&mut self, op_code: i32, record: &[u8]) {
         let Some(served) = &mut self.served else { return };
         self.next_xid += 1;
-        // Replies to credentials are sent out of order.
-        let is_auth = op_code == OpCode::Auth as i32;
+        // Replies to credentials are sent out of order, as by ZooKeeper.
+        let is_auth = [OpCode::Auth as i32, OpCode::Sasl as i32].contains(&op_code);
         let xid = if is_auth { xid::AUTH } else { self.next_xid };
         put_frame(served.input(), |out| {
             RequestHeader { xid, op_code }.encode(out);
