@@ -76,14 +76,14 @@ impl Guard {
         let orders = process.stdin.take().ok_or_else(missing)?;
         let answers = BufReader::new(process.stdout.take().ok_or_else(missing)?);
         let mut guard = Guard { process, orders, answers, is_left: false };
-        guard.answer(ANSWER_LIMIT)?;
+        guard.answer(ANSWER_LIMIT).inspect_err(|_| guard.kill())?;
         Ok(guard)
     }
 
     /// Tells the guard which mount to protect.
     pub(crate) fn arm(&mut self, identity: MountIdentity) -> Result<(), GuardError> {
-        self.order(&GuardRequest::Arm(identity))?;
-        self.answer(ANSWER_LIMIT)
+        let ordered = self.order(&GuardRequest::Arm(identity));
+        ordered.and_then(|()| self.answer(ANSWER_LIMIT)).inspect_err(|_| self.kill())
     }
 
     /// Lets the guard access the mount like any other process. The mount process must not do that
@@ -132,6 +132,11 @@ impl Guard {
         let _ = self.order(&GuardRequest::Disarm);
         drop(self.orders);
         let _ = self.process.wait();
+    }
+
+    /// Ends a guard that does not work, and leaves no zombie.
+    fn kill(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 
     fn order(&mut self, order: &GuardRequest) -> Result<(), GuardError> {

@@ -277,15 +277,16 @@ impl<'a> RunningMount<'a> {
         let Ok(mut child_ended) = signal(SignalKind::child()) else {
             return std::future::pending().await;
         };
+        let mut has_failed = false;
         loop {
             tokio::select! {
-                _ = child_ended.recv() => {}
+                // A failed start may end a child too, so the next attempt waits for a pulse.
+                _ = child_ended.recv(), if !has_failed => {}
                 Ok(()) = pulses.changed() => {
                     let timeout = self.kernel.mount.client.negotiated_timeout();
                     guard.expect_pulse(Some(HANG_LIMIT.max(timeout)));
                     let pulse = pulses.borrow().clone();
                     health::show(&pulse, shown);
-                    continue;
                 }
             }
             if !guard.has_ended() {
@@ -297,16 +298,16 @@ impl<'a> RunningMount<'a> {
             });
             match started {
                 Ok(new) => {
-                    *guard = new;
+                    (*guard, has_failed) = (new, false);
                     tracing::warn!("restarted the guard process, which was killed");
                 }
+                Err(_) if has_failed => {}
                 Err(error) => {
-                    tracing::error!(%error, "cannot restart the guard process");
-                    break;
+                    has_failed = true;
+                    tracing::error!(%error, "cannot restart the guard process; retrying");
                 }
             }
         }
-        std::future::pending().await
     }
 
     /// Unmounts, closes the session and stops the replica, each with a timeout.
