@@ -222,6 +222,17 @@ impl KernelView {
         self.is_announcing = true;
     }
 
+    /// Records that the tree is watched for the first time, after the mount was served without it.
+    /// Nothing that was read so far counts, and all entries are new to watchers, even those that
+    /// the survey of the root has found.
+    pub(crate) fn begin_late(&mut self, state: SessionState) {
+        self.announcer.announced.release("/");
+        self.start_announcing();
+        for state in [SessionState::Suspended, state] {
+            self.step(ViewInput::Session { state, answered: Zxid::ZERO });
+        }
+    }
+
     /// Processes a change that was identified as local or remote.
     fn change_decided(&mut self, decided: &Decided) {
         if !self.is_announcing {

@@ -4,11 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
-use znodefs::Zxid;
-use znodefs::client::{Operations, SessionState};
+use znodefs::client::Operations;
 
 use super::{Served, session};
-use crate::cache::view::ViewInput;
 use crate::cache::{Outcome, ROOT};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -27,13 +25,7 @@ impl Served {
     /// Admits the calls that have waited for the first connection. The tree must be watched.
     pub(crate) async fn end_early(&self) {
         let fs = &self.filesystem;
-        {
-            // Nothing that was read before the watch counts, and all entries are new to watchers.
-            let mut view = fs.cache.lock();
-            for state in [SessionState::Suspended, fs.tree.service().state()] {
-                view.step(ViewInput::Session { state, answered: Zxid::ZERO });
-            }
-        }
+        fs.cache.lock().begin_late(fs.tree.service().state());
         session::follow_again(fs);
         // The calls are checked against the mode of the root.
         let root = loop {
