@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open, openat};
+use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use super::kernel_mount::copy_mount;
@@ -15,7 +15,7 @@ use crate::caller::mounts::mounts_at;
 /// `FS_IMMUTABLE_FL` of ioctl_iflags(2).
 const IMMUTABLE: libc::c_int = 0x10;
 
-/// Seals the directory at a canonical mountpoint, also below a live or dead mount.
+/// Seals the directory below the mount at a canonical mountpoint.
 pub(super) fn seal(mountpoint: &Path) -> io::Result<()> {
     // Each access mounts again there.
     if mounts_at(mountpoint).any(|entry| entry.kind == "autofs") {
@@ -37,9 +37,6 @@ pub(super) fn seal(mountpoint: &Path) -> io::Result<()> {
 
 fn open_below_mount(mountpoint: &Path) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let is_covered = mounts_at(mountpoint).any(|entry| entry.kind.starts_with("fuse."));
-    match mountpoint.parent().zip(mountpoint.file_name()).filter(|_| is_covered) {
-        Some((parent, name)) => openat(copy_mount(parent)?, name, flags, Mode::empty()),
-        None => open(mountpoint, flags, Mode::empty()),
-    }
+    let (parent, name) = mountpoint.parent().zip(mountpoint.file_name()).ok_or(Errno::EINVAL)?;
+    openat(copy_mount(parent)?, name, flags, Mode::empty())
 }
