@@ -1,5 +1,6 @@
 //! Changes that later requests about an inode or a znode must wait for: the commit of a closed file,
 //! which no program waits for, and a rename or removal, during which an inode has its old path.
+//! Changes that must not overlap take turns by [`Barriers::take_turn`].
 
 use std::sync::Arc;
 
