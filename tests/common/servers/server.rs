@@ -33,6 +33,11 @@ pub trait Server: Send + Sync {
     /// Kills the server with SIGKILL if it is running, and restarts it with the same port and data.
     fn start_again(&mut self);
 
+    /// Returns whether mounts hear of changes of ACLs.
+    fn reports_acl_changes(&self) -> bool {
+        true
+    }
+
     /// Mounts the tree as one more machine would, with more arguments for `znode-mount`.
     fn mount(&self, arguments: &[&str]) -> Mount {
         Mount::of(&self.address(), arguments)

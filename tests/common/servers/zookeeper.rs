@@ -45,6 +45,10 @@ impl DebianZooKeeper {
 }
 
 impl Server for DebianZooKeeper {
+    fn reports_acl_changes(&self) -> bool {
+        false
+    }
+
     fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }

@@ -74,16 +74,14 @@ fn descriptors_keep_the_old_file(mounts: &mut TwoMounts) {
 }
 
 fn the_watch_of_an_open_file_hears_of_each_later_change(mounts: &mut TwoMounts) {
-    let TwoMounts { here, there, .. } = &*mounts;
-    // ZooKeeper, which has no filter, reports no change of an ACL.
-    let is_znoded = here.sh("cat @status/watch").ok() != "unfiltered\n";
+    let TwoMounts { here, there, server } = &*mounts;
     for (mode, remover) in [(644, there), (755, there), (644, here), (755, here)] {
         let mut reader = Some(open_old(here, there));
         let watching = Inotifywait::of(&here.join("f"));
         for _ in 0..2 {
             let script = format!("echo new > t; chmod {mode} t; mv t f");
             expect_event(&watching, "CLOSE_WRITE", there, &script);
-            for (mount, has_attrib) in [(there, is_znoded), (here, true)] {
+            for (mount, has_attrib) in [(there, server.reports_acl_changes()), (here, true)] {
                 expect_event(&watching, "CLOSE_WRITE", mount, "echo more >> f");
                 if has_attrib {
                     expect_event(&watching, "ATTRIB", mount, "setfattr -n user.a -v $$ f");
