@@ -302,4 +302,16 @@ mod tests {
         assert_eq!(count(metadata.dev()), Some(2));
         assert_eq!(count(metadata.dev() + 1), Some(0));
     }
+
+    #[tokio::test]
+    async fn neither_a_zombie_nor_a_reaped_process_can_be_watched() {
+        let (proc, mut sleeper) = (Proc::default(), Sleeper::start());
+        let process = proc.find(caller(0), sleeper.0.id()).unwrap();
+        let ended = proc.watch(process).unwrap();
+        sleeper.0.kill().unwrap();
+        ended.await;
+        assert_eq!(proc.watch(process).err(), Some(Errno::ESRCH));
+        sleeper.0.wait().unwrap();
+        assert_eq!(proc.watch(process).err(), Some(Errno::ESRCH));
+    }
 }

@@ -316,7 +316,7 @@ async fn release(fs: &Filesystem, handle: u64) {
 }
 
 /// Gives back what an answer holds for the kernel, which has not received it.
-pub(super) async fn undo(fs: &Filesystem, answer: Result<Answer>) {
+pub(crate) async fn undo(fs: &Filesystem, answer: Result<Answer>) {
     match answer {
         Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.attributes.ino.0, 1),
         Ok(Answer::Opened(opened)) => release(fs, opened.handle).await,

@@ -2,12 +2,14 @@
 
 mod appends;
 mod comparison;
-
+mod handed_over;
+mod harness;
 mod lifetimes;
 mod locks;
 mod lookups;
 mod metadata;
 mod once;
+mod open_files;
 mod privacy;
 mod races;
 mod read_only;
@@ -20,6 +22,7 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, TimeOrNow};
+use znodefs::client::Error;
 use znodefs::{Acl, CreateMode, OpCode, SessionId};
 
 use crate::fuse::call::{Answer, Call};

@@ -173,3 +173,17 @@ fn explain(error: io::Error) -> io::Error {
         _ => error,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn half_a_message_is_no_message() {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        theirs.write_all(&[&2u64.to_le_bytes()[..], &[7]].concat()).unwrap();
+        drop(theirs);
+        let error = Channel::new(ours).unwrap().receive::<u8>().unwrap_err();
+        assert!(is_closed(&error.into()));
+    }
+}

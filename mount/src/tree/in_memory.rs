@@ -54,8 +54,8 @@ enum Interlude {
     LoseRequest,
     /// The request is executed, and other tasks run before its reply arrives.
     DelayReply,
-    /// The server answers with an error.
-    Reject(ErrorCode),
+    /// The request fails without an effect.
+    Fail(Error),
 }
 
 /// The service. Clones share the tree.
@@ -148,7 +148,18 @@ impl TestTree {
 
     /// Rejects the mount's next request of this type.
     pub(crate) fn reject(&self, op_code: OpCode, code: ErrorCode) {
-        self.0.lock().interludes.push_back((op_code, Interlude::Reject(code)));
+        self.fail(op_code, Error::Service { code, operation: op_code, path: String::new() });
+    }
+
+    /// Lets the mount's next request of this type time out before it is sent.
+    pub(crate) fn time_out(&self, op_code: OpCode) {
+        let (path, waited, reason) = Default::default();
+        self.fail(op_code, Error::TimedOut { operation: op_code, path, waited, reason });
+    }
+
+    /// Fails the mount's next request of this type.
+    pub(crate) fn fail(&self, op_code: OpCode, error: Error) {
+        self.0.lock().interludes.push_back((op_code, Interlude::Fail(error)));
     }
 
     /// Returns the requests since the last call.
@@ -342,11 +353,7 @@ impl Service for TestTree {
             Some(Interlude::LoseRequest) => {
                 return Box::pin(std::future::ready(Err(lost_reply(request))));
             }
-            Some(Interlude::Reject(code)) => {
-                let path = change.path().unwrap_or_default().into();
-                let error = Error::Service { code, operation: op_code, path };
-                return Box::pin(std::future::ready(Err(error)));
-            }
+            Some(Interlude::Fail(error)) => return Box::pin(std::future::ready(Err(error))),
             Some(Interlude::LoseReply) => true,
             Some(Interlude::Act(act)) => {
                 act(self);

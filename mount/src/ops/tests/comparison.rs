@@ -7,8 +7,9 @@ use znodefs::wire::filter::{Description, EventDetail};
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
-use crate::cache::view::ViewInput;
+use crate::cache::view::moved::queue_changes_since_move;
 use crate::cache::view::tasks::{Task, TaskCapacity};
+use crate::cache::view::{ViewInput, attributes};
 use crate::events::announced::{AnnouncedKind, Child};
 use crate::events::remote_changes::ReplayBatch;
 use crate::tree::Service;
@@ -608,4 +609,64 @@ async fn a_name_that_was_created_with_a_suffix_and_deleted_unnoticed_is_reported
     mount.tree.delete("/d/new");
     let last = replay_all(&filesystem).await.pop().map(|(_, action)| action);
     assert!(matches!(last, Some(ReplayAction::Unlink | ReplayAction::RemoveDirectory)), "{last:?}");
+}
+
+#[tokio::test]
+async fn a_failed_comparison_keeps_what_was_missed() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    mount.tree.create("/d/new", None);
+    mount.tree.time_out(OpCode::GetChildren2);
+    assert!(filesystem.replayer.compare().await.is_err());
+    mount.tree.set("/", "the root's value");
+    assert_eq!(found(&filesystem).await, ["/", "/d/new"]);
+}
+
+#[tokio::test]
+async fn the_known_names_of_a_directory_that_has_outgrown_its_listing_are_compared() {
+    let (mount, filesystem) = announcing().await;
+    miss(&mount, &filesystem);
+    mount.tree.delete("/d/file");
+    let (operation, path) = (OpCode::GetChildren2, "/d".into());
+    mount.tree.fail(operation, Error::ReplyTooLarge { operation, path, length: 2, limit: 1 });
+    assert_eq!(found(&filesystem).await, ["/d/file"]);
+}
+
+#[tokio::test]
+async fn a_write_to_a_moved_file_before_its_directory_was_followed_is_reported() {
+    let (mount, filesystem) = announcing().await;
+    let moved = mount.tree.last_zxid();
+    mount.tree.set("/d/file", "2");
+    let (found, as_of) = (mount.tree.stat("/d/file"), mount.tree.last_zxid());
+    queue_changes_since_move(&mut filesystem.cache.lock(), "/d/file", moved, found, as_of);
+    assert_eq!(replay_all(&filesystem).await, [("file".into(), ReplayAction::Modify)]);
+}
+
+#[tokio::test]
+async fn changes_of_a_hidden_file_that_the_queue_cannot_take_ask_for_a_comparison() {
+    for is_deleted in [false, true] {
+        let (mount, filesystem) = announcing().await;
+        mount.inode("/d/file").await;
+        let (before, view) = (mount.tree.last_zxid(), || filesystem.cache.lock());
+        let after = Zxid(before.0 + 1);
+        filesystem.cache.announcer().changes.limits.all = 0;
+        if is_deleted {
+            attributes::found_unreadable(&mut view(), "/d/file", before);
+            attributes::queue_hidden_deletions(&mut view(), "/d", &[], after);
+        } else {
+            attributes::acl_changed(&mut view(), "/d/file", after);
+        }
+        assert_eq!(view().announced().missed().map(|it| it.reported_up_to), Some(before));
+    }
+}
+
+#[tokio::test]
+async fn an_early_mount_reports_the_entries_that_it_has_surveyed_before_its_watch() {
+    let mount = Mount::new();
+    let filesystem = &mount.filesystem;
+    mount.tree.create("/d", None);
+    filesystem.cache.lock().start_announcing();
+    filesystem.replayer.survey("/").await;
+    filesystem.cache.lock().begin_late(mount.tree.state());
+    assert_eq!(found(filesystem).await, ["/d"]);
 }

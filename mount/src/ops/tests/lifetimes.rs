@@ -205,3 +205,18 @@ async fn a_write_into_a_lock_that_ends_meanwhile_spares_the_next_holder() {
         assert_eq!((written, mount.tree.data(file).as_deref()), (Ok(()), Some("next holder")));
     }
 }
+
+#[tokio::test]
+async fn an_unreadable_znode_ends_with_its_file_but_another_clients_does_not() {
+    for is_ours in [true, false] {
+        let mount = Mount::new();
+        let handle = mount.create("/f@fd", EXCLUSIVE).await.unwrap().1.handle;
+        if !is_ours {
+            mount.tree.delete("/f");
+            mount.tree.create("/f", Some("another's"));
+        }
+        mount.tree.set_acl("/f", "world:anyone:w");
+        mount.close(handle).await.unwrap();
+        assert_eq!(mount.tree.stat("/f").is_none(), is_ours);
+    }
+}

@@ -163,3 +163,23 @@ async fn a_long_value_survives_many_lost_requests() {
     mount.write_file("/f", libc::O_TRUNC, &value).await.unwrap();
     assert!(mount.tree.data("/f") == Some(value));
 }
+
+#[tokio::test]
+async fn a_rename_takes_a_lock_in_an_area_without_its_reply() {
+    let mount = Mount::new();
+    let area = znodefs::metadata::as_lock_area(&Acl::open(), &Default::default());
+    mount.tree.create_with("/run", None, CreateMode::Persistent, area);
+    mount.mkdir("/run/new").await.unwrap();
+    lose(&mount, OpCode::Multi, true, |_| {});
+    mount.rename("/run/new", "/run/lock").await.unwrap();
+    let lock = mount.inode("/run/lock").await;
+    mount.tree.delete(&format!("/run/lock/{}", crate::naming::HOLDER));
+    let late = mount.filesystem.create(ROOT_USER, lock, OsStr::new("pid"), 0o644, 0).await;
+    assert_eq!(late.map(drop), Err(Errno::ENOENT), "the lock was broken");
+}
+
+#[test]
+fn versions_skip_the_one_that_means_any() {
+    let next = [0, i32::MAX, -2].map(crate::tree::next_version);
+    assert_eq!(next, [1, i32::MIN, 0]);
+}

@@ -53,3 +53,55 @@ async fn nometadata_leaves_acls_alone() {
     mount.rename("/f", "/g").await.unwrap();
     assert_eq!(mount.tree.acl("/g"), "world:anyone:cdrwa");
 }
+
+#[tokio::test]
+async fn chmod_of_a_directory_closes_a_file_whose_acl_changes_meanwhile() {
+    let identities = [("digest", "me:h"), (znodefs::wire::role::SCHEME, "writer")];
+    let identities = identities.map(|(scheme, id)| (scheme.into(), id.into()));
+    let mount = Mount::with(|options| options.identities = identities.into());
+    mount.tree.create("/d", None);
+    mount.tree.create("/d/f", Some("x"));
+    mount.tree.before(OpCode::SetAcl, |tree| tree.set_acl("/d/f", "world:anyone:rwa"));
+    mount.set_attributes("/d", mode(0o700)).await.unwrap();
+    assert!(!stored(&mount, "/d/f").contains("world"), "{}", stored(&mount, "/d/f"));
+}
+
+#[tokio::test]
+async fn a_mount_that_only_the_servers_identify_keeps_a_directory_closed() {
+    let mount = Mount::new();
+    mount.tree.authenticate("digest", "me:h");
+    mount.tree.create_with("/d", None, CreateMode::Persistent, acl("digest:me:h:cdrwa"));
+    mount.mkdir("/d/new").await.unwrap();
+    assert_eq!(stored(&mount, "/d/new"), "digest:me:h:cdrwa");
+}
+
+#[tokio::test]
+async fn a_file_is_private_in_a_directory_that_has_become_unreadable() {
+    let mount = private();
+    mount.tree.create("/d", None);
+    let directory = mount.inode("/d").await;
+    mount.tree.set_acl("/d", "world:anyone:c");
+    mount.filesystem.mkdir(ROOT_USER, directory, OsStr::new("new"), 0o755).await.unwrap();
+    assert_eq!(stored(&mount, "/d/new"), "digest:me:h:cdrwa");
+}
+
+#[tokio::test]
+async fn the_creator_of_a_read_only_file_writes_it_unless_its_acl_changes() {
+    for is_widened in [false, true] {
+        let mount = private();
+        let flags = libc::O_CREAT | libc::O_WRONLY;
+        let created = mount.filesystem.create(ROOT_USER, ROOT, OsStr::new("f"), 0o444, flags).await;
+        let handle = created.unwrap().1.handle;
+        mount.write(handle, 0, "x").await.unwrap();
+        let expected = if is_widened {
+            mount.tree.before(OpCode::SetAcl, |_| {});
+            mount.tree.time_out(OpCode::SetAcl);
+            (Ok(()), Some("x"))
+        } else {
+            mount.tree.reject(OpCode::SetAcl, znodefs::ErrorCode::BadVersion);
+            (Err(Errno::EACCES), Some(""))
+        };
+        let synced = mount.filesystem.fsync(handle).await;
+        assert_eq!((synced, mount.tree.data("/f").as_deref()), expected);
+    }
+}

@@ -87,15 +87,21 @@ async fn a_rename_gives_up_on_a_file_that_keeps_changing() {
     assert_eq!((mount.tree.data("/f").as_deref(), mount.tree.stat("/g")), (Some("busy"), None));
 }
 
+/// Returns a mount with `/secret`, and with `/d/f` in a directory that admits no new znode.
+async fn secret_and_kept_target() -> Mount {
+    let mount = Mount::new();
+    mount.tree.create("/d", None);
+    mount.tree.create("/d/f", Some("public"));
+    mount.tree.create("/secret", Some("secret"));
+    mount.set_attributes("/secret", mode(0o600)).await.unwrap();
+    mount.tree.set_acl("/d", "world:anyone:drwa");
+    mount
+}
+
 #[tokio::test]
 async fn a_target_that_cannot_be_created_again_is_restricted_before_it_gets_a_secret() {
     for kind in [RenameKind::Replace, RenameKind::Exchange] {
-        let mount = Mount::new();
-        mount.tree.create("/d", None);
-        mount.tree.create("/d/f", Some("public"));
-        mount.tree.create("/secret", Some("secret"));
-        mount.set_attributes("/secret", mode(0o600)).await.unwrap();
-        mount.tree.set_acl("/d", "world:anyone:drwa");
+        let mount = secret_and_kept_target().await;
         let (sender, seen) = std::sync::mpsc::channel();
         mount.tree.before(OpCode::Multi, move |tree| {
             sender.send((tree.acl("/d/f"), tree.data("/d/f").unwrap())).unwrap();
@@ -106,5 +112,78 @@ async fn a_target_that_cannot_be_created_again_is_restricted_before_it_gets_a_se
         let ownership = mount.filesystem.access.ownership(&Acl::parse_list(&acl).unwrap(), false);
         assert_eq!((ownership.permissions, &*data), (0o600, "public"));
         assert_eq!(mount.tree.data("/d/f").as_deref(), Some("secret"));
+    }
+}
+
+#[tokio::test]
+async fn a_target_is_not_restricted_for_a_source_that_has_become_public() {
+    for kind in [RenameKind::Replace, RenameKind::Exchange] {
+        let mount = secret_and_kept_target().await;
+        mount.tree.before(OpCode::Sync, |tree| tree.set_acl("/secret", "world:anyone:cdrwa"));
+        mount.rename_as("/secret", "/d/f", kind).await.unwrap();
+        assert_eq!(mount.tree.data("/d/f").as_deref(), Some("secret"));
+        assert_eq!(mount.walk("/d/f").await.unwrap().perm, 0o644);
+    }
+}
+
+#[tokio::test]
+async fn a_rename_succeeds_although_its_target_is_deleted_before_it_gets_its_times() {
+    let mount = secret_and_kept_target().await;
+    mount.tree.before(OpCode::Multi, |_| {});
+    mount.tree.before(OpCode::Exists, |tree| tree.delete("/d/f"));
+    mount.rename("/secret", "/d/f").await.unwrap();
+    assert_eq!([mount.tree.stat("/secret"), mount.tree.stat("/d/f")], [None; 2]);
+}
+
+#[tokio::test]
+async fn a_file_that_gets_a_child_during_its_rename_moves_with_it() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("x"));
+    mount.tree.before(OpCode::GetData, |tree| tree.create("/f/child", None));
+    mount.rename("/f", "/g").await.unwrap();
+    assert_eq!(mount.names("/g").await, ["@data", "child"]);
+}
+
+#[tokio::test]
+async fn chmod_of_a_file_that_changes_and_goes_succeeds_only_if_it_was_applied() {
+    let changes: [fn(&TestTree); 2] = [|it| it.set("/f", "y"), |it| it.set_acl("/f", OTHER_ACL)];
+    for (change, is_applied) in changes.into_iter().zip([true, false]) {
+        let mount = Mount::new();
+        mount.tree.create("/f", Some("x"));
+        mount.tree.before(OpCode::SetAcl, change);
+        mount.tree.before(OpCode::GetAcl, |tree| tree.delete("/f"));
+        assert_eq!(mount.set_attributes("/f", mode(0o755)).await.is_ok(), is_applied);
+        assert_eq!(mount.tree.stat("/f"), None);
+    }
+}
+
+#[tokio::test]
+async fn chmod_does_not_revive_the_times_in_an_acl_that_a_client_has_copied() {
+    let mount = Mount::new();
+    mount.close(begin_a_copy(&mount).await).await.unwrap();
+    let acl = Acl::parse_list(&mount.tree.acl("/f")).unwrap();
+    mount.tree.create_with("/g", Some(""), CreateMode::Persistent, acl);
+    mount.tree.set("/g", "the same version");
+    mount.set_attributes("/g", mode(0o755)).await.unwrap();
+    assert_ne!(mount.walk("/g").await.unwrap().mtime, before_1970());
+}
+
+#[tokio::test]
+async fn a_removal_follows_its_name_to_a_new_file_but_not_into_a_new_directory() {
+    for is_directory_new in [false, true] {
+        let mount = Mount::new();
+        mount.tree.create("/d", None);
+        mount.tree.create("/d/f", Some("x"));
+        let directory = mount.inode("/d").await;
+        mount.tree.before(OpCode::Delete, |tree| tree.delete("/d/f"));
+        mount.tree.before(OpCode::GetAcl, move |tree| {
+            if is_directory_new {
+                tree.delete("/d");
+                tree.create("/d", None);
+            }
+            tree.create("/d/f", Some("next"));
+        });
+        let removed = mount.call(directory, Call::Unlink("f".into())).await;
+        assert_eq!([removed.is_err(), mount.tree.stat("/d/f").is_some()], [is_directory_new; 2]);
     }
 }

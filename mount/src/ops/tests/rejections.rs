@@ -81,3 +81,65 @@ async fn a_length_that_ends_each_connection_is_not_sent_again() {
     mount.write_file("/f", libc::O_TRUNC, &"x".repeat(40_000)).await.unwrap();
     assert!(mount.tree.take_log().contains(&"setData /f".into()));
 }
+
+#[tokio::test]
+async fn a_length_is_tried_again_if_the_server_fails_during_the_trial() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some("old"));
+    mount.tree.forbid_markers();
+    mount.tree.lose_request(OpCode::SetData);
+    mount.tree.lose_request(OpCode::Exists);
+    let value = "x".repeat(100_000);
+    mount.write_file("/f", libc::O_TRUNC, &value).await.unwrap();
+    assert_eq!(mount.tree.data("/f"), Some(value));
+}
+
+#[tokio::test]
+async fn a_rename_that_the_servers_find_too_long_lets_mv_copy() {
+    let mount = Mount::new();
+    mount.tree.create("/f", Some(&"x".repeat(100_000)));
+    mount.tree.close_connections_above(50_000);
+    assert_eq!(mount.rename("/f", "/g").await, Err(Errno::EXDEV));
+    assert_eq!(mount.names("/").await, ["f"]);
+}
+
+#[tokio::test]
+async fn a_change_needs_no_marker_that_the_mount_may_not_write() {
+    let mount = Mount::new();
+    mount.tree.before(OpCode::Create2, |tree| {
+        let (marker, acl) = (&tree.markers()[0], Acl::parse_list("world:anyone:r").unwrap());
+        tree.delete(marker);
+        tree.create_with(marker, None, CreateMode::Persistent, acl);
+    });
+    mount.mkdir("/d").await.unwrap();
+    assert_eq!((mount.names("/").await, mount.tree.markers()), (vec!["d".into()], vec![]));
+}
+
+#[tokio::test]
+async fn markers_are_open_if_the_servers_do_not_know_the_mounts_identity() {
+    let tree = TestTree::new();
+    let identities = vec![("x509".into(), "CN=web1".into())];
+    let options = MountOptions { identities, ..MountOptions::default() };
+    let filesystem = Arc::new(Filesystem::new(Arc::new(tree.clone()), &options));
+    let mount = Mount { tree, filesystem };
+    mount.tree.create("/f", Some("old"));
+    mount.write_file("/f", libc::O_TRUNC, "new").await.unwrap();
+    assert_eq!(mount.tree.markers().len(), 1);
+}
+
+#[tokio::test]
+async fn a_failure_of_the_client_has_its_errno() {
+    let (scheme, chroot, servers) = Default::default();
+    let code = |code| Error::Service { code, operation: OpCode::Sync, path: "/".into() };
+    for (error, errno) in [
+        (Error::AuthFailed { scheme }, Errno::EACCES),
+        (Error::MissingChroot { chroot, servers }, Errno::ENOENT),
+        (znodefs::path::validate("relative").unwrap_err().into(), Errno::EINVAL),
+        (code(ErrorCode::NodeExists), Errno::EEXIST),
+        (code(ErrorCode::NotEmpty), Errno::ENOTEMPTY),
+    ] {
+        let mount = Mount::new();
+        mount.tree.fail(OpCode::Sync, error);
+        assert_eq!(mount.call(ROOT, Call::FsyncDirectory).await.err(), Some(errno));
+    }
+}

@@ -191,3 +191,27 @@ fn absent_names_do_not_displace_files() {
         .for_each(|number| rig.read(Read::Acl, &format!("/d/temporary-{number}")));
     assert_eq!(rig.recall(Read::Data, "/d/a"), "1");
 }
+
+#[test]
+fn an_error_keeps_the_value_and_an_acl_without_read_removes_it() {
+    let mut rig = with_files_read();
+    rig.known.submitted(100, &Read::Acl.request("/d/a"));
+    rig.known.answered(100, Err(ErrorCode::ThrottledOp));
+    assert_eq!(rig.recall(Read::Data, "/d/a"), "1");
+    let (acl, stat) = (Acl::parse_list("world:anyone:a").unwrap(), rig.znodes["/d/a"].1);
+    rig.known.submitted(101, &Read::Acl.request("/d/a"));
+    rig.known.answered(101, Ok(&Response::Acl { acl, stat }));
+    assert_eq!(rig.recall(Read::Data, "/d/a"), "NoAuth");
+}
+
+#[test]
+fn a_postponed_download_is_made_later() {
+    let mut rig = with_files_read();
+    rig.write("/d/a", Some("2"));
+    rig.known.take_due(8);
+    rig.send(Read::Stat, "/d/a");
+    assert_eq!(rig.known.take_due(8), [(Read::Data, "/d/a".into())]);
+    rig.known.complete("/d/a");
+    rig.refresh();
+    assert_eq!(rig.recall(Read::Data, "/d/a"), "2");
+}
