@@ -33,14 +33,14 @@ install_needs() {
     need 'zookeeper($|:|_[a-z])|to_znoded_and_back|unsupported_ttls|^locks::cut::' zookeeper default-jre-headless
     need '^system_calls::programs::' vim nano tmux git
     need '^data_commands::completion::' zsh fish
-    need '^(crash::sync_before_reply|host_faults::readiness|mounting::take_over)::' strace
+    need '^(crash::sync_before_reply|host_faults::readiness|mounting::(system_errors|take_over))::' strace
     need '^(coordination::lock|mounting::units)::' procps
     need '^mounting::(fstab|units)::' systemd
     need '^(chaos|ensemble::faults::frozen_disk|mounting::(seal|units))::' e2fsprogs
-    need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|production::setup)::' iproute2
+    need '^(chaos|ensemble::faults::(known_failures|reachability|steadiness)|mounting::embedded|production::setup)::' iproute2
     need '^(host_faults::machine|production::setup)::' faketime
     need '^(distribution::container|ensemble::(roles|tls)|production::setup)::' openssl
-    need '^production::(commands|rules)::' curl
+    need '^production::(commands|fleet|rules)::' curl
     need '^distribution::manual::' groff-base
     need '^distribution::quickstart::' busybox
     need '^production::access::|::rsync_' rsync

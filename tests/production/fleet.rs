@@ -31,6 +31,11 @@ fn the_administrator_sees_mounts_their_problems_and_the_hosts_without_one() {
     assert_eq!(rows[1]["version"], env!("CARGO_PKG_VERSION"));
     drop(occupant);
     wait_until("all is well", LIMIT, || list("--ignore web2,web3").code == 0);
+    let metrics = production
+        .host("reader")
+        .sh(&format!("curl --noproxy '*' --silent {address}/metrics"))
+        .ok();
+    assert!(metrics.contains("\nznodefs_mount_certificate_expiry_seconds{"), "{metrics}");
     drop(writer);
     list("--ignore web2,web3").fails("hosts without a mount: 1");
 }

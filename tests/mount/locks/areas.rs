@@ -121,6 +121,7 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         "(set -C; printf '%10d\\nweb1\\n' $$ > $L)",
         "(set -C; : > $L); echo $$ >> $L",
         "ln -s $$ $L",
+        "mkdir $L; echo $$ > $L/pid; echo $$ > $L/pid",
         "mkdir $L; echo $PPID > $L/pid; echo $$ > $L/pid",
     ];
     let staying = [

@@ -140,3 +140,12 @@ fn a_signal_interrupts_waiting_for_a_server() {
     waiting.signal(Signal::SIGINT);
     assert!(!waiting.wait(Duration::from_secs(5)).expect("it ends").success());
 }
+
+#[test]
+fn a_program_that_locks_the_parent_directory_does_not_prevent_a_mount() {
+    let place = Place::new();
+    let parent = std::fs::File::open(&*place.directory).unwrap();
+    parent.lock().unwrap();
+    place.mount(&["--embedded", "data"]).ok();
+    assert!(place.is_mounted());
+}

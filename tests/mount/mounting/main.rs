@@ -13,6 +13,7 @@ mod options;
 mod refusals;
 mod seal;
 mod sharing;
+mod system_errors;
 mod take_over;
 mod units;
 mod user;

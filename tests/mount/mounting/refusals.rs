@@ -111,6 +111,7 @@ fn usage_errors_exit_with_2_and_change_nothing() {
         (&["-o", "timeout=never", "127.0.0.1:1"], "expected a time"),
         (&["-o", "ro=1", "127.0.0.1:1"], "takes no value"),
         (&["-o", "alow_other", "127.0.0.1:1"], "did you mean allow_other?"),
+        (&["-o", "pid=0", "127.0.0.1:1"], "id or "),
         (&["-o", "rw,bogus=7", "127.0.0.1:1"], "unknown mount option \"bogus\""),
         (&["-o", "remount,ro", "127.0.0.1:1"], "unmount it and mount it again"),
         (&["127.0.0.1:http"], "http"),
@@ -130,6 +131,7 @@ fn unusable_paths_are_named_and_nothing_stays_mounted() {
     for (arguments, parts) in [
         (&["--embedded", "file"][..], ["file", "not a directory"]),
         (&["--embedded", "loop"], ["loop", "symbolic links"]),
+        (&["--embedded", "data", "-o", "tls_ca=file"], ["tls_ca", "--embedded"]),
         (&["--pid-file", "missing/pid", &address], ["missing/pid", "No such file"]),
         (&["--pid-file", "directory", &address], ["pid file", "Is a directory"]),
     ] {
@@ -138,4 +140,12 @@ fn unusable_paths_are_named_and_nothing_stays_mounted() {
     }
     let ran = place.run(Command::new(binary("znode-mount")).args([&address, "loop"]));
     ran.says_only(1, &["mountpoint", "symbolic links"]);
+}
+
+#[test]
+fn the_helper_processes_do_not_run_for_another_parent() {
+    for helper in ["znode-guard", "znode-replay"] {
+        let script = format!("exec -a {helper} {} nobody $MNT", binary("znode-mount").display());
+        assert_eq!(Place::new().sh(&script).code, 2, "{helper}");
+    }
 }

@@ -277,3 +277,16 @@ fn it_works_while_a_follower_hangs() {
     ensemble.process(follower).signal(Signal::SIGCONT);
     mount.sh("rmdir member@eph").ok();
 }
+
+#[test]
+fn a_watch_outlasts_the_pruning_of_thousands_of_names() {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    mount.sh("mkdir w; echo {1..4200} | xargs --max-procs 8 --max-args 525 mkdir").ok();
+    let watcher = Background::start(&mount, "exec inotifywait -m -e create --format %f w");
+    watcher.wait_for("Watches established.");
+    mount.take_over(&[&server.address()]);
+    WireClient::connect(&server.address()).create("/w/new", None);
+    watcher.wait_for("new");
+    mount.sh("rmdir 4200").ok();
+}

@@ -306,3 +306,22 @@ fn the_generator_orders_units_after_a_mount_with_any_path() {
     ];
     assert_eq!(said.lines().collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn without_cap_fowner_the_open_log_of_another_user_is_reported_and_keeps_its_lines() {
+    let server = Znoded::start();
+    let there = server.mount(&[]);
+    there.sh("echo 1 > log; chown 65534 log").ok();
+    let (place, _) = mount_through(&with_capabilities("CAP_FOWNER"), &server);
+    let watcher =
+        Background::start(&place.directory, "exec inotifywait -e modify --format %e mnt/log");
+    watcher.wait_for("Watches established.");
+    let _writer = Background::start(
+        &there,
+        "exec python3 -c \"
+import time; log = open('log', 'ab', 0); log.write(b'2\\n'); time.sleep(1000)\"",
+    );
+    watcher.wait_for("MODIFY");
+    assert_eq!(place.sh("cat $MNT/log").ok(), "1\n2\n");
+    unmount(&place);
+}

@@ -216,3 +216,30 @@ fn fences_are_shared_with_the_last_release() {
         the_fence_outlasts(&place, first, steps);
     }
 }
+
+#[test]
+fn a_lock_works_while_proc_hides_the_ancestors_of_its_holder() {
+    let server = Znoded::start();
+    let script = format!(
+        r#"set -e
+        znode-mount {} $MNT > /dev/null
+        bash -c 'mkdir $MNT/lock@pid=$$ && echo held > $MNT/f'
+        while [ -e $MNT/lock ]; do sleep 0.01; done
+        cat $MNT/f
+        fusermount3 -uz $MNT"#,
+        server.address()
+    );
+    let hide = "mount -t proc -o hidepid=2 proc /proc";
+    assert_eq!(as_nobody_after(&Place::new(), hide, &script).ok(), "held\n");
+}
+
+#[test]
+fn a_missing_fusermount3_or_fuse_conf_is_named() {
+    for (preparation, message) in [
+        ("mount --bind /dev/null /usr/bin/fusermount3", "install the package fuse3"),
+        ("mount -t tmpfs etc /etc", "requires the line user_allow_other"),
+    ] {
+        let mount = "znode-mount -o allow_other 127.0.0.1:1 $MNT";
+        as_nobody_after(&Place::new(), preparation, mount).fails(message);
+    }
+}

@@ -282,3 +282,27 @@ fn process_1_does_not_wait_even_behind_another_call() {
     place.sh("touch go").ok();
     init.wait_for("behind");
 }
+
+#[test]
+fn an_unlock_waits_for_a_server() {
+    let host = Host::new("hard,timeout=30", ":");
+    let holder = host.start("exec 9< d/a; flock 9; stand_by; flock --unlock 9 && echo unlocked");
+    holder.wait_for("ready");
+    host.cut();
+    host.go_on();
+    host.has_waiting(1);
+    host.link.mend();
+    holder.wait_for("unlocked");
+    host.server.mount(&[]).sh("flock --nonblock d/a true").ok();
+}
+
+#[test]
+fn the_question_for_a_lock_times_out_in_an_outage() {
+    let host = Host::new("rw", ":");
+    let ask = "python3 -c 'import os; os.lockf(9, os.F_TEST, 0)' 2>&1 | grep -o 'timed out'";
+    let asker = host.start(&format!("exec 9< d/a; cd /; stand_by; {ask}"));
+    asker.wait_for("ready");
+    host.cut();
+    host.go_on();
+    asker.wait_for("timed out");
+}

@@ -153,7 +153,17 @@ fn unsupported_ttls_are_logged_with_the_required_setting() {
     log.refuses("mkdir a@ttl=30s", "Operation not supported", &["path=/a", "extendedTypesEnabled"]);
 }
 
+fn a_rename_leaves_no_whiteout(server: &mut dyn Server) {
+    use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+    let world = World::of(server, &[]);
+    world.sh("touch a").ok();
+    let [from, to] = ["a", "b"].map(|name| world.mount.join(name));
+    let renamed = renameat2(AT_FDCWD, &from, AT_FDCWD, &to, RenameFlags::RENAME_WHITEOUT);
+    assert_eq!((renamed, from.exists(), to.exists()), (Err(nix::Error::EINVAL), true, false));
+}
+
 on_znoded![
+    a_rename_leaves_no_whiteout,
     invalid_suffixes_are_logged_with_the_fix,
     invalid_processes_are_logged_with_the_reason,
     invalid_acls_are_logged_with_the_expected_format,

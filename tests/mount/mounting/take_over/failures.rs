@@ -32,9 +32,10 @@ fn what_the_kernel_or_the_tree_fixes_is_refused() {
     (0..100).for_each(|number| client.create(&format!("/{number}"), None));
     let data = Directory::new();
     let nobody = format!("127.0.0.1:{}", free_port());
-    let cases: [(&[&str], &str); 9] = [
+    let cases: [(&[&str], &str); 10] = [
         (&[&format!("{source}/d")], "the mount has the chroot \"/\", not the chroot \"/d\""),
         (&["-o", "allow_other", &source], "not allow_other"),
+        (&["-o", "allow_root", &source], "not allow_root"),
         (&["-o", "noexec", &source], "not noexec"),
         (&["-o", "subtype=other", &source], "subtype \"other\""),
         (&["-o", "fsname=other", &source], "fsname"),
@@ -271,4 +272,26 @@ fn check_two_take_overs(server: &str, options: &str) {
     place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
     assert!(!place.is_mounted());
     wait_until_ended("znode-mount", &place.mountpoint);
+}
+
+#[test]
+fn a_bind_mount_that_has_outlived_the_mountpoint_is_refused() {
+    let (server, place) = (Znoded::start(), Place::new());
+    let mount = server.mount(&[]);
+    let whole = mount.display();
+    place.sh(&format!("mkdir {whole}/d; mount --bind {whole}/d $MNT; umount --lazy {whole}")).ok();
+    place.mount(&["--take-over", &server.address()]).fails("bind mount of a subdirectory");
+    place.sh("echo x > $MNT/f && umount --lazy $MNT").ok();
+}
+
+#[test]
+fn a_reload_applies_its_other_options_although_it_cannot_share_the_mount() {
+    let (server, place) = (Znoded::start(), Place::new());
+    place.mount(&[&server.address()]).ok();
+    let mut reload = Command::new(binary("znode-mount"));
+    reload.args(["--take-over", "-o", "allow_other,ro", &server.address()]).arg(&place.mountpoint);
+    let main = crate::process("znode-mount", &place.mountpoint);
+    place.run(reload.env("MAINPID", main.to_string())).ok();
+    place.sh("mkdir $MNT/d").fails("Read-only");
+    place.sh("grep allow_other $MNT/@status/problems").ok();
 }

@@ -82,3 +82,18 @@ fn a_rollback_keeps_locks_fences_files_and_watchers() {
     let Some(release) = LastRelease::find() else { return };
     programs_keep_everything(&binary("znode-mount"), &release.binary("znode-mount"));
 }
+
+/// A mount of 0.3 hands over no such directories. `scripts/test-upgrade` runs this with one.
+#[test]
+fn an_upgrade_keeps_a_watch_below_forgotten_directories() {
+    let Some(release) = LastRelease::find() else { return };
+    let server = Znoded::start();
+    let mut mount = Mount::of_build(&release.binary("znode-mount"), &server.address(), &[]);
+    mount.sh("mkdir -p a/b/c").ok();
+    let watcher = Background::start(&mount, "exec inotifywait -m -e create --format %f a/b/c");
+    watcher.wait_for("Watches established.");
+    mount.free_names();
+    mount.take_over_by(&binary("znode-mount"), &[&server.address()]);
+    WireClient::connect(&server.address()).create("/a/b/c/new", None);
+    watcher.wait_for("new");
+}
