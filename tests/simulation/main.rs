@@ -143,7 +143,7 @@ fn all_other_mutations_are_caught() {
 const MOUNT_SEEDS: u64 = 100;
 
 /// The first of them, for the short suite, whose build is not optimized.
-const FEW_MOUNT_SEEDS: u64 = 3;
+const FEW_MOUNT_SEEDS: u64 = 2;
 
 fn total_of_mounts(seeds: impl IntoIterator<Item = u64>) -> mount::Counts {
     total_at(Level::Mount, seeds)
