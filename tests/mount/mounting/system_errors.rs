@@ -32,6 +32,7 @@ fn a_start_that_fails_says_why_and_leaves_nothing() {
         ("-f -e inject=getppid:retval=1", "the parent process has exited"),
         ("-f -e inject=chdir:signal=KILL", "killed by SIGKILL"),
         ("-f -e inject=pipe2:error=EMFILE:when=2", "cannot start the guard"),
+        ("-f -e inject=pidfd_open:signal=KILL", "the guard process exited"),
         ("-f -e inject=epoll_create1:error=EMFILE", "cannot start the runtime"),
         ("-f -P /dev/fuse -e inject=openat:error=ENODEV", "modprobe fuse"),
         ("-f -e inject=mount:error=ENOMEM", "cannot mount on"),
@@ -141,4 +142,28 @@ fn a_successor_that_cannot_watch_a_holder_keeps_its_lock() {
     let mut successor = Background::start(&place.directory, &script);
     successor.process().wait_for_log("its znode remains until this mount ends");
     server.mount(&[]).sh("mkdir lock@eph").fails("File exists");
+}
+
+#[test]
+fn a_replay_helper_that_keeps_dying_is_shown_in_the_status() {
+    if !Feature::Tracing.is_available() {
+        return;
+    }
+    let (place, _mount) = start("-f -e inject=openat2:signal=KILL", "--embedded data");
+    place.sh("mkdir $MNT/d; grep helper $MNT/@status/events").ok();
+}
+
+#[test]
+fn a_dead_mount_that_cannot_be_replaced_still_covers_its_directory() {
+    if !Feature::Tracing.is_available() {
+        return;
+    }
+    let (fault, arguments) = ("-f -e inject=open_tree:error=ENOMEM", "--embedded data");
+    let (place, mut mount) = start(fault, arguments);
+    send(process("znode-mount", &place.mountpoint), Signal::SIGKILL);
+    mount.process().wait_for_log("cannot notify inotify watchers");
+    wait_until_ended("znode-guard", &place.mountpoint);
+    place.sh(&command(&place.mountpoint, fault, arguments)).fails("cannot mount on");
+    place.sh("mkdir $MNT/lock").fails("not connected");
+    place.sh("while umount --lazy $MNT; do :; done").ok();
 }

@@ -152,3 +152,20 @@ async fn a_repeated_open_that_cannot_prepare_itself_still_finds_the_new_file() {
         assert_eq!(mount.read(opened.handle, 0).await, "new");
     }
 }
+
+#[tokio::test]
+async fn a_timed_commit_under_a_lock_does_not_overwrite_another_clients_value() {
+    let mount = Mount::new();
+    let file @ (_, handle) = super::locks::open(&mount).await;
+    super::locks::lock(&mount, file, znodefs::recipe::LockMode::Exclusive).await.unwrap();
+    assert_eq!(mount.read(handle, 0).await, "");
+    let (sender, changed) = tokio::sync::oneshot::channel();
+    mount.tree.before(OpCode::GetAcl, move |tree| {
+        tree.set("/f", "theirs");
+        sender.send(()).unwrap();
+    });
+    mount.write(handle, 0, "ours\n").await.unwrap();
+    tokio::time::timeout(std::time::Duration::from_secs(30), changed).await.unwrap().unwrap();
+    assert_eq!(mount.close(handle).await, Err(Errno::ESTALE));
+    assert_eq!(mount.tree.data("/f").as_deref(), Some("theirs"));
+}

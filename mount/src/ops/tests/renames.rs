@@ -142,3 +142,12 @@ async fn a_fresh_mount_refuses_no_call_once_the_old_name_has_expired() {
     filesystem.configure(Behavior { fresh: true, ..filesystem.tree.behavior() });
     assert_eq!(ask(&filesystem, UNTRACED, moved, Call::OpenDirectory).await, Ok(()));
 }
+
+#[tokio::test]
+async fn a_directory_moves_with_a_child_whose_name_is_too_long_to_show() {
+    let (mount, name) = (Mount::new(), "x".repeat(NAME_LENGTH_MAX + 1));
+    mount.tree.create("/a", None);
+    mount.tree.create(&format!("/a/{name}"), Some("value"));
+    mount.rename("/a", "/b").await.unwrap();
+    assert_eq!(mount.tree.data(&format!("/b/{name}")).as_deref(), Some("value"));
+}
