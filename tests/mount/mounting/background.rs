@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use znodefs_tests::{Process, Server, Znoded, binary, free_port, wait_until};
 
+use crate::embedded::address_in;
 use crate::{LIMIT, Place, process, send, wait_until_ended};
 
 #[test]
@@ -80,7 +81,7 @@ fn an_embedded_replica_prints_its_actual_address() {
     let place = Place::new();
     let data = place.directory.join("data").display().to_string();
     let text = place.mount(&["--embedded", &data, "--listen", "127.0.0.1:0"]).ok();
-    let address = text.split_whitespace().nth(1).unwrap();
+    let address = address_in(&text);
     assert!(address.starts_with("127.0.0.1:") && !address.ends_with(":0"), "{text}");
     assert!(text.contains(&format!("znode -s {address}")), "{text}");
     place.sh("echo x > $MNT/f").ok();

@@ -4,7 +4,7 @@ use znodefs_tests::{Feature, Ran, binary};
 
 use crate::{Place, wait_until_ended};
 
-fn address_in(announcement: &str) -> String {
+pub fn address_in(announcement: &str) -> String {
     announcement.split_whitespace().nth(1).expect("an address").to_string()
 }
 
