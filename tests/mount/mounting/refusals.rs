@@ -143,9 +143,9 @@ fn unusable_paths_are_named_and_nothing_stays_mounted() {
 }
 
 #[test]
-fn the_helper_processes_do_not_run_for_another_parent() {
+fn the_helper_processes_reject_an_invalid_parent_pid() {
     for helper in ["znode-guard", "znode-replay"] {
-        let script = format!("exec -a {helper} {} nobody $MNT", binary("znode-mount").display());
+        let script = format!("exec -a {helper} {} bogus $MNT", binary("znode-mount").display());
         assert_eq!(Place::new().sh(&script).code, 2, "{helper}");
     }
 }

@@ -297,7 +297,7 @@ fn an_unlock_waits_for_a_server() {
 }
 
 #[test]
-fn the_question_for_a_lock_times_out_in_an_outage() {
+fn a_lock_query_times_out_in_an_outage() {
     let host = Host::new("rw", ":");
     let ask = "python3 -c 'import os; os.lockf(9, os.F_TEST, 0)' 2>&1 | grep -o 'timed out'";
     let asker = host.start(&format!("exec 9< d/a; cd /; stand_by; {ask}"));
