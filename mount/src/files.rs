@@ -113,6 +113,13 @@ impl FileHandle {
         self.committing.try_lock().is_err()
     }
 
+    /// Returns whether it has changes, or a pending commit that gives them back if it fails.
+    pub(crate) fn has_uncommitted(&self) -> bool {
+        // While this is locked, no commit can take or return them.
+        let state = self.state();
+        state.is_changed() || self.is_committing()
+    }
+
     /// Returns whether an interim commit, or the one after it, is pending.
     fn is_streaming(&self) -> bool {
         self.state().stream.is_interim && self.is_committing()

@@ -1,7 +1,7 @@
 //! Lets calls wait for a server without a limit: with `-o hard`, and before the first connection of
 //! `-o early`.
 //!
-//! A call waits only before it has begun, or after an attempt that has changed nothing. So it holds
+//! A call waits only before it has begun, or after an attempt that can be repeated. So it holds
 //! nothing in this process: a signal can cancel it, fences apply when it runs, and the kernel can
 //! send it again to a successor.
 
@@ -22,7 +22,7 @@ use crate::caller::Caller;
 use crate::caller::signals::{asked_to_stop, killed};
 use crate::failure::Result;
 use crate::ops::access::want;
-use crate::ops::{Filesystem, lookup};
+use crate::ops::{Filesystem, locking, lookup};
 use crate::tree::outage;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -94,6 +94,9 @@ enum Wait {
     Always,
     /// Only before the attempt, which gives something up even if it fails.
     Before,
+    /// Before each attempt, until the data of a closed file is committed. No program could hear of
+    /// a failure.
+    UntilCommitted,
 }
 
 impl Wait {
@@ -107,8 +110,8 @@ impl Wait {
             Call::Unlock(key, ..) | Call::Flush(key, _) if fs.locks.queues.table().holds(*key) => {
                 Wait::Before
             }
-            Call::Release(handle) if file(handle).is_some_and(|it| it.state().is_changed()) => {
-                Wait::Before
+            Call::Release(handle) if file(handle).is_some_and(|it| it.has_uncommitted()) => {
+                Wait::UntilCommitted
             }
             Call::Write { handle, .. }
                 if file(handle).is_some_and(|it| it.state().mode().write_through) =>
@@ -198,7 +201,7 @@ impl Patient<'_> {
             (Wait::Never | Wait::InQueue, _) | (_, Call::ListXattr) => false,
             (Wait::AfterFailure, Call::FsyncDirectory) => self.is_early,
             (Wait::AfterFailure, call) => self.is_early && call.reads_tree(),
-            (Wait::Always | Wait::Before, _) => self.is_outage(),
+            (Wait::Always | Wait::Before | Wait::UntilCommitted, _) => self.is_outage(),
         }
     }
 
@@ -234,6 +237,10 @@ impl Patient<'_> {
     /// Returns the answer, and whether to wait and try again instead.
     async fn attempt(&self) -> (Result<Answer>, bool) {
         let Patient { router, fs, caller, inode, call, wait, is_early } = *self;
+        if let (Wait::UntilCommitted, Call::Release(handle)) = (wait, call) {
+            router.status.count_request();
+            return (Ok(Answer::Done), !Box::pin(locking::try_release(fs, *handle)).await);
+        }
         let buffered = || match call {
             Call::Write { handle, .. } => fs.files.get(*handle).map(|file| file.last_change()),
             _ => None,
@@ -259,8 +266,8 @@ impl Patient<'_> {
     /// Returns when the caller must not wait for the end of an attempt.
     async fn leaves_attempt(&self) -> Errno {
         let thread = self.caller.thread;
-        // Locks handle the signals of their callers themselves.
-        if let Call::Lock { .. } = self.call {
+        // Locks handle the signals of their callers themselves, and no program waits for a release.
+        if let Call::Lock { .. } | Call::Release(_) = self.call {
             return std::future::pending().await;
         }
         let in_outage = async {

@@ -267,7 +267,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
         *file.fences() = Default::default();
     }
     // The commit of a killed process may still be pending.
-    let changes = is_doomed || file.state().is_changed() || file.is_committing();
+    let changes = is_doomed || file.has_uncommitted();
     let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
     let barrier = changes.then(|| fs.barriers.raise(file.inode));
     let is_due = changes || !ended.is_empty();
@@ -277,10 +277,23 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
     is_due.then_some(Closing { file, ended, barrier, held })
 }
 
-pub(crate) async fn finish_release(
-    fs: &Filesystem,
-    Closing { file, ended, barrier, held }: Closing,
-) {
+pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
+    finish_or_keep(fs, closing, None).await;
+}
+
+/// `RELEASE` for a caller that repeats it. If no server takes the data, only the file's locks end, it
+/// stays open, and this returns false.
+pub(crate) async fn try_release(fs: &Filesystem, handle: u64) -> bool {
+    if let Some(closing) = release(fs, handle) {
+        finish_or_keep(fs, closing, Some(handle)).await;
+    }
+    fs.files.get(handle).is_none()
+}
+
+/// A file whose commit times out gets the handle `retry` back.
+async fn finish_or_keep(fs: &Filesystem, closing: Closing, retry: Option<u64>) {
+    let Closing { file, ended, barrier, held } = closing;
+    let mut kept = None;
     for lock in &ended {
         fs.committer.end_lock(lock).await;
     }
@@ -290,15 +303,22 @@ pub(crate) async fn finish_release(
         fs.tree.delete_own(znode).await;
         fs.cache.lock().record(Outcome::Found(file.inode, None));
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
-        let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);
-        tracing::error!(
-            %path, %error,
-            "data written before close lost (close reports errors only to the process that opened \
-             the file; use fsync)"
-        );
+        kept = retry.filter(|_| error.errno() == Errno::ETIMEDOUT);
+        if kept.is_none() {
+            let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);
+            tracing::error!(
+                %path, %error,
+                "data written before close lost (close reports errors only to the process that \
+                 opened the file; use fsync)"
+            );
+        }
     }
-    fs.committer.finish_empty(&file).await;
-    files::closed(fs, &file);
+    if let Some(handle) = kept {
+        fs.files.restore(handle, file.inode, file.clone());
+    } else {
+        fs.committer.finish_empty(&file).await;
+        files::closed(fs, &file);
+    }
     drop(barrier);
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
     end_locks(fs, file.inode, process, held).await;

@@ -185,6 +185,57 @@ fn a_lock_that_is_lost_during_the_wait_fences_and_a_bystander_keeps_its_data() {
     });
 }
 
+/// Lets programs end with buffered data right after `fail`, while their commits are still pending.
+/// The last has written under a lock, which ends with the session.
+fn exit_in_an_outage(fail: impl Fn(&Host)) -> Host {
+    let host = Host::new("hard", "echo first >w/log; echo old >w/locked");
+    let mut writers = [">e/new", ">d/a", ">>w/log", ">>w/locked; flock 3"].map(|file| {
+        host.start(&format!("exec 3{file}; cd /; (stand_by) 3>&-; exec >&3; echo last"))
+    });
+    writers.iter().for_each(|writer| writer.wait_for("ready"));
+    host.mount.sh("mkdir member@eph").ok();
+    fail(&host);
+    host.go_on();
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.code(), 0));
+    wait_until("the session expires", LIMIT, || host.client().stat("/member").is_none());
+    wait_until("the files wait", LIMIT, || metric(host.port, "waiting_calls") >= Some(3));
+    host
+}
+
+#[track_caller]
+fn commits_after_the_outage(host: &Host) {
+    let other = host.server.mount(&[]);
+    wait_until("the files close", LIMIT, || metric(host.port, "open_handles") == Some(0));
+    wait_until("the data arrives", LIMIT, || {
+        other.sh("cat e/new d/a w/log w/locked | xargs").ok() == "last last first last old\n"
+    });
+}
+
+#[test]
+fn data_outlasts_a_program_that_ends_early_in_an_outage() {
+    let host = exit_in_an_outage(Host::cut);
+    host.link.mend();
+    commits_after_the_outage(&host);
+}
+
+#[test]
+fn data_outlasts_a_program_that_ends_before_an_outage_is_noticed() {
+    let host = exit_in_an_outage(|host| host.link.fall_silent());
+    host.link.speak();
+    commits_after_the_outage(&host);
+}
+
+#[test]
+fn data_outlasts_a_program_and_the_mount_that_it_has_written_to() {
+    let mut host = exit_in_an_outage(|host| host.link.fall_silent());
+    let servers = format!("{},{}", host.link.address(), host.server.address());
+    if !host.mount.try_take_over(&["-o", &host.options, &servers]) {
+        host.mount.process().wait_for_log("Linux 6.9");
+        host.link.speak();
+    }
+    commits_after_the_outage(&host);
+}
+
 #[test]
 fn a_signal_ends_a_read_that_was_sent_before_the_outage() {
     let host = Host::new("hard", ":");
