@@ -15,7 +15,7 @@ pub(crate) mod recent;
 mod value_cache;
 pub(crate) mod view;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
@@ -47,6 +47,7 @@ pub(crate) struct Cache {
     kernel: OnceLock<Arc<dyn Kernel>>,
     task_ready: Notify,
     sweep_due: Notify,
+    file_removed: Notify,
     /// The directories that are being listed.
     turns: Mutex<HashMap<Box<str>, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -73,6 +74,9 @@ impl DerefMut for LockedView<'_> {
 
 impl Drop for LockedView<'_> {
     fn drop(&mut self) {
+        if !self.inodes.removed_files.is_empty() {
+            self.cache.file_removed.notify_one();
+        }
         for effect in self.guard.take().map(|mut view| view.effects.take()).unwrap_or_default() {
             match effect {
                 ViewEffect::Wake => self.cache.wake_replayer(),
@@ -107,6 +111,7 @@ impl Cache {
             kernel: OnceLock::new(),
             task_ready: Notify::new(),
             sweep_due: Notify::new(),
+            file_removed: Notify::new(),
             turns: Default::default(),
         }
     }
@@ -259,6 +264,16 @@ impl Cache {
     /// Waits until a [sweep](view::sweeps) is due.
     pub(crate) async fn sweep_due(&self) {
         self.sweep_due.notified().await;
+    }
+
+    /// Waits until [`Cache::take_removed_files`] may return some.
+    pub(crate) async fn file_removed(&self) {
+        self.file_removed.notified().await;
+    }
+
+    /// Returns the inodes of the files that have lost their znode since the last call.
+    pub(crate) fn take_removed_files(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.view.lock().inodes.removed_files)
     }
 
     /// Waits until [`KernelView::next_task`] may have a task.

@@ -243,6 +243,8 @@ pub(crate) struct InodeTable {
     former: FastMap<(u64, Arc<str>), u64>,
     /// The inodes that are [`retired`].
     retired: BTreeSet<u64>,
+    /// The files that have lost their znode since this was last emptied.
+    pub(super) removed_files: BTreeSet<u64>,
 }
 
 impl InodeTable {
@@ -558,6 +560,7 @@ impl InodeTable {
         let forgotten = self.inodes.remove(&number)?;
         self.unindex(number, &forgotten.path);
         self.retired.remove(&number);
+        self.removed_files.remove(&number);
         Some(forgotten)
     }
 
@@ -631,6 +634,9 @@ impl InodeTable {
         if inode.is_live() && number != ROOT && presence != Presence::Live {
             inode.presence = presence;
             self.retired.remove(&number);
+        }
+        if presence != Presence::Live && inode.is_accessed && !inode.shape.is_directory() {
+            self.removed_files.insert(number);
         }
         let Some(names) = self.names.get_mut(&inode.parent) else { return };
         if names.get(&inode.name) == Some(&number) {

@@ -1,6 +1,7 @@
 //! The task that replays remote changes: requests the current state of changed znodes, sends
 //! commands to the helper, and retries failed ones. Request handlers never wait for it.
 
+mod lingering;
 mod renames;
 
 use std::sync::Arc;
@@ -94,6 +95,11 @@ impl Replayer {
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
         attributes::want_attribute_events(&mut self.cache.lock());
+        let pruning = lingering::prune(&**kernel, &self.cache, &self.tree);
+        tokio::join!(biased; self.start_tasks(kernel), pruning);
+    }
+
+    async fn start_tasks(self: &Arc<Self>, kernel: &Arc<dyn Kernel>) {
         let slots = [WORKERS, SURVEYS_MAX.get()].map(|count| Arc::new(Semaphore::new(count)));
         loop {
             let [replay, survey] = slots.clone().map(|slots| slots.try_acquire_owned().ok());

@@ -30,6 +30,7 @@ fn a_waiter_wakes_when_the_lock_ends(mounts: &mut TwoMounts) {
         ("mkdir", "l@eph,container", Some("rm -r l@eph,container")),
         ("touch", "l@pid=$$", Some("rm l")),
         ("touch", "l@eph", Some("rm l@eph")),
+        ("touch", "l@eph", Some("rm l")),
         ("exec 9>", "l@fd", None),
     ] {
         println!("{command} {name}; {end:?}");
@@ -41,6 +42,36 @@ fn a_waiter_wakes_when_the_lock_ends(mounts: &mut TwoMounts) {
         }
         watchers.iter().for_each(|watcher| watcher.wait_for("DELETE_SELF"));
     }
+}
+
+#[test]
+fn a_waiter_on_the_holders_machine_wakes_when_the_lock_is_broken_or_replaced() {
+    let server = znodefs_tests::Znoded::start();
+    let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
+    for mount in [here, there] {
+        for end in ["rm l", "mv l m; rm m", "touch new; mv new l; rm l"] {
+            println!("{end}");
+            let _holder = hold(there, "touch", "l@eph");
+            let watcher = watch(there, "l@eph");
+            mount.sh(&format!("sync .; {end}")).ok();
+            watcher.wait_for("DELETE_SELF");
+        }
+    }
+}
+
+#[test]
+fn a_waiter_wakes_when_the_last_user_of_a_removed_lock_is_gone() {
+    let server = znodefs_tests::Znoded::start();
+    let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
+    let _holder = hold(there, "touch", "l@eph next@eph");
+    let users = [here, there].map(|mount| hold(mount, "exec 9<", "l@eph"));
+    let [watchers, later] =
+        ["l@eph", "next@eph"].map(|name| [here, there].map(|mount| watch(mount, name)));
+    there.sh("rm l next").ok();
+    // The first removal is complete when the second is reported.
+    later.iter().for_each(|watcher| watcher.wait_for("DELETE_SELF"));
+    drop(users);
+    watchers.iter().for_each(|watcher| watcher.wait_for("DELETE_SELF"));
 }
 
 fn a_waiter_hears_of_a_new_value(mounts: &mut TwoMounts) {

@@ -1,0 +1,49 @@
+//! Makes the kernel forget removed files. Recent kernels withhold `IN_DELETE_SELF` while they cache
+//! another name of the file, such as `lock@eph` after `rm lock`.
+//!
+//! Pruning skips a name that a program uses, and no request tells when that use ends: `RELEASE` comes
+//! before, and `O_PATH` has none. Dropping the name could hit a successor. So the pruning is repeated.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use znodefs::client::Operations;
+
+use crate::cache::Cache;
+use crate::cache::inode_table::{InodeTable, retired};
+use crate::kernel::Kernel;
+use crate::tree::Tree;
+
+/// By then the kernel has forgotten most files on its own.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+fn lingers(inodes: &InodeTable, number: u64) -> bool {
+    inodes.get(number).is_some_and(|inode| !inode.is_live() && !inode.shape.is_directory())
+        && !retired::contains(inodes, number)
+}
+
+/// Prunes removed files until it is dropped.
+pub(super) async fn prune(kernel: &dyn Kernel, cache: &Cache, tree: &Tree) {
+    // A take-over may have brought some.
+    let mut files: BTreeSet<u64> =
+        cache.inodes().iter().filter(|it| !it.is_live()).map(|it| it.number).collect();
+    let mut pause = PAUSE_MIN;
+    loop {
+        tokio::select! {
+            biased;
+            () = cache.file_removed() => {
+                pause = PAUSE_MIN;
+                tree.sleep(pause).await;
+            }
+            () = async { tree.sleep(pause).await }, if !files.is_empty() => {
+                pause = PAUSE_MAX.min(2 * pause);
+            }
+        }
+        files.append(&mut cache.take_removed_files());
+        files.retain(|number| lingers(&cache.inodes(), *number));
+        if !files.is_empty() && !kernel.prune(files.iter().copied().collect()).await {
+            files.clear();
+        }
+    }
+}
