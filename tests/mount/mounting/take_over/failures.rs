@@ -293,5 +293,7 @@ fn a_reload_applies_its_other_options_although_it_cannot_share_the_mount() {
     let main = crate::process("znode-mount", &place.mountpoint);
     place.run(reload.env("MAINPID", main.to_string())).ok();
     place.sh("mkdir $MNT/d").fails("Read-only");
-    place.sh("grep allow_other $MNT/@status/problems").ok();
+    wait_until("it is a problem", LIMIT, || {
+        place.sh("grep allow_other $MNT/@status/problems").code == 0
+    });
 }
