@@ -76,7 +76,13 @@ impl Search<'_> {
             let both: Vec<_> = changes.iter().cloned().chain([applied]).collect();
             present.iter().for_each(|it| self.explore(it, &both, &mut passed, &mut ends));
         }
-        if has_move && commands().filter(|it| !it.is_read()).count() > 1 && self.allows(UndoneChmod)
+        let replaces = |command: &Command| {
+            let Command::Move(from, to) = command else { return false };
+            passed.iter().map(Disk::tree).any(|it| it.contains_key(from) && it.contains_key(to))
+        };
+        if self.allows(UndoneChmod)
+            && commands().filter(|it| !it.is_read()).count() > 1
+            && commands().any(replaces)
         {
             ends.iter_mut().for_each(|disk| disk.take_modes_of_files(tree));
         }
