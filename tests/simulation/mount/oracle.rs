@@ -52,9 +52,10 @@ pub(super) async fn simulate(settings: Settings, idle: Idle, steps: Option<Vec<S
     world.outcome(&mounts)
 }
 
-/// Returns the first rounds of every tenth run: an fchmod(2) on the host that lags most, after its
-/// name was reused. Random rounds seldom give both znodes the same version of the ACL.
-fn opening() -> Vec<Step> {
+/// Returns the first rounds of every tenth run, which random rounds seldom reach. The host that lags
+/// most calls fchmod(2) after the name was reused with the same version of the ACL, and then renames
+/// a file while another host changes its mode.
+fn opening(may_race: bool) -> Vec<Step> {
     use local_disk::Operation::{Create, Delete};
     let rounds = [
         Round::Transaction(vec![Create("a", Some("<old>".into()))]),
@@ -62,7 +63,14 @@ fn opening() -> Vec<Step> {
         Round::Transaction(vec![Delete("a"), Create("a", Some("<new>".into()))]),
         Round::Commands(vec![(HOSTS - 1, Command::ChmodHeld(0o700))]),
     ];
-    rounds.map(Step::Round).into()
+    let races =
+        [("a", "b", 0o750), ("b", "a", 0o755)].repeat(3).into_iter().map(|(from, to, mode)| {
+            Round::Commands(vec![
+                (0, Command::Chmod(from, mode)),
+                (HOSTS - 1, Command::Move(from, to)),
+            ])
+        });
+    rounds.into_iter().chain(races.filter(|_| may_race)).map(Step::Round).collect()
 }
 
 async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Vec<Step>>) {
@@ -84,7 +92,9 @@ async fn run_rounds(world: Arc<World>, mounts: Vec<Arc<Mount>>, steps: Option<Ve
     let shells: Vec<_> = mounts.iter().map(start).collect();
     let paths = local_disk::paths();
     let rounds = steps.as_ref().map_or(ROUNDS, Vec::len);
-    let steps = steps.or_else(|| (!is_fresh && seed.is_multiple_of(10)).then(opening));
+    let steps = steps.or_else(|| {
+        (!is_fresh && seed.is_multiple_of(10)).then(|| opening(promises.decides_races))
+    });
     for index in 0..rounds {
         disturb(&world, &mounts, has_cuts).await;
         let given = steps.as_ref().and_then(|steps| steps.get(index).cloned());
