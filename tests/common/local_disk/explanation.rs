@@ -107,8 +107,9 @@ impl Search<'_> {
                     .is_some_and(|reason| self.allows(reason));
             let hit =
                 disk.after_hitting_successor(*host, command, self.oracle.promises.follows_renames);
-            if let Some(hit) = hit.filter(|_| reply.is_ok() && self.allows(HitSuccessor)) {
-                self.explore(&hit, &[&rest[..index], &rest[index + 1..]].concat(), passed, ends);
+            let hit = hit.filter(|_| reply.is_ok() && self.allows(HitSuccessor));
+            for after in hit.iter().chain(self.is_move_to_itself(running, disk).then_some(disk)) {
+                self.explore(after, &[&rest[..index], &rest[index + 1..]].concat(), passed, ends);
             }
             if is_stale {
                 next.note_failure(*host, command);
@@ -122,9 +123,6 @@ impl Search<'_> {
                             && reply.is_err()
                             && self.allows(ForeignUnlock) =>
                     {
-                        rest.remove(index);
-                    }
-                    Progress::Done(Err(ENOENT)) if self.is_move_to_itself(running, disk) => {
                         rest.remove(index);
                     }
                     // The kernel compares the parents that it has found at different times.
@@ -153,9 +151,10 @@ impl Search<'_> {
         };
         let states = || self.oracle.past[oldest..].iter().flatten().chain([now]);
         let is_target = |inode| states().any(|disk| disk.inode(to) == Some(inode));
+        let has_left = |inode: &_| now.inode(from) != Some(*inode);
         self.allows(MoveToItself)
             && running.reply.is_ok()
-            && states().filter_map(|disk| disk.inode(from)).any(is_target)
+            && states().filter_map(|disk| disk.inode(from)).filter(has_left).any(is_target)
     }
 
     fn is_old_or_present(&self, read: &Running, passed: &[Disk]) -> bool {
