@@ -241,7 +241,7 @@ impl Listings {
                     view.listed_as(path, shape, &znode);
                 }
                 let dentry = Dentry::new(directory.number, &item.name);
-                EntryKind::Known(shape, Numbers(view.inodes()).listed(dentry, shape, path, &znode))
+                EntryKind::Known(shape, view.listed_number(dentry, shape, path, &znode))
             });
         }
         Ok(())

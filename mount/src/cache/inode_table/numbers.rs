@@ -71,6 +71,22 @@ impl Numbers<'_> {
         }
     }
 
+    /// Like [`Numbers::listed`], for a listing that a program gets. The kernel may forget a renamed
+    /// inode before a lookup has given it its name.
+    pub(in crate::cache) fn show(
+        table: &mut InodeTable,
+        dentry: Dentry,
+        shape: Shape,
+        path: &str,
+        znode: &Znode,
+    ) -> u64 {
+        let number = Numbers(table).listed(dentry, shape, path, znode);
+        if table.get(number).is_some_and(|inode| !table.is_named(inode)) {
+            table.remembered.0.put(shared_number(dentry, shape, znode), number);
+        }
+        number
+    }
+
     /// Returns the first free number from `wanted`.
     pub(super) fn free(self, wanted: u64) -> u64 {
         let mut number = wanted;

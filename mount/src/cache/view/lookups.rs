@@ -2,7 +2,7 @@
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
 use super::KernelView;
-use crate::cache::inode_table::{Dentry, Inode};
+use crate::cache::inode_table::{Dentry, Inode, Numbers};
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::tree::{Shape, Znode};
 
@@ -61,6 +61,17 @@ impl KernelView {
             self.announcer.announced.observe(path, child);
             self.announcer.changes.stop_merging(path);
         }
+    }
+
+    /// Returns the inode number with which a listing shows a znode.
+    pub(crate) fn listed_number(
+        &mut self,
+        dentry: Dentry,
+        shape: Shape,
+        path: &str,
+        znode: &Znode,
+    ) -> u64 {
+        Numbers::show(&mut self.inodes, dentry, shape, path, znode)
     }
 
     /// Records that a program can reach an inode, and therefore the directories above it.
