@@ -11,6 +11,7 @@ use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
 
 fn changes_by_another_mount_are_reported(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
+    mounts.here.sh("sync .").ok();
     let watching = Inotifywait::of(&mounts.here);
     mounts.there.sh("echo one > d/f").ok();
     watching.wait_for("CREATE d/f");
