@@ -59,6 +59,16 @@ impl Host {
         wait_until(&what, LIMIT, || metric(self.port, "waiting_calls") == Some(calls));
     }
 
+    /// Starts a successor that reaches the server. Old kernels refuse that while calls wait.
+    fn take_over_or(&mut self, repair: fn(&Proxy)) {
+        let servers = format!("{},{}", self.link.address(), self.server.address());
+        if !self.mount.try_take_over(&["-o", &self.options, &servers]) {
+            self.mount.process().wait_for_log("Linux 6.9");
+            self.mount.sh("uname -r | awk -F. '{ exit $1 * 100 + $2 >= 609 }'").ok();
+            repair(&self.link);
+        }
+    }
+
     fn client(&self) -> WireClient {
         WireClient::connect(&self.server.address())
     }
@@ -228,11 +238,7 @@ fn data_outlasts_a_program_that_ends_before_an_outage_is_noticed() {
 #[test]
 fn data_outlasts_a_program_and_the_mount_that_it_has_written_to() {
     let mut host = exit_in_an_outage(|host| host.link.fall_silent());
-    let servers = format!("{},{}", host.link.address(), host.server.address());
-    if !host.mount.try_take_over(&["-o", &host.options, &servers]) {
-        host.mount.process().wait_for_log("Linux 6.9");
-        host.link.speak();
-    }
+    host.take_over_or(Proxy::speak);
     commits_after_the_outage(&host);
 }
 
@@ -299,12 +305,7 @@ fn waiting_calls_pass_to_a_successor() {
         host.go_on();
         let [listing, change] = ["echo [dew]", "mkdir e/new && echo made"].map(|it| host.start(it));
         host.has_waiting(if options == "hard" { 2 } else { 3 });
-        let servers = format!("{},{}", host.link.address(), host.server.address());
-        if !host.mount.try_take_over(&["-o", &host.options, &servers]) {
-            host.mount.process().wait_for_log("Linux 6.9");
-            host.mount.sh("uname -r | awk -F. '{ exit $1 * 100 + $2 >= 609 }'").ok();
-            host.link.mend();
-        }
+        host.take_over_or(Proxy::mend);
         listing.wait_for("d e w");
         change.wait_for("made");
         locker.wait_for("held");
