@@ -122,18 +122,18 @@ lint_programs() {
 
 mdbook_program() { rust_program mdbook 0.5.2; }
 
-# debian_system PACKAGE,… TEMPORARY: sets debian_archive to a tar file of a minimal Debian 12 with these packages, which
-# is kept in target/package. Requires root. MIRROR sets the Debian mirror, by default that of apt.
+# debian_system PACKAGE,… TEMPORARY [SUITE]: sets debian_archive to a tar file of a minimal Debian (bookworm) with these
+# packages, which is kept in target/package. Requires root. MIRROR sets the Debian mirror, by default that of apt.
 debian_system() {
-    local mirror
-    debian_archive=target/package/bookworm${1:++${1//,/+}}.tar
+    local mirror suite=${3:-bookworm}
+    debian_archive=target/package/$suite${1:++${1//,/+}}.tar
     [ ! -e "$debian_archive" ] || return 0
     debian_packages debootstrap
     # shellcheck disable=SC2016 # apt expands it
     mirror=${MIRROR:-$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)}
     [ -n "$mirror" ] || fail "no Debian mirror in apt's lists: run 'apt-get update', or set MIRROR"
-    say "installing Debian 12 into $debian_archive (takes a few minutes)"
-    unshare --mount debootstrap --variant=minbase ${1:+"--include=$1"} bookworm "$2/new" "$mirror" >"$2/log" ||
+    say "installing Debian $suite into $debian_archive (takes a few minutes)"
+    unshare --mount debootstrap --variant=minbase ${1:+"--include=$1"} "$suite" "$2/new" "$mirror" >"$2/log" ||
         fail "debootstrap failed: $(tail "$2/log")"
     mkdir -p target/package
     tar --create --file "$debian_archive.new" --directory "$2/new" --exclude './var/lib/apt/lists/*' --exclude '*.deb' .
