@@ -86,9 +86,9 @@ fn the_instructions_work_and_the_data_stays_for_the_next_start() {
     let output = demo.log_text();
     let commands: Vec<_> = output.lines().filter_map(|line| line.strip_prefix("    ")).collect();
     // A reader is slower than the replication.
-    let printed = place.sh(&commands.join(" && sync b && ")).ok();
+    let printed = place.sh(&commands.join(" && sync -d b && ")).ok();
     assert!(printed.starts_with("hello\n"), "{printed}");
-    let steal = "cd znodefs-demo && mkdir a/run/job && sync b && rmdir b/run/job";
+    let steal = "cd znodefs-demo && mkdir a/run/job && sync -d b && rmdir b/run/job";
     place.sh(steal).fails("Operation not permitted");
     assert_eq!(printed.matches(" follower ").count(), 2, "{printed}");
 

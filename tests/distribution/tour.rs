@@ -114,7 +114,7 @@ fn follow_in(directory: &Path, shells: &[Shell], steps: &[Step]) {
     for Step { terminal, command, printed } in steps {
         if std::mem::replace(&mut previous, *terminal) != *terminal {
             // Both mounts catch up while a reader changes windows.
-            Shell::new(directory).sh("sync znodefs-demo/a znodefs-demo/b").ok();
+            Shell::new(directory).sh("sync -d znodefs-demo/a znodefs-demo/b").ok();
         }
         if let Some(waiting) = waiting {
             assert_eq!(terminals[waiting].status(), None, "no wait before {command}");

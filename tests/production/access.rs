@@ -18,7 +18,7 @@ fn writers_share_files_that_a_reader_cannot_change_and_a_stranger_cannot_read() 
     reader.sh("znode set /app/f three").fails("/app/f");
     reader.sh("env -u ZNODE_TLS_CERT znode get /app/f").fails("certificate");
     production.client().create("/open", Some(b"x"));
-    reader.sh("sync .").ok();
+    reader.sh("sync -d .").ok();
     reader.shell().user(0).sh("echo y > open").fails("Permission denied");
     assert_eq!(web1.sh("znode get /app/f").ok(), "one\ntwo\n");
 }
@@ -82,7 +82,7 @@ fn exchanged_files_take_their_privacy_along() {
 fn an_acl_with_a_comma_in_a_subject_can_be_set_as_it_is_printed() {
     let production = Production::start();
     let script = r#"set -e; acl=role:writer:cdrwa,x509:CN=alice,O=Example:cdrwa
-        znode create /a x --acl $acl > /dev/null; echo x | tee b c d > /dev/null; sync .
+        znode create /a x --acl $acl > /dev/null; echo x | tee b c d > /dev/null; sync -d .
         znode acl set /b "$(znode acl get /a)"
         setfattr -n user.znode.acl -v "$(getfattr --only-values -n user.znode.acl a)" c
         chmod 755 d; setfattr -n user.note -v a,b d; setfattr -n user.znode.acl -v "$(znode acl /a)" d
@@ -139,7 +139,7 @@ fn another_host_learns_what_has_happened_to_a_file_while_it_was_private() {
     let production = Production::start();
     let [web1, reader] = ["web1", "reader"].map(|it| production.host(it).mount(&[]));
     web1.sh("mkdir app; cd app; echo x | tee published removed secret; chmod 600 secret").ok();
-    let watch = "sync .; ls app; exec inotifywait -m -e close_write,delete --format '%e %f' app";
+    let watch = "sync -d .; ls app; exec inotifywait -m -e close_write,delete --format '%e %f' app";
     let watcher = Background::in_shell(&reader.shell(), watch);
     watcher.wait_for("Watches established.");
     for name in ["published", "new", "secret"] {

@@ -29,7 +29,7 @@ fn a_mistake_is_undone_under_a_held_lock_by_those_who_may() {
              mkdir -m 700 private && echo key > private/key && : > large &&
              head -c 1048540 /dev/zero | znode set /app/large -")
         .ok();
-    let show = "sync .; cd app; stat -c '%n %A %U %s' conf large link private private/key; ls";
+    let show = "sync -d .; cd app; stat -c '%n %A %U %s' conf large link private private/key; ls";
     let leader = production.ensemble.leader();
     let file = production.host("web2").home().join("backup");
     let file = file.display();

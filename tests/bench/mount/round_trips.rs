@@ -201,11 +201,11 @@ impl Bench {
                 .variable("READY", ready.display())
                 .time_limit(LIMIT)
         };
-        shell(&self.there).sh("sync .; rm -rf out; mkdir out").ok();
+        shell(&self.there).sh("sync -d .; rm -rf out; mkdir out").ok();
         let mount = self.servers.mount(program, delay, group[0].is_fresh);
         let round_trips = || self.servers.links().iter().map(Proxy::round_trips).sum::<u64>();
         let measure = |row: &Row| {
-            shell(&mount).sh(&format!("sync .; {}", row.prepare)).ok();
+            shell(&mount).sh(&format!("sync -d .; {}", row.prepare)).ok();
             let (_, requests_before) = requests_when_idle(&mount, delay)?;
             std::thread::sleep(row.pause);
             let before = round_trips();

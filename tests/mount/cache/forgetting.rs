@@ -195,7 +195,7 @@ fn stale_answers_with_the_last_state_of_what_the_kernel_has_forgotten() {
 /// Returns the numbers that stat(2) shows, after it has checked that listings show the same.
 #[track_caller]
 fn numbers<const N: usize>(mount: &Mount, paths: [&str; N]) -> [u64; N] {
-    mount.sh("sync .").ok();
+    mount.sh("sync -d .").ok();
     paths.map(|path| {
         let path = mount.join(path);
         let mut listing = std::fs::read_dir(path.parent().unwrap()).unwrap().flatten();
@@ -217,7 +217,7 @@ fn a_rename_keeps_inode_numbers_on_every_mount() {
         .ok();
     let after = ["log.1", "e", "e/sub/f", "e/link", "target"];
     for mount in [&here, &there] {
-        mount.sh("sync .").ok();
+        mount.sh("sync -d .").ok();
         wait_for_inodes(mount, 1);
     }
     for mount in [&here, &there, &server.mount(&[])] {

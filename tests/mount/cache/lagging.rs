@@ -78,13 +78,13 @@ impl Hosts<'_> {
     /// Runs a script on B after it has caught up.
     #[track_caller]
     fn on_b(&self, script: &str) -> String {
-        self.b.shell().sh(&format!("sync .\n{script}")).ok()
+        self.b.shell().sh(&format!("sync -d .\n{script}")).ok()
     }
 
     /// Runs a script on A after it has caught up.
     #[track_caller]
     fn on_a(&self, script: &str) -> String {
-        self.a.shell().sh(&format!("sync .\n{script}")).ok()
+        self.a.shell().sh(&format!("sync -d .\n{script}")).ok()
     }
 
     /// Makes changes of which B has not heard when this returns.
@@ -268,7 +268,7 @@ fn attributes_that_are_known_to_be_old_are_not_shown(hosts: &Hosts) {
 }
 
 fn a_script_ends_as_it_has_begun(hosts: &Hosts) {
-    let old = "echo begun; until [ -e go ]; do sleep 0.05; done; sync .";
+    let old = "echo begun; until [ -e go ]; do sleep 0.05; done; sync -d .";
     let lines = "echo new\n".repeat(20);
     for (old, new) in [
         (format!("{old}\n"), format!("{old}\n{lines}")),
@@ -356,7 +356,7 @@ fn no_line_is_lost_while_another_mount_keeps_renaming_a_log() {
         }
     });
     let expected: String = (1..=LINES).map(|line| format!("{line}\n")).collect();
-    assert_eq!(rotator.sh("sync .; cat log* | sort -n").ok(), expected);
+    assert_eq!(rotator.sh("sync -d .; cat log* | sort -n").ok(), expected);
 }
 
 #[test]
@@ -408,7 +408,7 @@ fn without_a_verdict_a_descriptor_follows_only_its_own_value() {
         let mut held =
             File::options().append(true).open(mount.join(format!("old{index}"))).unwrap();
         client.multi(vec![create(&new, Some(value)), Request::Delete { path: &old, version: -1 }]);
-        mount.sh("sync .").ok();
+        mount.sh("sync -d .").ok();
         if !appended.is_empty() {
             mount.sh(&format!("printf {appended} >> new{index}")).ok();
         }

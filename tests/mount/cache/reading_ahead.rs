@@ -62,7 +62,7 @@ fn a_walk_takes_absent_names_from_its_listings_and_other_programs_ask() {
         });
     assert!(requests_for_absent < requests_for_present + 20, "{requests_for_absent}");
     let script = format!(
-        "echo hosts/*/drained; touch {}/hosts/40/drained; sync .; echo hosts/*/drained",
+        "echo hosts/*/drained; touch {}/hosts/40/drained; sync -d .; echo hosts/*/drained",
         there.display()
     );
     let found = server.mount(&[]).sh(&script).ok();
@@ -119,7 +119,7 @@ fn directories_are_followed_ahead_of_a_walk_only_and_not_far() {
     };
     assert_eq!(followed_after("ls; ls hosts; ls hosts/100; cat hosts/100/status"), 3);
     client.create("/hosts/100/d", None);
-    assert_eq!(followed_after("sync .; cd hosts; find 100"), 4);
+    assert_eq!(followed_after("sync -d .; cd hosts; find 100"), 4);
     let followed = followed_after("find hosts -name 110 -quit");
     assert!((100..700).contains(&followed), "{followed}");
 }

@@ -20,9 +20,9 @@ fn mount_apart(server: &Znoded, options: &str) -> Mount {
 fn assert_commands_work(here: &Mount, there: &Mount) {
     let run = |here: &Path, there: &Path, command: &str| {
         let script = format!(
-            "set -eo pipefail; sync .; rm -rf row; mkdir -p row/d/bin; cd row; echo x > d/bin/f; ln -s bin/f d/link
-            ls -lR d > /dev/null; sync $THERE; mv $THERE/row/d $THERE/row/e
-            sync .; {command}"
+            "set -eo pipefail; sync -d .; rm -rf row; mkdir -p row/d/bin; cd row; echo x > d/bin/f; ln -s bin/f d/link
+            ls -lR d > /dev/null; sync -d $THERE; mv $THERE/row/d $THERE/row/e
+            sync -d .; {command}"
         );
         Shell::new(here).variable("THERE", there.display()).sh(&script).ok()
     };
@@ -55,7 +55,7 @@ fn commands_work_in_a_directory_that_was_just_renamed() {
 }
 
 /// Four processes work in `d/sub` while its directory is renamed again and again.
-const WORKERS: &str = r#"sync .; cd d/sub; /usr/bin/python3 -c '
+const WORKERS: &str = r#"sync -d .; cd d/sub; /usr/bin/python3 -c '
 import os, multiprocessing
 def work(number):
     here, flags, lines = os.open(".", os.O_RDONLY), os.environ["FLAGS"], 0
@@ -112,7 +112,7 @@ fn a_caller_outside_the_pid_namespace_does_not_write_through_an_old_name() {
     for (rename, value) in [("mv d/f f.bak", 2), ("mv d e; mkdir d", 3)] {
         here.sh("cat d/f").ok();
         link.delay(Duration::from_millis(800));
-        there.sh(&format!("sync .; {rename}")).ok();
+        there.sh(&format!("sync -d .; {rename}")).ok();
         link.delay(Duration::ZERO);
         here.shell().sh(&format!("echo {value} > d/f")).ok();
     }

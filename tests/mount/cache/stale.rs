@@ -31,7 +31,7 @@ fn wait_for_status(mount: &Mount, file: &str, part: &str) {
 #[track_caller]
 fn wait_until_refreshed(mount: &Mount) {
     let sent = || {
-        mount.sh("sync .").ok();
+        mount.sh("sync -d .").ok();
         (statistic(mount, "stale_refreshes") == 0).then(|| statistic(mount, "requests_sent"))
     };
     // Only the request of `sync` itself may lie between two looks.

@@ -54,10 +54,10 @@ fn in_production_reading_again_sends_no_requests_and_a_chmod_shuts_a_reader_out(
     assert_warm(&reader);
     writer.sh("chmod 600 t/status; chmod 700 t/hosts/1").ok();
     for script in ["cat t/status", "cat t/hosts/1/status", "ls t/hosts/1"] {
-        reader.sh(&format!("sync t; {script}")).fails("Permission denied");
+        reader.sh(&format!("sync -d t; {script}")).fails("Permission denied");
     }
     writer.sh("echo down > t/status; chmod 644 t/status").ok();
-    assert_eq!(reader.sh("sync t; cat t/status").ok(), "down\n");
+    assert_eq!(reader.sh("sync -d t; cat t/status").ok(), "down\n");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn a_queue_is_not_listed_again_for_each_item() {
     mount.sh(take).ok();
     client.delete("/q/101").unwrap();
     // Any reply confirms the event.
-    assert_eq!(requests_of(&mount, "sync q; test $(ls q | wc -l) = 598"), 1);
+    assert_eq!(requests_of(&mount, "sync -d q; test $(ls q | wc -l) = 598"), 1);
     pause(EXPIRY);
     assert_eq!(requests_of(&mount, take), 2);
 }
@@ -158,13 +158,13 @@ fn a_warm_mount_follows_what_acls_hide_and_reveal() {
     let mut client = WireClient::connect(&server.address());
     let hidden = || vec![Acl::world(Permissions::ADMIN.union(Permissions::WRITE))];
     client.call(&Request::SetAcl { path: "/d/f", acl: hidden(), version: -1 }).unwrap();
-    mount.sh("sync d; cat d/f").fails("Permission denied");
+    mount.sh("sync -d d; cat d/f").fails("Permission denied");
     client.set("/d/f", Some(b"two"));
     client.call(&Request::SetAcl { path: "/d/f", acl: Acl::open(), version: -1 }).unwrap();
-    assert_eq!(mount.sh("sync d; stat -c %s d/f; cat d/f").ok(), "3\ntwo");
+    assert_eq!(mount.sh("sync -d d; stat -c %s d/f; cat d/f").ok(), "3\ntwo");
     let new = CreateRequest::new("/d/g", Some("x".into()), hidden(), CreateMode::Persistent, 0);
     client.call(&Request::Create(new)).unwrap();
-    assert_eq!(mount.sh("sync d; stat -c %s d; echo d/*").ok(), "2\nd/f d/g\n");
+    assert_eq!(mount.sh("sync -d d; stat -c %s d; echo d/*").ok(), "2\nd/f d/g\n");
     client.delete("/d/g").unwrap();
-    assert_eq!(mount.sh("sync d; stat -c %s d; echo d/*").ok(), "1\nd/f\n");
+    assert_eq!(mount.sh("sync -d d; stat -c %s d; echo d/*").ok(), "1\nd/f\n");
 }

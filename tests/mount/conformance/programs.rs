@@ -22,7 +22,8 @@ fn prints_the_same_as_on_tmpfs(script: &str) {
     if std::env::var_os("ZNODEFS_TEST_RENAMED").is_some() {
         let renamer = world.mount_again(&[]);
         let shell = renamer.shell().variable("M", world.mount.display());
-        let script = "set -e; mkdir old; sync $M $N; ls $M/old $N/old; mv old work; sync $M $N";
+        let script =
+            "set -e; mkdir old; sync -d $M $N; ls $M/old $N/old; mv old work; sync -d $M $N";
         shell.variable("N", other.display()).sh(script).ok();
     } else {
         std::fs::create_dir(world.mount.join("work")).expect("a directory");

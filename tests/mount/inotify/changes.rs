@@ -11,7 +11,7 @@ use crate::fixture::{Inotifywait, LIMIT, TwoMounts};
 
 fn changes_by_another_mount_are_reported(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here);
     mounts.there.sh("echo one > d/f").ok();
     watching.wait_for("CREATE d/f");
@@ -67,7 +67,7 @@ fn changes_and_deletion_of_a_watched_file_are_reported(mounts: &mut TwoMounts) {
 
 fn changes_of_a_directorys_data_are_reported(mounts: &mut TwoMounts) {
     mounts.here.sh("mkdir d").ok();
-    mounts.there.sh("sync .; test -d d").ok();
+    mounts.there.sh("sync -d .; test -d d").ok();
     // With data and without children, it is a directory only while the kernel holds it.
     let _held = std::fs::File::open(mounts.there.join("d")).expect("the directory");
     let watching = Inotifywait::of(&mounts.here);

@@ -51,12 +51,12 @@ fn watchers_of_a_deleted_znode_are_woken_although_it_has_a_successor(mounts: &mu
         mounts.here.sh(&format!("{create} {name}")).ok();
         let watching = Inotifywait::without_subdirectories(&mounts.here.join(name));
         kill(helper, Signal::SIGSTOP).expect("a helper to stop");
-        mounts.there.sh(&format!("sync .; rm -r {name}")).ok();
-        let gone = format!("sync .; while test -e {name}; do sleep 0.01; done");
+        mounts.there.sh(&format!("sync -d .; rm -r {name}")).ok();
+        let gone = format!("sync -d .; while test -e {name}; do sleep 0.01; done");
         mounts.here.sh(&gone).ok();
         let creator = if successor_is_local { &mounts.here } else { &mounts.there };
         creator.sh(&format!("{create} {name}")).ok();
-        mounts.here.sh(&format!("sync .; stat {name}")).ok();
+        mounts.here.sh(&format!("sync -d .; stat {name}")).ok();
         kill(helper, Signal::SIGCONT).expect("a helper to continue");
         wait_until("the deletion is reported", LIMIT, || {
             watching.events().iter().any(|event| event.starts_with("DELETE_SELF"))

@@ -40,7 +40,7 @@ impl Fleet {
         mounts[0].sh(&format!("mkdir hosts; {script}")).ok();
         for (number, mount) in mounts.iter().enumerate() {
             mount
-                .sh(&format!("sync .; mkdir hosts/{number}; echo up > hosts/{number}/status"))
+                .sh(&format!("sync -d .; mkdir hosts/{number}; echo up > hosts/{number}/status"))
                 .ok();
         }
         Fleet { mounts, server }
@@ -154,7 +154,7 @@ fn a_listed_file_that_gets_a_child_becomes_a_directory(mounts: &mut TwoMounts) {
 
 fn a_name_that_was_absent_appears_in_a_recreated_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
-    mounts.here.sh("sync .; ! test -e d/f").ok();
+    mounts.here.sh("sync -d .; ! test -e d/f").ok();
     let watching = Inotifywait::without_subdirectories(&mounts.here);
     mounts.there.sh("rmdir d; mkdir d; echo x > d/f; mkdir end").ok();
     watching.wait_for("CREATE,ISDIR end");
@@ -165,7 +165,7 @@ fn a_directory_that_changes_unseen_has_a_recent_time(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
     pause(Duration::from_millis(1500));
     let before = mounts.there.sh("date +%s%3N; mkdir d/new").ok();
-    let seen = mounts.here.sh("sync .; stat --format=%.3Y d | tr -d .").ok();
+    let seen = mounts.here.sh("sync -d .; stat --format=%.3Y d | tr -d .").ok();
     let [before, seen] = [before, seen].map(|time| time.trim().parse::<i64>().unwrap());
     assert!(seen >= before - 10, "{seen} for a change after {before}");
 }

@@ -17,7 +17,7 @@ use znodefs_tests::{
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, with_renames};
 
 fn appender(mount: &Mount, name: &str) -> File {
-    mount.sh("sync .").ok();
+    mount.sh("sync -d .").ok();
     File::options().append(true).create(true).open(mount.join(name)).unwrap()
 }
 
@@ -28,8 +28,9 @@ fn commit(mut file: &File, line: &str) -> std::io::Result<()> {
 
 /// Watches a file or directory, and prints the events of the inode itself.
 fn watch_itself(mount: &Mount, name: &str) -> Background {
-    let script =
-        format!("sync .; exec inotifywait -m -e modify,move_self,delete_self --format %e {name}");
+    let script = format!(
+        "sync -d .; exec inotifywait -m -e modify,move_self,delete_self --format %e {name}"
+    );
     let watcher = Background::start(mount, &script);
     watcher.wait_for("Watches established.");
     watcher
@@ -42,7 +43,7 @@ impl Resident {
     fn of(mount: &Mount, directory: &str) -> Resident {
         let process = Background::start(
             mount,
-            &format!("sync .; cd {directory} && echo in; exec sleep 1000"),
+            &format!("sync -d .; cd {directory} && echo in; exec sleep 1000"),
         );
         process.wait_for("in");
         Resident(process)
@@ -70,14 +71,14 @@ fn a_writer_goes_on_into_the_renamed_file(mounts: &mut TwoMounts) {
     ];
     for (number, (rename, target)) in cases.into_iter().enumerate() {
         let there = |script: &str| {
-            mounts.there.sh(&format!("sync .; mkdir -p {number}; cd {number}; {script}")).ok()
+            mounts.there.sh(&format!("sync -d .; mkdir -p {number}; cd {number}; {script}")).ok()
         };
         there("mkdir -p d far/away; echo old > d/old");
         let mut log = appender(&mounts.here, &format!("{number}/d/log"));
         commit(&log, "1").unwrap();
         log.write_all(b"2\n").unwrap();
         there(rename);
-        mounts.here.sh("sync .").ok();
+        mounts.here.sh("sync -d .").ok();
         commit(&log, "3").expect(rename);
         there(&format!("echo 4 >> {target}"));
         commit(&log, "5").expect(rename);
@@ -108,19 +109,19 @@ fn no_call_fails_while_renames_go_on(mounts: &mut TwoMounts) {
         }
     }
     assert_eq!(renamer.code(), 0);
-    assert_eq!(mounts.there.sh("sync .; cat a/30/log").ok(), written);
+    assert_eq!(mounts.there.sh("sync -d .; cat a/30/log").ok(), written);
     resident.wait_until_in(&mounts.here, "a/30");
 }
 
 fn a_change_after_a_read_conflicts_only_with_another_value(mounts: &mut TwoMounts) {
     for (script, result) in [("mv f g", "New\n"), ("echo two > f; mv f g", "two\n")] {
-        mounts.here.sh("sync .; rm -f g; echo new > e; mv e f").ok();
+        mounts.here.sh("sync -d .; rm -f g; echo new > e; mv e f").ok();
         let mut file = File::options().read(true).write(true).open(mounts.here.join("f")).unwrap();
         file.read_to_end(&mut Vec::new()).unwrap();
-        mounts.there.sh(&format!("sync .; {script}")).ok();
+        mounts.there.sh(&format!("sync -d .; {script}")).ok();
         file.write_all_at(b"N", 0).unwrap();
         assert_eq!(file.sync_all().is_ok(), result == "New\n");
-        assert_eq!(mounts.there.sh("sync .; cat g").ok(), result);
+        assert_eq!(mounts.there.sh("sync -d .; cat g").ok(), result);
     }
 }
 
@@ -191,7 +192,7 @@ fn a_working_directory_moves_into_an_unknown_directory(mounts: &mut TwoMounts) {
     watching.expect(&["CREATE,ISDIR new"]);
     resident.wait_until_in(&mounts.here, "done/today/7");
     fs::write(resident.path("/result"), "ok").unwrap();
-    assert_eq!(mounts.there.sh("sync .; cat done/today/7/result").ok(), "ok");
+    assert_eq!(mounts.there.sh("sync -d .; cat done/today/7/result").ok(), "ok");
 }
 
 fn a_transaction_that_copies_nothing_gets_no_output(mounts: &mut TwoMounts) {
@@ -231,7 +232,7 @@ fn follows_across(here: &mut Mount, there: &Mount, take_over: impl Fn(&mut Mount
     inside.expect(&["CREATE,ISDIR new"]);
     resident.wait_until_in(here, &format!("top/{last}/sub"));
     commit(&log, "line").unwrap();
-    assert_eq!(there.sh("sync .; cat log.1").ok(), "line\n");
+    assert_eq!(there.sh("sync -d .; cat log.1").ok(), "line\n");
 }
 
 #[test]
@@ -258,7 +259,7 @@ fn nothing_falls_silent(here: &Mount, there: &Mount, unseen: impl Fn(&str)) {
     for mut log in logs {
         wait_until("a write fails", LIMIT, || log.write_all(b"line\n").is_err());
     }
-    assert_eq!(there.sh("sync .; cat log log.1 e/log").ok(), "");
+    assert_eq!(there.sh("sync -d .; cat log log.1 e/log").ok(), "");
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn a_copy_has_its_mode_and_times_when_it_is_closed(mounts: &mut TwoMounts) {
         }
         let once = expected.clone();
         for copy in ["cp -p $S/s/* .", "rm f6; cp -a $S/s/. .", "rm ./*; tar xf $S/s.tar"] {
-            writer.sh(&format!("S={}; sync .; cd {directory} && {copy}", source.display())).ok();
+            writer.sh(&format!("S={}; sync -d .; cd {directory} && {copy}", source.display())).ok();
             let mut reported = Vec::new();
             wait_until("each file is reported", LIMIT, || {
                 reported =

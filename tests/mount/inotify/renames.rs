@@ -45,7 +45,7 @@ fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir jobs").ok();
     let worker = "cd jobs; exec inotifywait -m -e close_write --format %f . \
         > >(while read -r f; do mv $f $f.done || true; done)";
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     let workers = [&mounts.here, &mounts.there].map(|mount| Background::start(mount, worker));
     workers.iter().for_each(|worker| worker.wait_for("Watches established."));
     for job in ["a", "b", "c"] {
@@ -53,7 +53,7 @@ fn a_job_that_two_hosts_claim_by_renaming_runs_once(mounts: &mut TwoMounts) {
         let done = mounts.here.join(format!("jobs/{job}.done"));
         wait_until("the job is done", LIMIT, || done.exists());
     }
-    assert_eq!(mounts.here.sh("sync jobs; ls jobs").ok(), "a.done\nb.done\nc.done\n");
+    assert_eq!(mounts.here.sh("sync -d jobs; ls jobs").ok(), "a.done\nb.done\nc.done\n");
 }
 
 fn a_replaced_link_is_reported_like_a_file(mounts: &mut TwoMounts) {
@@ -86,7 +86,7 @@ fn the_source_may_have_the_name_of_a_removed_directory(mounts: &mut TwoMounts) {
 
 fn watches_follow_a_moved_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p a/sub; echo old > a/sub/f").ok();
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here);
     mounts.here.sh("cat a/sub/f; ! test -e a/sub/new").ok();
     mounts.there.sh("mv a b; mkdir b/sub/new").ok();

@@ -62,7 +62,7 @@ fn start_others(mount: &Mount, number: usize, local: &Directory) -> Background {
 
 /// A line that is under way when the session ends is sent again, so the log may have it twice.
 fn check_others(mount: &Mount, output: &str) {
-    let read = |name: &str| mount.sh(&format!("sync .; cat {name}")).ok();
+    let read = |name: &str| mount.sh(&format!("sync -d .; cat {name}")).ok();
     let stood: Vec<_> = output.lines().filter_map(|line| line.strip_prefix("stood by ")).collect();
     assert!(!stood.is_empty() && !output.contains("Stale file handle"), "{output}");
     wait_until("no line of a bystander is lost", LIMIT, || {
@@ -108,7 +108,7 @@ fn run(replicas: &mut dyn Replicas, expires: bool) {
     for (kind, _) in kinds {
         mounts[0].sh(&format!("mkdir {kind}; cd {kind}; echo 0 > counter; touch journal")).ok();
     }
-    mounts.iter().for_each(|mount| drop(mount.sh("sync .").ok()));
+    mounts.iter().for_each(|mount| drop(mount.sh("sync -d .").ok()));
     proxies.iter().for_each(|proxy| proxy.delay(Duration::from_millis(10)));
     // It has no bystanders, whose buffered lines would die with it.
     let mut victim = expires.then(|| Mount::of(&servers, &["-o", timeout]));
@@ -183,7 +183,7 @@ fn stop_past_session(mount: &mut Mount, servers: &str) {
 /// A write that is under way when the session ends may have been made although it failed.
 fn check(mount: &Mount, kind: &str, output: &str, expires: bool) {
     let said = |word| output.lines().filter_map(move |line| line.strip_prefix(word));
-    let read = |name: &str| mount.sh(&format!("sync {kind}; cat {kind}/{name}")).ok();
+    let read = |name: &str| mount.sh(&format!("sync -d {kind}; cat {kind}/{name}")).ok();
     let (counter, journal) = (read("counter").trim().parse::<usize>().unwrap(), read("journal"));
     let (counted, unsure) = (said("counted ").count(), said("unsure").count());
     let lines: BTreeSet<&str> = journal.lines().collect();

@@ -101,7 +101,7 @@ fn the_holder_of_a_file_lock_is_whoever_has_the_open_file(server: &mut dyn Serve
     }
     stage.pass("end");
     results(starter);
-    assert_eq!(stage.there.sh("sync .; ls").ok(), "l\nn\nr\ns\nzookeeper\n");
+    assert_eq!(stage.there.sh("sync -d .; ls").ok(), "l\nn\nr\ns\nzookeeper\n");
 }
 
 fn the_lock_of_a_process_is_not_that_of_its_parent(server: &mut dyn Server) {
@@ -138,7 +138,7 @@ fn a_lock_that_is_broken_in_any_way_fences_its_holder(server: &mut dyn Server) {
             format!("{TRY} mkdir {number}; cd {number}; {take}; step {number}; try write touch f");
         let holder = stage.start("bash", &script);
         stage.reach(&number.to_string());
-        mount.sh(&format!("sync .; cd {number}; {breaking}")).ok();
+        mount.sh(&format!("sync -d .; cd {number}; {breaking}")).ok();
         stage.at(&number.to_string(), "true");
         assert_eq!(results(holder), "no write", "{take}, {breaking}");
     }
@@ -160,12 +160,12 @@ fn a_lock_that_is_broken_during_an_outage_fences_its_holder(server: &mut dyn Ser
         wait_until("it is held", SOON, || stage.world.client().stat(lock).is_some());
     }
     proxy.cut();
-    stage.there.sh("sync .; rmdir lock; mkdir lock@eph; echo theirs > f").ok();
+    stage.there.sh("sync -d .; rmdir lock; mkdir lock@eph; echo theirs > f").ok();
     stage.pass("held");
     proxy.mend();
     assert_eq!(results(holder), "no write, no rmdir");
     assert_eq!(results(other), "write");
-    assert_eq!(stage.there.sh("sync .; cat f; ls -d lock").ok(), "theirs\nlock\n");
+    assert_eq!(stage.there.sh("sync -d .; cat f; ls -d lock").ok(), "theirs\nlock\n");
 }
 
 fn a_name_that_was_ephemeral_once_is_an_ordinary_name(server: &mut dyn Server) {

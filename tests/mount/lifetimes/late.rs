@@ -30,7 +30,7 @@ fn after_loss(
     world.sh("touch alive@eph").ok();
     world.mount.process().signal(Signal::SIGSTOP);
     crate::wait_until_gone(world, "/alive");
-    there.sh(&format!("sync .; {meanwhile}")).ok();
+    there.sh(&format!("sync -d .; {meanwhile}")).ok();
     std::fs::write(go, "").unwrap();
     world.mount.process().signal(Signal::SIGCONT);
     holders.iter().for_each(|holder| holder.wait_for("done"));
@@ -55,7 +55,7 @@ fn a_late_cleanup_removes_nothing(server: &mut dyn Server) {
     ];
     let meanwhile = "mkdir a@eph b@eph c@eph,container; touch c/pid f@eph";
     assert_stale(&after_loss(&mut world, &there, &scripts, meanwhile), 2);
-    assert_eq!(there.sh("sync .; ls -d a b c/pid f").ok(), "a\nb\nc/pid\nf\n");
+    assert_eq!(there.sh("sync -d .; ls -d a b c/pid f").ok(), "a\nb\nc/pid\nf\n");
 }
 
 const HOLDERS: [&str; 4] =
@@ -74,7 +74,7 @@ fn a_holder_that_has_lost_its_lock_cannot_write(server: &mut dyn Server) {
     assert_stale(&outputs, 6);
     assert!(outputs.iter().all(|output| output.contains("theirs\n")), "{outputs:?}");
     assert_eq!(
-        there.sh("sync .; cat counter log; ls").ok(),
+        there.sh("sync -d .; cat counter log; ls").ok(),
         "theirs\ncounter\nlock\nlog\nother\nzookeeper\n"
     );
     world.mount.process().wait_for_log("this lock was lost");
@@ -89,7 +89,7 @@ fn a_holder_writes_again_without_the_lock_or_with_a_new_one(server: &mut dyn Ser
         (HOLDERS[1], "touch no; mkdir a@pid=$$; touch retaken"),
     ];
     assert_stale(&after_loss(&mut world, &there, &scripts, "true"), 1);
-    there.sh("sync .; test -e closed && test -e retaken && ! test -e no").ok();
+    there.sh("sync -d .; test -e closed && test -e retaken && ! test -e no").ok();
 }
 
 fn another_process_takes_a_lock_again_for_its_holder(server: &mut dyn Server) {
@@ -109,7 +109,7 @@ fn nofence_lets_holders_write(server: &mut dyn Server) {
     let there = world.mount_again(&[]);
     let scripts = [(HOLDERS[1], "ls > /dev/null; echo late > counter")];
     assert_stale(&after_loss(&mut world, &there, &scripts, "true"), 0);
-    assert_eq!(there.sh("sync .; cat counter").ok(), "late\n");
+    assert_eq!(there.sh("sync -d .; cat counter").ok(), "late\n");
 }
 
 fn the_holder_of_a_broken_lock_cannot_write(server: &mut dyn Server) {

@@ -26,7 +26,7 @@ fn a_znode_with_the_stat_of_a_lock_directory_is_a_directory(server: &mut dyn Ser
     for (name, data) in [("empty", Some(Bytes::new())), ("null", None)] {
         let path = format!("/{name}");
         create_twin(&mut client, &path, data);
-        world.sh(&format!("sync .; rmdir {name}")).fails("Directory not empty");
+        world.sh(&format!("sync -d .; rmdir {name}")).fails("Directory not empty");
         let script = format!("touch {name}/f t; mv t {name}/t; rm {name}/*; ls -l . {name}");
         world.sh(&format!("set -e; {script}")).ok();
         let there = world.mount_again(&[]);
@@ -43,7 +43,7 @@ fn only_a_change_deletes_an_abandoned_lock_directory(server: &mut dyn Server) {
     there.sh("mkdir d e; mkdir {d/a,d/b,d/c,d/f,e/a}@eph,container; touch d/a; chmod 700 d/b").ok();
     drop(there);
     wait_until_gone(&world, &format!("/e/a/{HOLDER}"));
-    let reads = "sync .; ls -lA d e > /dev/null && ls -A d && ! stat d/a d/b@eph,container";
+    let reads = "sync -d .; ls -lA d e > /dev/null && ls -A d && ! stat d/a d/b@eph,container";
     assert_eq!(world.sh(&format!("{reads} 2> /dev/null")).ok(), "");
     // The servers delete empty containers once a minute, so the test cannot require that they exist.
     let changes = "set -e; mkdir d/a@eph,container d/b; echo 1 > d/c; echo 2 > t; mv t d/f";
@@ -57,13 +57,13 @@ fn a_lock_directory_without_the_mark_in_its_acl_excludes(server: &mut dyn Server
     let holder = Background::start(&there, script);
     holder.wait_for("in");
     assert_eq!(world.client().acl("/l"), Acl::open());
-    world.sh("sync .; mkdir l@eph,container").fails("File exists");
+    world.sh("sync -d .; mkdir l@eph,container").fails("File exists");
     world.sh("touch l/more").fails("Operation not permitted");
     world.sh("rm -r l@eph,container").fails("Operation not permitted");
     drop(holder);
     wait_until_gone(&world, "/l");
     there.sh("mkdir l@eph,container").ok();
-    world.sh("sync .; test -d l").ok();
+    world.sh("sync -d .; test -d l").ok();
     drop(there);
     world.sh("timeout 30 sh -c 'until mkdir l@eph,container; do sleep 0.05; done'").ok();
     // Older mounts recognize a lock directory by this stat.

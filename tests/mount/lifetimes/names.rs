@@ -29,7 +29,7 @@ fn a_suffix_never_removes_the_lock_of_another_holder(server: &mut dyn Server) {
         exec sleep 1000";
     let holder = Background::start(&there, script);
     holder.wait_for("in");
-    world.sh("sync .; test -d a@eph && test -d b@eph,container && test -f f@eph").ok();
+    world.sh("sync -d .; test -d a@eph && test -d b@eph,container && test -f f@eph").ok();
     for script in ["rmdir a@eph", "rm -rf b@eph,container", "rm -f f@eph", "touch b/more"] {
         world.sh(script).fails("Operation not permitted");
     }
@@ -55,7 +55,7 @@ fn a_lock_directory_ends_with_its_files(server: &mut dyn Server) {
     world.sh("until mkdir lock@eph,container; do :; done; echo 1 > t; mv t lock/pid").ok();
     world.mount.process().kill();
     wait_until_gone(&world, "/lock/pid");
-    assert_eq!(there.sh("sync .; mkdir lock@eph,container && ls -A lock").ok(), "");
+    assert_eq!(there.sh("sync -d .; mkdir lock@eph,container && ls -A lock").ok(), "");
 }
 
 fn an_ephemeral_directory_explains_why_it_holds_no_files(server: &mut dyn Server) {

@@ -27,7 +27,7 @@ fn output_is_in_the_tree_before_the_next_holder_gets_the_lock(server: &mut dyn S
             true => "flock lock cat file",
             false => "until mkdir lock; do sleep 0.02; done 2> /dev/null; cat file",
         };
-        let read = stage.there.sh(&format!("sync .; cd {number}; {take}")).ok();
+        let read = stage.there.sh(&format!("sync -d .; cd {number}; {take}")).ok();
         assert_eq!(read, "1\n", "{section}");
         stage.pass(&number.to_string());
         results(holder);
@@ -38,7 +38,7 @@ fn numbers_that_dash_redirects_are_not_doubled(server: &mut dyn Server) {
     let stage = Stage::new(server);
     stage.world.sh("touch lock file").ok();
     let script = "for i in 1 2 3 4 5 6 7 8 9 10; do flock lock wc -l file >> file; done";
-    let there = format!("cd {}; sync .; {script}", stage.there.display());
+    let there = format!("cd {}; sync -d .; {script}", stage.there.display());
     let workers = [script, script, &there, &there].map(|script| stage.start("dash", script));
     workers.into_iter().for_each(|worker| drop(results(worker)));
     let expected: String = (0..40).map(|number| format!("{number} file\n")).collect();

@@ -30,12 +30,12 @@ f = open(\"c\", \"a\"); fcntl.lockf(f, fcntl.LOCK_EX); os.system(sys.argv[1])'";
     wait_until_gone(&stage.world, "/a");
     // The second restart finds the fences of the first.
     stage.world.mount.restart(Signal::SIGTERM, &[&address]);
-    stage.there.sh("sync .; mkdir a@eph; echo theirs > f").ok();
-    wait_until("bystanders write", SOON, || stage.world.sh("sync .; touch other").code == 0);
+    stage.there.sh("sync -d .; mkdir a@eph; echo theirs > f").ok();
+    wait_until("bystanders write", SOON, || stage.world.sh("sync -d .; touch other").code == 0);
     ["0", "1", "2", "3"].into_iter().for_each(|step| stage.pass(step));
     let expected = ["no write, no rmdir, write", "no write, write", "no write, write", "write"];
     assert_eq!(holders.map(results), expected);
-    assert_eq!(stage.there.sh("sync .; cat f; ls -d a").ok(), "theirs\na\n");
+    assert_eq!(stage.there.sh("sync -d .; cat f; ls -d a").ok(), "theirs\na\n");
 }
 
 #[test]

@@ -55,8 +55,8 @@ impl Stage {
     #[track_caller]
     pub fn at(&self, step: &str, script: &str) {
         self.reach(step);
-        self.there.sh(&format!("set -e; sync .; {script}")).ok();
-        self.world.sh("sync .").ok();
+        self.there.sh(&format!("set -e; sync -d .; {script}")).ok();
+        self.world.sh("sync -d .").ok();
         self.pass(step);
     }
 
@@ -77,7 +77,7 @@ impl Stage {
     /// Returns files as the other mount reads them.
     #[track_caller]
     pub fn read(&self, names: &str) -> String {
-        self.there.sh(&format!("sync .; cat {names}")).ok()
+        self.there.sh(&format!("sync -d .; cat {names}")).ok()
     }
 }
 

@@ -77,7 +77,7 @@ fn assert_refuses_changes(mount: &Mount) {
 fn another_host_changes_no_lock_and_its_log_names_the_holder(server: &mut dyn Server) {
     let [here, mut there] = hosts(server);
     let mut holder = hold(&here, TAKE_EACH_KIND);
-    there.sh("sync . && echo 1 > run/plain").ok();
+    there.sh("sync -d . && echo 1 > run/plain").ok();
     let before = last_zxid(&server.address()).unwrap();
     (0..2).for_each(|_| assert_refuses_changes(&there));
     assert_eq!(last_zxid(&server.address()), Some(before), "a refusal costs no transaction");
@@ -88,7 +88,7 @@ fn another_host_changes_no_lock_and_its_log_names_the_holder(server: &mut dyn Se
     let listed = there.sh("znode locks | awk 'NR > 1 { print $1, $2, $7 }'").ok();
     let kinds = ["d mkdir", "e mkdir", "f file", "l file"];
     assert_eq!(listed, kinds.map(|lock| format!("/run/{lock} {owner}\n")).concat());
-    there.sh("znode rm -r /run/d && sync . && mkdir run/d").ok();
+    there.sh("znode rm -r /run/d && sync -d . && mkdir run/d").ok();
     here.sh("cd run && mv e x && touch x/y && echo 0 > f && rm -r x f l plain").ok();
 }
 
@@ -103,10 +103,10 @@ fn only_exclusive_creations_in_the_area_end_with_the_mount(server: &mut dyn Serv
         mv $(mktemp -p .) renamed; mkdir last@pid=$$"#;
     here.sh(script).ok();
     wait_until_gone(server, "/run/last");
-    there.sh("sync . && rm run/replaced").fails("Operation not permitted");
+    there.sh("sync -d . && rm run/replaced").fails("Operation not permitted");
     drop(here);
     wait_until_gone(server, "/run/renamed");
-    let left = there.sh("sync . && find published run tree | sort | xargs").ok();
+    let left = there.sh("sync -d . && find published run tree | sort | xargs").ok();
     let expected = "run/edited run/file run/moved run/moved/inner run/state";
     assert_eq!(left, format!("published run {expected} tree tree/f\n"));
 }
@@ -147,13 +147,13 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         for number in staying.len()..staying.len() + ending.len() {
             wait_until_gone(server, &format!("/run/{number}"));
         }
-        assert_eq!(here.sh("sync . && ls run | xargs && rm -r run/*").ok(), "0 1 2 3 4 5 6\n");
+        assert_eq!(here.sh("sync -d . && ls run | xargs && rm -r run/*").ok(), "0 1 2 3 4 5 6\n");
     }
 }
 
 fn a_lock_with_a_pid_is_fenced(server: &mut dyn Server) {
     let [here, _] = hosts(server);
-    let lose = "znode rm -r /run/l; sync .";
+    let lose = "znode rm -r /run/l; sync -d .";
     for take in ["mkdir run/l; echo $$ > run/l/pid", "(set -C; echo $$ > run/l)", "ln -s $$ run/l"]
     {
         let script = format!(
@@ -168,7 +168,7 @@ fn a_lock_with_a_pid_is_fenced(server: &mut dyn Server) {
 fn a_rename_takes_a_broken_lock_again(server: &mut dyn Server) {
     let [here, _] = hosts(server);
     let take = "mv -T $(mktemp -d -p run) run/l";
-    here.sh(&format!("set -e; {take}; znode rm -r /run/l; sync .; {take}; rmdir run/l")).ok();
+    here.sh(&format!("set -e; {take}; znode rm -r /run/l; sync -d .; {take}; rmdir run/l")).ok();
 }
 
 fn a_mount_that_knew_the_directory_before_takes_locks_there(server: &mut dyn Server) {
@@ -188,7 +188,7 @@ fn a_mount_that_knew_the_directory_before_takes_locks_there(server: &mut dyn Ser
     let end = "getfattr --only-values -n user.znode.locks run && setfattr -x user.znode.locks run";
     assert_eq!(here.sh(end).ok(), "1");
     there.sh("mkdir run/after").ok();
-    here.sh("sync . && rmdir run/before run/after").ok();
+    here.sh("sync -d . && rmdir run/before run/after").ok();
 }
 
 on_every_server![steady;
@@ -226,9 +226,9 @@ fn service_users_share_an_area_in_production() {
         znode locks --create-area /unruled";
     production.host("admin").sh(prepare).ok();
     let [here, there] = ["web1", "web2"].map(|host| production.host(host).mount(&[]));
-    here.shell().user(0).sh("sync . && chown 65534 run unruled").ok();
+    here.shell().user(0).sh("sync -d . && chown 65534 run unruled").ok();
     let holder = hold(&here, &format!("umask 077; mkdir unruled/private; {TAKE_EACH_KIND}"));
-    there.sh("sync . && echo 1 > run/plain").ok();
+    there.sh("sync -d . && echo 1 > run/plain").ok();
     there.sh("mkdir unruled/private").fails("File exists");
     for change in ["rm -rf run/d", "mv run/plain run/f", "echo 1 > run/f", "rmdir run/e"] {
         there.sh(change).fails("Operation not permitted");

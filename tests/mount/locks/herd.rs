@@ -77,7 +77,7 @@ fn contended_locks_leave_no_watches(server: &dyn Server) {
     let address = server.address();
     let mounts = [Mount::of(&address, &[]), Mount::of(&address, &[])];
     mounts[0].sh("touch f").ok();
-    mounts[1].sh("sync .; test -e f").ok();
+    mounts[1].sh("sync -d .; test -e f").ok();
     let script = "for i in {1..50}; do exec 9<f; flock 9 || exit; exec 9<&-; done; echo finished";
     let contenders: Vec<_> = (0..4).map(|n| Background::start(&mounts[n % 2], script)).collect();
     for contender in &contenders {

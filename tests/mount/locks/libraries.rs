@@ -53,7 +53,7 @@ fn count(server: &mut dyn Server, options: &[&str], body: &str, files: &[&str]) 
     let there = world.mount_again(options);
     let names = files.join(" ");
     world.sh(&format!("for name in {names}; do echo 0 > $name; done")).ok();
-    there.sh("sync .").ok();
+    there.sh("sync -d .").ok();
     std::thread::scope(|scope| {
         for mount in [&world.mount, &there, &world.mount, &there] {
             scope.spawn(|| {
@@ -64,7 +64,7 @@ fn count(server: &mut dyn Server, options: &[&str], body: &str, files: &[&str]) 
         }
     });
     let total = (4 * ROUNDS).to_string();
-    assert_eq!(world.sh(&format!("sync .; cat {names}")).ok(), total.repeat(files.len()));
+    assert_eq!(world.sh(&format!("sync -d .; cat {names}")).ok(), total.repeat(files.len()));
     assert_eq!(world.sh("find . -name '*.lock?*'").ok(), "");
 }
 

@@ -9,7 +9,7 @@ fn a_queue_never_turns_a_file_or_a_lock_into_its_directory(server: &mut dyn Serv
     let mut client = WireClient::connect(&server.address());
     // kazoo creates its queues like this.
     ["/blank", "/queue"].into_iter().for_each(|path| client.create(path, Some(b"")));
-    let take = "sync .; flock idle true; echo x > config; mkdir d@eph,container
+    let take = "sync -d .; flock idle true; echo x > config; mkdir d@eph,container
         exec 8> job 9< blank; flock 8; flock 9";
     let _holder = hold(&here, take);
     for command in ["lock", "elect"] {
@@ -19,7 +19,7 @@ fn a_queue_never_turns_a_file_or_a_lock_into_its_directory(server: &mut dyn Serv
         }
         here.sh(&format!("znode {command} /d echo ran")).says_only(1, &["a mkdir lock"]);
     }
-    here.sh("sync . && test -f job -a -f idle -a -f config -a -f blank").ok();
+    here.sh("sync -d . && test -f job -a -f idle -a -f config -a -f blank").ok();
     here.sh("znode lock /queue true && znode set /queue x && znode lock /queue true").ok();
     here.sh("znode lock /config/lock true").ok();
 }
@@ -39,7 +39,7 @@ fn a_misspelled_suffix_is_refused_or_logged(server: &mut dyn Server) {
     for create in ["mkdir l@pid=$$,contianer", "touch l@sqe,eph", "ln -s x l@PID=$$"] {
         here.sh(create).fails("Invalid argument");
     }
-    here.sh("znode create /old@eph,x 1 && sync . && echo 2 > old@eph,x && rm old@eph,x").ok();
+    here.sh("znode create /old@eph,x 1 && sync -d . && echo 2 > old@eph,x && rm old@eph,x").ok();
     here.sh("mkdir ann@example.com web@ephemeral && znode stat /web@ephemeral").ok();
     here.process().wait_for_log("did you mean @eph?");
     assert!(!here.process().log_text().contains("example.com"));
@@ -59,7 +59,7 @@ fn the_rename_of_a_locked_file_is_logged(server: &mut dyn Server) {
         echo $f > $f; exec {file}< $f; flock $file; done";
     let _holder = hold(&here, take);
     here.sh("rm removed && mv local a && mv d e").ok();
-    there.sh("sync . && mv remote b").ok();
+    there.sh("sync -d . && mv remote b").ok();
     for text in ["lock a separate file", "/local", "/d/below", "/remote"] {
         here.process().wait_for_log(text);
     }

@@ -81,7 +81,7 @@ fn a_user_runs_the_demo_and_interrupts_it() {
         trap 'kill $! 2>/dev/null || true' EXIT
         znode demo --port {} "my demo" > output &
         until grep --quiet Ctrl-C output; do kill -0 $!; sleep 0.05; done
-        (. "my demo/env"; echo hello > a/greeting; sync b; cat b/greeting)
+        (. "my demo/env"; echo hello > a/greeting; sync -d b; cat b/greeting)
         kill -KILL $(cat "my demo/a.pid")
         while [ -e "my demo/a.pid" ]; do sleep 0.05; done
         kill -INT -- -$!

@@ -173,7 +173,7 @@ fn only_a_signal_to_stop_ends_the_wait_and_cancels_the_change() {
     host.has_waiting(1);
     host.link.mend();
     pattern.wait_for("d/a");
-    host.mount.sh("sync .; test -e x/kept").ok();
+    host.mount.sh("sync -d .; test -e x/kept").ok();
 }
 
 #[test]
@@ -270,7 +270,8 @@ fn a_caller_whose_signals_cannot_be_seen_does_not_wait_forever() {
 #[test]
 fn a_change_with_an_unknown_outcome_fails() {
     let host = Host::new("hard", ":");
-    let script = "exec 3>>d/a; echo 2 >&3; sync d/a; (stand_by) 3>&-; echo 3 | dd conv=fsync >&3";
+    let script =
+        "exec 3>>d/a; echo 2 >&3; sync -d d/a; (stand_by) 3>&-; echo 3 | dd conv=fsync >&3";
     let mut writer = host.start(script);
     writer.wait_for("ready");
     host.link.fall_silent();

@@ -47,7 +47,7 @@ impl Host {
         fs::read_to_string(self.mount.join("@status").join(name)).unwrap_or_default()
     }
 
-    /// `sync DIRECTORY`, after which reads see every earlier change.
+    /// `sync -d DIRECTORY`, after which reads see every earlier change.
     pub fn sync(&self) {
         File::open(&*self.mount).and_then(|root| root.sync_all()).expect("a sync");
     }

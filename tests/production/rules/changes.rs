@@ -170,7 +170,7 @@ fn a_mount_reports_hidden_changes_although_it_misses_the_mistake_or_its_correcti
             admin.sh(step).ok();
             settle(&production.address());
             links.iter().for_each(Proxy::mend);
-            mount.sh("sync .").ok();
+            mount.sh("sync -d .").ok();
         }
     }
     watchers.agree_with(&production);

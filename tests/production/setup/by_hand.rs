@@ -109,7 +109,7 @@ fn embedded_data_moves_into_a_closed_ensemble() {
         ssh web1 znode ensemble join --mount /mnt/zk - < prod/web1.bundle";
     machines.sh("admin", set_up).ok();
     follow(&machines, &read("docs/ensemble.md"));
-    let script = "sync /mnt/zk; cd /mnt/zk/app; echo two >> link; cat f; stat -c %a f";
+    let script = "sync -d /mnt/zk; cd /mnt/zk/app; echo two >> link; cat f; stat -c %a f";
     assert_eq!(machines.sh("web1", script).ok(), "one\ntwo\n755\n");
     machines.sh("web2", "znode set /app/f x").fails("not permitted");
 

@@ -79,7 +79,7 @@ pub fn follow(machines: &Machines, page: &str) {
             let quoted = script.replace('\'', r"'\''");
             // The mount catches up while a reader changes windows.
             script = format!(
-                "sync /mnt/zk; umask 077; setpriv --reuid app --regid 64182 --clear-groups bash -c '{quoted}'"
+                "sync -d /mnt/zk; umask 077; setpriv --reuid app --regid 64182 --clear-groups bash -c '{quoted}'"
             );
         }
         if step.command.ends_with('&') {
@@ -114,7 +114,10 @@ fn the_page_on_production_works_as_printed() {
     machines.until("zk7", "znode ensemble status --all");
     machines.sh("zk5", "systemctl stop znoded").ok();
     machines.sh("web1", "echo last >> /mnt/zk/motd").ok();
-    assert_eq!(machines.sh("web2", "sync /mnt/zk; cat /mnt/zk/motd").ok(), "hello\nagain\nlast\n");
+    assert_eq!(
+        machines.sh("web2", "sync -d /mnt/zk; cat /mnt/zk/motd").ok(),
+        "hello\nagain\nlast\n"
+    );
 }
 
 #[test]

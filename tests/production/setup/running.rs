@@ -28,7 +28,7 @@ fn a_revoked_host_loses_its_lock_and_stays_out_after_restarts() {
     let Some(machines) = joined(3) else { return };
     let holder = machines.start("web2", "flock /mnt/zk/lock -c 'echo held; sleep 600'");
     holder.wait_for("held");
-    assert_eq!(machines.sh("web1", "sync /mnt/zk; flock -n /mnt/zk/lock true").code, 1);
+    assert_eq!(machines.sh("web1", "sync -d /mnt/zk; flock -n /mnt/zk/lock true").code, 1);
     machines.sh("admin", "znode ensemble revoke prod zk2").fails("zk2 is a voter");
     // web2 still uses its first certificate, and the variable names no ensemble.
     machines
@@ -190,7 +190,7 @@ fn three_replicas_join_with_mounts_that_are_writers() {
     machines.sh("admin", script).ok();
     ["zk1", "zk2", "zk3"].iter().for_each(|host| machines.until(host, "mountpoint /mnt/zk"));
     machines.sh("zk1", "cd /mnt/zk; echo x > shared; umask 077; echo x > own").ok();
-    machines.sh("zk2", "sync /mnt/zk; echo y >> /mnt/zk/shared; znode get /own").ok();
+    machines.sh("zk2", "sync -d /mnt/zk; echo y >> /mnt/zk/shared; znode get /own").ok();
     machines.sh("zk2", "cat /mnt/zk/own").fails("Permission denied");
     let group = format!(
         "{ADMIN} access /db --read db; znode ensemble add prod zk2 --replica --group db

@@ -198,7 +198,7 @@ fn locks_are_left_alone_and_what_looks_like_one_is_named() {
         assert_eq!([client.children("/app/held"), client.children("/app/cache")], [["pid"], ["f"]]);
     };
     for form in BOTH_FORMS {
-        mount.sh(&format!("sync . && {mistake}")).ok();
+        mount.sh(&format!("sync -d . && {mistake}")).ok();
         let said = backup.restore(form).ok();
         let expected = "left as they are, since they may be held locks: /app/file, /app/held\n\
                         created, but may be locks without a holder: /app/final, /app/plain\n\
@@ -206,7 +206,7 @@ fn locks_are_left_alone_and_what_looks_like_one_is_named() {
         assert!(said.ends_with(expected), "{said}");
         assert_restored();
     }
-    mount.sh(&format!("sync . && {mistake}")).ok();
+    mount.sh(&format!("sync -d . && {mistake}")).ok();
     let import = format!("import --prune /app {}", text.display());
     znode(&server.address(), &import).ends_saying(0, &["/app/held: may be a held lock"]);
     assert_restored();
@@ -222,7 +222,7 @@ fn a_name_gets_its_type_back_only_with_replace() {
         let pairs = "for old in f e l n d; do for new in f e l n d; do";
         mount.sh(&format!("set -e; {make}; mkdir -p app; cd app; {pairs} {body}; done; done")).ok()
     };
-    let show = || mount.sh("sync .; find app -printf '%p %y %s %l\n' | sort").ok();
+    let show = || mount.sh("sync -d .; find app -printf '%p %y %s %l\n' | sort").ok();
     each("make $old $old$new before");
     let before = show();
     let backup = Backup::of(&server);

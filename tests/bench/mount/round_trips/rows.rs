@@ -47,7 +47,7 @@ pub const GROUPS: &[&[Row]] = &[
     ],
     &[row("a cat for each host", "", "for host in hosts/*; do cat $host/status; done")],
     &[row("a name that no host has", "", "echo hosts/*/drained")],
-    &[row("ls -l of 100 links", "ln -s /{1..100} $THERE/out; sync .", "ls -l out")],
+    &[row("ls -l of 100 links", "ln -s /{1..100} $THERE/out; sync -d .", "ls -l out")],
     &[row("find", "", "find tree"), later("find, again", "", "find tree")],
     &[row("ls -lR", "", "ls -lR tree"), later("ls -lR, again", "", "ls -lR tree")],
     &[row("grep -r", "", "grep -r x tree"), later("grep -r, again", "", "grep -r x tree")],

@@ -33,5 +33,5 @@ for way in 'check', 'read', 'send':
 END
     echo "$next" > "$N/next"
     mv "$N/next" "$N/page"
-    sync "$M"
+    sync -d "$M"
 done

@@ -7,7 +7,7 @@ import ctypes, glob, os, shutil, sqlite3, subprocess, zipfile
 def publish(name, make, mode):
     make(os.path.join(os.environ['OUTSIDE'], name))
     script = f'install -m {mode} "$OUTSIDE/{name}" "$N/next"; mv "$N/next" "$N/{name}"'
-    subprocess.run(f'{script}; rm "$OUTSIDE/{name}"; sync .; ls -l > /dev/null', shell=True, check=True)
+    subprocess.run(f'{script}; rm "$OUTSIDE/{name}"; sync -d .; ls -l > /dev/null', shell=True, check=True)
 
 def copy(pattern):
     return lambda path: shutil.copy(glob.glob(pattern)[0], path)

@@ -7,14 +7,14 @@ use crate::fixture::{TwoMounts, on_both_servers};
 /// Watches a name as a script does that waits for a lock, so `$$` is not the holder.
 fn watch(mount: &Mount, name: &str) -> Background {
     let events = "modify,close_write,attrib,move_self,delete_self";
-    let script = format!("sync .; exec inotifywait -m -e {events} --format %e {name}");
+    let script = format!("sync -d .; exec inotifywait -m -e {events} --format %e {name}");
     let watcher = Background::start(mount, &script);
     watcher.wait_for("Watches established.");
     watcher
 }
 
 fn hold(mount: &Mount, command: &str, name: &str) -> Background {
-    let script = format!("sync .; {command} {name} && echo held; exec sleep 1000");
+    let script = format!("sync -d .; {command} {name} && echo held; exec sleep 1000");
     let holder = Background::start(mount, &script);
     holder.wait_for("held");
     holder
@@ -53,7 +53,7 @@ fn a_waiter_on_the_holders_machine_wakes_when_the_lock_is_broken_or_replaced() {
             println!("{end}");
             let _holder = hold(there, "touch", "l@eph");
             let watcher = watch(there, "l@eph");
-            mount.sh(&format!("sync .; {end}")).ok();
+            mount.sh(&format!("sync -d .; {end}")).ok();
             watcher.wait_for("DELETE_SELF");
         }
     }

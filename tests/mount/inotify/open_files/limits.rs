@@ -67,7 +67,7 @@ fn sendfile_copies_the_old_value_during_and_after_an_uncommitted_truncation(
 fn what_write_accepts_at_a_long_path_is_committed(mounts: &mut TwoMounts) {
     let directory = format!("/{}", "d".repeat(174)).repeat(4);
     mounts.here.sh(&format!("mkdir -p .{directory}{directory}")).ok();
-    mounts.there.sh("sync .").ok();
+    mounts.there.sh("sync -d .").ok();
     let below = Mount::of(&format!("{}{directory}", mounts.server.address()), &[]);
     let path = below.join(format!(".{directory}/f"));
     let mut file = File::options().create(true).append(true).open(&path).unwrap();
@@ -81,7 +81,7 @@ fn a_full_log_goes_on_after_a_truncation(mounts: &mut TwoMounts) {
     let length = fill(&mut log);
     wait_for_value(&mounts.there, "log", &"\n".repeat(length));
     mounts.there.sh(": > log").ok();
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     log.write_all(b"more\n").unwrap();
     wait_for_value(&mounts.there, "log", "more\n");
 }

@@ -141,7 +141,7 @@ fn logrotate_with_create_works_on_another_machine(mounts: &mut TwoMounts) {
 fn tail_from_the_end_notices_that_the_log_starts_again(mounts: &mut TwoMounts) {
     for (name, restart) in [("emptied", ": > emptied"), ("replaced", ": > t; mv t replaced")] {
         mounts.there.sh(&format!("seq 1000 > {name}")).ok();
-        let script = format!("sync .; exec tail -n0 -F --sleep-interval=0.1 {name}");
+        let script = format!("sync -d .; exec tail -n0 -F --sleep-interval=0.1 {name}");
         let mut tail = Background::start(&mounts.here, &script);
         let pid = tail.process().pid();
         wait_until("tail is at the end", LIMIT, || {
@@ -213,7 +213,7 @@ for round in range(3):
     logging.error('before')
     os.fsync(handler.stream.fileno())
     logging.error('buffered')
-    subprocess.run('sync .; mv log log.1; gzip -f log.1', shell=True, check=True, cwd='{}')
+    subprocess.run('sync -d .; mv log log.1; gzip -f log.1', shell=True, check=True, cwd='{}')
     subprocess.run(['sync', '.'], check=True)
     logging.error('after')
     os.write(daemon, b'nowhere')
@@ -232,11 +232,11 @@ fn a_large_and_busy_log_is_a_problem_and_not_downloaded_for_each_line() {
     let mut writer = server.mount(&[]);
     let reader = server.mount(&["-o", "stale=1h"]);
     writer.sh("head -c 500000 /dev/zero > log").ok();
-    reader.sh("sync .; cat log > /dev/null").ok();
+    reader.sh("sync -d .; cat log > /dev/null").ok();
     assert_eq!(writer.sh("cat @status/problems").ok(), "");
     for _ in 0..6 {
         writer.sh("echo line >> log").ok();
-        reader.sh("sync .").ok();
+        reader.sh("sync -d .").ok();
         wait_until("it is refreshed", LIMIT, || counter(&reader, "stale_refreshes") == 0);
     }
     let problem = "appends to /log are expensive";

@@ -17,8 +17,8 @@ use crate::forgetting::count;
 
 /// Creates `f` on one mount, and opens and reads it on the other.
 fn open_old(here: &Mount, there: &Mount) -> File {
-    there.sh("sync .; rm -f f; echo old > f").ok();
-    here.sh("sync .").ok();
+    there.sh("sync -d .; rm -f f; echo old > f").ok();
+    here.sh("sync -d .").ok();
     let file = File::open(here.join("f")).unwrap();
     assert_eq!(content(&file), "old\n");
     file
@@ -39,7 +39,7 @@ fn publish(mount: &Mount, value: &str, mode: u32) {
 
 #[track_caller]
 fn expect_two_files(here: &Mount, old: &File, new: &str) {
-    assert_eq!(here.sh("sync .; cat f").ok(), format!("{new}\n"));
+    assert_eq!(here.sh("sync -d .; cat f").ok(), format!("{new}\n"));
     assert_eq!(content(old), "old\n");
     assert_ne!(old.metadata().unwrap().ino(), fs::metadata(here.join("f")).unwrap().ino());
 }
@@ -48,7 +48,7 @@ fn expect_two_files(here: &Mount, old: &File, new: &str) {
 #[track_caller]
 fn expect_event(watching: &Inotifywait, kind: &str, mount: &Mount, script: &str) {
     let before = watching.names_of(kind).len();
-    mount.sh(&format!("sync .; {script}")).ok();
+    mount.sh(&format!("sync -d .; {script}")).ok();
     wait_until(&format!("{kind} after {script}"), LIMIT, || watching.names_of(kind).len() > before);
 }
 
@@ -69,7 +69,7 @@ fn descriptors_keep_the_old_file(mounts: &mut TwoMounts) {
         assert_eq!(content(&reader), "old\nline\n");
         log.write_all(b"at the close\n").unwrap();
         drop((reader, log));
-        assert_eq!(here.sh("sync .; cat f").ok(), "a longer value\n");
+        assert_eq!(here.sh("sync -d .; cat f").ok(), "a longer value\n");
     }
 }
 
@@ -95,7 +95,7 @@ fn the_watch_of_an_open_file_hears_of_each_later_change(mounts: &mut TwoMounts) 
 
 fn a_file_with_another_mode_is_only_moved(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d; echo x | tee d/t d/f; chmod 755 d/t").ok();
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     let watching = Inotifywait::of(&mounts.here.join("d"));
     mounts.there.sh("mv d/t d/f; mkdir d/end").ok();
     watching.expect(&["MOVED_FROM t", "MOVED_TO f", "CREATE,ISDIR end"]);
@@ -103,12 +103,12 @@ fn a_file_with_another_mode_is_only_moved(mounts: &mut TwoMounts) {
 
 fn descriptors_keep_the_old_data_of_a_directory(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir -p d/child; echo old > d/@data").ok();
-    mounts.here.sh("sync .").ok();
+    mounts.here.sh("sync -d .").ok();
     let readers =
         [&mounts.here, &mounts.there].map(|it| (it, File::open(it.join("d/@data")).unwrap()));
     mounts.there.sh("sed -i s/old/longer/ d/@data").ok();
     for (mount, reader) in readers {
-        assert_eq!(mount.sh("sync .; cat d/@data").ok(), "longer\n");
+        assert_eq!(mount.sh("sync -d .; cat d/@data").ok(), "longer\n");
         assert_eq!(content(&reader), "old\n");
     }
 }
@@ -131,7 +131,7 @@ fn a_mount_that_lags_appends_nothing_to_the_new_file() {
     fs::rename(there.join("t"), there.join("f")).unwrap();
     log.write_all(b"line\n").unwrap();
     assert_eq!(log.sync_all().unwrap_err().raw_os_error(), Some(libc::ESTALE));
-    assert_eq!(there.sh("sync .; cat f").ok(), "new\n");
+    assert_eq!(there.sh("sync -d .; cat f").ok(), "new\n");
 }
 
 fn keeps_a_secret(server: &dyn Server, replace: impl Fn(&Mount)) {
@@ -142,7 +142,7 @@ fn keeps_a_secret(server: &dyn Server, replace: impl Fn(&Mount)) {
     replace(there);
     expect_two_files(here, &reader, "the secret");
     log.write_all(b"line\n").and_then(|()| log.sync_all()).unwrap_err();
-    assert_eq!(there.sh("sync .; stat -c %a f; cat f").ok(), "600\nthe secret\n");
+    assert_eq!(there.sh("sync -d .; stat -c %a f; cat f").ok(), "600\nthe secret\n");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_watcher_finds_the_new_owner_at_the_event() {
     let proxy = Proxy::of(&server.address());
     let (here, there) = (server.mount(&["-o", "allow_other"]), Mount::of(proxy.address(), &[]));
     there.sh("chmod 755 .; umask 077; echo old > f; echo new > t; chown 1 f; chown 2 t").ok();
-    let script = "sync .; inotifywait -e moved_to .
+    let script = "sync -d .; inotifywait -e moved_to .
         for user in 1 2; do echo $user:$(setpriv --reuid $user cat f 2> /dev/null); done";
     let watcher = Background::start(&here, script);
     watcher.wait_for("Watches established.");
@@ -197,7 +197,7 @@ fn no_reader_fails_while_files_are_published() {
     let server = Znoded::start();
     let (here, there) = (server.mount(&["-o", "allow_other"]), server.mount(&[]));
     there.sh("echo 644 > f").ok();
-    here.sh("sync .").ok();
+    here.sh("sync -d .").ok();
     let script = "for n in $(seq 40); do
         mode=$((n % 4 ? 644 : 640)); yes $mode | head -n $n > t; chmod $mode t; mv t f; done";
     let path = here.join("f");
@@ -224,7 +224,7 @@ fn a_bind_mount_shows_the_new_file_after_the_last_close_of_the_old_one() {
     let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
     here.sh("echo old > f").ok();
     let bound = tempfile::NamedTempFile::new().unwrap();
-    let script = "mount --bind f $0; exec 3< $0; echo longer > $1/t; mv $1/t $1/f; sync .
+    let script = "mount --bind f $0; exec 3< $0; echo longer > $1/t; mv $1/t $1/f; sync -d .
         cat f /dev/fd/3; exec 3<&-; until grep longer $0; do sleep 0.1; done; stat -c %s $0";
     let script =
         format!("unshare -m sh -ec '{script}' {} {}", bound.path().display(), there.display());

@@ -79,7 +79,7 @@ fn programs_notice_nothing(server: &dyn Server, is_exact: bool) {
     let there = Mount::of(&source, &["-o", OPTIONS]);
     let session = read(&here, "@status/session");
     here.sh("mkdir watched member@eph; for d in flock pid eph container fd fcntl; do mkdir $d; touch $d/log; done").ok();
-    there.sh("sync .").ok();
+    there.sh("sync -d .").ok();
     let directory = Directory::new();
     let stop = directory.join("stop");
     let start = |mount: &Mount, script: &str| {

@@ -20,9 +20,9 @@ fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
         world.sh("echo 0 > counter").ok();
         let shell = world.mount.shell().variable("script", script);
         let both = r#"for shell in bash dash; do for mount in . "$there"; do
-            ( cd $mount; sync .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
+            ( cd $mount; sync -d .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
         assert_eq!(shell.variable("there", there.display()).sh(both).ok().lines().count(), 12);
-        world.sh("sync .; while [ -e lock ]; do sleep 0.05; done").ok();
+        world.sh("sync -d .; while [ -e lock ]; do sleep 0.05; done").ok();
         assert_eq!(world.sh("cat counter; ls").ok(), "12\ncounter\nzookeeper\n");
     }
 }
@@ -58,16 +58,20 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
             first.wait_for("in");
             first.process().signal(signal);
             first.code();
-            let next = format!("sync .; {take}\necho next | tee value");
+            let next = format!("sync -d .; {take}\necho next | tee value");
             let mut second = Background::start(&there, &next);
             match take.contains("flock") {
-                true => assert_eq!(there.sh("sync . && flock -n -E 75 counter true").code, 75),
+                true => assert_eq!(there.sh("sync -d . && flock -n -E 75 counter true").code, 75),
                 false => second.wait_for("next"),
             }
             drop(running);
             first.wait_for("out");
             assert_eq!(second.code(), 0);
-            assert_eq!(there.sh("sync . && cat value").ok(), "next\n", "{shell}, {signal}: {take}");
+            assert_eq!(
+                there.sh("sync -d . && cat value").ok(),
+                "next\n",
+                "{shell}, {signal}: {take}"
+            );
         }
     }
 }

@@ -98,12 +98,12 @@ fn a_descriptor_that_has_read_nothing_gets_the_newest_value(world: &World) {
     compare(
         world,
         r#"
-for write in 'echo new > f', 'echo longer > f', ': > f', f'echo a remote one > {N}/f; sync .':
+for write in 'echo new > f', 'echo longer > f', ': > f', f'echo a remote one > {N}/f; sync -d .':
     for read in 'cat <&3', 'read -r line <&3 || true; echo $line', 'wc -c <&3':
         sh(f'echo old > f; exec 3< f; {write}; {read}')
 for mode in 'r', 'r+':
     with open('f', mode) as file:
-        sh(f'echo {mode} > {N}/f; sync .')
+        sh(f'echo {mode} > {N}/f; sync -d .')
         print(os.fstat(file.fileno()).st_size, file.read())
 "#,
     );
@@ -130,7 +130,7 @@ fn fsync_and_the_end_of_a_lock_commit_other_descriptors(world: &World) {
         r#"
 file = open('f', 'wb', buffering=0)
 file.write(b'synced')
-sh('sync f; cat f')
+sh('sync -d f; cat f')
 with open('f') as lock:
     fcntl.flock(lock, fcntl.LOCK_EX)
     file.write(b' locked')
