@@ -10,6 +10,7 @@ pub(crate) mod call;
 pub(crate) mod condition;
 mod early;
 mod gate;
+pub(crate) mod interruption;
 mod notify;
 mod patience;
 pub(crate) mod problems;
@@ -105,7 +106,7 @@ impl Served {
             filesystem.attach(Arc::new(notify::MountedKernel::new(device.clone(), helper)));
         }
         Served {
-            router: Arc::new(Router::new(filesystem.clone(), helper.clone())),
+            router: Arc::new(Router::new(helper.clone())),
             filesystem,
             device,
             is_disconnected: Arc::default(),
@@ -121,7 +122,11 @@ impl Served {
         options: &MountOptions,
         runtime: Handle,
     ) -> io::Result<FuseSession> {
-        let adapter = adapter::Adapter { router: self.router.clone(), runtime };
+        let adapter = adapter::Adapter {
+            filesystem: self.filesystem.clone(),
+            router: self.router.clone(),
+            runtime,
+        };
         let access = match (options.allow_other, options.allow_root) {
             (true, _) => fuser::SessionACL::All,
             (false, true) => fuser::SessionACL::RootAndOwner,

@@ -30,12 +30,14 @@ use crate::locks::queues::LockRequest;
 use crate::locks::table::LockKey;
 use crate::metadata::AttributeChange;
 use crate::naming::flags::without_incidental;
+use crate::ops::Filesystem;
 use crate::ops::rename::RenameKind;
 
 /// The maximum length of a write, so that one request can write a whole value.
 const WRITE_LENGTH_MAX: u32 = 1 << 20;
 
 pub(super) struct Adapter {
+    pub filesystem: Arc<Filesystem>,
     pub router: Arc<Router>,
     pub runtime: Handle,
 }
@@ -43,7 +45,13 @@ pub(super) struct Adapter {
 impl Adapter {
     /// Runs a call until it must wait, so that calls begin in the kernel's order.
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
-        let mut work = Box::pin(self.router.admit(Caller::of(request), inode.0, call, reply));
+        let mut work = Box::pin(self.router.admit(
+            &self.filesystem,
+            Caller::of(request),
+            inode.0,
+            call,
+            reply,
+        ));
         let _runtime = self.runtime.enter();
         self.router.gate.occupy(|| {
             if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
@@ -88,7 +96,7 @@ impl fuser::Filesystem for Adapter {
     }
 
     fn forget(&self, _: &Request, inode: INodeNo, lookups: u64) {
-        self.router.filesystem().forget(inode.0, lookups);
+        self.filesystem.forget(inode.0, lookups);
     }
 
     fn getattr(

@@ -6,8 +6,9 @@ use std::time::Duration;
 use fuser::Errno;
 use znodefs::client::Operations;
 
-use super::{Served, session};
+use super::{Router, Served, session};
 use crate::cache::{Outcome, ROOT};
+use crate::ops::Filesystem;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const COMPARISON_LIMIT: Duration = Duration::from_secs(5);
@@ -22,9 +23,14 @@ impl Served {
         self.router.waiters.is_early.store(is_early, Ordering::Release);
     }
 
-    /// Admits the calls that have waited for the first connection. The tree must be watched.
     pub(crate) async fn end_early(&self) {
-        let fs = &self.filesystem;
+        self.router.end_early(&self.filesystem).await;
+    }
+}
+
+impl Router {
+    /// Admits the calls that have waited for the first connection. The tree must be watched.
+    pub(crate) async fn end_early(&self, fs: &Filesystem) {
         fs.cache.lock().begin_late(fs.tree.service().state());
         session::follow_again(fs);
         // The calls are checked against the mode of the root.
@@ -45,6 +51,6 @@ impl Served {
         while fs.cache.lock().announced().missed().is_some() && fs.tree.now() < limit {
             fs.tree.sleep(RETRY_PAUSE).await;
         }
-        self.set_early(false);
+        self.waiters.is_early.store(false, Ordering::Release);
     }
 }

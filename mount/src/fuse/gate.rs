@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::{Condvar, Mutex};
 
 #[derive(Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     state: Mutex<Admission>,
     opened: Condvar,
     /// The number of calls that were read and are not finished.
@@ -26,18 +26,18 @@ enum Admission {
 }
 
 /// Counts a call until it is dropped.
-pub(super) struct Admitted(Arc<Gate>);
+pub(crate) struct Admitted(Arc<Gate>);
 
 /// Dropping it opens the gate.
 pub(crate) struct ClosedGate(Arc<Gate>);
 
 impl Gate {
-    pub(super) fn admit(self: &Arc<Self>) -> Admitted {
+    pub(crate) fn admit(self: &Arc<Self>) -> Admitted {
         self.calls.fetch_add(1, Ordering::AcqRel);
         Admitted(self.clone())
     }
 
-    pub(super) fn calls(&self) -> usize {
+    pub(crate) fn calls(&self) -> usize {
         self.calls.load(Ordering::Acquire)
     }
 

@@ -5,21 +5,18 @@
 //! nothing in this process: a signal can cancel it, fences apply when it runs, and the kernel can
 //! send it again to a successor.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use znodefs::client::Operations;
 
 use super::call::{Answer, Call};
-use super::reply::Reply;
-use super::route::{Router, undo};
+use super::route::Router;
 use crate::cache::ROOT;
 use crate::caller::Caller;
-use crate::caller::signals::{asked_to_stop, killed};
 use crate::failure::Result;
 use crate::ops::access::want;
 use crate::ops::{Filesystem, locking, lookup};
@@ -34,7 +31,7 @@ const INIT_LIMIT: Duration = Duration::from_secs(1);
 const INVISIBLE: u32 = 0;
 
 #[derive(Default)]
-pub(super) struct Waiters {
+pub(crate) struct Waiters {
     /// Whether the mount has not seen its tree yet.
     pub is_early: AtomicBool,
     pub is_stopping: AtomicBool,
@@ -54,7 +51,7 @@ impl Waiters {
         self.is_early.load(Ordering::Acquire)
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.waiting.0.lock().len()
     }
 }
@@ -84,6 +81,8 @@ impl Drop for Listed<'_> {
 /// When a call waits in an outage.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
+    /// It fails after the session timeout, as by default.
+    Soft,
     /// Memory answers it.
     Never,
     /// It waits for its lock in any case.
@@ -126,7 +125,8 @@ impl Wait {
     }
 }
 
-struct Patient<'a> {
+/// A call between its arrival and its end.
+pub(super) struct PendingCall<'a> {
     router: &'a Router,
     fs: &'a Filesystem,
     caller: Caller,
@@ -136,76 +136,49 @@ struct Patient<'a> {
     is_early: bool,
 }
 
-pub(super) async fn serve(router: &Router, caller: Caller, inode: u64, call: &Call, reply: Reply) {
-    let (fs, waiters) = (router.filesystem(), &router.waiters);
-    let wait = Wait::of(fs, inode, call);
-    let patient = Patient { router, fs, caller, inode, call, wait, is_early: waiters.is_early() };
-    if patient.leads_init_to_a_lock() {
-        return reply.fail(Errno::ETIMEDOUT);
+impl<'a> PendingCall<'a> {
+    pub(super) fn new(
+        router: &'a Router,
+        fs: &'a Filesystem,
+        (caller, inode, call): (Caller, u64, &'a Call),
+        may_wait: bool,
+    ) -> PendingCall<'a> {
+        let wait = if may_wait { Wait::of(fs, inode, call) } else { Wait::Soft };
+        let is_early = may_wait && router.waiters.is_early();
+        PendingCall { router, fs, caller, inode, call, wait, is_early }
     }
-    let locks =
-        matches!(call, Call::Lookup(_) | Call::ReadDirectory { .. }) || wait == Wait::Always;
-    let _locked = locks.then(|| waiters.locked.add(inode));
-    let mut recalled = pin!(waiters.recalled.notified());
-    let mut must_wait = patient.waits_at_first();
-    loop {
-        if must_wait {
-            let waited = tokio::select! {
-                biased;
-                // Dropping it would answer the request.
-                () = &mut recalled => return std::mem::forget(reply),
-                waited = patient.wait_for_server() => waited,
-            };
-            if let Err(errno) = waited {
-                reply.fail(errno);
-                // The kernel has closed the descriptor anyway.
-                if let Call::Flush(..) | Call::Release(_) = call {
-                    let _ = router.answer(caller, inode, call).await;
-                }
-                return;
-            }
-        }
-        let mut attempt = pin!(patient.attempt());
-        let (answer, may_repeat) = tokio::select! {
-            biased;
-            () = &mut recalled => return std::mem::forget(reply),
-            outcome = &mut attempt => outcome,
-            errno = patient.leaves_attempt() => {
-                reply.fail(errno);
-                return undo(fs, attempt.await.0).await;
-            }
-        };
-        if !may_repeat {
-            return router.send(caller, inode, call, answer, reply);
-        }
-        must_wait = true;
-    }
-}
 
-impl Patient<'_> {
+    /// Records that the kernel has locked the call's directory, until the result is dropped.
+    pub(super) fn lock_directory(&self) -> impl Sized + use<'a> {
+        let reads = matches!(self.call, Call::Lookup(_) | Call::ReadDirectory { .. });
+        let locks = self.wait == Wait::Always || reads && self.wait != Wait::Soft;
+        locks.then(|| self.router.waiters.locked.add(self.inode))
+    }
+
     fn is_outage(&self) -> bool {
         self.router.waiters.is_early() || !outage::has_quorum(&self.fs.tree)
     }
 
     /// Returns whether [`INIT`] is about to enter a directory in which the kernel would queue it
     /// behind a waiting call. The check of its permissions is the last chance to turn it away.
-    fn leads_init_to_a_lock(&self) -> bool {
+    pub(super) fn leads_init_to_a_lock(&self) -> bool {
         self.caller.thread == INIT
+            && self.wait != Wait::Soft
             && matches!(self.call, Call::GetAttributes(_))
             && self.is_outage()
             && self.router.waiters.locked.0.lock().contains(&self.inode)
     }
 
-    fn waits_at_first(&self) -> bool {
+    pub(super) fn waits_at_first(&self) -> bool {
         match (self.wait, self.call) {
-            (Wait::Never | Wait::InQueue, _) | (_, Call::ListXattr) => false,
+            (Wait::Soft | Wait::Never | Wait::InQueue, _) | (_, Call::ListXattr) => false,
             (Wait::AfterFailure, Call::FsyncDirectory) => self.is_early,
             (Wait::AfterFailure, call) => self.is_early && call.reads_tree(),
             (Wait::Always | Wait::Before | Wait::UntilCommitted, _) => self.is_outage(),
         }
     }
 
-    async fn wait_for_server(&self) -> Result<(), Errno> {
+    pub(super) async fn wait_for_server(&self) -> Result<(), Errno> {
         let (tree, waiters) = (&self.fs.tree, &self.router.waiters);
         let _waiting = waiters.waiting.add(self.inode);
         let (thread, limit) = match (self.call, self.caller.thread) {
@@ -215,14 +188,15 @@ impl Patient<'_> {
             (_, INVISIBLE) => (INVISIBLE, Some(tree.now() + tree.service().session_timeout())),
             (_, thread) => (thread, None),
         };
-        let mut stopped = pin!(asked_to_stop(thread));
+        let mut stopped = self.router.signals.asked_to_stop(thread);
         // A read-only server may answer it, unless that has just refused it.
         let takes_any =
             self.wait == Wait::AfterFailure && (waiters.is_early() || !tree.is_connected());
         loop {
             tokio::select! {
+                biased;
                 () = &mut stopped => return Err(Errno::EINTR),
-                () = sleep(POLL_PAUSE) => {}
+                () = self.fs.tree.sleep(POLL_PAUSE) => {}
             }
             if !self.is_outage() || takes_any && !waiters.is_early() && tree.is_connected() {
                 return Ok(());
@@ -235,8 +209,8 @@ impl Patient<'_> {
     }
 
     /// Returns the answer, and whether to wait and try again instead.
-    async fn attempt(&self) -> (Result<Answer>, bool) {
-        let Patient { router, fs, caller, inode, call, wait, is_early } = *self;
+    pub(super) async fn attempt(&self) -> (Result<Answer>, bool) {
+        let PendingCall { router, fs, caller, inode, call, wait, is_early } = *self;
         if let (Wait::UntilCommitted, Call::Release(handle)) = (wait, call) {
             router.status.count_request();
             return (Ok(Answer::Done), !Box::pin(locking::try_release(fs, *handle)).await);
@@ -251,20 +225,20 @@ impl Patient<'_> {
                 // The root was opened before its mode was known.
                 Box::pin(lookup::access(fs, caller, inode, want::READ)).await?;
             }
-            router.answer(caller, inode, call).await
+            router.answer(fs, caller, inode, call).await
         })
         .await;
         let may_repeat = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
             && fs.tree.behavior().hard
             && caller.thread != INVISIBLE
-            && !matches!(wait, Wait::Never | Wait::Before)
+            && !matches!(wait, Wait::Soft | Wait::Never | Wait::Before)
             && !has_changed
             && buffered() == before;
         (answer, may_repeat)
     }
 
     /// Returns when the caller must not wait for the end of an attempt.
-    async fn leaves_attempt(&self) -> Errno {
+    pub(super) async fn leaves_attempt(&self) -> Errno {
         let thread = self.caller.thread;
         // Locks handle the signals of their callers themselves, and no program waits for a release.
         if let Call::Lock { .. } | Call::Release(_) = self.call {
@@ -272,20 +246,21 @@ impl Patient<'_> {
         }
         let in_outage = async {
             while !self.is_outage() {
-                sleep(POLL_PAUSE).await;
+                self.fs.tree.sleep(POLL_PAUSE).await;
             }
             if thread == INIT {
-                sleep(INIT_LIMIT).await;
+                self.fs.tree.sleep(INIT_LIMIT).await;
                 return Errno::ETIMEDOUT;
             }
             // A program repeats a call after EINTR, so that must not have had an effect.
             let is_read = self.call.reads_tree() && self.wait == Wait::AfterFailure;
-            asked_to_stop(if is_read { thread } else { INVISIBLE }).await;
+            self.router.signals.asked_to_stop(if is_read { thread } else { INVISIBLE }).await;
             Errno::EINTR
         };
         tokio::select! {
-            () = killed(thread) => Errno::EINTR,
-            errno = in_outage => errno,
+            biased;
+            () = self.router.signals.killed(thread) => Errno::EINTR,
+            errno = in_outage, if self.wait != Wait::Soft => errno,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Decides who answers a call, and is the one place that logs a failure and replies.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +9,13 @@ use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
 use super::gate::Gate;
-use super::patience::{self, Waiters};
+use super::interruption::{ProcSignals, Signals};
+use super::patience::{PendingCall, Waiters};
 use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
 use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;
-use crate::caller::signals::killed;
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
 use crate::inotify::supervisor::ReplayHelper;
@@ -29,95 +30,107 @@ use crate::tree::catch_up::as_one_call;
 use crate::tree::outage::Memory;
 
 pub(crate) struct Router {
-    filesystem: Arc<Filesystem>,
     pub(super) status: Status,
-    pub(super) gate: Arc<Gate>,
-    pub(super) waiters: Waiters,
+    pub gate: Arc<Gate>,
+    pub waiters: Waiters,
+    pub signals: Arc<dyn Signals>,
     helper: Option<Arc<ReplayHelper>>,
 }
 
 impl Router {
-    pub(crate) fn new(filesystem: Arc<Filesystem>, helper: Option<Arc<ReplayHelper>>) -> Router {
+    pub(crate) fn new(helper: Option<Arc<ReplayHelper>>) -> Router {
+        let (gate, waiters) = Default::default();
         let status = Status::new(helper.clone());
-        Router { filesystem, status, gate: Arc::default(), waiters: Waiters::default(), helper }
+        Router { status, gate, waiters, signals: Arc::new(ProcSignals), helper }
     }
 
-    pub(super) fn filesystem(&self) -> &Filesystem {
-        &self.filesystem
-    }
-
-    /// Counts a call from now until the future has served it.
+    /// Counts a request of the kernel from now until the future has served it.
     pub(super) fn admit(
         self: &Arc<Self>,
+        fs: &Arc<Filesystem>,
         caller: Caller,
         inode: u64,
         call: Call,
         reply: Reply,
     ) -> impl Future<Output = ()> + use<> {
         let admitted = self.gate.admit();
-        let router = self.clone();
+        let (router, fs) = (self.clone(), fs.clone());
         async move {
-            router.serve(caller, inode, call, reply).await;
+            router.serve(&fs, caller, inode, &call, |it| deliver(&fs, caller, it, reply)).await;
             drop(admitted);
         }
     }
 
-    /// Answers a call. The kernel releases a killed process only after a reply, so it gets one at
-    /// once. The work continues, so that commits are not interrupted.
-    async fn serve(&self, caller: Caller, inode: u64, call: Call, reply: Reply) {
-        let fs = self.filesystem();
-        if self.waiters.are_wanted(fs) && !self.is_replay(caller) && !status::concerns(inode, &call)
-        {
-            return Box::pin(patience::serve(self, caller, inode, &call, reply)).await;
+    /// The path of every call. The kernel releases a killed process only after a reply, so it gets
+    /// one at once. The work continues, so that commits are not interrupted.
+    pub(crate) async fn serve(
+        &self,
+        fs: &Filesystem,
+        caller: Caller,
+        inode: u64,
+        call: &Call,
+        reply: impl FnOnce(Result<Answer, Errno>),
+    ) {
+        let is_local = || self.is_replay(caller) || status::concerns(inode, call);
+        let may_wait = self.waiters.are_wanted(fs) && !is_local();
+        let request = PendingCall::new(self, fs, (caller, inode, call), may_wait);
+        if request.leads_init_to_a_lock() {
+            return reply(Err(Errno::ETIMEDOUT));
         }
-        // Locks handle the signals of their callers themselves.
-        let thread = if let Call::Lock { .. } = call { 0 } else { caller.thread };
-        let mut answer = std::pin::pin!(self.answer(caller, inode, &call));
-        let answer = tokio::select! {
-            biased;
-            answer = &mut answer => answer,
-            () = killed(thread) => {
-                reply.fail(Errno::EINTR);
-                return Box::pin(undo(fs, answer.await)).await;
+        let _locked = request.lock_directory();
+        let mut recalled = pin!(self.waiters.recalled.notified());
+        let mut must_wait = request.waits_at_first();
+        let answer = loop {
+            if must_wait {
+                let waited = tokio::select! {
+                    biased;
+                    // Dropping it would answer the request.
+                    () = &mut recalled => return std::mem::forget(reply),
+                    waited = Box::pin(request.wait_for_server()) => waited,
+                };
+                if let Err(errno) = waited {
+                    reply(Err(errno));
+                    // The kernel has closed the descriptor anyway.
+                    if let Call::Flush(..) | Call::Release(_) = call {
+                        let _ = self.answer(fs, caller, inode, call).await;
+                    }
+                    return;
+                }
             }
+            let mut attempt = pin!(request.attempt());
+            let (answer, may_repeat) = tokio::select! {
+                biased;
+                () = &mut recalled => return std::mem::forget(reply),
+                outcome = &mut attempt => outcome,
+                errno = request.leaves_attempt() => {
+                    reply(Err(errno));
+                    return Box::pin(undo(fs, attempt.await.0)).await;
+                }
+            };
+            if !may_repeat {
+                break answer;
+            }
+            must_wait = true;
         };
-        self.send(caller, inode, &call, answer, reply);
+        record_name(fs, inode, call, &answer);
+        reply(answer.map_err(|failure| {
+            self.status.count_failure(failure.errno());
+            let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
+            failure.report(|| path().unwrap_or_default())
+        }));
     }
 
     fn is_replay(&self, caller: Caller) -> bool {
         self.helper.as_ref().is_some_and(|helper| helper.has_thread(caller.thread))
     }
 
-    pub(super) fn send(
+    pub(super) async fn answer(
         &self,
+        fs: &Filesystem,
         caller: Caller,
         inode: u64,
         call: &Call,
-        answer: Result<Answer>,
-        reply: Reply,
-    ) {
-        let fs = self.filesystem();
-        if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
-            locking::pitfalls::directory_opened(&self.filesystem, caller, handle);
-        }
-        record_name(fs, inode, call, &answer);
-        match answer {
-            Ok(Answer::Listed(Some(outdated))) => {
-                reply.send(Answer::Done);
-                let cache = fs.cache.clone();
-                tokio::task::spawn_blocking(move || cache.forget(Forget::Listing(outdated)));
-            }
-            Ok(answer) => reply.send(answer),
-            Err(failure) => {
-                self.status.count_failure(failure.errno());
-                let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
-                reply.fail(failure.report(|| path().unwrap_or_default()));
-            }
-        }
-    }
-
-    pub(crate) async fn answer(&self, caller: Caller, inode: u64, call: &Call) -> Result<Answer> {
-        let fs = self.filesystem();
+    ) -> Result<Answer> {
         let is_replay = self.is_replay(caller);
         let is_status = status::concerns(inode, call);
         if is_status && !is_replay {
@@ -146,6 +159,22 @@ impl Router {
     }
 }
 
+/// Sends a reply to the kernel.
+fn deliver(fs: &Arc<Filesystem>, caller: Caller, answer: Result<Answer, Errno>, reply: Reply) {
+    if let Ok(Answer::OpenedDirectory((handle, _))) = answer {
+        locking::pitfalls::directory_opened(fs, caller, handle);
+    }
+    match answer {
+        Ok(Answer::Listed(Some(outdated))) => {
+            reply.send(Answer::Done);
+            let cache = fs.cache.clone();
+            tokio::task::spawn_blocking(move || cache.forget(Forget::Listing(outdated)));
+        }
+        Ok(answer) => reply.send(answer),
+        Err(errno) => reply.fail(errno),
+    }
+}
+
 /// Tells the sweeps whether an answer leaves the kernel with an entry for an absent name.
 fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Answer>) {
     let name = match call {
@@ -163,7 +192,7 @@ fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Ans
 }
 
 /// Answers the call of a program about the tree.
-pub(crate) async fn answer_program(
+async fn answer_program(
     fs: &Filesystem,
     caller: Caller,
     inode: u64,

@@ -141,7 +141,14 @@ impl Successor {
         for waiter in waiters {
             let call = Call::Lock { id: waiter.id, request: waiter.request };
             let reply = Reply::Inherited { device: served.device.clone(), id: waiter.id };
-            tokio::spawn(served.router.admit(waiter.caller, waiter.request.key.inode, call, reply));
+            let inode = waiter.request.key.inode;
+            tokio::spawn(served.router.admit(
+                &served.filesystem,
+                waiter.caller,
+                inode,
+                call,
+                reply,
+            ));
         }
         served.start(session, &options, Handle::current())?;
         Ok(served)

@@ -66,7 +66,7 @@ impl Listings {
         self.open.len()
     }
 
-    pub(super) fn inode_of(&self, handle: u64) -> Option<u64> {
+    pub(crate) fn inode_of(&self, handle: u64) -> Option<u64> {
         self.open.get(handle).map(|open| open.inode)
     }
 

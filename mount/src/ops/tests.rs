@@ -26,7 +26,6 @@ use znodefs::client::Error;
 use znodefs::{Acl, CreateMode, OpCode, SessionId};
 
 use crate::fuse::call::{Answer, Call};
-use crate::fuse::route::Router;
 use crate::harness::*;
 use crate::options::MountOptions;
 use crate::tree::in_memory::{OURS, TestTree};
@@ -126,8 +125,8 @@ impl Mount {
     }
 
     async fn read(&self, handle: u64, offset: u64) -> String {
-        let file = self.filesystem.files.get(handle).unwrap();
-        let data = super::files::read(&self.filesystem, &file, offset, 1000).await.unwrap();
+        let requests = CacheableRequests::new(self.filesystem.clone());
+        let data = requests.read(ROOT_USER, handle, offset, 1000).await.unwrap();
         String::from_utf8(data.to_vec()).unwrap()
     }
 
@@ -143,8 +142,7 @@ impl Mount {
     }
 
     async fn call(&self, inode: u64, call: Call) -> Result<Answer, Errno> {
-        let router = Router::new(self.filesystem.clone(), None);
-        router.answer(ROOT_USER, inode, &call).await.map_err(|failure| failure.errno())
+        self.filesystem.call(ROOT_USER, inode, call).await
     }
 
     async fn set_attributes(&self, path: &str, change: AttributeChange) -> Result<(), Errno> {
@@ -733,8 +731,8 @@ async fn extended_attributes_show_stat_and_acl() {
 #[tokio::test]
 async fn status_files_describe_the_session() {
     let mount = Mount::new();
-    let router = Router::new(mount.filesystem.clone(), None);
-    let call = async |inode, call| router.answer(ROOT_USER, inode, &call).await;
+    let requests = CacheableRequests::new(mount.filesystem.clone());
+    let call = async |inode, call| requests.call(ROOT_USER, inode, call).await;
     let look_up = async |parent, name: &str| match call(parent, Call::Lookup(name.into())).await {
         Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => entry.attributes,
         _ => panic!("no {name}"),

@@ -17,8 +17,8 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{Acl, ErrorCode, OpCode, SessionId, Stat, Zxid};
 use znodefs_mount::harness::{
-    AttributeChange, Caller, DirectoryEntry, Filesystem, NAME_LENGTH_MAX, Opened, PendingReply,
-    ROOT, ReadNow, RenameKind, WrittenNow,
+    AttributeChange, CacheableRequests, Caller, Filesystem, NAME_LENGTH_MAX, Opened, PendingReply,
+    ROOT, RenameKind,
 };
 use znodefs_mount::{MountOptions, Service};
 
@@ -217,11 +217,14 @@ impl Service for Liar {
 
 /// The state of the kernel.
 struct Kernel {
-    filesystem: Filesystem,
+    filesystem: Arc<Filesystem>,
+    requests: CacheableRequests,
     caller: Caller,
     directories: Vec<u64>,
     files: Vec<u64>,
     open: Vec<u64>,
+    /// The handles with `O_APPEND`.
+    appending: Vec<u64>,
     names: Vec<String>,
 }
 
@@ -240,12 +243,15 @@ pub fn run(input: &[u8]) {
     let uid = if flag(2) { 4711 } else { 0 };
     let liar = Arc::new(Liar { answers: Mutex::default(), events: EventHub::new() });
     let service: Arc<dyn Service> = liar.clone();
+    let filesystem = Arc::new(Filesystem::new(service, &options));
     let mut kernel = Kernel {
-        filesystem: Filesystem::new(service, &options),
+        requests: CacheableRequests::new(filesystem.clone()),
+        filesystem,
         caller: Caller { uid, gid: uid, thread: 0 },
         directories: vec![ROOT],
         files: Vec::new(),
         open: Vec::new(),
+        appending: Vec::new(),
         names: NAMES.map(String::from).to_vec(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
@@ -318,7 +324,8 @@ impl Kernel {
         }
     }
 
-    fn opened(&mut self, opened: &Opened) {
+    fn opened(&mut self, opened: &Opened, flags: i32) {
+        self.appending.extend((flags & libc::O_APPEND != 0).then_some(opened.handle));
         self.open.push(opened.handle);
     }
 
@@ -354,7 +361,7 @@ impl Kernel {
                 self.shown(&entry.attributes);
             }
             Call::GetAttributes { inode } => {
-                let attributes = self.filesystem.getattr(self.inode(inode)).await?;
+                let (attributes, _) = self.requests.stat(caller, self.inode(inode)).await?;
                 self.shown(&attributes);
             }
             Call::Access { inode, wanted } => {
@@ -377,65 +384,51 @@ impl Kernel {
     /// slash.
     async fn list(&mut self, inode: u64) -> Result<(), Errno> {
         let (handle, _) = self.filesystem.opendir(self.caller, inode).await?;
-        let (mut offset, mut result) = (0, Ok(()));
-        loop {
-            let (start, names) = (offset, &mut self.names);
-            let add = |entry: &DirectoryEntry| {
+        let mut offset = 0;
+        let result = loop {
+            let entries = match self.requests.readdir(self.caller, handle, offset, 3).await {
+                Ok((entries, _)) if !entries.is_empty() => entries,
+                end => break end.map(drop),
+            };
+            for entry in entries {
                 let name = entry.name.as_str();
                 assert!(!name.is_empty() && name.len() <= NAME_LENGTH_MAX, "{entry:?}");
                 assert!(!name.contains(['/', '\0']), "{entry:?}");
                 assert!(!matches!(name, "." | "..") || entry.next_offset <= 2, "{entry:?}");
                 assert!(entry.next_offset > offset, "{entry:?}");
-                names.push(name.to_string());
+                self.names.push(name.to_string());
                 offset = entry.next_offset;
-                offset >= start + 3
-            };
-            if let Err(error) = self.filesystem.readdir(handle, start, add).await {
-                result = Err(error);
-                break;
             }
-            if offset == start {
-                break;
-            }
-        }
+        };
         self.filesystem.releasedir(handle);
         result
     }
 
     async fn use_file(&mut self, call: Call<'_>) -> Result<(), Errno> {
         let filesystem = &self.filesystem;
+        let requests = &self.requests;
         match call {
             Call::Open { inode, flags } => {
                 let flags = open_flags(flags);
                 let opened = filesystem.open(self.caller, self.file(inode)?, flags).await?;
-                self.opened(&opened);
+                self.opened(&opened, flags);
             }
             Call::Read { file, offset, length } => {
                 let (handle, length) = (self.handle(file)?, length.into());
-                let data = match filesystem.read_now(handle, offset, length)? {
-                    ReadNow::Data(data) => data,
-                    ReadNow::MustWait(file) => filesystem.read(&file, offset, length).await?,
-                };
+                let data = requests.read(self.caller, handle, offset, length).await?;
                 assert!(data.len() <= length);
             }
             Call::Write { file, offset, bytes } => {
-                match filesystem.write(self.handle(file)?, offset, bytes)? {
-                    WrittenNow::Taken => {}
-                    WrittenNow::MustCommit(file) => filesystem.commit(&file).await?,
-                }
+                let handle = self.handle(file)?;
+                let append = self.appending.contains(&handle);
+                filesystem.write_as(self.caller, handle, offset, bytes, append).await?;
             }
-            Call::Flush { file } => {
-                if let Some(file) = filesystem.flush_now(self.caller, self.handle(file)?) {
-                    filesystem.commit(&file).await?;
-                }
-            }
+            Call::Flush { file } => requests.flush(self.caller, self.handle(file)?, 0).await?,
             Call::Synchronize { file } => filesystem.fsync(self.handle(file)?).await?,
             Call::Close { file } => {
                 let handle = self.handle(file)?;
                 self.open.retain(|open| *open != handle);
-                if let Some(closing) = self.filesystem.close(handle) {
-                    self.filesystem.finish_close(closing).await;
-                }
+                requests.release(handle).await;
             }
             _ => {}
         }
@@ -452,7 +445,7 @@ impl Kernel {
                 let made = filesystem.create(caller, parent, OsStr::new(&name), 0o644, flags);
                 let (entry, opened) = made.await?;
                 self.shown(&entry.attributes);
-                self.opened(&opened);
+                self.opened(&opened, flags);
             }
             Call::MakeDirectory { directory, name } => {
                 let (parent, name) = place(directory, name);

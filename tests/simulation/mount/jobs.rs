@@ -123,7 +123,7 @@ impl Jobs {
                 self.write_as_bystander(&mount, shell, &ledger).await;
             }
             self.pause(20_000).await;
-            machine.close_all(shell, ledger).await;
+            machine.close(shell, ledger).await;
         }
     }
 
@@ -141,7 +141,7 @@ impl Jobs {
             if let Some(ledger) = ledger {
                 self.write_as_bystander(&mount, writer, &ledger).await;
                 self.pause(300_000).await;
-                mount.machine.close_all(writer, ledger).await;
+                mount.machine.close(writer, ledger).await;
             }
             processes.exit(orphan);
         }
@@ -196,7 +196,7 @@ impl Jobs {
                 }
                 (Err(_), _) => {
                     if let Some(file) = taken.file {
-                        machine.close_all(job, file).await;
+                        machine.close(job, file).await;
                     }
                 }
             }
@@ -267,7 +267,7 @@ impl Jobs {
         if self.kind == Kind::Flock && self.world.random.one_in(2) {
             machine.unlock(holder, &file).await;
         }
-        machine.close_all(holder, file).await;
+        machine.close(holder, file).await;
     }
 
     /// Deletes the lock as another client.

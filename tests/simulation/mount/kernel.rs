@@ -454,7 +454,8 @@ impl Machine {
         }
         let lock = self.lock_of(inode);
         let shared = lock.read().await;
-        let listed = self.read_directory(inode, handle, validity != ListingValidity::None).await;
+        let listed =
+            self.read_directory(caller, inode, handle, validity != ListingValidity::None).await;
         drop(shared);
         self.filesystem().releasedir(handle);
         listed
@@ -462,6 +463,7 @@ impl Machine {
 
     async fn read_directory(
         &self,
+        caller: Caller,
         inode: u64,
         handle: u64,
         is_kept: bool,
@@ -476,23 +478,17 @@ impl Machine {
         };
         let (fs, mut names, mut offset) = (self.filesystem(), Vec::new(), 0);
         loop {
-            let before = offset;
-            let read = fs.readdir(handle, offset, |entry| {
-                offset = entry.next_offset;
-                names.push(entry.name.clone());
-                false
-            });
-            let read = read.await;
-            if let Some(directory) = read? {
+            let (entries, outdated) = fs.cacheable.readdir(caller, handle, offset, 100).await?;
+            if let Some(directory) = outdated {
                 let (fs, pause) = (fs.clone(), self.clock.sleep_us(self.random.around(50)));
                 tokio::spawn(async move {
                     pause.await;
                     fs.forget_listing(directory);
                 });
             }
-            if offset == before {
-                break;
-            }
+            let Some(last) = entries.last() else { break };
+            offset = last.next_offset;
+            names.extend(entries.into_iter().map(|entry| entry.name));
         }
         names.retain(|name| name != "." && name != "..");
         if let Some(known) = self.caches.lock().inodes.get_mut(&inode)

@@ -65,7 +65,7 @@ impl World {
             );
         }
         self.holders.lock().push(holder.clone());
-        let read = machine.read_all(file).await;
+        let read = machine.read_all(caller(thread), file).await;
         let work = self.random.pick(&[3000, 3000, 3000, 100_000]);
         self.clock.sleep_us(self.random.around(work)).await;
         if let Ok(read) = read {
@@ -75,9 +75,10 @@ impl World {
                 let detail = format!("thread {thread} read {} of {length} bytes", read.len());
                 self.violate("a lock holder reads all earlier writes", detail);
             }
+            let was_valid = holder.is_valid();
             if holder.mode == LockMode::Exclusive
-                && machine.write_at(file, read.len(), b"x").is_ok()
-                && !holder.is_valid()
+                && machine.write_at(caller(thread), file, read.len(), b"x").await.is_ok()
+                && !was_valid
             {
                 self.violate("a lost lock rejects writes", format!("thread {thread}"));
             }

@@ -237,7 +237,7 @@ impl Shell<'_> {
 
     async fn close(&mut self) {
         if let Some(file) = self.held.take() {
-            self.machine.close_all(self.caller, file).await;
+            self.machine.close(self.caller, file).await;
         }
     }
 }

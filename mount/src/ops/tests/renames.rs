@@ -7,7 +7,6 @@ use znodefs::wire::{EventType, Request};
 
 use super::comparison::{Recorder, announcing, change_elsewhere, miss, next_batch};
 use super::*;
-use crate::fuse::route::answer_program;
 use crate::options::Behavior;
 use crate::tree::Service;
 
@@ -15,7 +14,7 @@ use crate::tree::Service;
 const UNTRACED: Caller = Caller { thread: 1 << 29, ..ROOT_USER };
 
 async fn ask(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<(), Errno> {
-    Box::pin(answer_program(fs, caller, inode, &call)).await.map(drop).map_err(|it| it.errno())
+    fs.call(caller, inode, call).await.map(drop)
 }
 
 /// Returns the inode of the source.

@@ -48,7 +48,7 @@ impl World {
             };
             tokio::join!(biased; publish, self.compare_modes(here, path)).0?;
             self.clock.sleep_us(DELIVERY_US).await;
-            let held = machine.read_all(&reader).await;
+            let held = machine.read_all(holder, &reader).await;
             if !held.is_ok_and(|held| held.starts_with(old.as_bytes())) {
                 violate("has taken the old file from a reader");
             }

@@ -2,7 +2,7 @@
 
 use fuser::Errno;
 use tokio::sync::mpsc;
-use znodefs_mount::harness::{Caller, LockKey};
+use znodefs_mount::harness::Caller;
 
 use super::{Machine, OpenFile, Origin};
 
@@ -86,14 +86,10 @@ impl Machine {
     /// The last close(2), whose event comes between `FLUSH` and `RELEASE`.
     pub async fn close_watched(&self, caller: Caller, file: OpenFile<'_>) {
         self.close_duplicate(caller, &file);
-        let key = LockKey { inode: file.inode, owner: 0 };
         // Shells ignore the error.
-        let _ = self.filesystem().flush(caller, key, file.handle).await;
+        let _ = self.filesystem().cacheable.flush(caller, file.handle, 0).await;
         self.notify(file.inode, FileEvent::CloseWrite);
         self.clock.sleep_us(self.random.around(100)).await;
-        let fs = self.filesystem();
-        if let Some(closing) = fs.close(file.handle) {
-            fs.finish_close(closing).await;
-        }
+        self.filesystem().cacheable.release(file.handle).await;
     }
 }

@@ -79,13 +79,23 @@ impl Machine {
         self.attributes(caller, file.inode).await
     }
 
-    pub async fn read_all(&self, file: &OpenFile<'_>) -> Result<bytes::Bytes, Errno> {
-        self.read_at(file.handle, 0, 4096).await
+    pub async fn read_all(
+        &self,
+        caller: Caller,
+        file: &OpenFile<'_>,
+    ) -> Result<bytes::Bytes, Errno> {
+        self.read_at(caller, file.handle, 0, 4096).await
     }
 
-    /// Writes without a commit.
-    pub fn write_at(&self, file: &OpenFile<'_>, offset: usize, data: &[u8]) -> Result<(), Errno> {
-        self.filesystem().write(file.handle, offset as u64, data).map(drop)
+    /// pwrite(2).
+    pub async fn write_at(
+        &self,
+        caller: Caller,
+        file: &OpenFile<'_>,
+        offset: usize,
+        data: &[u8],
+    ) -> Result<(), Errno> {
+        self.filesystem().write_as(caller, file.handle, offset as u64, data, false).await
     }
 
     /// write(2) with `O_APPEND`.
@@ -106,19 +116,19 @@ impl Machine {
         self.processes.note_file(caller, file.handle, None);
     }
 
-    /// Closes the last descriptor of a file, with the mount's own choice of what that commits.
-    pub async fn close_all(&self, caller: Caller, file: OpenFile<'_>) {
+    /// Closes the last descriptor of a file.
+    pub async fn close(&self, caller: Caller, file: OpenFile<'_>) {
         // Shells ignore the error.
         let _ = self.try_close(caller, file).await;
     }
 
-    /// Like [`Machine::close_all`], with the result of close(2).
+    /// Like [`Machine::close`], with the result of close(2).
     pub async fn try_close(&self, caller: Caller, file: OpenFile<'_>) -> Result<(), Errno> {
         let fs = self.filesystem();
         self.close_duplicate(caller, &file);
-        let flushed = fs.flush(caller, LockKey { inode: file.inode, owner: 0 }, file.handle).await;
-        if let Some(closing) = fs.close(file.handle) {
-            fs.finish_close(closing).await;
+        let flushed = fs.cacheable.flush(caller, file.handle, 0).await;
+        if self.mutation != Some(Mutation::LoseReleases) {
+            fs.cacheable.release(file.handle).await;
         }
         flushed
     }
@@ -157,26 +167,22 @@ impl Machine {
         length: usize,
     ) -> Result<bytes::Bytes, Errno> {
         if self.mutation != Some(Mutation::ReopenForEachRead) {
-            return self.read_at(file.handle, offset, length).await;
+            return self.read_at(caller, file.handle, offset, length).await;
         }
         let again = self.open(caller, path, libc::O_RDONLY).await?;
-        let data = self.read_at(again.handle, offset, length).await;
+        let data = self.read_at(caller, again.handle, offset, length).await;
         self.close(caller, again).await;
         data
     }
 
     async fn read_at(
         &self,
+        caller: Caller,
         handle: u64,
         offset: u64,
         length: usize,
     ) -> Result<bytes::Bytes, Errno> {
-        use znodefs_mount::harness::ReadNow;
-        let fs = self.filesystem();
-        match fs.read_now(handle, offset, length)? {
-            ReadNow::Data(data) => Ok(data),
-            ReadNow::MustWait(file) => fs.read(&file, offset, length).await,
-        }
+        self.filesystem().cacheable.read(caller, handle, offset, length).await
     }
 
     pub async fn open(
@@ -258,41 +264,16 @@ impl Machine {
         Ok((opened.handle, inode))
     }
 
-    pub async fn close(&self, caller: Caller, file: OpenFile<'_>) {
-        let fs = self.filesystem();
-        self.close_duplicate(caller, &file);
-        if let Some(file) = fs.flush_now(caller, file.handle) {
-            // The release tries again.
-            let _ = fs.commit(&file).await;
-        }
-        if self.mutation == Some(Mutation::LoseReleases) {
-            return;
-        }
-        if let Some(closing) = fs.close(file.handle) {
-            fs.finish_close(closing).await;
-        }
-    }
-
     /// Replaces a file's content, as `>` does in a shell.
     pub async fn write(&self, caller: Caller, path: &str, content: &str) -> Result<(), Errno> {
-        use znodefs_mount::harness::WrittenNow;
         let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC;
         let file = self.open(caller, path, flags).await?;
         if self.random.one_in(2) {
             self.clock.sleep_us(self.random.around(300)).await;
         }
-        let fs = self.filesystem();
-        let written = match fs.write(file.handle, 0, content.as_bytes()) {
-            Ok(WrittenNow::Taken) => Ok(()),
-            Ok(WrittenNow::MustCommit(file)) => fs.commit(&file).await,
-            Err(error) => Err(error),
-        };
-        let flushed = match fs.flush_now(caller, file.handle) {
-            Some(file) => fs.commit(&file).await,
-            None => Ok(()),
-        };
+        let written = self.write_at(caller, &file, 0, content.as_bytes()).await;
         let inode = file.inode;
-        self.close(caller, file).await;
+        let flushed = self.try_close(caller, file).await;
         let renamed = self.caches.lock().inodes.get(&inode).and_then(|inode| inode.renamed.clone());
         if let Some((parent, name)) = renamed {
             self.announce(parent, &name);

@@ -84,7 +84,7 @@ impl Scripts {
             return mount.machine.mkdir(script, LOCK).await;
         }
         let file = mount.machine.open(script, LOCK, libc::O_CREAT | libc::O_EXCL).await?;
-        mount.machine.close_all(script, file).await;
+        mount.machine.close(script, file).await;
         Ok(())
     }
 

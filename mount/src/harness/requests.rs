@@ -1,0 +1,235 @@
+//! The kernel's requests as methods. Each builds a [`Call`] for [`Router::serve`], as the adapter does.
+
+use std::ffi::OsStr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr};
+use futures_util::future::{Either, select};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::{
+    AttributeChange, Caller, DirectoryEntry, Filesystem, ListingValidity, LockKey, LockRequest,
+    LookupOutcome, LookupReply, Name, Opened, ROOT, RenameKind, Result, Signals, now, take_over,
+};
+use crate::fuse::call::{Answer, Call, Space};
+use crate::fuse::interruption::NoSignals;
+use crate::fuse::route::Router;
+use crate::locks::{queues::Obstacle, table::Range};
+
+const ANONYMOUS: Caller = Caller { uid: 0, gid: 0, thread: 0 };
+
+/// Unpacks an answer of this kind.
+macro_rules! expect {
+    ($kind:ident, $answer:expr) => {
+        $answer.and_then(|it| if let Answer::$kind(it) = it { Ok(it) } else { Err(Errno::EIO) })
+    };
+}
+
+fn found(answer: Result<Answer>) -> Result<LookupReply> {
+    match expect!(Entry, answer)? {
+        LookupOutcome::Found(entry, _) => Ok(entry),
+        LookupOutcome::Absent => Err(Errno::ENOENT),
+    }
+}
+
+fn router(signals: Arc<dyn Signals>) -> Router {
+    let mut router = Router::new(None);
+    router.signals = signals;
+    router
+}
+
+/// The requests as the kernel gets them answered, with how long it may cache the reply.
+pub struct CacheableRequests {
+    pub(super) filesystem: Arc<Filesystem>,
+    router: Arc<Router>,
+}
+
+impl CacheableRequests {
+    pub fn new(filesystem: Arc<Filesystem>) -> CacheableRequests {
+        CacheableRequests::with_signals(filesystem, Arc::new(NoSignals))
+    }
+
+    pub fn with_signals(filesystem: Arc<Filesystem>, signals: Arc<dyn Signals>) -> Self {
+        CacheableRequests { filesystem, router: Arc::new(router(signals)) }
+    }
+
+    /// Returns the number of requests that are being served, also after their reply.
+    pub fn pending(&self) -> usize {
+        self.router.gate.calls()
+    }
+
+    /// Returns how many of them wait for a server, so that the kernel may send them again.
+    pub fn waiting(&self) -> usize {
+        self.router.waiters.count()
+    }
+
+    /// `-o early`: calls wait from now until the future has ended. Poll it once the session is connected.
+    pub fn begin_early(&self) -> impl Future<Output = ()> {
+        self.router.waiters.is_early.store(true, Ordering::Release);
+        self.router.end_early(&self.filesystem)
+    }
+
+    /// Returns up to `room` entries, and the directory if the kernel must forget its listing.
+    pub async fn readdir(
+        &self,
+        caller: Caller,
+        handle: u64,
+        offset: u64,
+        room: usize,
+    ) -> Result<(Vec<DirectoryEntry>, Option<u64>)> {
+        let entries = Arc::new(Mutex::new(Vec::new()));
+        let buffer = entries.clone();
+        let add = Box::new(move |entry: &DirectoryEntry| {
+            let mut buffer = buffer.lock();
+            let is_full = buffer.len() == room;
+            buffer.extend((!is_full).then(|| entry.clone()));
+            is_full
+        });
+        let inode = directory_of(&self.filesystem, handle);
+        let answer = self.call(caller, inode, Call::ReadDirectory { handle, offset, add }).await;
+        Ok((std::mem::take(&mut entries.lock()), expect!(Listed, answer)?))
+    }
+
+    /// Returns the reply. Work that remains after it becomes a task.
+    pub(crate) async fn call(&self, caller: Caller, inode: u64, call: Call) -> Result<Answer> {
+        let (router, fs) = (self.router.clone(), self.filesystem.clone());
+        let (sender, mut reply) = oneshot::channel();
+        let work = Box::pin(async move {
+            let _admitted = router.gate.admit();
+            router.serve(&fs, caller, inode, &call, |answer| drop(sender.send(answer))).await;
+        });
+        let answer = match select(work, &mut reply).await {
+            Either::Left(((), reply)) => reply.try_recv().ok(),
+            Either::Right((answer, work)) => {
+                tokio::spawn(work);
+                answer.ok()
+            }
+        };
+        answer.expect("a reply")
+    }
+}
+
+#[rustfmt::skip]
+impl CacheableRequests {
+    pub async fn lookup(&self, caller: Caller, (parent, name): Name<'_>) -> Result<LookupOutcome>
+        { expect!(Entry, self.call(caller, parent, Call::Lookup(name.into())).await) }
+    pub async fn stat(&self, caller: Caller, inode: u64) -> Result<(FileAttr, Duration)>
+        { expect!(Attributes, self.call(caller, inode, Call::GetAttributes(None)).await) }
+    pub async fn access(&self, caller: Caller, inode: u64, wanted: u16) -> Result<()>
+        { self.call(caller, inode, Call::Access(wanted)).await.map(drop) }
+    pub async fn setattr(&self, caller: Caller, inode: u64, change: AttributeChange) -> Result<()>
+        { self.call(caller, inode, Call::SetAttributes(None, change)).await.map(drop) }
+    pub async fn mkdir(&self, caller: Caller, (parent, name): Name<'_>, mode: u32) -> Result<LookupOutcome>
+        { expect!(Entry, self.call(caller, parent, Call::Mkdir(name.into(), mode)).await) }
+    pub async fn unlink(&self, caller: Caller, (parent, name): Name<'_>) -> Result<()>
+        { self.call(caller, parent, Call::Unlink(name.into())).await.map(drop) }
+    pub async fn rmdir(&self, caller: Caller, (parent, name): Name<'_>) -> Result<()>
+        { self.call(caller, parent, Call::Rmdir(name.into())).await.map(drop) }
+    pub async fn rename(&self, caller: Caller, from: Name<'_>, to: Name<'_>, kind: RenameKind) -> Result<()>
+        { self.call(caller, from.0, Call::Rename { name: from.1.into(), new_parent: to.0, new_name: to.1.into(), kind }).await.map(drop) }
+    pub async fn open(&self, caller: Caller, inode: u64, flags: i32) -> Result<Opened>
+        { expect!(Opened, self.call(caller, inode, Call::Open(flags)).await) }
+    pub async fn create(&self, caller: Caller, (parent, name): Name<'_>, mode: u32, flags: i32) -> Result<(LookupReply, Opened, Duration)>
+        { expect!(Created, self.call(caller, parent, Call::Create { name: name.into(), mode, flags }).await) }
+    pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
+        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory).await) }
+    pub async fn read(&self, caller: Caller, handle: u64, offset: u64, length: usize) -> Result<Bytes>
+        { expect!(Data, self.call(caller, inode_of(&self.filesystem, handle), Call::Read { handle, offset, length }).await) }
+    pub async fn flush(&self, caller: Caller, handle: u64, owner: u64) -> Result<()> {
+        let inode = inode_of(&self.filesystem, handle);
+        self.call(caller, inode, Call::Flush(LockKey { inode, owner }, handle)).await.map(drop)
+    }
+    pub async fn release(&self, handle: u64)
+        { let _ = self.call(ANONYMOUS, inode_of(&self.filesystem, handle), Call::Release(handle)).await; }
+}
+
+impl Filesystem {
+    /// Serves a request of a thread that gets no signals.
+    pub(crate) async fn call(&self, caller: Caller, inode: u64, call: Call) -> Result<Answer> {
+        serve(self, caller, inode, &call).await
+    }
+}
+
+async fn serve(fs: &Filesystem, caller: Caller, inode: u64, call: &Call) -> Result<Answer> {
+    let (router, mut reply) = (router(Arc::new(NoSignals)), None);
+    Box::pin(router.serve(fs, caller, inode, call, |answer| reply = Some(answer))).await;
+    reply.expect("a reply")
+}
+
+/// Makes a change, and after `ESTALE` once more, as the kernel does.
+async fn change(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<()> {
+    match serve(fs, caller, inode, &call).await {
+        Err(Errno::ESTALE) => serve(fs, caller, inode, &call).await.map(drop),
+        result => result.map(drop),
+    }
+}
+
+fn inode_of(fs: &Filesystem, handle: u64) -> u64 {
+    fs.files.get(handle).map_or(ROOT, |file| file.inode)
+}
+
+fn directory_of(fs: &Filesystem, handle: u64) -> u64 {
+    fs.listings.inode_of(handle).unwrap_or(ROOT)
+}
+
+#[rustfmt::skip]
+impl Filesystem {
+    pub async fn lookup(&self, caller: Caller, parent: u64, name: &OsStr) -> Result<LookupReply>
+        { found(self.call(caller, parent, Call::Lookup(name.into())).await) }
+    pub async fn access(&self, caller: Caller, inode: u64, wanted: u16) -> Result<()>
+        { self.call(caller, inode, Call::Access(wanted)).await.map(drop) }
+    pub async fn readlink(&self, inode: u64) -> Result<Bytes>
+        { expect!(Data, self.call(ANONYMOUS, inode, Call::ReadLink).await) }
+    pub async fn setattr(&self, caller: Caller, inode: u64, handle: Option<u64>, change: AttributeChange) -> Result<FileAttr>
+        { Ok(expect!(Attributes, self.call(caller, inode, Call::SetAttributes(handle, change)).await)?.0) }
+    pub async fn statfs(&self) -> Space
+        { expect!(Space, self.call(ANONYMOUS, ROOT, Call::Statfs).await).unwrap_or(Space::with(0)) }
+    pub async fn mkdir(&self, caller: Caller, parent: u64, name: &OsStr, mode: u32) -> Result<LookupReply>
+        { found(self.call(caller, parent, Call::Mkdir(name.into(), mode)).await) }
+    pub async fn mknod(&self, caller: Caller, parent: u64, name: &OsStr, mode: u32) -> Result<LookupReply>
+        { found(self.call(caller, parent, Call::Mknod(name.into(), mode)).await) }
+    pub async fn symlink(&self, caller: Caller, parent: u64, name: &OsStr, target: Bytes) -> Result<LookupReply>
+        { found(self.call(caller, parent, Call::Symlink(name.into(), target)).await) }
+    pub async fn create(&self, caller: Caller, parent: u64, name: &OsStr, mode: u32, flags: i32) -> Result<(LookupReply, Opened)>
+        { expect!(Created, self.call(caller, parent, Call::Create { name: name.into(), mode, flags }).await).map(|it| (it.0, it.1)) }
+    pub async fn unlink(&self, caller: Caller, parent: u64, name: &OsStr) -> Result<()>
+        { change(self, caller, parent, Call::Unlink(name.into())).await }
+    pub async fn rmdir(&self, caller: Caller, parent: u64, name: &OsStr) -> Result<()>
+        { change(self, caller, parent, Call::Rmdir(name.into())).await }
+    pub async fn rename(&self, caller: Caller, from: Name<'_>, to: Name<'_>, kind: RenameKind) -> Result<()>
+        { change(self, caller, from.0, Call::Rename { name: from.1.into(), new_parent: to.0, new_name: to.1.into(), kind }).await }
+    pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
+        { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory).await) }
+    pub async fn fsyncdir(&self, inode: u64) -> Result<()>
+        { self.call(ANONYMOUS, inode, Call::FsyncDirectory).await.map(drop) }
+    pub fn releasedir(&self, handle: u64)
+        { now(self.call(ANONYMOUS, directory_of(self, handle), Call::ReleaseDirectory(handle))); }
+    pub async fn open(&self, caller: Caller, inode: u64, flags: i32) -> Result<Opened>
+        { expect!(Opened, self.call(caller, inode, Call::Open(flags)).await) }
+    pub async fn write_as(&self, caller: Caller, handle: u64, offset: u64, bytes: &[u8], append: bool) -> Result<()>
+        { self.call(caller, inode_of(self, handle), Call::Write { handle, offset, data: bytes.into(), append }).await.map(drop) }
+    pub async fn flush(&self, caller: Caller, key: LockKey, handle: u64) -> Result<()>
+        { self.call(caller, key.inode, Call::Flush(key, handle)).await.map(drop) }
+    pub async fn fsync(&self, handle: u64) -> Result<()>
+        { self.call(ANONYMOUS, inode_of(self, handle), Call::Fsync(handle)).await.map(drop) }
+    pub async fn lock(&self, caller: Caller, request: LockRequest) -> Result<()>
+        { take_over::lock(self, caller, 0, request).await }
+    pub async fn unlock(&self, caller: Caller, key: LockKey, handle: u64, range: Range) -> Result<()>
+        { self.call(caller, key.inode, Call::Unlock(key, handle, range)).await.map(drop) }
+    pub async fn obstacle(&self, request: LockRequest) -> Result<Option<Obstacle>>
+        { expect!(Obstacle, self.call(ANONYMOUS, request.key.inode, Call::TestLock(request)).await) }
+    pub fn known_xattr(&self, inode: u64, name: &OsStr) -> Option<Result<Vec<u8>>>
+        { now(self.getxattr(ANONYMOUS, inode, name)) }
+    pub async fn getxattr(&self, caller: Caller, inode: u64, name: &OsStr) -> Result<Vec<u8>>
+        { expect!(Data, self.call(caller, inode, Call::GetXattr(name.into())).await).map(Vec::from) }
+    pub fn listxattr(&self, inode: u64) -> Vec<u8>
+        { now(self.call(ANONYMOUS, inode, Call::ListXattr)).and_then(|it| expect!(Data, it).ok()).unwrap_or_default().into() }
+    pub async fn setxattr(&self, caller: Caller, inode: u64, name: &OsStr, value: &[u8], flags: i32) -> Result<()>
+        { self.call(caller, inode, Call::SetXattr(name.into(), Some(value.into()), flags)).await.map(drop) }
+    pub async fn removexattr(&self, caller: Caller, inode: u64, name: &OsStr) -> Result<()>
+        { self.call(caller, inode, Call::SetXattr(name.into(), None, 0)).await.map(drop) }
+}

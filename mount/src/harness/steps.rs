@@ -1,0 +1,95 @@
+//! Single steps of requests, which earlier releases have published. They skip the rest of a request,
+//! so the simulator and the fuzz targets use [`super::requests`] instead.
+
+use std::ffi::OsStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{Errno, FileAttr};
+use znodefs::recipe::LockTicket;
+
+use super::{
+    CacheableRequests, Caller, DirectoryEntry, Filesystem, LockKey, LookupOutcome, LookupReply,
+    Name, Opened, Result, Validity, now,
+};
+use crate::cache::{Moment, view::ViewInput};
+use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
+use crate::ops::{cacheable, files, locking, lookup};
+
+pub enum ReadNow {
+    Data(Bytes),
+    /// Continue with [`Filesystem::read`].
+    MustWait(Arc<FileHandle>),
+}
+
+pub enum WrittenNow {
+    Taken,
+    /// Call [`Filesystem::commit`] before the write returns.
+    MustCommit(Arc<FileHandle>),
+}
+
+fn errno<T>(result: crate::failure::Result<T>) -> Result<T> {
+    result.map_err(|failure| failure.errno())
+}
+
+#[rustfmt::skip]
+impl Filesystem {
+    pub fn step(&self, input: ViewInput<'_>) { self.cache.lock().step(input) }
+    pub fn now(&self) -> Duration { self.tree.now() }
+    pub fn asking(&self) -> Moment { self.cache.moment() }
+    pub fn has_lost_its_name(&self, inode: u64) -> bool { cacheable::has_lost_its_name(self, inode) }
+    pub fn take_old_name(&self, _caller: Caller, inode: u64) -> bool { self.cache.lock().transit().has_old_name(inode) }
+    pub fn is_caching(&self) -> bool { self.cache.lock().answers().is_caching() }
+    pub fn is_current(&self, asked: Moment, inode: u64) -> bool
+        { self.cache.lock().is_current(asked, inode) }
+    pub fn entry_validity(&self, asked: Moment, parent: u64, name: &OsStr, inode: u64) -> Validity
+        { cacheable::entry_validity(self, asked, (parent, name), inode) }
+    pub fn attributes_validity(&self, asked: Moment, inode: u64) -> Duration
+        { cacheable::attributes_validity(self, &self.cache.lock(), asked, inode) }
+    pub async fn settle(&self) { self.barriers.settle(None).await }
+    pub async fn commit_at_stop(&self) { files::commit_at_stop(self).await }
+    pub async fn getattr(&self, inode: u64) -> Result<FileAttr>
+        { errno(lookup::getattr(self, inode).await) }
+    pub async fn readdir(&self, handle: u64, offset: u64, add: impl FnMut(&DirectoryEntry) -> bool) -> Result<Option<u64>>
+        { errno(self.listings.read(handle, offset, add).await) }
+    pub fn known_attributes(&self, inode: u64) -> Option<FileAttr>
+        { lookup::cached_attributes(self, inode).filter(|_| self.barriers.is_settled(inode)) }
+    pub fn seen_by(&self, caller: Caller, handle: Option<u64>, attributes: FileAttr) -> FileAttr
+        { now(lookup::seen_by(self, caller, handle, attributes)).unwrap_or(attributes) }
+    pub fn open_removed(&self, caller: Caller, inode: u64, flags: i32) -> Result<Opened>
+        { now(files::open_removed(self, caller, inode, flags)).map_or(Err(Errno::EAGAIN), errno) }
+    pub fn read_now(&self, handle: u64, _offset: u64, _length: usize) -> Result<ReadNow>
+        { self.files.get(handle).map(ReadNow::MustWait).ok_or(Errno::EBADF) }
+    pub async fn read(&self, file: &FileHandle, offset: u64, length: usize) -> Result<Bytes>
+        { errno(files::read(self, file, offset, length).await) }
+    pub fn set_append(&self, handle: u64, append: bool) -> Option<Arc<FileHandle>>
+        { self.files.get(handle).inspect(|file| file.state().set_append(append)).filter(|file| !append && file.state().has_appended()) }
+    pub fn write(&self, handle: u64, offset: u64, bytes: &[u8]) -> Result<WrittenNow> {
+        let file = self.files.get(handle).ok_or(Errno::EBADF)?;
+        errno(files::buffer(self, &file, offset, bytes))?;
+        let blame = Occasion { trigger: Trigger::Change, thread: 0, named: Some(&file) }.decide(&file);
+        Ok(blame.map_or(WrittenNow::Taken, |_| WrittenNow::MustCommit(file)))
+    }
+    pub async fn commit(&self, file: &FileHandle) -> Result<()>
+        { errno(self.committer.commit_named(Trigger::Fsync { has_written: true }, file).await) }
+    pub fn flush_now(&self, caller: Caller, handle: u64) -> Option<Arc<FileHandle>>
+        { self.files.get(handle).filter(|file| now(locking::close_of(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
+    pub fn close(&self, handle: u64) -> Option<locking::Closing> { locking::release(self, handle) }
+    pub async fn finish_close(&self, closing: locking::Closing)
+        { locking::finish_release(self, closing).await }
+    pub fn locks_closed(&self, key: LockKey) -> Option<LockTicket>
+        { drop(self.committer.end_file_lock(key)); self.locks.queues.table().unlock_all(key) }
+    pub async fn end_locks(&self, inode: u64, process: u32, held: impl IntoIterator<Item = LockTicket>)
+        { locking::end_locks(self, inode, process, held).await }
+}
+
+#[rustfmt::skip]
+impl CacheableRequests {
+    pub async fn entry(&self, caller: Caller, name: Name<'_>, work: impl Future<Output = Result<LookupReply>>) -> Result<LookupOutcome>
+        { errno(cacheable::looked_up(&self.filesystem, caller, name, async { Ok(work.await?) }).await) }
+    pub fn known_attributes(&self, caller: Caller, inode: u64, handle: Option<u64>) -> Option<FileAttr>
+        { now(cacheable::known_attributes(&self.filesystem, caller, inode, handle))? }
+    pub async fn attributes(&self, caller: Caller, inode: u64, handle: Option<u64>) -> Result<(FileAttr, Duration)>
+        { errno(cacheable::attributes(&self.filesystem, caller, inode, handle).await) }
+}
