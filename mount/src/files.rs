@@ -47,6 +47,8 @@ pub struct FileHandle {
     fences: Mutex<Fences>,
     times: Mutex<Option<PendingTimes>>,
     is_limit_logged: AtomicBool,
+    /// The reason of the last loss of its data that was logged.
+    logged_loss: Mutex<String>,
     /// Whether it was opened as `NAME@eph` or the like, under which the kernel reports its changes.
     has_other_name: AtomicBool,
 }
@@ -64,6 +66,7 @@ impl FileHandle {
             lock: Mutex::default(),
             fences: Mutex::default(),
             is_limit_logged: AtomicBool::new(false),
+            logged_loss: Mutex::default(),
             has_other_name: AtomicBool::new(false),
             times: Mutex::default(),
         }

@@ -2,6 +2,7 @@
 
 mod interim;
 mod logs;
+mod losses;
 mod marks;
 mod moved;
 pub(crate) mod times;
@@ -84,6 +85,7 @@ pub(crate) struct Committer {
     pub(super) changes: AtomicU64,
     commits: AtomicU64,
     rewrites: Mutex<logs::Rewrites>,
+    losses: Mutex<losses::Losses>,
 }
 
 impl Committer {
@@ -108,11 +110,20 @@ impl Committer {
             changes: AtomicU64::new(0),
             commits: AtomicU64::new(0),
             rewrites: Mutex::default(),
+            losses: Mutex::default(),
         }
     }
 
     pub(crate) fn commits(&self) -> u64 {
         self.commits.load(Ordering::Relaxed)
+    }
+
+    /// Describes expensive logs and lost data, for `@status/problems`.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let now = self.tree.now();
+        let logs = self.rewrites.lock();
+        let logs = logs.excessive(now).into_iter().map(logs::describe);
+        logs.chain(self.losses.lock().problems(now)).collect()
     }
 
     /// Numbers a change of an open file, which `empties` it if it is a truncation to zero.
@@ -225,7 +236,7 @@ impl Committer {
                     return Ok(());
                 }
                 Ok(inode) if file.outlives(&inode) => {
-                    logs::warn_removed(file, &inode, &pending);
+                    self.report_removed(file, &inode, &pending);
                     self.commit_removed(file, &inode, pending);
                     return Ok(());
                 }
@@ -274,7 +285,13 @@ impl Committer {
         };
         let keeps =
             matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
-        file.state().fail_commit(keeps.then(|| pending.into_changes()));
+        let changes = pending.into_changes();
+        // The truncation of `exec 9> lock` is void once the lock or the file is gone.
+        let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
+        if !keeps && !is_void && stage != CommitKind::Completion {
+            self.report_loss(file, &failure);
+        }
+        file.state().fail_commit(keeps.then_some(changes));
         if stage == CommitKind::Completion { Ok(()) } else { Err(failure) }
     }
 

@@ -68,8 +68,9 @@ impl Committer {
         if has_data && !file.fences().is_under(&fences.all) {
             self.commit_named(Trigger::OtherLocks, file).await?;
             if file.fences().all.iter().any(|fence| self.locks.has_lost(fence)) {
-                let path = self.cache.inode(file.inode)?.path;
-                tracing::warn!(%path, "dropped data that was written under a lock that was lost");
+                if file.state().has_data() {
+                    self.report_loss(file, "written under a lock that was lost");
+                }
                 file.state().discard_data();
             }
         }

@@ -61,6 +61,7 @@ impl SavedFile {
             fences: Mutex::new(saved.fences),
             times: Mutex::new(saved.times),
             is_limit_logged: false.into(),
+            logged_loss: Mutex::default(),
             has_other_name: saved.has_other_name.into(),
         }
     }

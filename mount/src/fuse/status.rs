@@ -84,6 +84,7 @@ impl Status {
             ("requests_sent", fs.tree.requests_sent() as usize),
             ("values_requested_ahead", fs.prefetcher.values_requested()),
             ("commits", fs.committer.commits() as usize),
+            ("lost_writes", fs.committer.loss_count()),
             ("inodes", view.inodes().len()),
             ("open_handles", fs.files.len() + fs.listings.open_count() + self.open.len()),
         ];

@@ -462,7 +462,11 @@ fn change(
     let inode = fs.cache.inode(file.inode)?;
     require(inode.presence != Presence::Gone || file.outlives(&inode), Errno::ESTALE)?;
     let path = inode.path;
+    let had_data = file.state().has_data();
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
+    if had_data && file.state().is_abandoned {
+        fs.committer.report_loss(file, "the rest of the new value did not fit");
+    }
     applied.map(|()| fs.committer.number_change(file, empties)).map_err(|TooLarge| {
         if file.logs_limit() { fs.committer.too_large(&path) } else { Errno::EFBIG.into() }
     })
@@ -490,10 +494,10 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
 /// the locks that end with the session.
 pub(crate) async fn commit_at_stop(fs: &Filesystem) {
     for file in fs.files.all() {
-        let committed = fs.committer.commit_named(Trigger::Stop, &file).await;
-        let is_lost = committed.is_err() || file.state().is_changed();
-        if let (true, Ok(inode)) = (is_lost, fs.cache.inode(file.inode)) {
-            tracing::warn!(path = %inode.path, "file still open; uncommitted changes lost");
+        // A failed commit has reported its changes as lost, or has left them.
+        let _ = fs.committer.commit_named(Trigger::Stop, &file).await;
+        if file.state().is_changed() {
+            fs.committer.report_loss(&file, "file still open; uncommitted changes lost");
         }
     }
     for lock in fs.locks.registry().all().filter(|lock| !lock.is_lost()) {

@@ -304,13 +304,8 @@ async fn finish_or_keep(fs: &Filesystem, closing: Closing, retry: Option<u64>) {
         fs.cache.lock().record(Outcome::Found(file.inode, None));
     } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
         kept = retry.filter(|_| error.errno() == Errno::ETIMEDOUT);
-        if kept.is_none() {
-            let path = fs.cache.inode(file.inode).map_or("unknown file".into(), |inode| inode.path);
-            tracing::error!(
-                %path, %error,
-                "data written before close lost (close reports errors only to the process that \
-                 opened the file; use fsync)"
-            );
+        if kept.is_none() && file.state().is_changed() {
+            fs.committer.report_loss(&file, error);
         }
     }
     if let Some(handle) = kept {

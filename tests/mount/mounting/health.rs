@@ -1,5 +1,7 @@
 //! What mounts and replicas tell systemd and Prometheus, and what a mount mends by itself.
 
+mod losses;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;

@@ -41,7 +41,7 @@ impl Rewrites {
         begins
     }
 
-    fn excessive(&self, now: Duration) -> Vec<&str> {
+    pub(super) fn excessive(&self, now: Duration) -> Vec<&str> {
         let debts = self.0.iter().filter(|(_, debt)| debt.is_excessive && debt.paid_at > now);
         let mut paths: Vec<_> = debts.map(|(path, _)| &**path).collect();
         paths.sort_unstable();
@@ -49,7 +49,7 @@ impl Rewrites {
     }
 }
 
-fn describe(path: &str) -> String {
+pub(super) fn describe(path: &str) -> String {
     format!(
         "appends to {} are expensive: each one makes every server write the whole file again \
          (rotate it at a few KiB, or keep the log on a local disk)",
@@ -65,9 +65,15 @@ impl Committer {
         }
     }
 
-    /// Describes the logs that burden the servers, for `@status/problems`.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        self.rewrites.lock().excessive(self.tree.now()).into_iter().map(describe).collect()
+    /// Reports that the data of a removed log or a replaced file goes nowhere.
+    pub(super) fn report_removed(&self, file: &FileHandle, inode: &Inode, commit: &Commit) {
+        if commit.clone().into_changes().has_data() {
+            let event = match inode.is_superseded {
+                true => "replaced an open file; further writes",
+                false => "removed an open log; further lines",
+            };
+            self.report_loss(file, format_args!("another client has {event} are not stored"));
+        }
     }
 }
 
@@ -78,18 +84,6 @@ impl FileHandle {
     pub(crate) fn outlives(&self, inode: &Inode) -> bool {
         let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
         inode.is_superseded || inode.deletion.is_removal && is_persistent && self.state().is_log()
-    }
-}
-
-/// Logs once that the data of a removed log or a replaced file goes nowhere.
-pub(super) fn warn_removed(file: &FileHandle, inode: &Inode, commit: &Commit) {
-    let has_data = commit.clone().into_changes().has_data();
-    if has_data && !std::mem::replace(&mut file.state().stream.is_logged, true) {
-        let event = match inode.is_superseded {
-            true => "replaced an open file; further writes",
-            false => "removed an open log; further lines",
-        };
-        tracing::warn!(path = %inode.path, "another client has {event} are not stored");
     }
 }
 

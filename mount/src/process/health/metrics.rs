@@ -12,10 +12,11 @@ use crate::fuse::Served;
 use crate::process::plan::MountPlan;
 
 /// The numbers of `@status/stats` that are metrics, with their names and meanings.
-const COUNTS: [(&str, &str, &str); 7] = [
+const COUNTS: [(&str, &str, &str); 8] = [
     ("requests", "calls_total", "Requests of the kernel"),
     ("requests_sent", "requests_total", "Requests to the servers"),
     ("commits", "commits_total", "Commits of files"),
+    ("lost_writes", "lost_writes_total", "Times that buffered data was dropped"),
     ("inodes", "inodes", "Inodes that the kernel holds"),
     ("open_handles", "open_handles", "Open files and directories"),
     ("cached_names", "cached_names", "Names in the cache"),

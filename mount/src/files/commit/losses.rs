@@ -1,0 +1,83 @@
+//! Reports buffered data that the mount drops. Many programs ignore the result of close(2), so each
+//! loss goes to the log, `@status/problems` and a counter, even if a program has got the error.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use znodefs::escape;
+
+use super::Committer;
+use crate::files::FileHandle;
+
+/// How long a loss is listed as a problem.
+const LISTED_FOR: Duration = Duration::from_secs(60 * 60);
+const LISTED_MAX: usize = 16;
+
+/// The losses of a mount. No I/O; time is an input.
+#[derive(Default)]
+pub(super) struct Losses {
+    count: usize,
+    /// The last loss of each path, oldest first.
+    latest: VecDeque<Loss>,
+}
+
+struct Loss {
+    path: Arc<str>,
+    reason: String,
+    time: Duration,
+}
+
+impl Losses {
+    fn record(&mut self, loss: Loss) {
+        self.count += 1;
+        self.latest.retain(|earlier| earlier.path != loss.path);
+        if self.latest.len() == LISTED_MAX {
+            self.latest.pop_front();
+        }
+        self.latest.push_back(loss);
+    }
+
+    pub(super) fn problems(&self, now: Duration) -> impl Iterator<Item = String> {
+        let recent = self.latest.iter().filter(move |loss| now < loss.time + LISTED_FOR);
+        recent.map(|Loss { path, reason, .. }| {
+            format!("data written to {} was lost: {}", escape::whole(path), escape::whole(reason))
+        })
+    }
+}
+
+impl Committer {
+    /// Reports that buffered changes of an open file are dropped. The log gets each reason once in a
+    /// row for the open file, so that a loop of writes does not fill it.
+    pub(crate) fn report_loss(&self, file: &FileHandle, reason: impl Display) {
+        let path = self.cache.inode(file.inode).map_or("an unknown file".into(), |it| it.path);
+        let reason = reason.to_string();
+        if std::mem::replace(&mut *file.logged_loss.lock(), reason.clone()) != reason {
+            tracing::error!(%path, "written data lost: {reason}");
+        }
+        self.losses.lock().record(Loss { path, reason, time: self.tree.now() });
+    }
+
+    pub(crate) fn loss_count(&self) -> usize {
+        self.losses.lock().count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_losses_are_counted_and_the_latest_paths_are_listed_for_a_while() {
+        let mut losses = Losses::default();
+        for number in (0..100).chain([99]) {
+            let (path, time) = (format!("/{number}").into(), Duration::from_secs(number));
+            losses.record(Loss { path, reason: "quota exceeded".into(), time });
+        }
+        assert_eq!(losses.count, 101);
+        assert_eq!(losses.problems(Duration::from_secs(100)).count(), LISTED_MAX);
+        let last: Vec<_> = losses.problems(LISTED_FOR + Duration::from_secs(98)).collect();
+        assert_eq!(last, ["data written to /99 was lost: quota exceeded"]);
+    }
+}

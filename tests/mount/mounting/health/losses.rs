@@ -1,0 +1,57 @@
+//! Dropped data leaves a trace on its host, whether or not a program checks its close.
+
+use znodefs_tests::{Background, Mount, Proxy, Server, Znoded, binary, free_port, wait_until};
+
+use crate::LIMIT;
+use crate::health::metric;
+
+#[track_caller]
+fn expect_trace(mount: &mut Mount, name: &str, reason: &str) {
+    let has_line = |text: String| {
+        let path = format!("/{name}");
+        text.lines().any(|line| ["lost", &path, reason].iter().all(|part| line.contains(part)))
+    };
+    wait_until(&format!("{name} is listed"), LIMIT, || {
+        has_line(mount.sh("cat @status/problems").ok())
+    });
+    wait_until(&format!("{name} is logged"), LIMIT, || has_line(mount.process().log_text()));
+}
+
+#[test]
+fn each_refused_or_discarded_write_is_reported_once() {
+    let (server, port) = (Znoded::configured("enforceQuota=true\n", ""), free_port());
+    let znode = format!("{} --servers {}", binary("znode").display(), server.address());
+    let mount = server.mount(&["-o", &format!("metrics=127.0.0.1:{port}")]);
+    let mut mount = mount.with_shell(|shell| shell.variable("Z", znode));
+    let harmless = "mkdir q; $Z quota set /q --hard-bytes 4; echo 1 | tee conflict lock log
+        exec 3> gone; rm gone; echo x >&3; echo x > f@fd; exec 9> lock; $Z rm /lock; sync -d .";
+    mount.sh(harmless).ok();
+    assert_eq!(mount.sh("cat @status/problems").ok(), "");
+    let cases = [
+        ("q/builtin", "echo too long > $F", "quota"),
+        ("q/inherited", "exec 3> $F; (sleep 0.1; date >&3) & exec 3>&-; wait", "quota"),
+        ("q/log", "{ date; sleep 1; } >> $F", "quota"),
+        ("conflict", "exec 3<> $F; read <&3; $Z set /$F 2; echo 3 >&3", "has changed"),
+        ("removed", "{ echo x; $Z rm /$F; } > $F", "no longer exists"),
+        ("log", "{ $Z rm /$F; sync -d .; echo x; } >> $F", "not stored"),
+        ("fenced", "mkdir l@pid=$$; { echo x; $Z rm /l; } > $F", "lock was lost"),
+        ("large", "head -c 2000000 /dev/zero > $F", "did not fit"),
+    ];
+    for ((name, script, reason), count) in cases.into_iter().zip(1..) {
+        mount.sh(&format!("F={name}; {script}; exit $?"));
+        expect_trace(&mut mount, name, reason);
+        assert_eq!(metric(port, "lost_writes_total"), Some(count), "{name}");
+    }
+}
+
+#[test]
+fn a_write_that_is_closed_in_an_outage_is_reported() {
+    let server = Znoded::start();
+    let link = Proxy::of(&server.address());
+    let mut mount = Mount::of(link.address(), &["-o", "timeout=4"]);
+    let writer = Background::start(&mount, "exec 3> cut; date >&3; echo written; exec sleep 1000");
+    writer.wait_for("written");
+    link.cut();
+    drop(writer);
+    expect_trace(&mut mount, "cut", "");
+}
