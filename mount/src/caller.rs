@@ -5,6 +5,7 @@
 mod locks;
 pub(crate) mod mounts;
 pub(crate) mod namespaces;
+pub(crate) mod output;
 pub(crate) mod process;
 pub(crate) mod processes;
 pub(crate) mod signals;
@@ -169,6 +170,8 @@ fn read_proc(thread: u32, name: &str) -> Option<String> {
         // These files report no size, so a buffer that grows from nothing takes six reads.
         let mut bytes = Vec::with_capacity(4096);
         std::fs::File::open(format!("/proc/{thread}/{name}"))?
+            // Without `take`, it would ask for the size and the position first.
+            .take(u64::MAX)
             .read_to_end(&mut bytes)
             .map(|_| bytes)
     };

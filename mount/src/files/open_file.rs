@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::changes::Changes;
+use super::closes::Usage;
 use super::looks::EarlyLook;
 use crate::tree::Content;
 use stream::Stream;
@@ -188,6 +189,8 @@ pub(crate) struct OpenFile {
     pub stream: Stream,
     #[serde(skip)]
     pub(super) look: EarlyLook,
+    #[serde(skip)]
+    pub(super) usage: Usage,
 }
 
 impl OpenFile {
@@ -219,6 +222,11 @@ impl OpenFile {
 
     pub(crate) fn opener(&self) -> u32 {
         self.opener
+    }
+
+    /// Records that it is the redirected output of a process, which counts as its opener from now on.
+    pub(super) fn redirect(&mut self, process: u32) {
+        (self.opener, self.usage) = (process, Usage::Redirection { writer: None });
     }
 
     fn has_read(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The commit policy: which open files a system call commits, and who gets the error. No I/O. The
 //! table in `docs/writing.md` is tested against it.
 
+use super::closes::Usage;
 use super::open_file::OpenFile;
 
 /// An occasion to commit. Each names a program that needs it.
@@ -99,7 +100,9 @@ pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> O
         }
         Trigger::Overwrite => (is_named && file.has_appended(), Blame::Caller),
         Trigger::Close { is_last } => {
-            (is_named && may_be_callers && (file.has_data() || is_last), Blame::Caller)
+            let is_redirection = matches!(file.usage, Usage::Redirection { .. });
+            let publishes = is_last || file.has_data() && !is_redirection;
+            (is_named && may_be_callers && publishes, Blame::Caller)
         }
         Trigger::Release => (is_named, Blame::Log),
         Trigger::Fsync { .. } if is_named => (true, Blame::Caller),

@@ -74,7 +74,7 @@ impl Filesystem {
     pub async fn commit(&self, file: &FileHandle) -> Result<()>
         { errno(self.committer.commit_named(Trigger::Fsync { has_written: true }, file).await) }
     pub fn flush_now(&self, caller: Caller, handle: u64) -> Option<Arc<FileHandle>>
-        { self.files.get(handle).filter(|file| now(locking::close_of(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
+        { self.files.get(handle).filter(|file| now(self.committer.close_of(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
     pub fn close(&self, handle: u64) -> Option<locking::Closing> { locking::release(self, handle) }
     pub async fn finish_close(&self, closing: locking::Closing)
         { locking::finish_release(self, closing).await }

@@ -409,6 +409,7 @@ pub(crate) async fn write(
         refresh_if_full(fs, file, bytes.len()).await?;
     }
     fs.committer.admit_writer(file, caller.thread).await?;
+    file.written_by(caller);
     file.state().set_append(append);
     while !append && file.state().has_appended() {
         fs.committer.commit_named(Trigger::Overwrite, file).await?;

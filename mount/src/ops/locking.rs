@@ -14,7 +14,6 @@ use crate::cache::Outcome;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
-use crate::files::commit::Occasion;
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
 use crate::locks::holder::Holder;
@@ -197,7 +196,8 @@ pub(crate) async fn flush(
     let ending = fs.committer.end_file_lock(key);
     let mut committed = Ok(());
     if let Some(file) = fs.files.get(handle) {
-        committed = fs.committer.commit(close_of(caller, &file).await, vec![file.clone()]).await;
+        let close = fs.committer.close_of(caller, &file).await;
+        committed = fs.committer.commit(close, vec![file.clone()]).await;
         file.closing();
         // Other processes may only have inherited the descriptor.
         let is_abandoned = file.state().is_abandoned;
@@ -208,24 +208,6 @@ pub(crate) async fn flush(
     ending.await;
     end_locks(fs, key.inode, caller.thread, held).await;
     committed
-}
-
-/// Determines what kind of close a caller makes, with `/proc` only if that matters.
-pub(crate) async fn close_of(caller: Caller, file: &FileHandle) -> Occasion<'_> {
-    let close = |is_last| Occasion {
-        trigger: Trigger::Close { is_last },
-        thread: caller.thread,
-        named: Some(file),
-    };
-    // The commands of a script do not wait for the timer of its log.
-    let is_inherited = file.state().stream.is_interim && close(true).decide(file).is_none();
-    if !is_inherited && !file.state().is_changed() {
-        // Another process may have started the commit, which leaves the changes if it fails.
-        drop(file.committing.lock().await);
-    }
-    let matters = close(true).decide(file) != close(false).decide(file);
-    let inode = file.inode;
-    close(matters && caller.inspect(move |caller| !caller.has_open(inode)).await)
 }
 
 /// Releases the locks of a thread or process that have ended with a close.

@@ -2,6 +2,7 @@
 
 mod limits;
 mod logs;
+mod redirections;
 mod take_over;
 
 use std::io::Write;

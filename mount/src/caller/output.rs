@@ -1,0 +1,69 @@
+//! Through which descriptors a process and its new children write a file. That tells the close of a
+//! redirection, as in `command > f`, from the closes with which a shell only moves descriptors.
+
+use super::processes::{Opening, TICK};
+use super::{Caller, inode_of, is_thread_of, number_of, numbers_in, read_proc, stat_of};
+
+/// Standard output and standard error.
+const OUTPUTS: [u32; 2] = [1, 2];
+
+/// How many of the newest PIDs are searched for a child that was just started.
+const NEWEST_MAX: usize = 256;
+
+/// What identifies a writable open file in proc_pid_fdinfo(5).
+#[derive(Clone, Copy)]
+pub(crate) struct WrittenFile {
+    pub opening: Opening,
+    /// Whether it has `O_APPEND`, if the inode has other open files. fcntl(2) can change the flag.
+    pub appends: Option<bool>,
+}
+
+impl WrittenFile {
+    /// Returns the flags of a thread's descriptor if it may be this file.
+    fn flags_of(self, thread: u32, descriptor: u32) -> Option<i32> {
+        let text = read_proc(thread, &format!("fdinfo/{descriptor}"))?;
+        let flags = number_of(&text, "flags:", 8)? as i32;
+        let matches = inode_of(&text)? == self.opening.inode
+            && flags & libc::O_ACCMODE != libc::O_RDONLY
+            && self.appends.is_none_or(|appends| appends == (flags & libc::O_APPEND != 0));
+        matches.then_some(flags)
+    }
+
+    fn is_output_of(self, thread: u32) -> bool {
+        OUTPUTS.into_iter().any(|descriptor| self.flags_of(thread, descriptor).is_some())
+    }
+
+    /// Returns the flags of a thread's descriptors of this file, apart from the [`OUTPUTS`].
+    fn other_descriptors(self, thread: u32) -> impl Iterator<Item = i32> {
+        numbers_in(&format!("/proc/{thread}/fdinfo"))
+            .filter(|descriptor| !OUTPUTS.contains(descriptor))
+            .filter_map(move |descriptor| self.flags_of(thread, descriptor))
+    }
+
+    pub(crate) fn is_open_in(self, Caller { thread, .. }: Caller) -> bool {
+        self.is_output_of(thread) || self.other_descriptors(thread).next().is_some()
+    }
+
+    /// Returns whether the caller has it as standard output or error, and as no other descriptor.
+    pub(crate) fn is_only_output_of(self, Caller { thread, .. }: Caller) -> bool {
+        self.is_output_of(thread) && self.other_descriptors(thread).next().is_none()
+    }
+
+    /// Returns a new child of the opener that has the file as its output, or has yet to call exec.
+    pub(crate) fn find_child(self) -> Option<u32> {
+        // Not every kernel has /proc/PID/task/TID/children.
+        let load = std::fs::read_to_string("/proc/loadavg").ok()?;
+        let newest: u32 = load.split_whitespace().last()?.parse().ok()?;
+        let processes = (1..=newest).rev().take(NEWEST_MAX).filter(|pid| is_thread_of(*pid, *pid));
+        let opened = (self.opening.time.as_millis() / TICK.as_millis()) as u64;
+        let is_starting = |child| self.other_descriptors(child).any(|it| it & libc::O_CLOEXEC != 0);
+        processes
+            .take_while(|pid| *pid != self.opening.thread)
+            .filter_map(stat_of)
+            .take_while(|stat| stat.starttime >= opened)
+            .filter(|stat| stat.ppid as u32 == self.opening.thread)
+            .map(|stat| stat.pid as u32)
+            // In this order, since the child may be moving the descriptor.
+            .find(|child| is_starting(*child) || self.is_output_of(*child))
+    }
+}

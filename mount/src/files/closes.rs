@@ -1,0 +1,115 @@
+//! Finds out what a close(2) by the opener means. The kernel sends the same `FLUSH` for each of these:
+//!
+//! | script | the close | commits |
+//! |---|---|---|
+//! | `exec 3> f; echo a >&3` | ends `>&3` | yes |
+//! | `{ echo a; echo b >&2; echo c; } > f` | moves standard output aside for `>&2` | no |
+//! | the same | ends the block | yes |
+//! | `command > f` in fish | follows the start of the command | no |
+
+use super::FileHandle;
+use super::commit::{Committer, Occasion};
+use super::policy::Trigger;
+use crate::caller::output::WrittenFile;
+use crate::caller::processes::Opening;
+use crate::caller::{Caller, exists};
+
+/// How the opener uses a writable file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Usage {
+    #[default]
+    Unknown,
+    /// It has written the file. Each close commits, without a look at `/proc`.
+    Direct,
+    /// Before writing, it has had the file only as standard output or error. Only its last close
+    /// commits.
+    Redirection {
+        /// The thread that has written last.
+        writer: Option<u32>,
+    },
+}
+
+/// What remains of an open file in the process that closes a descriptor of it.
+#[derive(Default)]
+enum Remains {
+    /// Other descriptors, or `/proc` does not tell.
+    #[default]
+    Descriptors,
+    Output,
+    /// Nothing, but it is the output of this child.
+    Child(u32),
+    Nothing,
+}
+
+impl Remains {
+    fn of_unwritten(caller: Caller, file: WrittenFile) -> Remains {
+        if file.is_only_output_of(caller) {
+            Remains::Output
+        } else if caller.has_open(file.opening.inode) {
+            Remains::Descriptors
+        } else {
+            file.find_child().map_or(Remains::Nothing, Remains::Child)
+        }
+    }
+
+    fn of_redirection(caller: Caller, file: WrittenFile, writer: Option<u32>) -> Remains {
+        // `/proc` may hide the descriptors of an exiting process, which has none.
+        if file.is_open_in(caller) {
+            return Remains::Descriptors;
+        }
+        // ksh leaves `a | b > f` to its child. `{ date; daemon & } > f` is complete.
+        let is_complete = writer.is_some_and(|it| it == caller.thread || !exists(it));
+        (!is_complete).then(|| file.find_child()).flatten().map_or(Remains::Nothing, Remains::Child)
+    }
+}
+
+impl FileHandle {
+    pub(crate) fn written_by(&self, caller: Caller) {
+        let mut state = self.state();
+        state.usage = match state.usage {
+            Usage::Unknown if caller.belongs_to(state.opener()) => Usage::Direct,
+            Usage::Redirection { .. } => Usage::Redirection { writer: Some(caller.thread) },
+            usage => usage,
+        };
+    }
+}
+
+impl Committer {
+    /// Determines what kind of close a caller makes, with `/proc` only if that matters.
+    pub(crate) async fn close_of<'a>(&self, caller: Caller, file: &'a FileHandle) -> Occasion<'a> {
+        let close = |is_last| Occasion {
+            trigger: Trigger::Close { is_last },
+            thread: caller.thread,
+            named: Some(file),
+        };
+        // The commands of a script do not wait for the timer of its log.
+        let is_inherited = file.state().stream.is_interim && close(true).decide(file).is_none();
+        if !is_inherited && !file.state().is_changed() {
+            // Another process may have started the commit, which leaves the changes if it fails.
+            drop(file.committing.lock().await);
+        }
+        let (usage, mode, opener) = {
+            let state = file.state();
+            (state.usage, state.mode(), state.opener())
+        };
+        let appends = (self.files.of(file.inode).len() > 1).then_some(mode.append);
+        let written = WrittenFile { opening: Opening { thread: opener, ..file.opening }, appends };
+        let matters = close(true).decide(file) != close(false).decide(file);
+        let remains = match usage {
+            Usage::Unknown if !mode.read && caller.belongs_to(opener) => {
+                caller.inspect(move |it| Remains::of_unwritten(it, written)).await
+            }
+            _ if !matters => Remains::Descriptors,
+            Usage::Redirection { writer } => {
+                caller.inspect(move |it| Remains::of_redirection(it, written, writer)).await
+            }
+            _ => return close(caller.inspect(move |it| !it.has_open(written.opening.inode)).await),
+        };
+        match remains {
+            Remains::Output => file.state().redirect(opener),
+            Remains::Child(child) => file.state().redirect(child),
+            Remains::Descriptors | Remains::Nothing => {}
+        }
+        close(matches!(remains, Remains::Nothing))
+    }
+}
