@@ -6,6 +6,12 @@ use std::time::Duration;
 use super::processes::RemovalCall;
 use super::{Caller, read_proc};
 
+#[cfg(target_arch = "x86_64")]
+const RENAMEAT: libc::c_long = libc::SYS_renameat;
+/// glibc's rename(3) makes this call, which the crate `libc` does not name.
+#[cfg(target_arch = "aarch64")]
+const RENAMEAT: libc::c_long = 38;
+
 /// See proc_pid_syscall(5).
 #[derive(Debug, PartialEq, Eq)]
 struct SystemCall {
@@ -73,14 +79,15 @@ impl SystemCall {
             libc::SYS_openat2 => Opens { only_reads: false },
             libc::SYS_execve => Opens { only_reads: true },
             libc::SYS_unlinkat | libc::SYS_renameat2 => ChangesName,
+            #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+            RENAMEAT => ChangesName,
             libc::SYS_mkdirat | libc::SYS_mknodat | libc::SYS_symlinkat => Creates,
             #[cfg(target_arch = "x86_64")]
             older => match older {
                 libc::SYS_stat | libc::SYS_lstat | libc::SYS_access => Examines,
                 libc::SYS_chmod | libc::SYS_chown | libc::SYS_lchown => SetsAttributes,
                 libc::SYS_open => opens(1),
-                libc::SYS_unlink | libc::SYS_rmdir => ChangesName,
-                libc::SYS_rename | libc::SYS_renameat => ChangesName,
+                libc::SYS_unlink | libc::SYS_rmdir | libc::SYS_rename => ChangesName,
                 libc::SYS_mkdir | libc::SYS_mknod | libc::SYS_symlink => Creates,
                 _ => return None,
             },
