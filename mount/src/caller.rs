@@ -8,6 +8,7 @@ pub(crate) mod namespaces;
 pub(crate) mod output;
 pub(crate) mod process;
 pub(crate) mod processes;
+pub(crate) mod program;
 pub(crate) mod signals;
 mod system_call;
 

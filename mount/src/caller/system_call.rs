@@ -124,6 +124,19 @@ pub(super) fn only_reads(thread: u32) -> bool {
     matches!(path_call(thread), Some(PathCall::Examines | PathCall::Opens { only_reads: true }))
 }
 
+impl Caller {
+    /// Returns whether the caller is seen to open a file with `O_NOCTTY`, which FUSE does not pass on.
+    pub(crate) fn opens_with_noctty(self) -> bool {
+        let flags = SystemCall::of(self.thread).and_then(|call| match call.number {
+            libc::SYS_openat => call.arguments.get(2).copied(),
+            #[cfg(target_arch = "x86_64")]
+            libc::SYS_open => call.arguments.get(1).copied(),
+            _ => None,
+        });
+        flags.is_some_and(|flags| flags as i32 & libc::O_NOCTTY != 0)
+    }
+}
+
 pub(super) fn wants_process_lock(thread: u32) -> bool {
     SystemCall::of(thread).is_some_and(|call| {
         let command = call.arguments.get(1).map(|command| *command as i32);
@@ -146,8 +159,8 @@ pub(super) fn is_removing(thread: u32, name: &str) -> bool {
         call.is_none_or(|call| call == Some(RemovalCall::Unlink) && path.ends_with('/'))
     };
     let ends_with_name = |path: &str| path.trim_end_matches('/').rsplit('/').next() == Some(name);
-    let arguments = read_proc(thread, "cmdline").unwrap_or_default();
-    arguments.split('\0').skip(1).filter(counts).any(ends_with_name)
+    let arguments = Caller::of_thread(thread).arguments();
+    arguments.iter().map(String::as_str).skip(1).filter(counts).any(ends_with_name)
 }
 
 #[cfg(test)]

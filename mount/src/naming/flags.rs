@@ -17,12 +17,15 @@ pub(crate) fn without_incidental(flags: i32, mode: u32, umask: u32) -> i32 {
     // `O_EXCL` never follows a link. A caller that adds `O_NOFOLLOW` passes the flags with which it
     // also opens the file if it exists, as Python's filelock and many PID files do.
     let is_general = flags & libc::O_NOFOLLOW != 0;
-    // tar(1) and qmail cannot read a sequential name, and choose the mode themselves. dd(1) and
-    // shells ask for 666.
-    let guards_against_fifos = flags & libc::O_NONBLOCK != 0
-        && flags & libc::O_ACCMODE == libc::O_WRONLY
-        && mode & umask & 0o022 == 0;
+    // qmail chooses the mode itself, and so does tar(1) for root. dd(1) and shells ask for 666.
+    let guards_against_fifos = may_guard_against_fifos(flags) && mode & umask & 0o022 == 0;
     if is_general || guards_against_fifos { flags & !SPECIAL } else { flags }
+}
+
+/// Returns whether `O_NONBLOCK` may have its ordinary meaning: the caller could not read a sequential
+/// name.
+pub(crate) fn may_guard_against_fifos(flags: i32) -> bool {
+    flags & libc::O_NONBLOCK != 0 && flags & libc::O_ACCMODE == libc::O_WRONLY
 }
 
 /// Returns what the flags of a creation request, if anything.

@@ -18,6 +18,7 @@ use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
+use crate::caller::program::Program;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::open_file::OpenFile;
 use crate::locks::warnings::Topic;
@@ -188,7 +189,9 @@ pub(crate) async fn create(
     let mode = mode & 0o7777 | libc::S_IFREG;
     let mut new = NewFile { exclusive, ..NewFile::new(directory, name, mode, Some(Bytes::new()))? };
     new.is_written = flags & libc::O_ACCMODE != libc::O_RDONLY;
-    if let Some(requested) = flags::requested(flags).filter(|_| !fs.tree.behavior().no_flags) {
+    if let Some(requested) = flags::requested(flags).filter(|_| !fs.tree.behavior().no_flags)
+        && !(flags::may_guard_against_fifos(flags) && caller.inspect(guards_against_devices).await)
+    {
         Box::pin(apply_flags(fs, caller, &mut new, requested)).await?;
     }
     let opener = files::process_of(fs, caller).await;
@@ -214,6 +217,12 @@ pub(crate) async fn create(
         file.opened_under_other_name();
     }
     Ok((entry, opened))
+}
+
+/// tar(1) opens every file with `O_NOCTTY|O_NONBLOCK`, in case it is a device or a FIFO. Its name counts
+/// too, since openat2(2) and Yama hide the flags.
+fn guards_against_devices(caller: Caller) -> bool {
+    caller.program() == Program::Tar || caller.opens_with_noctty()
 }
 
 /// Adds what the open flags request. The program may have meant something else, so its first

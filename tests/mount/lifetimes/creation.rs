@@ -9,7 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use znodefs::{SessionId, Stat};
-use znodefs_tests::{Ensemble, Mount, WireClient, World, on_every_backend, wait_until};
+use znodefs_tests::{
+    Directory, Ensemble, Mount, Server, WireClient, World, Znoded, on_every_backend, wait_until,
+};
 
 use crate::SOON;
 
@@ -212,4 +214,21 @@ fn containers_and_ttl_znodes_are_deleted_by_the_servers() {
     mount.sh("[ -d c ] && touch c/child && rm c/child").ok();
     wait_until("the container is gone", SOON, || client.stat("/c").is_none());
     assert_eq!(mount.sh("ls").ok(), "long\nzookeeper\n");
+}
+
+#[test]
+fn tar_keeps_every_name_with_any_mode_and_umask() {
+    let server = Znoded::start();
+    let local = Directory::new();
+    let mount = server.mount(&[]);
+    let shell = mount.shell().variable("L", local.display());
+    // The link gives it another name.
+    let pack = "cd $L; mkdir in; for mode in 444 600 644 664 666 775 777; do
+        echo x > in/$mode; chmod $mode in/$mode; done; tar cf all.tar in; ln -s $(type -p tar) unpack";
+    shell.sh(pack).ok();
+    for (program, umask) in [("tar", 0), ("tar", 2), ("tar", 22), ("tar", 77), ("$L/unpack", 22)] {
+        let unpack = format!("{program} xf $L/all.tar --no-same-permissions --no-same-owner");
+        let names = shell.sh(&format!("umask {umask}; {unpack}; ls in | xargs; rm -rf in")).ok();
+        assert_eq!(names, "444 600 644 664 666 775 777\n", "{program} with umask {umask}");
+    }
 }

@@ -1,0 +1,88 @@
+//! The few programs whose intent no system call shows, by name and command line.
+
+use super::{Caller, read_proc};
+
+/// A program that the mount recognizes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Program {
+    Tar,
+    /// mkdir(1) without `-p`: it must fail if the name exists.
+    Mkdir,
+    /// `mkdir -p` or install(1): it succeeds if the name exists, and so excludes no other process.
+    Idempotent,
+    /// Any other program, or one that `/proc` hides.
+    #[default]
+    Other,
+}
+
+impl Program {
+    /// `arguments` returns the command line, which is read only if the name is not enough.
+    fn of(name: &str, arguments: impl FnOnce() -> Vec<String>) -> Program {
+        // Systems with two sets of tools give one of them a prefix.
+        let plain = ["gnu", "uu-", "uu_", "g"].iter().find_map(|prefix| name.strip_prefix(prefix));
+        match plain.unwrap_or(name) {
+            "tar" => Program::Tar,
+            "install" => Program::Idempotent,
+            "mkdir" => Program::of_mkdir(&arguments()),
+            "busybox" | "coreutils" | "toybox" => match &arguments()[..] {
+                [_, tool, rest @ ..] if tool == "mkdir" => Program::of_mkdir(rest),
+                [_, tool, ..] if tool == "install" => Program::Idempotent,
+                _ => Program::Other,
+            },
+            _ => Program::Other,
+        }
+    }
+
+    fn of_mkdir(arguments: &[String]) -> Program {
+        // No mode contains a `p`, and long options can be abbreviated.
+        let makes_parents = |option: &str| match option.strip_prefix('-') {
+            Some(long) => "parents".starts_with(long),
+            None => option.contains('p'),
+        };
+        let options = arguments.iter().take_while(|argument| *argument != "--");
+        match options.filter_map(|argument| argument.strip_prefix('-')).any(makes_parents) {
+            true => Program::Idempotent,
+            false if arguments.is_empty() => Program::Other,
+            false => Program::Mkdir,
+        }
+    }
+}
+
+impl Caller {
+    pub(crate) fn program(self) -> Program {
+        Program::of(&self.command(), || self.arguments())
+    }
+
+    /// Returns the command line, with the name of the program.
+    pub(super) fn arguments(self) -> Vec<String> {
+        let line = read_proc(self.thread, "cmdline").unwrap_or_default();
+        line.split_terminator('\0').map(String::from).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_spelling_of_a_command_is_recognized() {
+        use Program::{Idempotent, Mkdir, Other, Tar};
+        for (line, expected) in [
+            ("mkdir app", Mkdir),
+            ("mkdir -vm 700 --mode=700 up-p", Mkdir),
+            ("mkdir -- -p", Mkdir),
+            ("coreutils mkdir app", Mkdir),
+            ("mkdir -vp app", Idempotent),
+            ("mkdir app --par", Idempotent),
+            ("gnumkdir --parents app", Idempotent),
+            ("busybox mkdir -pm700 app", Idempotent),
+            ("install -d app", Idempotent),
+            ("gtar x", Tar),
+            ("python3 mkdir", Other),
+            ("busybox", Other),
+        ] {
+            let words: Vec<_> = line.split(' ').map(String::from).collect();
+            assert_eq!(Program::of(&words[0], || words.clone()), expected, "{line}");
+        }
+    }
+}
