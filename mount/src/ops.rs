@@ -44,6 +44,7 @@ use crate::tree::barriers::Barriers;
 use crate::tree::stale::Stale;
 use crate::tree::{Service, Tree};
 use access::Access;
+use cacheable::mkdir_race::Misses;
 use directories::Listings;
 use locking::pitfalls::OpenedDirectories;
 use moved::repetitions::Repetitions;
@@ -66,6 +67,7 @@ pub struct Filesystem {
     pub(crate) replayer: Arc<Replayer>,
     pub(crate) locks: Arc<Locks>,
     recent: Recent,
+    misses: Misses,
     repetitions: Repetitions,
     flag_users: FlagUsers,
     opened_directories: OpenedDirectories,
@@ -125,6 +127,7 @@ impl Filesystem {
             replayer: Arc::new(Replayer::new(tree.clone(), cache.clone())),
             locks,
             recent: Recent::default(),
+            misses: Misses::default(),
             repetitions: Repetitions::default(),
             flag_users: FlagUsers::default(),
             opened_directories: OpenedDirectories::default(),

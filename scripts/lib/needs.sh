@@ -33,6 +33,7 @@ install_needs() {
     need 'zookeeper($|:|_[a-z])|to_znoded_and_back|unsupported_ttls|^locks::cut::' zookeeper default-jre-headless
     need '^system_calls::programs::' vim nano tmux git
     need '^inotify::open_files::redirections::' busybox zsh ksh fish
+    need '^locks::mkdir_race::' rust-coreutils
     need '^data_commands::completion::' zsh fish
     need '^(crash::sync_before_reply|host_faults::readiness|mounting::(system_errors|take_over))::' strace
     need '^(coordination::lock|mounting::units)::' procps

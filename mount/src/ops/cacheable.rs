@@ -1,6 +1,8 @@
 //! Adds to lookups, attributes and opens how long the kernel may cache them. The view handles the
 //! changes that events report; the time limits here are for all others.
 
+pub(super) mod mkdir_race;
+
 use std::ffi::OsStr;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use fuser::{Errno, FileAttr};
 
 use super::directories::ListingValidity;
 use super::files::{self, Opened};
+use super::lifetimes::path_of;
 use super::lookup::{self, LookupReply, seen_by};
 use super::{Filesystem, create};
 use crate::cache::recent::Act;
@@ -57,8 +60,13 @@ pub(crate) async fn entry(
     work: impl Future<Output = Result<LookupReply>>,
 ) -> Result<LookupOutcome> {
     let asked = fs.cache.moment();
-    match work.await {
+    let result = work.await;
+    if let Some(path) = result.is_err().then(|| path_of(fs, name)).flatten() {
+        fs.misses.record(caller.thread, path);
+    }
+    match result {
         Ok(mut entry) => {
+            mkdir_race::find_losers(fs, entry.attributes.ino.0).await;
             entry.attributes = seen_by(fs, caller, None, entry.attributes).await;
             let asked = entry.as_of.unwrap_or(asked);
             let number = entry.attributes.ino.0;
@@ -98,7 +106,8 @@ pub(crate) fn has_lost_its_name(fs: &Filesystem, inode: u64) -> bool {
     fs.cache.inodes().get(inode).is_some_and(Inode::has_lost_its_name)
 }
 
-/// Attributes are not cached while processes see different lengths of the file.
+/// Attributes are not cached while processes see different lengths of the file, or a directory is
+/// [hidden](mkdir_race) from one.
 pub(crate) fn attributes_validity(
     fs: &Filesystem,
     view: &KernelView,
@@ -108,7 +117,7 @@ pub(crate) fn attributes_validity(
     let inode = view.inodes().get(number).filter(|_| view.may_keep_attributes(asked, number));
     let shared = inode.filter(|inode| !fs.files.has_own_length(number, inode.length()));
     shared
-        .filter(|_| !fs.tree.behavior().fresh)
+        .filter(|inode| !fs.tree.behavior().fresh && fs.misses.of(inode).is_empty())
         .map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
 }
 
@@ -119,6 +128,7 @@ pub(crate) async fn stat(
     inode: u64,
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
+    mkdir_race::check_stat(fs, caller.thread, inode).await?;
     match known_attributes(fs, caller, inode, handle).await {
         Some(known) => Ok((known, Duration::ZERO)),
         None => attributes(fs, caller, inode, handle).await,

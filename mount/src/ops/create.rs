@@ -116,6 +116,7 @@ pub(crate) async fn mkdir(
     let directory = directory_to_change(fs, caller, parent).await?;
     let new = NewFile::new(directory, name, mode & 0o7777 | libc::S_IFDIR, None)?;
     let entry = create_unopened(fs, caller, new).await?;
+    fs.misses.forget(caller.thread);
     let number = entry.attributes.ino.0;
     fs.recent.record(
         caller.thread,

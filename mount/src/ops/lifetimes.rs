@@ -55,7 +55,7 @@ pub(crate) async fn guard<T>(
     result
 }
 
-fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {
+pub(super) fn path_of(fs: &Filesystem, (parent, name): (u64, &OsStr)) -> Option<String> {
     let directory = fs.cache.inode(parent).ok()?;
     match naming::parse(name, directory.is_root()).ok()? {
         FileName::Znode(name) | FileName::AsDirectory(name) | FileName::Creation(name, _) => {

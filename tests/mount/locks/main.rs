@@ -9,6 +9,7 @@ mod kazoo;
 mod libraries;
 mod loss;
 mod mistakes;
+mod mkdir_race;
 mod processes;
 mod protected;
 mod waiting;

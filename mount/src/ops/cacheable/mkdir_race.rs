@@ -1,0 +1,69 @@
+//! Makes the `mkdir` of uutils before 0.12 fail when it loses a race.
+//!
+//! It calls stat(2), mkdir(2) and, after `EEXIST`, stat(2) again. If only the second one finds a
+//! directory, it exits with 0, and a lock has two holders. So a directory stays absent for a mkdir(1)
+//! that has missed it and has not created it. `GETATTR` fails and not `LOOKUP`, which would drop the
+//! dentry that the winner uses. The kernel must not cache the attributes while such a process runs.
+
+use std::num::NonZeroUsize;
+
+use fuser::Errno;
+use lru::LruCache;
+use parking_lot::Mutex;
+
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::caller::processes::inspect;
+use crate::caller::program::Program;
+use crate::failure::{Result, require};
+use crate::ops::Filesystem;
+
+const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
+
+/// The last path that each thread has failed to find or create.
+pub(crate) struct Misses(Mutex<LruCache<u32, String>>);
+
+impl Default for Misses {
+    fn default() -> Misses {
+        Misses(Mutex::new(LruCache::sparse(THREADS_MAX)))
+    }
+}
+
+impl Misses {
+    pub(crate) fn record(&self, thread: u32, path: String) {
+        self.0.lock().put(thread, path);
+    }
+
+    pub(crate) fn forget(&self, thread: u32) {
+        self.0.lock().pop(&thread);
+    }
+
+    /// Returns the threads that have missed an inode, if it is a directory.
+    pub(super) fn of(&self, inode: &Inode) -> Vec<u32> {
+        if !inode.shape.is_directory() {
+            return Vec::new();
+        }
+        let misses = self.0.lock();
+        misses.iter().filter(|(_, path)| **path == *inode.path).map(|(thread, _)| *thread).collect()
+    }
+}
+
+/// Returns the mkdir(1) processes that have lost the race for an inode, and forgets its other misses.
+pub(super) async fn find_losers(fs: &Filesystem, number: u64) -> Vec<u32> {
+    let missed = fs.cache.inodes().get(number).map(|inode| fs.misses.of(inode));
+    let mut losers = Vec::new();
+    for thread in missed.unwrap_or_default() {
+        match Caller::of_thread(thread).inspect(Caller::program).await {
+            Program::Mkdir => losers.push(thread),
+            _ => fs.misses.forget(thread),
+        }
+    }
+    losers
+}
+
+/// Fails the stat(2) of a loser. In `mkdir a a/b`, the kernel also asks to check permissions.
+pub(super) async fn check_stat(fs: &Filesystem, thread: u32, number: u64) -> Result<()> {
+    let is_hidden = find_losers(fs, number).await.contains(&thread)
+        && inspect(&fs.locks.processes, move |it| it.only_creates(thread)).await != Some(true);
+    require(!is_hidden, Errno::ENOENT)
+}
