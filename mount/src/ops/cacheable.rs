@@ -4,7 +4,7 @@
 pub(super) mod mkdir_race;
 
 use std::ffi::OsStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use fuser::{Errno, FileAttr};
 
@@ -13,10 +13,12 @@ use super::files::{self, Opened};
 use super::lifetimes::path_of;
 use super::lookup::{self, LookupReply, seen_by};
 use super::{Filesystem, create};
+use crate::cache::inode_table::retired;
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::Result;
+use crate::kernel::Forget;
 use crate::naming::has_suffix;
 
 /// Practically unlimited: 34 years.
@@ -129,10 +131,27 @@ pub(crate) async fn stat(
     handle: Option<u64>,
 ) -> Result<(FileAttr, Duration)> {
     mkdir_race::check_stat(fs, caller.thread, inode).await?;
-    match known_attributes(fs, caller, inode, handle).await {
-        Some(known) => Ok((known, Duration::ZERO)),
-        None => attributes(fs, caller, inode, handle).await,
+    let (attributes, validity) = match known_attributes(fs, caller, inode, handle).await {
+        Some(known) => (known, Duration::ZERO),
+        None => attributes(fs, caller, inode, handle).await?,
+    };
+    // With a handle, the kernel asks for itself.
+    Ok((if handle.is_none() { show_replacement(fs, attributes) } else { attributes }, validity))
+}
+
+/// Lets fstat(2) show that a remote rename has replaced a file: it has no link, and its times are a
+/// second later, since programs compare whole seconds.
+///
+/// An inode without links would lose its watches. But if the attributes are invalidated during the
+/// request, the kernel only passes the reply to the caller (`fuse_change_attributes`).
+fn show_replacement(fs: &Filesystem, old: FileAttr) -> FileAttr {
+    let number = old.ino.0;
+    if !retired::keeps_old_file(&fs.cache.inodes(), number) {
+        return old;
     }
+    fs.cache.forget(Forget::Attributes(number));
+    let later = |time: SystemTime| time.checked_add(Duration::from_secs(1)).unwrap_or(time);
+    FileAttr { nlink: 0, mtime: later(old.mtime), ctime: later(old.ctime), ..old }
 }
 
 /// `GETATTR`, if the caller's last lookup or open answers it. The kernel must not cache the reply.

@@ -36,7 +36,6 @@ accepted! {
     RemovedDescriptor | "guarantees.md" | "The data of a descriptor goes to its own file, or the write fails with ESTALE."
     RemovedContent | "files.md" | "Its file shows what was last read here"
     RemovedMode | "files.md" | "A removed file keeps its mode, owner and times"
-    ReplacedLink | "writing.md" | "The old file keeps a link count of 1"
     ReplacedNumber | "files.md" | "Mounts can then show different numbers."
     EarlyDescriptor | "writing.md" | "A descriptor that is opened in the instant after the `mv` can show that number even if the name does not."
     UnseenNumber | "files.md" | "or one on which no program has accessed the file or its new directory"

@@ -117,14 +117,9 @@ impl Case<'_> {
         };
         Some(match found {
             Ok(_) if was_missed && is_removed => Accepted::MissedReplacement,
-            Ok(_) if is_removed && differs_in(&["links"]) => Accepted::ReplacedLink,
             Ok(_) if is_changed_late && differs_in(&["mode", "owner"]) => Accepted::RemovedMode,
             Ok(_) if self.is_open && differs_in(&["size"]) => Accepted::OwnLength,
-            Ok(_)
-                if is_removed
-                    && reference.was_rewritten(starts[0])
-                    && differs_in(&["size", "links"]) =>
-            {
+            Ok(_) if is_removed && reference.was_rewritten(starts[0]) && differs_in(&["size"]) => {
                 Accepted::RemovedContent
             }
             Err(ESTALE | ENOENT) if was_missed => Accepted::MissedRename,

@@ -6,8 +6,8 @@
 //! | gets the data of `t` | yes | is retired, and shows the new file after its last close |
 //! | is deleted and created | either | is retired |
 //!
-//! A *retired* inode has lost its name and keeps the old file, like a removed one. But it keeps its
-//! link too, so the kernel does not end its watches, and they get the events of the new file.
+//! A *retired* inode has lost its name and keeps the old file, like a removed one. But the kernel
+//! still counts its link, so it does not end its watches, and they get the events of the new file.
 
 use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
@@ -131,6 +131,11 @@ pub(in crate::cache) fn take_name(table: &mut InodeTable, number: u64) {
 
 pub(crate) fn contains(table: &InodeTable, number: u64) -> bool {
     table.retired.contains(&number)
+}
+
+/// Returns whether an inode is retired and does not show the new file.
+pub(crate) fn keeps_old_file(table: &InodeTable, number: u64) -> bool {
+    contains(table, number) && table.get(number).is_some_and(|inode| !inode.is_live())
 }
 
 /// Returns the inodes at a path whose watches have not ended.

@@ -59,6 +59,7 @@ impl Replacements<'_> {
             if let Some(old) = old {
                 self.answers.removed.insert(inode.number.into(), old, self.answers.now);
             }
+            self.effects.forget_attributes(inode.number);
             self.effects.expire_name_of(&inode);
         }
     }

@@ -73,6 +73,19 @@ fn descriptors_keep_the_old_file(mounts: &mut TwoMounts) {
     }
 }
 
+fn fstat_shows_the_replacement(mounts: &mut TwoMounts) {
+    let TwoMounts { here, there, .. } = &*mounts;
+    for mode in [0o644, 0o755] {
+        let table = open_old(here, there);
+        let before = table.metadata().unwrap();
+        publish(there, "new", mode);
+        here.sh("sync -d .").ok();
+        let after = table.metadata().unwrap();
+        assert_eq!((before.nlink(), after.nlink()), (1, 0));
+        assert!(after.mtime() > before.mtime() && after.ctime() > before.ctime());
+    }
+}
+
 fn the_watch_of_an_open_file_hears_of_each_later_change(mounts: &mut TwoMounts) {
     let TwoMounts { here, there, server } = &*mounts;
     for (mode, remover) in [(644, there), (755, there), (644, here), (755, here)] {
@@ -116,6 +129,7 @@ fn descriptors_keep_the_old_data_of_a_directory(mounts: &mut TwoMounts) {
 with_renames![
     descriptors_keep_the_old_data_of_a_directory,
     descriptors_keep_the_old_file,
+    fstat_shows_the_replacement,
     the_watch_of_an_open_file_hears_of_each_later_change,
     a_file_with_another_mode_is_only_moved,
 ];
