@@ -7,6 +7,7 @@ use std::time::Duration;
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
+use super::view::aliases::limit_retired;
 use super::{Cache, Turn};
 use crate::cache::view::absence::Proof;
 use crate::failure::Result;
@@ -106,7 +107,9 @@ impl Reader {
             && let Ok(Some(directory)) = Box::pin(self.fetch(directory, None)).await
             && let Some(replacement) = suspect().filter(|it| it.zxid == directory.stat.pzxid)
         {
-            self.cache.lock().replacements().replace(znode, replacement);
+            let mut view = self.cache.lock();
+            view.replacements().replace(znode, replacement);
+            limit_retired(&mut view, znode);
         }
     }
 

@@ -54,6 +54,17 @@ pub(crate) fn relay(view: &mut KernelView, znode: &str, change: Relayed) {
     numbers.into_iter().for_each(|number| relay_to(view, number, change));
 }
 
+/// Ends the watches of a znode's replaced files, as a disk would, except for the oldest and the newest.
+/// A reloader that adds its watch again after each event keeps one more inode with each rename.
+pub(crate) fn limit_retired(view: &mut KernelView, znode: &str) {
+    const KEPT_AT_EACH_END: usize = 2;
+    let numbers = aliases(view, znode).map(|inode| inode.number);
+    let all: Vec<_> = numbers.filter(|it| retired::contains(&view.inodes, *it)).collect();
+    for number in all.into_iter().skip(KEPT_AT_EACH_END).rev().skip(KEPT_AT_EACH_END) {
+        relay_to(view, number, Relayed::Removal);
+    }
+}
+
 /// Queues a local rename, before the inodes follow it. Those that keep an old file cannot.
 pub(super) fn relay_rename(view: &mut KernelView, from: &str) {
     relay(view, from, Relayed::Move);

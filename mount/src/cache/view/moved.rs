@@ -12,6 +12,7 @@ use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
 use super::KernelView;
+use super::aliases::limit_retired;
 use super::aliases::{Relayed, relay_to};
 use crate::cache::inode_table::{InodeTable, Knowledge, retired};
 use crate::cache::{Dentry, Inode};
@@ -119,6 +120,7 @@ pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> b
                 let is_proven = view.announced().missed_of(&directory).is_none();
                 let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
                 view.replacements().replace(&directory, replacement);
+                limit_retired(view, &directory);
             }
             false
         }
@@ -181,6 +183,7 @@ pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
             let is_proven = view.moves.verdicts.contains_key(&rename.zxid)
                 && view.announced().missed_of(&rename.to).is_none();
             view.replacements().replace_target(&rename, is_proven);
+            limit_retired(view, &rename.to);
         }
         move_inodes(view, &rename);
         if view.changes().renames().next_back() != Some(&rename) {

@@ -106,6 +106,19 @@ fn the_watch_of_an_open_file_hears_of_each_later_change(mounts: &mut TwoMounts) 
     }
 }
 
+fn a_reloader_that_watches_each_new_file_keeps_few_watches(mounts: &mut TwoMounts) {
+    let TwoMounts { here, there, .. } = &*mounts;
+    drop(open_old(here, there));
+    let mut watches = Vec::new();
+    for round in 0..8 {
+        let _loaded = File::open(here.join("f")).unwrap();
+        watches.push(Inotifywait::of(&here.join("f")));
+        expect_event(&watches[round], "CLOSE_WRITE", there, "echo new > t; mv t f");
+    }
+    watches[2..6].iter().for_each(|ended| drop(ended.wait_for("DELETE_SELF .")));
+    expect_event(&watches[0], "CLOSE_WRITE", there, "echo newest > f");
+}
+
 fn a_file_with_another_mode_is_only_moved(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d; echo x | tee d/t d/f; chmod 755 d/t").ok();
     mounts.here.sh("sync -d .").ok();
@@ -130,6 +143,7 @@ with_renames![
     descriptors_keep_the_old_data_of_a_directory,
     descriptors_keep_the_old_file,
     fstat_shows_the_replacement,
+    a_reloader_that_watches_each_new_file_keeps_few_watches,
     the_watch_of_an_open_file_hears_of_each_later_change,
     a_file_with_another_mode_is_only_moved,
 ];
