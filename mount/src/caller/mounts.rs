@@ -112,6 +112,15 @@ fn entries_of(process: &Path) -> Vec<MountEntry> {
     parse(&String::from_utf8_lossy(&std::fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
+/// Returns whether a thread's namespace has a bind mount of a file with this name on a device.
+pub(crate) fn has_bind_mount(thread: u32, device: u64, name: &str) -> bool {
+    let table = super::read_proc(thread, "mountinfo").unwrap_or_default();
+    // The kernel appends this to the path of a dentry that it has dropped.
+    parse(&table.replace("//deleted ", " ")).iter().any(|entry| {
+        libc::makedev(entry.device.0, entry.device.1) == device && entry.root.ends_with(name)
+    })
+}
+
 /// Returns the device of a mount in the namespace of a process.
 pub(super) fn device_of(pid: u32, mount: u64) -> Option<u64> {
     let table = super::read_proc(pid, "mountinfo")?;

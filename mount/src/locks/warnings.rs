@@ -15,6 +15,8 @@ pub(crate) enum Topic {
     MisspelledSuffix,
     LockedDirectory,
     RenamedFile,
+    /// A bind mount of a file that has lost its name.
+    BoundFile,
 }
 
 impl Locks {

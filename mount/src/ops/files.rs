@@ -17,12 +17,14 @@ use super::{Filesystem, area};
 use crate::cache::recent::Act;
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
+use crate::caller::mounts::has_bind_mount;
 use crate::caller::processes::Opening;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::FileHandle;
 use crate::files::commit::{EXPIRIES_MAX, Occasion};
 use crate::files::open_file::{OpenFile, OpenMode, ReadStep, TooLarge, Value};
 use crate::files::policy::Trigger;
+use crate::locks::warnings::Topic;
 use crate::tree::stale::Read;
 use crate::tree::{Content, Znode};
 
@@ -241,6 +243,7 @@ pub(crate) async fn open_removed(
     require(!inode.is_live() && !inode.shape.is_directory(), Errno::ESTALE)?;
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
     let opener = if mode.write { process_of(fs, caller).await } else { caller.thread };
+    warn_of_bind_mount(fs, caller, &inode).await;
     let open = fs.files.of(number).iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
     let kept = view.last_content(&inode);
@@ -254,6 +257,19 @@ pub(crate) async fn open_removed(
         OpenFile::new(mode, opener, Some(Value { data, version: inode.znode.stat.version }));
     file.detach(None);
     Ok(add(fs, &inode, file))
+}
+
+async fn warn_of_bind_mount(fs: &Filesystem, caller: Caller, Inode { name, path, .. }: &Inode) {
+    let Some(&device) = fs.locks.device.get() else { return };
+    let name = name.clone();
+    if caller.inspect(move |it| has_bind_mount(it.thread, device, &name)).await
+        && fs.locks.is_due(Topic::BoundFile, path)
+    {
+        tracing::warn!(
+            %path,
+            "a bind mount shows a file that was replaced or removed (bind its directory instead)"
+        );
+    }
 }
 
 pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened {

@@ -260,6 +260,23 @@ fn a_bind_mount_shows_the_new_file_after_the_last_close_of_the_old_one() {
 }
 
 #[test]
+fn a_bind_mount_that_stays_with_the_old_file_is_logged() {
+    if !Feature::Root.is_available() {
+        return;
+    }
+    let server = Znoded::start();
+    let TwoMounts { mut here, there, .. } = TwoMounts::on(&server);
+    here.sh("echo old > f").ok();
+    let bound = tempfile::NamedTempFile::new().unwrap();
+    let script =
+        "mount --bind f $0; echo new > $1/t; chmod 600 $1/t; mv $1/t $1/f; sync -d .; cat f $0";
+    let script =
+        format!("unshare -m sh -ec '{script}' {} {}", bound.path().display(), there.display());
+    assert_eq!(here.sh(&script).ok(), "new\nold\n");
+    here.process().wait_for_log("bind its directory instead");
+}
+
+#[test]
 fn a_reader_keeps_its_file_on_zookeeper() {
     let server = DebianZooKeeper::start();
     let TwoMounts { here, there, .. } = &TwoMounts::on(&server);
