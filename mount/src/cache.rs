@@ -9,6 +9,7 @@ pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;
 mod mirror;
+pub(crate) mod page_cache;
 pub(crate) mod prefetch;
 pub(crate) mod reader;
 pub(crate) mod recent;
@@ -45,6 +46,7 @@ pub(crate) struct Cache {
     view: Mutex<KernelView>,
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
+    pub paged: page_cache::PagedFiles,
     task_ready: Notify,
     sweep_due: Notify,
     file_removed: Notify,
@@ -109,6 +111,7 @@ impl Cache {
             view,
             clock,
             kernel: OnceLock::new(),
+            paged: Default::default(),
             task_ready: Notify::new(),
             sweep_due: Notify::new(),
             file_removed: Notify::new(),
@@ -179,6 +182,11 @@ impl Cache {
 
     /// Makes the kernel drop cached data. Returns false if it cannot, or has forgotten the inode.
     pub(crate) fn forget(&self, what: Forget) -> bool {
+        if let Forget::Attributes(inode) = what
+            && self.paged.get(inode).is_some_and(|file| file.state.lock().is_resizing)
+        {
+            return true;
+        }
         self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
     }
 

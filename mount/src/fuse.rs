@@ -12,6 +12,7 @@ mod early;
 mod gate;
 pub(crate) mod interruption;
 mod notify;
+mod page_leases;
 mod patience;
 pub(crate) mod problems;
 pub(crate) mod replay;

@@ -156,6 +156,7 @@ impl Filesystem {
         self.cache.lock().forget(inode, lookups, self.tree.is_connected());
         if self.cache.inodes().get(inode).is_none() {
             self.repetitions.forget(inode);
+            self.cache.paged.forget(inode);
         }
     }
 }

@@ -237,13 +237,15 @@ impl fuser::Filesystem for Adapter {
         offset: u64,
         size: u32,
         _: OpenFlags,
-        _: Option<LockOwner>,
+        owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        // Only direct reads name their process's lock owner.
+        let is_paged = owner.is_none();
         self.start(
             request,
             inode,
-            Call::Read { handle: handle.0, offset, length: size as usize },
+            Call::Read { handle: handle.0, offset, length: size as usize, is_paged },
             Reply::Data(reply),
         );
     }

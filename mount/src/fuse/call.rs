@@ -36,7 +36,7 @@ pub(crate) enum Call {
     Rmdir(OsString),
     Rename { name: OsString, new_parent: u64, new_name: OsString, kind: RenameKind },
     Open(i32),
-    Read { handle: u64, offset: u64, length: usize },
+    Read { handle: u64, offset: u64, length: usize, is_paged: bool },
     Write { handle: u64, offset: u64, data: Vec<u8>, append: bool },
     Allocate,
     Flush(LockKey, u64),

@@ -11,9 +11,9 @@ use super::call::{Answer, Call, Space};
 use super::gate::Gate;
 use super::interruption::{ProcSignals, Signals};
 use super::patience::{PendingCall, Waiters};
-use super::replay;
 use super::reply::Reply;
 use super::status::{self, Status};
+use super::{page_leases, replay};
 use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;
 use crate::caller::{Caller, warn_invisible};
@@ -136,26 +136,30 @@ impl Router {
         if is_status && !is_replay {
             fs.cache.lock().status_looked_up();
         }
-        match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
-            Some(answer) => Ok(answer?),
-            None if is_status => match self.status.answer(fs, inode, call)? {
-                // In a shared mount the kernel checks whether the helper may open the file.
-                Answer::Attributes((mut attributes, kept)) if is_replay => {
-                    attributes.perm |= 0o222;
-                    Ok(Answer::Attributes((attributes, kept)))
+        let mut answer =
+            match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
+                Some(answer) => Ok(answer?),
+                None if is_status => match self.status.answer(fs, inode, call)? {
+                    // In a shared mount the kernel checks whether the helper may open the file.
+                    Answer::Attributes((mut attributes, kept)) if is_replay => {
+                        attributes.perm |= 0o222;
+                        Ok(Answer::Attributes((attributes, kept)))
+                    }
+                    answer => Ok(answer),
+                },
+                None if lifetimes::is_stand_in(fs, inode) => Err(Errno::ENOENT.into()),
+                None => {
+                    self.status.count_request();
+                    // Other requests may come from the kernel itself.
+                    if caller.thread == 0 && matches!(call, Call::Lookup(_) | Call::Open(_)) {
+                        warn_invisible();
+                    }
+                    page_leases::before_call(fs, inode, call);
+                    answer_program(fs, caller, inode, call).await
                 }
-                answer => Ok(answer),
-            },
-            None if lifetimes::is_stand_in(fs, inode) => Err(Errno::ENOENT.into()),
-            None => {
-                self.status.count_request();
-                // Other requests may come from the kernel itself.
-                if caller.thread == 0 && matches!(call, Call::Lookup(_) | Call::Open(_)) {
-                    warn_invisible();
-                }
-                answer_program(fs, caller, inode, call).await
-            }
-        }
+            }?;
+        page_leases::before_reply(fs, caller, (inode, call), &mut answer).await;
+        Ok(answer)
     }
 }
 
@@ -293,7 +297,13 @@ async fn answer_from_tree(
                 .map(done)
         }
         Call::Open(flags) => arrival.open(inode, *flags).await.map(Answer::Opened),
-        Call::Read { handle, offset, length } => {
+        Call::Read { handle, offset, length, is_paged: true } => {
+            let reader = (*handle, &*file(handle)?);
+            Box::pin(page_leases::read(fs, caller, reader, (*offset, *length)))
+                .await
+                .map(Answer::Data)
+        }
+        Call::Read { handle, offset, length, is_paged: false } => {
             let file = file(handle)?;
             files::unread::renew(fs, caller, &file).await;
             files::read(fs, &file, *offset, *length).await.map(Answer::Data)

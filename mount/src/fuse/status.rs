@@ -119,7 +119,7 @@ impl Status {
                 let handle = self.open.insert(inode, self.text(fs, inode).into());
                 Answer::Opened(Opened { handle, is_stream: false, needs_flush: false })
             }
-            Call::Read { handle, offset, length } => Answer::Data(slice(
+            Call::Read { handle, offset, length, .. } => Answer::Data(slice(
                 &*self.open.get(*handle).ok_or(Errno::EBADF)?,
                 *offset as usize,
                 *length,

@@ -138,7 +138,7 @@ impl CacheableRequests {
     pub async fn opendir(&self, caller: Caller, inode: u64) -> Result<(u64, ListingValidity)>
         { expect!(OpenedDirectory, self.call(caller, inode, Call::OpenDirectory).await) }
     pub async fn read(&self, caller: Caller, handle: u64, offset: u64, length: usize) -> Result<Bytes>
-        { expect!(Data, self.call(caller, inode_of(&self.filesystem, handle), Call::Read { handle, offset, length }).await) }
+        { expect!(Data, self.call(caller, inode_of(&self.filesystem, handle), Call::Read { handle, offset, length, is_paged: false }).await) }
     pub async fn flush(&self, caller: Caller, handle: u64, owner: u64) -> Result<()> {
         let inode = inode_of(&self.filesystem, handle);
         self.call(caller, inode, Call::Flush(LockKey { inode, owner }, handle)).await.map(drop)

@@ -149,7 +149,8 @@ fn show_replacement(fs: &Filesystem, old: FileAttr) -> FileAttr {
     if !retired::keeps_old_file(&fs.cache.inodes(), number) {
         return old;
     }
-    fs.cache.forget(Forget::Attributes(number));
+    // `Cache::forget` may omit it. The kernel has the inode, so it does not fail.
+    let _ = fs.cache.kernel().map(|kernel| kernel.forget(Forget::Attributes(number)));
     let later = |time: SystemTime| time.checked_add(Duration::from_secs(1)).unwrap_or(time);
     FileAttr { nlink: 0, mtime: later(old.mtime), ctime: later(old.ctime), ..old }
 }

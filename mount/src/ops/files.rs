@@ -159,6 +159,8 @@ async fn try_open(
     fs.access.check(caller, &inode, want::to_open(flags)).await?;
     if let Some(Value { data, .. }) = content.as_ref().filter(|_| mode.read)
         && data.len() > inode.shortest
+        // Otherwise that must wait for the leases of other readers.
+        && fs.cache.paged.get(number).is_none()
     {
         extend_for_reader(fs, caller, number, data).await;
     }
@@ -198,7 +200,7 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
 }
 
 /// Gives the kernel the length of a reader's value, unless a writer's mappings depend on another.
-async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) {
+pub(crate) async fn extend_for_reader(fs: &Filesystem, caller: Caller, number: u64, value: &[u8]) {
     let length = value.len();
     let future = fs.files.future_length(number, length);
     if future == length || fs.files.length_seen_by(caller, None, number, length).await == length {

@@ -743,7 +743,8 @@ async fn status_files_describe_the_session() {
         panic!()
     };
     let Ok(Answer::Data(text)) =
-        call(ino.0, Call::Read { handle: opened.handle, offset: 0, length: 99 }).await
+        call(ino.0, Call::Read { handle: opened.handle, offset: 0, length: 99, is_paged: false })
+            .await
     else {
         panic!()
     };

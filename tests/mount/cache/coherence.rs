@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use znodefs_tests::{World, on_every_backend, wait_until};
+use znodefs_tests::{Background, Server, World, Znoded, on_every_backend, wait_until};
 
 use crate::LIMIT;
 
@@ -175,4 +175,29 @@ while os.sendfile(1, file, None, 1 << 20): pass'";
         wait_until("the value has arrived", LIMIT, || length() == expected.len());
         assert_eq!(world.sh(send).ok(), expected);
     }
+}
+
+#[test]
+fn sendfile_and_splice_get_whole_values_of_a_file_that_is_rewritten() {
+    let server = Znoded::start();
+    let [here, there] = [(); 2].map(|()| server.mount(&[]));
+    let rewrite = "while :; do for n in 1 300 5000 20 4096 12000; do
+        printf %-${n}s $n > f; done; echo written; done";
+    let writer = Background::start(&there, rewrite);
+    writer.wait_for("written");
+    // The pipe keeps its pages beyond the close.
+    let script = "
+import os, concurrent.futures
+def read(turn):
+    file, (output, pipe) = os.open('f', os.O_RDONLY), os.pipe()
+    while os.splice(file, pipe, 1 << 16) if turn % 2 else os.sendfile(pipe, file, None, 1 << 16): pass
+    os.close(file); os.close(pipe); os.stat('f')
+    with open(output, 'rb') as output: return output.read()
+read(0)
+whole = {str(n).ljust(n).encode() for n in (1, 300, 5000, 20, 4096, 12000)}
+seen = set()
+while len(seen) < len(whole):
+    seen |= set(concurrent.futures.ThreadPoolExecutor(3).map(read, range(300)))
+print([(value[:6], len(value)) for value in seen - whole])";
+    assert_eq!(here.shell().variable("SCRIPT", script).sh("python3 -c \"$SCRIPT\"").ok(), "[]\n");
 }

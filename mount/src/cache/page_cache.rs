@@ -1,0 +1,104 @@
+//! Which value the kernel's page cache has for a file. No I/O; time is an input.
+//!
+//! On many kernels since 6.5, sendfile(2) and splice(2) use the page cache and `i_size` in spite of
+//! direct I/O. An inode has one of each, while its open files can have different values. So once a
+//! file was read that way, each new reader takes a *lease*: until it closes the file or reads
+//! directly, for at most [`LEASE`], the kernel gets no other value or length for that inode.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// How long a reader can hold up others.
+pub(crate) const LEASE: Duration = Duration::from_secs(1);
+
+/// The inodes that were read through the page cache.
+#[derive(Default)]
+pub(crate) struct PagedFiles(Mutex<HashMap<u64, Arc<PagedFile>>>);
+
+impl PagedFiles {
+    pub(crate) fn get(&self, inode: u64) -> Option<Arc<PagedFile>> {
+        self.0.lock().get(&inode).cloned()
+    }
+
+    pub(crate) fn add(&self, inode: u64) -> Arc<PagedFile> {
+        self.0.lock().entry(inode).or_default().clone()
+    }
+
+    pub(crate) fn forget(&self, inode: u64) {
+        self.0.lock().remove(&inode);
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct PagedFile {
+    pub state: Mutex<Pages>,
+    /// Held while a request waits for the leases, so that later readers do not pass it.
+    pub queue: tokio::sync::Mutex<()>,
+    pub lease_ended: Notify,
+}
+
+impl PagedFile {
+    pub(crate) fn end_leases(&self, has_ended: impl Fn(&Lease) -> bool) {
+        self.state.lock().end_leases(has_ended);
+        self.lease_ended.notify_one();
+    }
+}
+
+pub(crate) struct Lease {
+    pub handle: u64,
+    pub thread: u32,
+    pub since: Duration,
+}
+
+#[derive(Default)]
+pub(crate) struct Pages {
+    /// The value of all leases. It is kept only as long as they are.
+    value: Bytes,
+    leases: Vec<Lease>,
+    /// `i_size`, if it is known.
+    pub kernel_length: Option<usize>,
+    /// The length of the value of which the kernel may have pages; 0 without any.
+    pub cached_length: usize,
+    /// Whether `i_size` may be too large for the leases. A short read then corrects it, unless the
+    /// attributes are invalidated meanwhile. So they are not cached, and need no invalidation.
+    pub is_resizing: bool,
+}
+
+impl Pages {
+    fn end_leases(&mut self, has_ended: impl Fn(&Lease) -> bool) {
+        self.leases.retain(|lease| !has_ended(lease));
+        if self.leases.is_empty() {
+            (self.value, self.is_resizing) = (Bytes::new(), false);
+        }
+    }
+
+    /// Returns the leased value, and the end of its last lease.
+    pub(crate) fn leased(&mut self, now: Duration) -> Option<(&Bytes, Duration)> {
+        self.end_leases(|lease| now >= lease.since + LEASE);
+        Some((&self.value, self.leases.last()?.since + LEASE))
+    }
+
+    /// Adds a lease. Those of another value end.
+    pub(crate) fn lease(&mut self, value: &Bytes, lease: Lease) {
+        if self.value != value {
+            self.end_leases(|_| true);
+            self.value = value.clone();
+        }
+        self.leases.push(lease);
+        self.length_sent(value.len());
+    }
+
+    pub(crate) fn needs_resizing(&self) -> bool {
+        self.kernel_length.is_none() && !self.is_resizing
+    }
+
+    /// Records a length that the kernel may take for `i_size`.
+    pub(crate) fn length_sent(&mut self, length: usize) {
+        self.kernel_length.take_if(|known| *known != length);
+    }
+}

@@ -1,0 +1,213 @@
+//! Applies the [leases of the page cache](crate::cache::page_cache) to requests and their answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::FileAttr;
+use znodefs::client::Operations;
+
+use super::call::{Answer, Call};
+use crate::cache::page_cache::{LEASE, Lease, PagedFile, Pages};
+use crate::caller::Caller;
+use crate::failure::Result;
+use crate::files::FileHandle;
+use crate::files::open_file::{OpenMode, slice};
+use crate::kernel::Forget;
+use crate::locks::queues::LockRequest;
+use crate::ops::cacheable::{LookupOutcome, Validity};
+use crate::ops::{Filesystem, files};
+
+/// An extension sets `i_size` at once, but then waits for the page that a pending `READ` has locked.
+const EXTENSION_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Ends the leases that a program's call shows to be unused, or makes impossible.
+pub(super) fn before_call(fs: &Filesystem, inode: u64, call: &Call) {
+    let Some(file) = fs.cache.paged.get(inode) else { return };
+    let resizes = match call {
+        Call::Read { handle, is_paged: false, .. }
+        | Call::Release(handle)
+        | Call::Fsync(handle)
+        | Call::Lock { request: LockRequest { handle, .. }, .. } => {
+            return file.end_leases(|lease| lease.handle == *handle);
+        }
+        Call::Write { .. } => true,
+        Call::SetAttributes(_, change) => change.size.is_some(),
+        Call::Open(flags) => OpenMode::of(*flags).truncate,
+        _ => false,
+    };
+    if resizes {
+        *file.state.lock() = Pages::default();
+        file.lease_ended.notify_one();
+    }
+}
+
+/// Holds an answer back while it would disturb a lease, and gives a new reader its own.
+pub(super) async fn before_reply(
+    fs: &Filesystem,
+    caller: Caller,
+    (inode, call): (u64, &Call),
+    answer: &mut Answer,
+) {
+    let inode = match answer {
+        Answer::Entry(LookupOutcome::Found(entry, _)) => entry.attributes.ino.0,
+        Answer::Attributes(_) | Answer::Opened(_) => inode,
+        _ => return,
+    };
+    if let Some(file) = fs.cache.paged.get(inode) {
+        Box::pin(PagedCall { fs, caller, inode, file }.before_reply(call, answer)).await;
+    }
+}
+
+/// A `READ` that fills the page cache.
+pub(super) async fn read(
+    fs: &Filesystem,
+    caller: Caller,
+    (handle, reader): (u64, &FileHandle),
+    (offset, length): (u64, usize),
+) -> Result<Bytes> {
+    reader.check_lock(fs.tree.session_id())?;
+    let call =
+        PagedCall { fs, caller, inode: reader.inode, file: fs.cache.paged.add(reader.inode) };
+    if call.leased().is_none() {
+        files::unread::renew(fs, caller, reader).await;
+        if let Some(value) = call.value_to_lease(reader).filter(|_| call.leased().is_none()) {
+            call.lease(handle, &value);
+            if value.len() > fs.cache.inode(reader.inode)?.shortest {
+                tokio::select! {
+                    biased;
+                    () = fs.cache.extend(reader.inode, &value) => {}
+                    () = fs.tree.sleep(EXTENSION_TIMEOUT) => {}
+                }
+            }
+        }
+    }
+    let Some((value, _)) = call.leased().filter(|_| !reader.state().mode().write) else {
+        call.file.state.lock().kernel_length = None;
+        return files::read(fs, reader, offset, length).await;
+    };
+    let part = slice(&value, offset as usize, length);
+    if offset as usize + part.len() >= value.len() {
+        reader.state().skipped_to_end();
+    }
+    let mut pages = call.file.state.lock();
+    pages.cached_length = value.len();
+    if pages.is_resizing && part.len() < length {
+        pages.kernel_length = Some(value.len());
+    }
+    Ok(part)
+}
+
+/// A call about a file that is read through the page cache.
+struct PagedCall<'a> {
+    fs: &'a Filesystem,
+    caller: Caller,
+    inode: u64,
+    file: Arc<PagedFile>,
+}
+
+impl PagedCall<'_> {
+    fn leased(&self) -> Option<(Bytes, Duration)> {
+        self.file.state.lock().leased(self.fs.tree.now()).map(|(value, end)| (value.clone(), end))
+    }
+
+    /// Returns the value of a reader that has not begun, unless a local writer determines `i_size`.
+    fn value_to_lease(&self, reader: &FileHandle) -> Option<Bytes> {
+        let is_written = self.fs.files.of(self.inode).iter().any(|it| it.has_uncommitted());
+        let state = reader.state();
+        let value = state.unread_value().filter(|_| !is_written && !state.mode().write)?;
+        Some(value.data.clone())
+    }
+
+    fn lease(&self, handle: u64, value: &Bytes) {
+        let lease = Lease { handle, thread: self.caller.thread, since: self.fs.tree.now() };
+        self.file.state.lock().lease(value, lease);
+    }
+
+    /// Waits until no lease has a value that conflicts. New readers wait until the result is dropped.
+    async fn wait(&self, conflicts: impl Fn(&Bytes) -> bool) -> tokio::sync::MutexGuard<'_, ()> {
+        let conflict = || self.leased().filter(|(value, _)| conflicts(value));
+        let (tree, thread) = (&self.fs.tree, self.caller.thread);
+        let deadline = tree.now() + LEASE;
+        // A thread cannot wait for itself.
+        self.file.end_leases(|lease| lease.thread == thread && thread != 0);
+        let turn = self.file.queue.lock().await;
+        while let Some((_, end)) = conflict() {
+            tokio::select! {
+                biased;
+                () = self.file.lease_ended.notified() => {}
+                () = tree.sleep(end.min(deadline).saturating_sub(tree.now())) => {
+                    self.file.end_leases(|_| true);
+                }
+            }
+        }
+        turn
+    }
+
+    async fn before_reply(self, call: &Call, answer: &mut Answer) {
+        match answer {
+            Answer::Opened(opened) => self.open(opened.handle).await,
+            Answer::Entry(LookupOutcome::Found(entry, validity)) => {
+                let may_cache = self.show_length(call, &entry.attributes).await;
+                *validity = if may_cache { *validity } else { Validity::default() };
+            }
+            Answer::Attributes((attributes, validity)) => {
+                let may_cache = self.show_length(call, attributes).await;
+                *validity = if may_cache { *validity } else { Duration::ZERO };
+            }
+            _ => {}
+        }
+    }
+
+    async fn open(&self, handle: u64) {
+        let PagedCall { fs, caller, inode, .. } = *self;
+        let Some(reader) = fs.files.get(handle) else {
+            // The open of the replay helper drops the old pages, which no lease may fill again.
+            return drop(self.wait(|_| true).await);
+        };
+        let Some(value) = self.value_to_lease(&reader) else {
+            let value = reader.state().unread_value().cloned();
+            if let Some(value) = value {
+                let _turn = self.wait(|leased| *leased != value.data).await;
+                self.file.state.lock().length_sent(value.data.len());
+                files::extend_for_reader(fs, caller, inode, &value.data).await;
+            }
+            return;
+        };
+        let _turn = self.wait(|leased| *leased != value).await;
+        self.lease(handle, &value);
+        if self.file.state.lock().needs_resizing() {
+            self.drop_pages().await;
+            self.file.state.lock().is_resizing = true;
+            fs.cache.extend(inode, &value).await;
+        }
+    }
+
+    /// A new length changes the last page, even if a pipe still has it, so it must leave the cache
+    /// first. That also voids the attributes in replies which the kernel has not applied yet.
+    async fn drop_pages(&self) {
+        self.file.state.lock().cached_length = 0;
+        let (cache, pages) = (self.fs.cache.clone(), Forget::Listing(self.inode));
+        // It waits for pending reads, and fails only when the runtime ends.
+        let _ = tokio::task::spawn_blocking(move || cache.forget(pages)).await;
+    }
+
+    /// Prepares the kernel for attributes. Returns whether it may still cache them.
+    async fn show_length(&self, call: &Call, attributes: &FileAttr) -> bool {
+        let length = attributes.size as usize;
+        let conflicts = |leased: &Bytes| leased.len() != length;
+        // The kernel needs the replies to its own requests, which have a handle.
+        let cuts_pages = || {
+            matches!(call, Call::Lookup(_) | Call::GetAttributes(None))
+                && self.file.state.lock().cached_length > length
+        };
+        let must_wait = self.leased().map_or_else(cuts_pages, |(leased, _)| conflicts(&leased));
+        let _turn = if must_wait { Some(self.wait(|_| true).await) } else { None };
+        if must_wait && cuts_pages() {
+            self.drop_pages().await;
+        }
+        let mut pages = self.file.state.lock();
+        pages.length_sent(length);
+        !must_wait && !pages.is_resizing
+    }
+}
