@@ -23,7 +23,8 @@ pub(super) use renames::{adapt_lifetime, may_move_directory, note_renamed};
 
 /// The remedy for a directory that was not meant as a lock.
 pub(super) const NESTING: &str = "mkdir in a lock area takes a lock: for an area inside an area, \
-                                  remove the lock and run 'znode locks --create-area PATH'";
+                                  remove the lock and run 'mkdir -p' or \
+                                  'znode locks --create-area PATH'";
 
 /// Whose session keeps a znode alive.
 #[derive(Clone, Copy, PartialEq, Eq)]

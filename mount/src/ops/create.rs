@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::metadata::is_lock_area;
+use znodefs::metadata::{as_lock_area, is_lock_area};
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, Stat, path};
 
@@ -43,6 +43,8 @@ struct NewFile<'a> {
     is_written: bool,
     /// Whether `suffix` comes from a lock area.
     is_area_lock: bool,
+    /// Whether it becomes a lock area, like its directory.
+    is_area: bool,
     /// The directory, as the condition of the creation.
     parent: Target,
 }
@@ -74,6 +76,7 @@ impl NewFile<'_> {
             exclusive: true,
             is_written: false,
             is_area_lock: false,
+            is_area: false,
             parent,
         })
     }
@@ -82,9 +85,13 @@ impl NewFile<'_> {
         self.mode & libc::S_IFMT == libc::S_IFDIR
     }
 
-    /// Makes an exclusive creation without a suffix a lock if its directory is a lock area.
-    fn follow(&mut self, directory: &Znode) {
-        self.is_area_lock = is_lock_area(&directory.acl);
+    /// Makes an exclusive creation without a suffix a lock if its directory is a lock area, unless the
+    /// program excludes no other process.
+    async fn follow(&mut self, caller: Caller, directory: &Znode) {
+        let is_in_area = is_lock_area(&directory.acl);
+        self.is_area_lock =
+            is_in_area && caller.inspect(Caller::program).await != Program::Idempotent;
+        self.is_area = is_in_area && !self.is_area_lock && self.is_directory();
         self.suffix.ephemeral = self.is_area_lock;
         self.suffix.container = self.is_area_lock && self.is_directory();
     }
@@ -296,13 +303,13 @@ async fn create_in_place(
         let reported = fs.cache.reported_state(&new.directory.path);
         let known = reported.filter(|it| new.directory.is(&it.stat));
         let known = known.unwrap_or_else(|| new.directory.znode.clone());
-        new.follow(&known);
+        new.follow(caller, &known).await;
         new.parent = Target::with_acl(&new.directory.path, &known.stat);
         if let Some(created) = create_znode(fs, caller, new).await.unless(ErrorCode::BadVersion)? {
             return Ok(created);
         }
         let present = Box::pin(refresh(fs, &new.directory)).await?;
-        new.follow(&present.znode);
+        new.follow(caller, &present.znode).await;
         (new.parent, new.directory) = (present.target(), present);
     }
     create_znode(fs, caller, new).await
@@ -336,6 +343,7 @@ async fn create_znode(
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
     let mode = kind.create_mode();
     let ttl_ms = kind.time_to_live_ms();
+    let acl = if new.is_area { as_lock_area(&acl, &Stat::default()) } else { acl };
     let mut request = CreateRequest::new(&requested, data.clone(), acl, mode, ttl_ms);
     let asked = fs.cache.moment();
     let _arrival = fs.cache.begin_arrival();

@@ -1,5 +1,7 @@
 //! Lock areas: who may change a lock, and what ends it.
 
+mod ordinary;
+
 use std::time::Duration;
 
 use znodefs_tests::server::last_zxid;
