@@ -172,7 +172,7 @@ impl Locks {
         if is_holder {
             return self.registry().end(id);
         }
-        self.registry().lose_znode(id);
+        self.registry().removed_by_other(id);
         self.review(vec![id]);
         None
     }

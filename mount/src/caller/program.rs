@@ -6,6 +6,7 @@ use super::{Caller, read_proc};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Program {
     Tar,
+    Ln,
     /// mkdir(1) without `-p`: it must fail if the name exists.
     Mkdir,
     /// `mkdir -p` or install(1): it succeeds if the name exists, and so excludes no other process.
@@ -15,18 +16,25 @@ pub(crate) enum Program {
     Other,
 }
 
+/// Returns whether a program takes the name of its tool as the first argument.
+fn is_multi_call(name: &str) -> bool {
+    matches!(name, "busybox" | "coreutils" | "toybox")
+}
+
 impl Program {
     /// `arguments` returns the command line, which is read only if the name is not enough.
-    fn of(name: &str, arguments: impl FnOnce() -> Vec<String>) -> Program {
+    fn of(name: &str, arguments: &dyn Fn() -> Vec<String>) -> Program {
         // Systems with two sets of tools give one of them a prefix.
         let plain = ["gnu", "uu-", "uu_", "g"].iter().find_map(|prefix| name.strip_prefix(prefix));
         match plain.unwrap_or(name) {
             "tar" => Program::Tar,
+            "ln" => Program::Ln,
             "install" => Program::Idempotent,
             "mkdir" => Program::of_mkdir(&arguments()),
-            "busybox" | "coreutils" | "toybox" => match &arguments()[..] {
-                [_, tool, rest @ ..] if tool == "mkdir" => Program::of_mkdir(rest),
-                [_, tool, ..] if tool == "install" => Program::Idempotent,
+            _ if is_multi_call(name) => match &arguments()[..] {
+                [_, command @ ..] if command.first().is_some_and(|tool| !is_multi_call(tool)) => {
+                    Program::of(&command[0], &|| command.to_vec())
+                }
                 _ => Program::Other,
             },
             _ => Program::Other,
@@ -50,7 +58,19 @@ impl Program {
 
 impl Caller {
     pub(crate) fn program(self) -> Program {
-        Program::of(&self.command(), || self.arguments())
+        Program::of(&self.command(), &|| self.arguments())
+    }
+
+    /// A script gives its process its own name, but the command line begins with the interpreter.
+    pub(crate) fn is_shell(self) -> bool {
+        const SHELLS: [&str; 9] =
+            ["sh", "ash", "bash", "dash", "fish", "ksh", "ksh93", "mksh", "zsh"];
+        let arguments = self.arguments();
+        let mut names = arguments.iter().filter_map(|path| path.rsplit('/').next());
+        // A login shell begins with a dash.
+        names
+            .find(|it| !is_multi_call(it))
+            .is_some_and(|it| SHELLS.contains(&it.trim_start_matches('-')))
     }
 
     /// Returns the command line, with the name of the program.
@@ -82,7 +102,7 @@ mod tests {
             ("busybox", Other),
         ] {
             let words: Vec<_> = line.split(' ').map(String::from).collect();
-            assert_eq!(Program::of(&words[0], || words.clone()), expected, "{line}");
+            assert_eq!(Program::of(&words[0], &|| words.clone()), expected, "{line}");
         }
     }
 }

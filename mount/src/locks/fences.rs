@@ -90,17 +90,37 @@ impl Locks {
         self.held_by(thread, |_| related).await.iter().map(|fence| fence.id).collect()
     }
 
+    /// Like [`Locks::held_by`] for fenced locks. One whose taker has ended is no longer among them.
+    async fn fenced_for(&self, thread: u32, counts: impl Fn(&Lock) -> bool) -> Vec<Arc<Fence>> {
+        let select = |registry: &Registry| ids(registry.fenced().filter(|lock| counts(lock)));
+        // Another call may unfence a lock meanwhile, so this comes first.
+        let mut takers = self.registry().takers();
+        let mut fences = self.held_by(thread, select).await;
+        takers.retain(|(id, taker)| {
+            fences.iter().any(|it| it.id == *id)
+                || !self.processes.is_thread_of(taker.pid, taker.pid)
+        });
+        if !takers.is_empty() {
+            let ended = inspect(&self.processes, move |processes| {
+                takers.retain(|(_, taker)| !processes.runs(*taker));
+                takers
+            });
+            for (id, _) in ended.await {
+                self.registry().taker_ended(id);
+                fences.retain(|fence| fence.id != id);
+            }
+        }
+        fences
+    }
+
     /// Returns the fences of the locks under which a thread writes.
     pub(crate) async fn fences_of(&self, thread: u32) -> Vec<Arc<Fence>> {
-        let counts = |lock: &&Lock| self.is_fencing || !lock.is_lost();
-        self.held_by(thread, |registry| ids(registry.fenced().filter(counts))).await
+        self.fenced_for(thread, |lock| self.is_fencing || !lock.is_lost()).await
     }
 
     /// Returns the fences of the locks that a thread has lost.
     pub(crate) async fn lost_by(&self, thread: u32) -> Vec<Arc<Fence>> {
-        let is_lost = |lock: &&Lock| self.is_fencing && lock.is_lost();
-        let mut lost =
-            self.held_by(thread, |registry| ids(registry.fenced().filter(is_lost))).await;
+        let mut lost = self.fenced_for(thread, |lock| self.is_fencing && lock.is_lost()).await;
         lost.retain(|fence| self.has_lost(fence));
         lost
     }

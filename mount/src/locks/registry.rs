@@ -141,6 +141,9 @@ pub(crate) struct Registry {
     by_path: BTreeSet<(String, LockId)>,
     /// The locks whose holders must not write after a loss.
     fenced: BTreeSet<LockId>,
+    /// The fenced locks that have no PID, each with the process whose end lifts the fence.
+    #[serde(skip)]
+    takers: BTreeMap<LockId, ProcessId>,
     /// Dropping one of these stops the task that waits for the process of its lock.
     #[serde(skip)]
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
@@ -214,8 +217,50 @@ impl Registry {
         let LockKind::Znode(znode) = &mut lock.kind else { return };
         (znode.process, lock.holder, lock.since) = (Some(process), holder, now);
         self.generation += 1;
+        self.takers.remove(&id);
         self.fenced.insert(id);
         self.save(id);
+    }
+
+    /// Leaves the lock of a znode to the session, and fences it while a process runs.
+    pub(crate) fn fence_taker(&mut self, id: LockId, taker: ProcessId) {
+        let Some(Lock { kind: LockKind::Znode(znode), .. }) = self.get_mut(id) else { return };
+        znode.process = None;
+        self.tasks.remove(&id);
+        self.generation += 1;
+        self.takers.insert(id, taker);
+        self.fenced.insert(id);
+        self.save(id);
+    }
+
+    pub(crate) fn takers(&self) -> Vec<(LockId, ProcessId)> {
+        self.takers.iter().map(|(id, taker)| (*id, *taker)).collect()
+    }
+
+    pub(crate) fn taker_ended(&mut self, id: LockId) {
+        if self.takers.contains_key(&id) {
+            self.unfence(id);
+        }
+    }
+
+    /// Finds the takers again in a [copy](Registry::copy).
+    pub(crate) fn recover_takers(&mut self) {
+        let taker = |lock: &Lock| match &lock.holder {
+            Holder::Nearest(all) if lock.znode()?.process.is_none() => {
+                Some((lock.id(), *all.last()?))
+            }
+            _ => None,
+        };
+        self.takers = self.fenced().filter_map(taker).collect();
+    }
+
+    /// Returns a lock for another mount process. Its holder ends at the taker, which no format has.
+    fn exported(&self, id: LockId) -> Lock {
+        let mut lock = self.locks[&id].clone();
+        if let (Some(taker), Holder::Nearest(all)) = (self.takers.get(&id), &lock.holder) {
+            lock.holder = Holder::of_creator(all.clone(), Some(*taker));
+        }
+        lock
     }
 
     /// Leaves the lock of a znode to the session, as if it had been created with `@eph`.
@@ -252,7 +297,8 @@ impl Registry {
     /// Returns the locks without their tasks and their store.
     pub(crate) fn copy(&self) -> Registry {
         Registry {
-            locks: self.locks.clone(),
+            locks: self.locks.keys().map(|id| (*id, self.exported(*id))).collect(),
+            takers: BTreeMap::new(),
             tasks: BTreeMap::new(),
             by_path: self.by_path.clone(),
             fenced: self.fenced.clone(),
@@ -270,8 +316,9 @@ impl Registry {
     }
 
     fn save(&mut self, id: LockId) {
-        if let Some(store) = self.store.as_mut().filter(|_| self.fenced.contains(&id)) {
-            store.put(id, Some(&self.locks[&id]));
+        if self.fenced.contains(&id) {
+            let lock = self.exported(id);
+            self.store.iter_mut().for_each(|store| store.put(id, Some(&lock)));
         }
     }
 
@@ -281,6 +328,7 @@ impl Registry {
     }
 
     pub(crate) fn unfence(&mut self, id: LockId) {
+        self.takers.remove(&id);
         if self.fenced.remove(&id) {
             self.generation += 1;
             self.store.iter_mut().for_each(|store| store.put(id, None));
@@ -320,12 +368,26 @@ impl Registry {
     pub(crate) fn lose_znode(&mut self, id: LockId) {
         let Some(lock) = self.get(id).filter(|lock| !lock.is_lost()) else { return };
         if lock.znode().is_some_and(|znode| !znode.excludes) {
-            // The znode excluded no other process, so open files keep a fence that is not raised.
-            let fence = Fence { is_raised: AtomicBool::new(true), ..*lock.fence };
-            self.locks.entry(id).and_modify(|lock| lock.fence = Arc::new(fence));
-            self.unfence(id);
+            self.spare_holder(id);
         }
         self.lose(id);
+    }
+
+    /// Records that a local process other than its holder has removed a znode. Without a PID, that may
+    /// be a worker to which the taker has left it.
+    pub(crate) fn removed_by_other(&mut self, id: LockId) {
+        if self.takers.contains_key(&id) {
+            self.spare_holder(id);
+        }
+        self.lose_znode(id);
+    }
+
+    /// Marks a lock as lost without stopping its holder: open files keep a fence that is not raised.
+    fn spare_holder(&mut self, id: LockId) {
+        if let Some(lock) = self.get_mut(id) {
+            lock.fence = Arc::new(Fence { is_raised: AtomicBool::new(true), ..*lock.fence });
+        }
+        self.unfence(id);
     }
 
     /// Records that the znodes of a path that were created before `zxid` are gone, and returns

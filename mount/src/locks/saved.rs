@@ -52,6 +52,7 @@ impl Locks {
 
     /// Moves the locks out of a saved state.
     pub(crate) fn load_registry(&self, saved: &mut SavedLocks) {
+        saved.registry.recover_takers();
         *self.registry.lock() = std::mem::take(&mut saved.registry);
     }
 

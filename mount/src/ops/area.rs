@@ -4,6 +4,7 @@
 
 mod pid_file;
 mod renames;
+mod taker;
 
 use fuser::Errno;
 use znodefs::metadata::is_lock_area;
@@ -20,6 +21,7 @@ use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
 pub(super) use pid_file::{note_value, note_write};
 pub(super) use renames::{adapt_lifetime, may_move_directory, note_renamed};
+pub(super) use taker::fence_taker;
 
 /// The remedy for a directory that was not meant as a lock.
 pub(super) const NESTING: &str = "mkdir in a lock area takes a lock: for an area inside an area, \

@@ -174,6 +174,9 @@ async fn create_unopened(
     }
     let created = create_in_place(fs, caller, &mut new).await?.ok_or(Errno::EEXIST)?;
     lock_znode::register(fs, caller.thread, created.znode, None).await;
+    if new.is_area_lock {
+        area::fence_taker(fs, caller, &created.inode).await;
+    }
     if let Some(target) = &new.data {
         area::note_value(fs, caller.thread, &created.inode, target).await;
     }
@@ -218,6 +221,9 @@ pub(crate) async fn create(
             };
             let opened = files::add(fs, &inode, file);
             lock_znode::register(fs, caller.thread, znode, Some(opened.handle)).await;
+            if new.is_area_lock {
+                area::fence_taker(fs, caller, &inode).await;
+            }
             (entry, inode, opened)
         }
     };

@@ -4,10 +4,11 @@ mod ordinary;
 
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use znodefs_tests::server::last_zxid;
 use znodefs_tests::{
-    Background, LastRelease, Mount, Production, Proxy, Server, WireClient, Znoded, binary,
-    on_every_server, wait_until,
+    Background, Directory, LastRelease, Mount, Production, Proxy, Server, WireClient, Znoded,
+    binary, on_every_server, wait_until,
 };
 
 pub const CREATE_AREA: &str = "mkdir run && setfattr -n user.znode.locks -v 1 run";
@@ -167,6 +168,47 @@ fn a_lock_with_a_pid_is_fenced(server: &mut dyn Server) {
     here.sh(&format!("set -e; (set -C; echo 1 > run/l); {lose}; touch f")).ok();
 }
 
+fn a_lock_without_a_pid_fences_only_its_taker(server: &mut dyn Server) {
+    let [here, _] = hosts(server);
+    let lose = "znode rm -r /run/l; sync -d .";
+    let write = "write() { touch f; echo -n $?; }";
+    for take in ["mkdir run/l", "ln -s taken run/l", "set -C; : > run/l"] {
+        let script = format!(
+            "{write}; {take}; write; {lose}; write; {take}; write; {lose}; write; rm -rf run/l; write"
+        );
+        assert_eq!(here.sh(&script).stdout, "01010", "{take}");
+    }
+    let supervisor = format!(
+        "python3 -c 'import os, subprocess; subprocess.run([\"mkdir\", \"run/l\"])
+os.system(\"{lose}; touch f; echo -n $?\")'"
+    );
+    for (script, expected) in [
+        (format!("(mkdir run/l; true); {lose}; write"), "0"),
+        (format!("(mkdir run/l; {lose}; write); write"), "10"),
+        (format!("timeout 60 mkdir run/l; {lose}; write"), "0"),
+        (supervisor, "0"),
+        ("mkdir run/l; (sh -c 'sleep 0.1; rmdir run/l' &) | cat; write".into(), "0"),
+    ] {
+        assert_eq!(here.sh(&format!("{write}; {script}")).stdout, expected, "{script}");
+    }
+}
+
+#[test]
+fn the_fence_of_a_taker_outlasts_a_take_over_and_a_restart() {
+    let server = Znoded::start();
+    let [mut here, _] = hosts(&server);
+    let signals = Directory::new();
+    let script = "cd /; write() { touch $M/f; echo $1 $?; }
+        (mkdir $M/run/l; echo held; until [ -e $GO ]; do sleep 0.05; done; write taker); write parent";
+    let shell = here.shell().variable("M", here.display());
+    let job = Background::in_shell(&shell.variable("GO", signals.join("go").display()), script);
+    job.wait_for("held");
+    here.take_over(&[&server.address()]);
+    here.restart(Signal::SIGKILL, &[&server.address()]);
+    std::fs::write(signals.join("go"), "").unwrap();
+    ["taker 1", "parent 0"].iter().for_each(|line| job.wait_for(line));
+}
+
 fn a_rename_takes_a_broken_lock_again(server: &mut dyn Server) {
     let [here, _] = hosts(server);
     let take = "mv -T $(mktemp -d -p run) run/l";
@@ -198,6 +240,7 @@ on_every_server![steady;
     only_exclusive_creations_in_the_area_end_with_the_mount,
     only_the_pid_of_its_holder_ends_a_lock,
     a_lock_with_a_pid_is_fenced,
+    a_lock_without_a_pid_fences_only_its_taker,
     a_rename_takes_a_broken_lock_again,
     a_mount_that_knew_the_directory_before_takes_locks_there,
 ];

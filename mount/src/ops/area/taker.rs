@@ -1,0 +1,34 @@
+//! Fences the process that has taken a lock without a PID, while that process runs. The fence never
+//! passes to an ancestor, which may be cron, sshd or the parent of many jobs.
+
+use crate::cache::Inode;
+use crate::caller::Caller;
+use crate::caller::processes::ProcessId;
+use crate::caller::program::Program;
+use crate::locks::holder::Holder;
+use crate::ops::Filesystem;
+
+/// Returns the process for which the first one of a lineage creates a lock, unless that is in doubt.
+fn find(creator: Caller, lineage: &[ProcessId]) -> Option<ProcessId> {
+    match (creator.program(), lineage) {
+        (Program::Mkdir | Program::Ln, [_, parent, ..]) => {
+            Caller::of_thread(parent.pid).is_shell().then_some(*parent)
+        }
+        _ => lineage.first().copied(),
+    }
+}
+
+/// Fences a lock that a caller has just created in an area.
+pub(crate) async fn fence_taker(
+    fs: &Filesystem,
+    caller: Caller,
+    Inode { path, znode, .. }: &Inode,
+) {
+    let lock = fs.locks.registry().at(path).rfind(|lock| lock.is(&znode.stat)).cloned();
+    let Some(lock) = lock else { return };
+    let Holder::Nearest(lineage) = lock.holder else { return };
+    if let Some(taker) = caller.inspect(move |creator| find(creator, &lineage)).await {
+        fs.locks.registry().fence_taker(lock.fence.id, taker);
+        fs.committer.fence_truncations(caller.thread, &lock.fence).await;
+    }
+}
