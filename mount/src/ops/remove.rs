@@ -52,7 +52,11 @@ pub(crate) async fn unlink(
     };
     // The znode may have got children since it was looked up.
     let deleted = removal.run(fs, &stat, delete).await.map_err(refusal);
-    Ok(deleted.unless(ErrorCode::NotEmpty)?.ok_or(Errno::EISDIR)?)
+    deleted.unless(ErrorCode::NotEmpty)?.ok_or(Errno::EISDIR)?;
+    if let Some(file) = removal.held.filter(|_| may_be_lock_directory(&directory.znode.stat)) {
+        Box::pin(area::note_removed(fs, caller.thread, &file)).await;
+    }
+    Ok(())
 }
 
 /// Makes the change that removes a file, which stays usable for the programs that hold it.

@@ -124,6 +124,7 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         "(set -C; printf '%10d\\nweb1\\n' $$ > $L)",
         "(set -C; : > $L); echo $$ >> $L",
         "ln -s $$ $L",
+        "mkdir $L; echo $$ > $L/pid; touch $L/step.lock; rm $L/step.lock",
         "mkdir $L; echo $$ > $L/pid; echo $$ > $L/pid",
         "mkdir $L; echo $PPID > $L/pid; echo $$ > $L/pid",
     ];
@@ -135,6 +136,7 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         "mkdir $L; echo $$ > $L/pid; echo $DAEMON > $L/pid",
         "mkdir $L@eph,container; echo $$ > $L/pid",
         "(set -C; date > $L)",
+        "mkdir $L; echo $$ > $L/job.pid; rm $L/job.pid",
     ];
     let mut daemon = hold(&here, "true");
     let mut script = format!("cd run; DAEMON={}", daemon.process().pid());
@@ -150,7 +152,7 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         for number in staying.len()..staying.len() + ending.len() {
             wait_until_gone(server, &format!("/run/{number}"));
         }
-        assert_eq!(here.sh("sync -d . && ls run | xargs && rm -r run/*").ok(), "0 1 2 3 4 5 6\n");
+        assert_eq!(here.sh("sync -d . && ls run | xargs && rm -r run/*").ok(), "0 1 2 3 4 5 6 7\n");
     }
 }
 

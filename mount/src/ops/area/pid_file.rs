@@ -116,6 +116,19 @@ pub(crate) async fn note_value(fs: &Filesystem, thread: u32, file: &Inode, value
     fs.committer.fence_truncations(thread, &fence).await;
 }
 
+/// Keeps a lock directory whose holder has removed its PID file. It may be the folder of a program,
+/// with the files of other jobs.
+pub(crate) async fn note_removed(fs: &Filesystem, thread: u32, file: &Inode) -> Option<()> {
+    let (lock, _) = lock_with(fs, file)?;
+    let bound = lock.znode()?.process?;
+    let pid = parse(&fs.cache.lock().removed_content(file.number)?)?;
+    let is_own = inspect(&fs.locks.processes, move |processes| {
+        processes.find(Caller::of_thread(thread), pid) == Ok(bound)
+            && processes.lineage(thread).contains(&bound)
+    });
+    is_own.await.then(|| fs.locks.registry().fence_taker(lock.id(), bound))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
