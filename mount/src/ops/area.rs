@@ -20,7 +20,9 @@ use crate::naming::HOLDER;
 use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
 pub(super) use pid_file::{note_removed, note_value, note_write};
-pub(super) use renames::{adapt_lifetime, may_move_directory, note_renamed};
+pub(super) use renames::{
+    adapt_lifetime, may_move_directory, note_locked, note_renamed, set_ordinary,
+};
 pub(super) use taker::fence_taker;
 
 /// The remedy for a directory that was not meant as a lock.

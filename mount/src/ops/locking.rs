@@ -78,6 +78,7 @@ async fn take_lock(fs: &Filesystem, waiter: Waiter) -> Result<()> {
     }
     if earlier.is_none() {
         fs.committer.fence_truncations(caller.thread, &fence).await;
+        super::area::note_locked(fs, caller.thread, key.inode).await;
     }
     // The lock, or the one that was converted, may have been lost during the call.
     require(!fence.is_raised(fs.tree.live_session()), Errno::ESTALE)

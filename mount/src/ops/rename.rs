@@ -2,6 +2,7 @@
 
 mod data;
 mod exchange;
+pub(super) mod in_place;
 mod numbers;
 mod permissions;
 
@@ -336,6 +337,7 @@ async fn read_sources(
     let sources = if recalled.is_some() { recalled } else { from.read(fs, shape).await? };
     let Some(mut sources) = sources else { return Ok(None) };
     to.confine(fs, &mut sources).await?;
+    let target = (&*to.path, target);
     let ends = area::adapt_lifetime(fs, [from.parent, to.parent], &mut sources[0], target).await?;
     if fs.access.stores_metadata() && !to.is_plain {
         numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);

@@ -108,9 +108,9 @@ fn only_exclusive_creations_in_the_area_end_with_the_mount(server: &mut dyn Serv
     wait_until_gone(server, "/run/last");
     there.sh("sync -d . && rm run/replaced").fails("Operation not permitted");
     drop(here);
-    wait_until_gone(server, "/run/renamed");
+    wait_until_gone(server, "/run/replaced");
     let left = there.sh("sync -d . && find published run tree | sort | xargs").ok();
-    let expected = "run/edited run/file run/moved run/moved/inner run/state";
+    let expected = "run/edited run/file run/link run/moved run/moved/inner run/renamed run/state";
     assert_eq!(left, format!("published run {expected} tree tree/f\n"));
 }
 
@@ -124,6 +124,7 @@ fn only_the_pid_of_its_holder_ends_a_lock(server: &mut dyn Server) {
         "(set -C; printf '%10d\\nweb1\\n' $$ > $L)",
         "(set -C; : > $L); echo $$ >> $L",
         "ln -s $$ $L",
+        "t=$(mktemp -p .); echo $$ > $t; mv $t $L; flock $L true",
         "mkdir $L; echo $$ > $L/pid; touch $L/step.lock; rm $L/step.lock",
         "mkdir $L; echo $$ > $L/pid; echo $$ > $L/pid",
         "mkdir $L; echo $PPID > $L/pid; echo $$ > $L/pid",

@@ -27,7 +27,7 @@ pub(crate) enum Outcome<'a> {
     Listed(u64, Option<Moment>),
     /// The znode at a path has got this ACL from a rename, or from a private directory above it.
     AclReplaced(&'a str, &'a Arc<[Acl]>),
-    /// An exchange has created the znode at a path again.
+    /// An exchange, or the file lock of a file in an area, has created the znode at a path again.
     Recreated(&'a str, Stat),
     Exchanged(Dentry<'a>, Dentry<'a>),
     /// A local rename that has begun after this transaction has ended at this path. No late replay

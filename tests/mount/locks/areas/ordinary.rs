@@ -1,6 +1,6 @@
 //! What scripts keep beside their locks is as safe in an area as in an ordinary directory.
 
-use znodefs_tests::{Server, on_every_server};
+use znodefs_tests::{Directory, Server, Znoded, on_every_server};
 
 use super::{hold, hosts, wait_until_gone};
 
@@ -19,6 +19,37 @@ fn a_folder_that_excludes_no_one_is_an_area(server: &mut dyn Server) {
     assert_eq!(there.sh("sync -d .; ls run | xargs").ok(), "a b d\n");
 }
 
+fn a_file_that_is_renamed_or_locked_is_data(server: &mut dyn Server) {
+    let [here, there] = hosts(server);
+    let script = "set -e; cd run; t=$(mktemp -p .); echo 1 > $t; mv $t renamed
+        ln -s renamed next; mv next link; install -m 644 renamed installed
+        cp renamed copied; flock copied true
+        set -C; exec 9> held; before=$(stat -c %i held); flock 9; echo 1 >&9
+        test $(stat -c %i held) = $before";
+    let holder = hold(&here, script);
+    there.sh("sync -d .; cd run; for f in *; do echo 2 >> $f; done").ok();
+    assert_eq!(there.sh("exec 9>> run/held && flock -n -E 75 9").code, 75);
+    drop((holder, here));
+    let left = there.sh("sync -d .; cd run; for f in *; do echo $f $(cat $f); done").ok();
+    assert_eq!(left, "copied 1 2\nheld 1 2\ninstalled 1 2\nlink 1 2 2\nrenamed 1 2 2\n");
+}
+
+#[test]
+fn logrotate_shares_its_state_in_an_area() {
+    let server = Znoded::start();
+    let [here, there] = hosts(&server);
+    let local = Directory::new();
+    let rotate = "sync -d .; date > $L/log; printf '%s {\\nrotate 9\\n}\\n' $L/log > $L/conf
+        /usr/sbin/logrotate --force --state run/state $L/conf 2>&1";
+    for host in [&here, &there, &here, &there] {
+        assert_eq!(host.shell().variable("L", local.display()).sh(rotate).ok(), "");
+    }
+    drop(there);
+    assert_eq!(here.sh("sync -d .; grep -c /log run/state").ok(), "1\n");
+    assert!(local.join("log.4").exists());
+}
+
 on_every_server![steady;
+    a_file_that_is_renamed_or_locked_is_data,
     a_folder_that_excludes_no_one_is_an_area,
 ];

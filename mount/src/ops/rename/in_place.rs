@@ -1,0 +1,48 @@
+//! Turns a file of a lock area into an ordinary one, by a rename onto its own name.
+
+use fuser::Errno;
+use znodefs::ErrorCode;
+
+use super::{Name, checked, move_files, raise_barriers, renamer};
+use crate::cache::{Inode, Outcome};
+use crate::failure::{Result, Unless};
+use crate::ops::{Filesystem, area};
+use crate::tree::rename::{move_subtree, new_acls};
+use crate::tree::{Shape, Target};
+
+/// Deletes an ephemeral file and creates it as a persistent one. Its inode and open files remain.
+pub(crate) async fn make_ordinary(fs: &Filesystem, thread: u32, file: &Inode) -> Result<()> {
+    let directory = fs.cache.directory(file.parent)?;
+    let place = Name::new(&directory, (*file.name).as_ref(), znodefs::path::name(&file.path));
+    for _ in 0..super::ATTEMPTS_MAX {
+        if try_recreate(fs, thread, file, &place).await.unless(ErrorCode::BadVersion)?.is_some() {
+            return Ok(());
+        }
+        fs.tree.catch_up().await?;
+    }
+    Err(Errno::EBUSY.into())
+}
+
+/// Fails with `BadVersion` after concurrent changes.
+async fn try_recreate(fs: &Filesystem, thread: u32, file: &Inode, place: &Name) -> Result<()> {
+    let sources = place.read(fs, Shape::File).await.unless(ErrorCode::NoNode)?.flatten();
+    let Some(mut sources) = sources.filter(|all| file.is(&all[0].stat)) else { return Ok(()) };
+    let path = &*place.path;
+    let targets = [Target::with_acl(path, &sources[0].stat)];
+    area::set_ordinary(&mut sources[0]);
+    let mut operations = checked(move_subtree(&sources, path, None, renamer(fs)), &sources)?;
+    operations.reverse();
+    let _pending = (fs.committer.begin_rename().await, raise_barriers(fs, &sources, place));
+    let recreation = async {
+        let stats = fs.tree.rename(&operations, &targets, Some((&sources[0], path))).await?;
+        let stats = stats.ok_or_else(|| targets[0].failure(ErrorCode::BadVersion))?;
+        for ((_, acl), stat) in new_acls(&operations).zip(stats.values()) {
+            let mut view = fs.cache.lock();
+            view.record(Outcome::Recreated(path, *stat));
+            view.record(Outcome::AclReplaced(path, &acl.into()));
+        }
+        move_files(fs, path, &sources[0], &stats);
+        Ok(())
+    };
+    fs.locks.remove(thread, path, false, recreation).await.map(drop)
+}
