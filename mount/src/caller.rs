@@ -2,7 +2,7 @@
 //! the only reader of `/proc`. Such a read can wait for the process, so the mount makes it through
 //! [`Caller::inspect`], never on a thread that serves requests or while it holds a lock.
 
-mod locks;
+pub(crate) mod locks;
 pub(crate) mod mounts;
 pub(crate) mod namespaces;
 pub(crate) mod output;

@@ -32,3 +32,30 @@ impl Caller {
             .any(|text| inode_of(&text) == Some(inode) && text.contains("\nlock:"))
     }
 }
+
+/// A process with its process group, in which the jobs of a script stay after its end.
+#[derive(Clone, Copy)]
+pub(crate) struct Job {
+    group: i32,
+    /// Its start time and PID, which order processes by age.
+    start: (u64, i32),
+}
+
+impl Job {
+    pub(crate) fn of(process: Caller) -> Option<Job> {
+        stat_of(process.thread).map(|it| Job { group: it.pgrp, start: (it.starttime, it.pid) })
+    }
+
+    /// Returns `PID:PROGRAM` of a younger process of the group that has lost its parent.
+    pub(crate) fn find_orphan(self) -> Option<String> {
+        let is_orphan = |stat: &Stat| {
+            stat.pgrp == self.group
+                && stat.state != 'Z'
+                && (stat.starttime, stat.pid) > self.start
+                && (stat.ppid == 1
+                    || stat_of(stat.ppid as u32).is_some_and(|it| it.session != stat.session))
+        };
+        let orphan = numbers_in("/proc").filter_map(stat_of).find(is_orphan)?;
+        Some(format!("{}:{}", orphan.pid, orphan.comm))
+    }
+}

@@ -15,6 +15,8 @@ pub(crate) enum Topic {
     MisspelledSuffix,
     LockedDirectory,
     RenamedFile,
+    /// A process that has outlived the PID in a lock.
+    Orphan,
     /// A bind mount of a file that has lost its name.
     BoundFile,
 }

@@ -4,10 +4,13 @@
 use super::possible_lock;
 use crate::cache::Inode;
 use crate::caller::Caller;
+use crate::caller::locks::Job;
 use crate::caller::processes::{ProcessId, Processes, inspect};
 use crate::files::FileHandle;
+use crate::kernel::Waiting;
 use crate::locks::holder::Holder;
-use crate::locks::registry::Lock;
+use crate::locks::registry::{Lock, LockId};
+use crate::locks::warnings::Topic;
 use crate::metadata::Metadata;
 use crate::ops::{Filesystem, lock_znode};
 
@@ -111,9 +114,35 @@ pub(crate) async fn note_value(fs: &Filesystem, thread: u32, file: &Inode, value
     let Some((process, holder, ended)) = watched else {
         return fs.locks.registry().unbind(fence.id);
     };
+    let ended = warning_of_orphans(fs, fence.id, process, ended).await;
     fs.locks.registry().bind(fence.id, process, holder, processes.now());
     lock_znode::end_with(fs, fence.id, ended);
     fs.committer.fence_truncations(thread, &fence).await;
+}
+
+/// Adds a warning to the end of a lock's process if that leaves a job behind, as `(work; rm -r lock) &`
+/// does.
+async fn warning_of_orphans(
+    fs: &Filesystem,
+    id: LockId,
+    process: ProcessId,
+    ended: Waiting<()>,
+) -> Waiting<()> {
+    let Some(job) = Caller::of_thread(process.pid).inspect(Job::of).await else { return ended };
+    let locks = fs.locks.clone();
+    Box::pin(async move {
+        ended.await;
+        let Some(path) = locks.registry().get(id).map(|lock| lock.path.clone()) else { return };
+        tokio::task::spawn_blocking(move || {
+            if let Some(orphan) = job.find_orphan().filter(|_| locks.is_due(Topic::Orphan, &path)) {
+                tracing::warn!(
+                    %path, pid = process.pid, running = %orphan,
+                    "a lock has ended with its PID, but that has left a process behind, which runs \
+                     without the lock (wait for it, or write its PID into the lock)"
+                );
+            }
+        });
+    })
 }
 
 /// Keeps a lock directory whose holder has removed its PID file. It may be the folder of a program,
