@@ -1,5 +1,6 @@
 //! Lock scripts that were written for a local disk run unchanged in a lock area, on hosts with PID
-//! namespaces of their own. `docs/locks.md` shows this [`table`] to users.
+//! namespaces of their own. `docs/locks.md` shows this [`table`] to users. Each also runs in an ordinary
+//! directory, where it must be no better.
 
 mod table;
 
@@ -33,6 +34,9 @@ const FUNCTIONS: &str = r#"attempt() { setsid -w sh -c "$IDIOM"; true; }
 
 /// Starts a host's PID namespace, all of whose processes end with it.
 const BOOT: &str = r#"exec unshare --pid --kill-child sh -c "$SCRIPT""#;
+
+/// Takes the lock and keeps it. No process of another host gets a PID as high as the holder's.
+const HOLD: &str = "for n in $(seq 30); do (:); done; mkfifo held; cat held & enter 1";
 
 /// The runs of one idiom.
 struct Trial {
@@ -84,10 +88,21 @@ fn excludes_under_contention(idiom: &'static Idiom, [near, far]: [&Path; 2]) {
     trial.assert_runs(&["far", "far", "near", "near", "near"]);
 }
 
+/// `roots` are two hosts' directories in which `run` is not an area.
+fn excludes_elsewhere_as_listed(idiom: &'static Idiom, [holding, other]: [&Path; 2]) {
+    let trial = Trial::new(idiom);
+    let holder = Background::in_shell(&trial.host("dying", holding, HOLD), BOOT);
+    holder.wait_for("inside");
+    trial.run("other", other, r#"sync -d "${LOCK%/*}"; attempt"#);
+    trial.assert_runs(if idiom.excludes_anywhere { &["dying"] } else { &["dying", "other"] });
+}
+
 fn recovers_as_listed(idiom: &'static Idiom, mount: &Path) {
     let disk = Directory::new();
     disk.subdirectory("run");
-    for (root, recovers) in [&*disk, mount].into_iter().zip(idiom.recovers) {
+    let [on_disk, in_area] = idiom.recovers;
+    assert!(in_area || !on_disk, "{}", idiom.name);
+    for (root, recovers) in [(&*disk, on_disk), (&mount.join("plain"), on_disk), (mount, in_area)] {
         let trial = Trial::new(idiom);
         let next = if recovers { "enter 1" } else { r#"attempt; rm -r "$LOCK""# };
         trial.run("next", root, &format!("(HOST=killed; enter 1); {next}"));
@@ -98,11 +113,9 @@ fn recovers_as_listed(idiom: &'static Idiom, mount: &Path) {
 fn last_as_long_as_their_host(idioms: &'static [Idiom], server: &dyn Server, other: &Mount) {
     let mut dying = server.mount(&["-o", "session_timeout=6"]);
     dying.sh("touch alive@eph").ok();
-    // No process of the other host gets a PID as high as the holder's.
-    let script = "for n in $(seq 30); do (:); done; mkfifo held; cat held & enter 1";
     let hold = |idiom| {
         let trial = Trial::new(idiom);
-        let holder = Background::in_shell(&trial.host("dying", &dying, script), BOOT);
+        let holder = Background::in_shell(&trial.host("dying", &dying, HOLD), BOOT);
         holder.wait_for("inside");
         trial.run("other", other, "attempt; attempt");
         trial.assert_runs(&["dying"]);
@@ -123,7 +136,7 @@ fn are_safe(idioms: &'static [Idiom], server: &dyn Server) {
         return;
     }
     let near = server.mount(&[]);
-    near.sh(CREATE_AREA).ok();
+    near.sh(&format!("{CREATE_AREA} && mkdir -p plain/run")).ok();
     let link = Proxy::of(&server.address());
     let far = Mount::of(link.address(), &[]);
     link.delay(Duration::from_millis(10));
@@ -131,6 +144,7 @@ fn are_safe(idioms: &'static [Idiom], server: &dyn Server) {
     for idiom in idioms {
         excludes_under_contention(idiom, [&near, &far]);
         recovers_as_listed(idiom, &near);
+        excludes_elsewhere_as_listed(idiom, [&near.join("plain"), &far.join("plain")]);
     }
 }
 

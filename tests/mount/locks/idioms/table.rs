@@ -6,6 +6,8 @@ pub struct Idiom {
     pub script: &'static str,
     /// Whether the next run gets the lock after `kill -9`, on a local disk and in a lock area.
     pub recovers: [bool; 2],
+    /// Whether it has one holder in an ordinary directory too.
+    pub excludes_anywhere: bool,
 }
 
 /// For these, other hosts' locks always look stale: their PIDs do not exist, and their times are old.
@@ -14,6 +16,7 @@ pub const SCRIPTS: &[Idiom] = &[
         name: "mkdir-trap",
         script: r#"mkdir "$LOCK" || exit; trap 'rmdir "$LOCK"' EXIT; $JOB"#,
         recovers: [false, false],
+        excludes_anywhere: true,
     },
     Idiom {
         name: "mkdir-pid",
@@ -23,12 +26,14 @@ pub const SCRIPTS: &[Idiom] = &[
             }
             echo $$ > "$LOCK/pid"; $JOB; rm -rf "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
     Idiom {
         name: "mkdir-age",
         script: r#"find "$LOCK" -maxdepth 0 -mmin +30 -exec rmdir {} +
             mkdir "$LOCK" || exit; touch -d '1 hour ago' "$LOCK"; $JOB; rmdir "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
     Idiom {
         name: "mkdir-mv",
@@ -36,40 +41,71 @@ pub const SCRIPTS: &[Idiom] = &[
                 { mv "$LOCK" "$LOCK.stale" && rm -r "$LOCK.stale"; }
             mkdir "$LOCK" || exit; echo "pid=$$" > "$LOCK/info"; $JOB; rm -r "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
     Idiom {
         name: "mktemp-mv",
         script: r#"new=$(mktemp -d "$LOCK.XXXXXX") || exit; echo $$ > "$new/pid"
             mv -T "$new" "$LOCK" || { rm -r "$new"; exit; }; $JOB; rm -r "$LOCK""#,
         recovers: [false, true],
+        excludes_anywhere: true,
     },
     Idiom {
         name: "noclobber",
         script: r#"(set -C; echo $$ > "$LOCK") || exit; $JOB; rm "$LOCK""#,
         recovers: [false, true],
+        excludes_anywhere: true,
     },
     Idiom {
         name: "noclobber-pid",
         script: r#"kill -0 $(cat "$LOCK") || rm -f "$LOCK"
             (set -C; printf '%10d\n' $$ > "$LOCK") || exit; $JOB; rm "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
     Idiom {
         name: "link",
         script: r#"kill -0 "$(readlink "$LOCK")" || rm -f "$LOCK"
             ln -s $$ "$LOCK" || exit; $JOB; rm "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
-    Idiom { name: "flock-command", script: r#"flock -n "$LOCK" $JOB"#, recovers: [true, true] },
+    Idiom {
+        name: "flock-command",
+        script: r#"flock -n "$LOCK" $JOB"#,
+        recovers: [true, true],
+        excludes_anywhere: true,
+    },
     Idiom {
         name: "flock-descriptor",
         script: r#"exec 9>> "$LOCK"; flock -w 0.5 9 && $JOB"#,
         recovers: [true, true],
+        excludes_anywhere: true,
     },
     Idiom {
         name: "flock-subshell",
         script: r#"(flock -n 9 && echo $$ >&9 && $JOB) 9> "$LOCK""#,
         recovers: [true, true],
+        excludes_anywhere: true,
+    },
+    Idiom {
+        name: "folder-pid",
+        script: r#"mkdir -p "$LOCK" && (set -C; echo $$ > "$LOCK/job.pid") || exit
+            $JOB; rm "$LOCK/job.pid""#,
+        recovers: [false, true],
+        excludes_anywhere: true,
+    },
+    Idiom {
+        name: "folder-flock",
+        script: r#"mkdir -p "$LOCK" && flock -n "$LOCK/job" $JOB"#,
+        recovers: [true, true],
+        excludes_anywhere: true,
+    },
+    Idiom {
+        name: "noclobber-flock",
+        script: r#"(set -C; true > "$LOCK"); (flock -n 9 && $JOB) 9>> "$LOCK""#,
+        recovers: [true, true],
+        excludes_anywhere: true,
     },
 ];
 
@@ -83,6 +119,7 @@ pub const PROGRAMS: &[Idiom] = &[
                 "backup\t$own/source/\tlocal/" > "$own/config"
             rsnapshot -c "$own/config" daily"#,
         recovers: [true, true],
+        excludes_anywhere: false,
     },
     // Its authority is an empty file, so it reports a failed request to the hook and ends.
     Idiom {
@@ -92,5 +129,6 @@ pub const PROGRAMS: &[Idiom] = &[
             TMPDIR=$own dehydrated --config "$own/config" --ca "file://$own/authority" \
                 --hook "$JOB" --register"#,
         recovers: [false, false],
+        excludes_anywhere: true,
     },
 ];
