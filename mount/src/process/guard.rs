@@ -305,6 +305,7 @@ impl GuardSession {
             // All users must get ENOTCONN.
             access: Access::Everyone,
             no_exec: true,
+            contexts: Default::default(),
         };
         // Closing the device ends the connection.
         kernel_mount::mount(&request).map(drop)

@@ -3,6 +3,7 @@
 //! users may not open /dev/fuse but fusermount3 may, opens the mountpoint (which hangs on automount
 //! points), and cannot retry an unmount after EBUSY.
 
+use std::collections::BTreeMap;
 use std::ffi::{CString, OsStr};
 use std::fs::{File, TryLockError};
 use std::io::{self, IoSliceMut};
@@ -41,6 +42,17 @@ pub(crate) struct MountRequest {
     pub subtype: String,
     pub access: Access,
     pub no_exec: bool,
+    /// The SELinux labels by the names of their options.
+    pub contexts: BTreeMap<String, String>,
+}
+
+impl MountRequest {
+    /// Returns the options that mount(2) and fusermount3 take alike, each after a comma.
+    fn access_options(&self) -> String {
+        let sharing = if self.access == Access::Owner { "" } else { SHARED };
+        let contexts = self.contexts.iter().map(|(name, label)| format!(",{name}=\"{label}\""));
+        std::iter::once(sharing.to_owned()).chain(contexts).collect()
+    }
 }
 
 /// Identifies a mount on this machine.
@@ -61,6 +73,9 @@ pub(crate) enum KernelMountError {
     NotPermitted(PathBuf),
     #[error("cannot mount on {}: {error}", mountpoint.display())]
     Refused { mountpoint: PathBuf, error: io::Error },
+    #[error("cannot mount on {}: the kernel rejected the SELinux labels (check that SELinux is \
+             enabled, and see dmesg)", .0.display())]
+    Contexts(PathBuf),
     /// The message of fusermount3.
     #[error("{0}")]
     Helper(String),
@@ -204,9 +219,9 @@ fn mount_directly(request: &MountRequest) -> Option<Result<OwnedFd, KernelMountE
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
         Err(error) => return Some(Err(KernelMountError::Device(error))),
     };
-    let sharing = if request.access == Access::Owner { "" } else { SHARED };
+    let access = request.access_options();
     let data = format!(
-        "fd={},rootmode={:o},user_id={},group_id={}{sharing}",
+        "fd={},rootmode={:o},user_id={},group_id={}{access}",
         device.as_raw_fd(),
         libc::S_IFDIR,
         geteuid(),
@@ -225,6 +240,9 @@ fn mount_directly(request: &MountRequest) -> Option<Result<OwnedFd, KernelMountE
     match result {
         Ok(()) => Some(Ok(device)),
         Err(Errno::EPERM) => None,
+        Err(Errno::EINVAL) if !request.contexts.is_empty() => {
+            Some(Err(KernelMountError::Contexts(request.mountpoint.clone())))
+        }
         Err(error) => {
             let mountpoint = request.mountpoint.clone();
             Some(Err(KernelMountError::Refused { mountpoint, error: error.into() }))
@@ -248,9 +266,7 @@ fn mount_through_helper(request: &MountRequest) -> Result<OwnedFd, KernelMountEr
     if request.no_exec {
         options.push_str(",noexec");
     }
-    if request.access != Access::Owner {
-        options.push_str(SHARED);
-    }
+    options.push_str(&request.access_options());
     let mut command = helper_command(&program);
     command.arg("-o").arg(options).arg("--").arg(&request.mountpoint);
     command.env("_FUSE_COMMFD", "0").stdin(OwnedFd::from(theirs)).stdout(Stdio::null());

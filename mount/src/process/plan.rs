@@ -186,6 +186,7 @@ impl MountPlan {
             subtype: options.subtype().into(),
             access: options.access,
             no_exec: options.no_exec,
+            contexts: options.contexts.clone(),
         }
     }
 }

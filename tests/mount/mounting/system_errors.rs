@@ -167,3 +167,17 @@ fn a_dead_mount_that_cannot_be_replaced_still_covers_its_directory() {
     place.sh("mkdir $MNT/lock").fails("not connected");
     place.sh("while umount --lazy $MNT; do :; done").ok();
 }
+
+/// A kernel without SELinux rejects them in the same way.
+#[test]
+fn selinux_labels_reach_the_kernel() {
+    if !Feature::Tracing.is_available() {
+        return;
+    }
+    let place = Place::new();
+    let fault = "-f -s 300 -o calls -e mount -e inject=mount:error=EINVAL";
+    let labels = r#"-o 'context="u:r:t:s0:c1,c2",rootcontext=u:r:t:s0' --embedded data"#;
+    place.sh(&command(&place.mountpoint, fault, labels)).fails("rejected the SELinux labels");
+    let calls = place.sh("cat calls").ok();
+    assert!(calls.contains(r#",context=\"u:r:t:s0:c1,c2\",rootcontext=\"u:r:t:s0\"""#), "{calls}");
+}

@@ -3,6 +3,7 @@
 
 mod table;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(crate) struct Options {
     pub no_report: bool,
     pub metrics: Option<SocketAddr>,
     pub no_exec: bool,
+    /// The SELinux labels by the names of their options, without quotes.
+    pub contexts: BTreeMap<String, String>,
     pub behavior: Behavior,
     session_timeout: Option<Duration>,
     connect_timeout: Option<Duration>,
@@ -108,6 +111,25 @@ const IGNORED: &str = "\
     noauto nodev nodiratime nofail noiversion nolazytime nomand norelatime nostrictatime nosuid \
     nouser owner readdir_ino relatime silent strictatime suid use_ino user users";
 
+/// Splits at commas, except for `\,` and those in the quotes of `context="…"` and its siblings.
+fn split_list(list: &str) -> Vec<String> {
+    let is_in_quotes = |item: &str| match split_option(item) {
+        (name, Some(value)) => name.ends_with("context") && value.matches('"').count() == 1,
+        _ => false,
+    };
+    let mut items: Vec<String> = Vec::new();
+    for part in list.split(',') {
+        match items.last_mut() {
+            Some(last) if last.ends_with('\\') || is_in_quotes(last) => {
+                *last = format!("{},{part}", last.strip_suffix('\\').unwrap_or(last));
+            }
+            _ => items.push(part.into()),
+        }
+    }
+    items.retain(|item| !item.is_empty());
+    items
+}
+
 fn split_option(item: &str) -> (&str, Option<&str>) {
     item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)))
 }
@@ -134,9 +156,8 @@ impl Options {
         sloppy: bool,
         accounts: &dyn Accounts,
     ) -> Result<(), OptionError> {
-        // No argument of a program contains a zero byte.
-        for item in list.replace("\\,", "\0").split(',').filter(|item| !item.is_empty()) {
-            match self.add_one(&item.replace('\0', ","), accounts) {
+        for item in split_list(list) {
+            match self.add_one(&item, accounts) {
                 Err(OptionError::Unknown { .. }) if sloppy => {}
                 result => result?,
             }
@@ -358,6 +379,19 @@ mod tests {
         for list in ["fresh,stale=1h", "stale=1h,fresh"] {
             assert!(message(list).contains("it excludes stale"), "{list}");
         }
+    }
+
+    #[test]
+    fn a_label_keeps_its_commas_and_cannot_add_options() {
+        for list in [r#"context="u:r:t:s0:c1,c2",ro"#, r"context=u:r:t:s0:c1\,c2,ro"] {
+            let options = parse(list).unwrap();
+            assert_eq!(options.contexts["context"], "u:r:t:s0:c1,c2");
+            assert!(options.mount.read_only);
+        }
+        for list in [r#"context="a,ro"#, r#"fscontext=a"\,suid\,"b"#, r#"rootcontext="""#] {
+            assert!(message(list).contains("expected an SELinux label"), "{list}");
+        }
+        assert!(parse(r#"fsname="a,ro"#).unwrap().mount.read_only);
     }
 
     #[test]

@@ -241,6 +241,15 @@ const TABLE: &[Row] = &[
         set: |to, _| put(&mut to.no_exec, true),
     },
     Row {
+        names: "context=system_u:object_r:etc_t:s0 fscontext=system_u:object_r:fusefs_t:s0 \
+                defcontext=system_u:object_r:etc_t:s0 rootcontext=system_u:object_r:etc_t:s0",
+        help: (
+            "context=LABEL",
+            "SELinux label of all files; also fscontext, defcontext, rootcontext",
+        ),
+        set: set_context,
+    },
+    Row {
         names: "fsname=tree",
         help: ("fsname=NAME", "source shown in /proc/mounts (the server list)"),
         set: |to, it| put(&mut to.fsname, Some(source_name(it.value)?)),
@@ -288,6 +297,16 @@ fn set_owner(to: &mut Options, Given { name, value, accounts }: Given<'_>) -> Re
 
 fn set_identity_file(to: &mut Options, given: Given<'_>) -> Result<()> {
     put(to.identity.named(given.name).ok_or("not a file of an identity")?, Some(given.value.into()))
+}
+
+fn set_context(to: &mut Options, Given { name, value, .. }: Given<'_>) -> Result<()> {
+    let label = value.strip_prefix('"').and_then(|it| it.strip_suffix('"')).unwrap_or(value);
+    if label.is_empty() || !label.chars().all(|c| c.is_ascii_alphanumeric() || "_-.:,".contains(c))
+    {
+        return Err("expected an SELinux label, in double quotes if it has a comma");
+    }
+    to.contexts.insert(name.into(), label.into());
+    Ok(())
 }
 
 fn set_logging(to: &mut Options, given: Given<'_>) -> Result<()> {
