@@ -65,6 +65,7 @@ fn the_page_on_tls_works_as_printed_and_the_plain_port_stays_closed() {
         follow(&machines, part);
         assert_all_are_found(&machines);
     }
+    machines.sh("admin", "openssl verify -x509_strict -CAfile ca.pem ca.pem zk1.pem bob.pem").ok();
     machines.sh("bob", "znode set /motd bye").fails("not permitted");
 
     assert_eq!(replace_disk(&machines, ""), "127.0.0.1:2181\n");

@@ -55,7 +55,7 @@ fn secrets_are_private_and_settings_are_readable_whatever_the_umask() {
     assert_eq!(machines.sh("zk1", "ls /etc/znodefs").ok(), "zoo.cfg\n");
     machines.sh("zk1", "! grep PRIVATE r/etc/znodefs/mount.pem").ok();
     machines
-        .sh("zk1", "cd r/etc/znodefs; openssl verify -x509_strict -CAfile ca.pem host.pem")
+        .sh("zk1", "cd r/etc/znodefs; openssl verify -x509_strict -CAfile ca.pem ca.pem host.pem mount.pem")
         .ok();
     let has_key = |file| {
         let script =
