@@ -45,15 +45,13 @@ package_name() {
     case $1:$2 in
         dnf:libc6-dev | zypper:libc6-dev) echo glibc-devel ;;
         pacman:libc6-dev) echo glibc ;;
-        apk:libc6-dev) echo musl-dev ;;
         dnf:libssl-dev) echo openssl-devel ;;
         zypper:libssl-dev) echo libopenssl-devel ;;
         pacman:libssl-dev) echo openssl ;;
-        apk:libssl-dev) echo openssl-dev ;;
         dnf:pkg-config) echo pkgconf-pkg-config ;;
-        pacman:pkg-config | apk:pkg-config) echo pkgconf ;;
+        pacman:pkg-config) echo pkgconf ;;
         pacman:python3*) echo python ;;
-        dnf:python3-venv | zypper:python3-venv | apk:python3-venv) echo python3 ;;
+        dnf:python3-venv | zypper:python3-venv) echo python3 ;;
         *) echo "$2" ;;
     esac
 }
@@ -61,7 +59,7 @@ package_name() {
 # Fails with the command that installs these packages here.
 ask_to_install() {
     local command manager package
-    for command in 'dnf install' 'pacman -S' 'apk add' 'zypper install' 'apt-get install'; do
+    for command in 'dnf install' 'pacman -S' 'zypper install' 'apt-get install'; do
         manager=${command% *}
         has "$manager" || continue
         for package in "$@"; do command+=" $(package_name "$manager" "$package")"; done
@@ -93,6 +91,7 @@ need_linux() {
 need_rust() {
     local minor_min=95 version minor
     need_linux
+    [[ $(ldd --version 2>&1) != musl* ]] || fail "znodefs needs glibc, and this system has musl: use a container with Debian"
     # Non-login shells may not have rustup's directory in PATH.
     has cargo || PATH=$PATH:$HOME/.cargo/bin
     has cargo || fail "cargo not found: install Rust 1.$minor_min or newer with rustup"

@@ -107,7 +107,8 @@ fn quickstart_says_in_one_sentence_what_the_machine_lacks() {
         (&[("cargo", "echo cargo 1.65.0")], "Rust 1.65.0 is too old"),
         (&[("sed", "echo 00000000a80425fb")], "without the capability CAP_SYS_ADMIN"),
         (&[("dnf", ""), ("cc", "false")], "dnf install glibc-devel fuse3\n"),
-        (&[("apk", "")], "apk add fuse3\n"),
+        (&[("pacman", "")], "pacman -S fuse3\n"),
+        (&[("ldd", "echo musl libc >&2")], "needs glibc"),
         (&[("apt-get", ""), ("id", "echo 1000")], "sudo was not found"),
     ] {
         let said = Newcomer::with_busybox(programs).quickstart(&[]).fails(sentence);
