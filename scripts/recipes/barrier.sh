@@ -16,11 +16,11 @@ case $1 in
 esac
 
 case $1 in
-    close) mkdir -- "$path" ;;
+    close) claim "$path" || fail "$output" ;;
     open) rmdir -- "$path" ;;
     pass)
         # The mount's cache may be older than the barrier.
-        sync -- "$parent"
+        catch_up "$parent"
         until is_missing "$path"; do
             [ -z "$error" ] || fail "$error"
             wait_for delete_self "$path"

@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2013,SC2034,SC2046,SC2086,SC2154 # words are meant; the recipes share variables
-# Sourced by the recipes. Needs coreutils, util-linux and inotify-tools.
+# Sourced by the recipes. Needs flock, inotify-tools, and the coreutils of GNU, uutils or BusyBox.
 #
 # The mount protects the tree from a holder that has lost its lock. A keeper protects everything else: it ends the
 # command before another client can take over. Starting processes takes most of a recipe's time, so the way to a
@@ -16,6 +16,28 @@ waiting='' watcher='' held_in='' confirmed=0 answer='' stale=0 warned=$NEWLINE
 usage() { sed -n 's/^#   /usage: /p' "$0" >&2; exit 2; }
 say() { printf '%s: %s\n' "${0##*/}" "$*" >&2; }
 fail() { say "$*"; exit 1; }
+
+# capture CMD…: runs a command, and sets output to all that it prints. An error ends with the words of strerror(3).
+capture() { output=$(export LC_ALL=C; "$@" 2>&1) || { reword "${output#"$1": }"; return 1; }; }
+
+# reword ERROR: sets output. uutils has words of its own, and sometimes names no file.
+reword() {
+    output=${1%' (os error '*}
+    case $output in *': '*) ;; *) output="${path:-.}: $output" ;; esac
+    case $output in
+        *': Already exists') output="${output%: *}: File exists" ;;
+        *': Timed out' | *': Operation timed out') output="${output%: *}: Connection timed out" ;;
+    esac
+}
+
+# store FILE: writes standard input. Only fsync makes every set of tools report a failed commit.
+store() { dd of="$1" bs=65536 conv=fsync status=none; }
+
+# catch_up PATH: waits for an answer of the leader. The sync of uutils ignores PATH without -d, and 0.0.30 ignores errors.
+catch_up() {
+    sync -d -- "$1" && read -r state <"$status/state" || return
+    [ "$state" = connected ] || { echo "$1: Connection timed out" >&2; return 1; }
+}
 
 # on_mount PATH: sets path to the absolute PATH, parent to its directory, and status to the status directory of its
 # mount. Fails unless all that PATH can refer to is on that mount.
@@ -37,7 +59,9 @@ on_mount() {
     status=$root/@status
     { ! identify "$root/.." || [ "$mount_id" != "$own_mount" ]; } && read_session || fail "$1: not on a znodefs mount"
     if [ -L "$path" ]; then
-        case $(realpath --canonicalize-missing -- "$path") in
+        # BusyBox has no -m, and resolves a dangling link wrongly.
+        target=$(realpath -m "$path" 2>/dev/null) || target=$([ ! -e "$path" ] || realpath "$path")
+        case $target in
             "$root"/*) ;;
             *) fail "$1: symbolic link that leaves the mount" ;;
         esac
@@ -50,9 +74,11 @@ is_elsewhere() { identify "$1" && [ "$mount_id" != "$own_mount" ]; }
 # identify PATH: sets mount_id, and inode since Linux 5.14.
 identify() {
     inode=''
-    while read -r key number; do
-        case $key in mnt_id:) mount_id=$number ;; ino:) inode=$number ;; esac
-    done 2>/dev/null 3<"$1" </proc/self/fdinfo/3
+    {
+        while read -r key number; do
+            case $key in mnt_id:) mount_id=$number ;; ino:) inode=$number ;; esac
+        done 3<"$1" </proc/self/fdinfo/3
+    } 2>/dev/null
 }
 
 # as_directory PATH: sets path to a name under which PATH is a directory. Other clients create parents with
@@ -65,7 +91,10 @@ as_directory() {
 # resolve PATH: sets path to the absolute PATH without symbolic links. The shell's pwd reports no failure.
 resolve() {
     path=$(exec 2>/dev/null; [ -d "$1" ] && CDPATH='' cd -P -- "$1" && pwd -P) || :
-    case $path in /*) ;; *) path=$(LC_ALL=C realpath -- "$1" 2>&1) || fail "${path#realpath: }" ;; esac
+    case $path in /*) return ;; esac
+    case $1 in -* | .) set -- "./$1" ;; esac
+    capture realpath "$1" || fail "$output"
+    path=$output
 }
 
 # Reads the mount's session, and its timeout in hundredths of a second.
@@ -78,8 +107,13 @@ need_mount() { [ -r "$status/state" ] || fail "$1: not mounted"; }
 
 # list_members DIRECTORY: sets members to the names in it, each followed by a newline, which no name contains.
 list_members() {
-    members=$(ls --literal --ignore=@data -- "$1") || return
-    members=${members:+$members$NEWLINE}
+    until members=$(QUOTING_STYLE=literal ls -- "$1" 2>/dev/null); do
+        # The ls of BusyBox also fails if a member leaves meanwhile.
+        capture ls -- "$1" || case $output in "$1"/*': No such file or directory') ;; *) say "$output"; return 1 ;; esac
+    done
+    members=$NEWLINE${members:+$members$NEWLINE} data=$NEWLINE@data$NEWLINE
+    case $members in *"$data"*) members=${members%"$data"*}$NEWLINE${members#*"$data"} ;; esac
+    members=${members#?}
 }
 
 # for_each LINES CMD [ARG…]: runs CMD with each line as its last argument, until it fails.
@@ -98,21 +132,23 @@ END
 read_line() {
     [ ! -L "$1" ] && value=$(cat -- "$1" 2>/dev/null) || return
     case $value in
-        *[[:cntrl:]]*) value=$(printf %s "$value" | tr '\001-\010\012-\037\177' '[?*]') ;;
+        *[[:cntrl:]]*) value=$(printf %s "$value" | tr '\001-\010\012-\037\177' '?') ;;
     esac
 }
 
 # is_missing PATH: unlike test -e, it does not take an outage for an answer. Sets error if it cannot tell.
 is_missing() {
-    error=$(LC_ALL=C stat -- "$1" 2>&1 >/dev/null) && return 1
+    error=''
+    capture stat -- "$1" && return 1
     # Without the mount, every path is missing.
-    [ -r "$status/state" ] || error="$1: not mounted"
-    case $error in *': No such file or directory') error='' ;; *) error=${error#stat: }; return 1 ;; esac
+    [ -r "$status/state" ] || output="$1: not mounted"
+    case $output in *': No such file or directory') ;; *) error=$output; return 1 ;; esac
 }
 
 # is_closed PATH: succeeds if we may not read PATH, as opposed to an outage, and warns once.
 is_closed() {
-    case $(LC_ALL=C head --bytes=0 -- "$1" 2>&1) in *': Permission denied') ;; *) return 1 ;; esac
+    capture head -c 0 -- "$1" && return 1
+    case $output in *': Permission denied') ;; *) return 1 ;; esac
     case $warned in *"$NEWLINE$1$NEWLINE"*) return ;; esac
     warned=$warned$1$NEWLINE
     say "$1: Permission denied: skipped (its writer's umask or host excludes us: see 'znode access')"
@@ -121,8 +157,8 @@ is_closed() {
 # attempt CMD…: runs a command, and sets output to all that it prints. Fails if it has lost a race or the servers.
 # Any other error ends the recipe, since waiting would not help.
 attempt() {
-    output=$(LC_ALL=C "$@" 2>&1) && stale=0 && return
-    check_error "${output#"$1": }"
+    capture "$@" && stale=0 && return
+    check_error "$output"
 }
 
 check_error() {
@@ -152,6 +188,13 @@ exit_on_signals() {
 trap stop_waiting EXIT
 exit_on_signals
 
+# Shells start background commands with SIGINT and SIGQUIT ignored. Sets signal_reset to a command that undoes that, if
+# env can.
+find_signal_reset() {
+    signal_reset='env --default-signal=INT,QUIT --'
+    $signal_reset >/dev/null 2>&1 || signal_reset=''
+}
+
 # await CMD…: runs a command that may take long.
 await() {
     "$@" &
@@ -174,8 +217,7 @@ wait_for() {
 
 # Opens a pipe without a name as descriptor 8.
 make_pipe() {
-    pipe=$(mktemp -d)
-    mkfifo "$pipe/pipe"
+    pipe=$(mktemp -d 2>/dev/null || mktemp -d /dev/shm/tmp.XXXXXX) && mkfifo "$pipe/pipe" || return
     exec 8<>"$pipe/pipe"
     rm -r -- "$pipe"
 }
@@ -214,10 +256,11 @@ if_changed() {
     shift
     # Hides the shell's message about the signal that ended the command.
     {
-        ! cmp --silent -- "$values/new" "$values/last" && mv -- "$values/new" "$values/last"
+        ! cmp -s -- "$values/new" "$values/last" && mv -- "$values/new" "$values/last"
     } 2>/dev/null || return
+    find_signal_reset
     # shellcheck disable=SC2016 # the inner shell reads these
-    await env --default-signal=INT,QUIT sh -c 'exec "$@" <"$0"' "$values/last" "$@" ||
+    await $signal_reset sh -c 'exec "$@" <"$0"' "$values/last" "$@" ||
         say "$1 failed with exit status $awaited"
     return 1
 }
@@ -227,7 +270,20 @@ if_changed() {
 # now: sets now to a time in hundredths of a second. The clock continues while the machine is suspended.
 now() { read -r now _ </proc/uptime && now=${now%.*}${now#*.}; }
 
-# make_lock SUFFIX: waits until it has created the directory path. A trap finds the result in answer.
+# claim DIRECTORY: creates it, or fails and sets output. The mkdir of uutils before 0.12 also exits with 0 if it has
+# lost a race, but then prints nothing.
+claim() {
+    answer=$(ignore_signals; LC_ALL=C exec mkdir -v -- "$1" 2>&1) || :
+    has_claimed && return
+    answer=${answer:-$1: File exists}
+    reword "${answer#mkdir: }"
+    return 1
+}
+
+# Also right in a trap that interrupts claim.
+has_claimed() { case ${answer#mkdir: } in 'created directory'*) ;; *) return 1 ;; esac; }
+
+# make_lock SUFFIX: waits until it has claimed the directory path.
 make_lock() {
     case $path in *@) fail "$path: the name of a lock must not end with @" ;; esac
     until try_lock "$1"; do
@@ -241,23 +297,25 @@ try_lock() {
     [ ! -e "$path" ] || { wait_for delete_self "$path"; need_mount "$path"; [ ! -e "$path" ]; } || return
     now
     confirmed=$now held_in='' ours=''
-    answer=$(ignore_signals; LC_ALL=C exec mkdir --verbose -- "$path@$1" 2>&1) && return
-    case $answer in
-        *': File exists' | *': Stale file handle') check_error "${answer#mkdir: }" ;;
-        *) fail "${answer#mkdir: }" ;;
+    claim "$path@$1" && return
+    case $output in
+        *': File exists' | *': Stale file handle') check_error "$output" ;;
+        *) fail "$output" ;;
     esac
 }
 
 # Removes the directory path, unless it has another holder by now. The mount refuses a removal that comes too late.
 remove_lock() {
     until read_inode && [ "$inode" != "${ours:-$inode}" ] || answer=$(LC_ALL=C exec rmdir -- "$path" 2>&1); do
-        case $answer in *': Connection timed out') ;; *) break ;; esac
+        reword "$answer"
+        case $output in *': Connection timed out') ;; *) break ;; esac
     done
     answer=''
 }
 
 # lock_and_run --shared|--exclusive CMD…: locks the file path, then replaces this process with the command.
 lock_and_run() {
+    find_signal_reset
     mode=$1
     shift
     while :; do
@@ -265,22 +323,23 @@ lock_and_run() {
         held_in=$session
         # Creates the file if it is missing, and never changes it.
         command exec 9>>"$path" || exit 1
-        await flock "$mode" 9 || fail "cannot lock $path"
+        # ksh passes a descriptor on only if the command names it.
+        await flock "$mode" 9 9>&9 || fail "cannot lock $path"
         if hold; then break; fi
         command exec 9>&-
         # The file must be readable too.
-        attempt head --bytes=0 -- "$path" || :
+        attempt head -c 0 -- "$path" || :
     done
     (keep $$ &)
-    exec "$@"
+    exec "$@" 9>&9
 }
 
-read_inode() { identify "$path" && inode=${inode:-$(stat --dereference --format=%i -- "$path" 2>/dev/null)}; }
+read_inode() { identify "$path" && inode=${inode:-$(stat -L -c %i -- "$path" 2>/dev/null)}; }
 
 # confirm: fails if we have lost path. Advances confirmed if the leader has answered in our session.
 confirm() {
     now
-    if sync -- "$path" 2>/dev/null; then confirmed=$now; else sleep 0.1; fi
+    if catch_up "$path" 2>/dev/null; then confirmed=$now; else sleep 0.1; fi
     is_same_session && read_inode && [ "$inode" = "$ours" ]
 }
 
@@ -294,10 +353,10 @@ hold() {
 
 # run CMD…: runs a command under a keeper, passes signals on, and sets code to its exit status.
 run() {
+    find_signal_reset
     # shellcheck disable=SC2064 # now is right
     for name in HUP INT QUIT TERM USR1 USR2; do trap "pass_on $name" "$name"; done
-    # Shells start background commands with some signals ignored.
-    { env --default-signal=INT,QUIT -- "$@" <&7 7<&- & } 7<&0
+    { (exec $signal_reset "$@") <&7 7<&- & } 7<&0
     child=$!
     keep "$child" &
     # wait also returns when a signal arrives.
@@ -307,8 +366,12 @@ run() {
 
 pass_on() {
     read_stat /proc/$$ && set -- "$1" $fields
-    # In the foreground, the command gets the terminal's signals directly.
-    case $1 in INT | QUIT) [ "$4" != "$7" ] || return 0 ;; esac
+    case $1,$signal_reset in
+        # The command ignores these.
+        INT, | QUIT,) set -- TERM ;;
+        # In the foreground, the command gets the terminal's signals directly.
+        INT,* | QUIT,*) [ "$4" != "$7" ] || return 0 ;;
+    esac
     kill -s "$1" "$child" 2>/dev/null || :
 }
 
@@ -317,7 +380,7 @@ pass_on() {
 # read_stat /proc/PID: sets fields to those after the name, which may contain anything.
 read_stat() {
     fields=''
-    while read -r line; do fields=${line##*) }; done 2>/dev/null <"$1/stat" && [ -n "$fields" ]
+    { while read -r line; do fields=${line##*') '}; done <"$1/stat"; } 2>/dev/null && [ -n "$fields" ]
 }
 
 # detach PID: detaches this process from the command PID: signals are meant for the command, and an inherited
@@ -334,30 +397,54 @@ command_runs() { read_stat /proc/self/fd/6 && [ -n "${fields##[ZX]*}" ]; }
 
 # keep PID: ends PID and its descendants when we may no longer own path: at once if it is lost; with SIGTERM if
 # the servers have not answered for two thirds of the session timeout, and with SIGKILL after another sixth.
-# Call it after hold, in the background. SIGALRM dismisses it until then.
+# Call it after hold, in the background. SIGALRM dismisses it until it starts to watch.
 keep() {
     detach "$1"
     # Most commands end before a watch would be set up.
     (LC_ALL=C exec sleep 0.05 2>&-)
     command_runs || return 0
-    make_pipe
-    # A process that waits for the mount cannot be interrupted.
-    (exec >&8 2>/dev/null; report_confirmations) &
-    heard=$confirmed
-    while [ "$heard" != lost ] && confirmed=$heard && now && [ "$((left = confirmed + timeout * 2 / 3 - now))" -gt 0 ]; do
-        # shellcheck disable=SC2016 # the inner shell reads it
-        heard=$(within "$left" sh -c 'read -r line && echo "$line"' <&8) || break
-    done
     trap '' ALRM
-    command_runs || return 0
     read -r keeper _ </proc/self/stat
-    doomed=$1
-    if [ "$heard" = lost ]; then say "$path lost: killing the command"; else terminate; fi
-    kill -s KILL $(signal_trees STOP $doomed) 2>/dev/null || :
+    if make_pipe; then follow_confirmations; else heard=lost; fi
+    if command_runs; then
+        doomed=$1
+        if [ "$heard" = lost ]; then say "$path lost: killing the command"; else terminate; fi
+        kill_trees $doomed
+    fi
+    # With -o hard, they would wait until the end of an outage.
+    read -r helpers <"/proc/self/task/$keeper/children" || :
+    kill_trees $helpers
 }
 
-# within HUNDREDTHS CMD…: replaces this process with a command that has a time limit.
-within() { limit=$1 && shift && exec timeout --foreground --signal=KILL "${limit}e-2" "$@" 2>/dev/null; }
+kill_trees() { kill -s KILL $(signal_trees STOP "$@") 2>/dev/null || :; }
+
+# Returns with heard=lost, or when the last confirmation is too old.
+follow_confirmations() {
+    # A process that waits for the mount cannot be interrupted.
+    (exec >&8 2>/dev/null; report_confirmations) &
+    heard=tick
+    while [ "$heard" != lost ] && now && [ "$((left = confirmed + timeout * 2 / 3 - now))" -gt 0 ]; do
+        if [ "$heard" = tick ]; then
+            (exec >&8 2>/dev/null; pause "$((left < timeout / 6 ? left : timeout / 6))"; echo tick) &
+        fi
+        read -r heard <&8 || heard=lost
+        case $heard in [0-9]*) confirmed=$heard ;; esac
+    done
+}
+
+# pause HUNDREDTHS
+pause() { sleep "$(($1 / 100)).$(($1 / 10 % 10))$(($1 % 10))" || :; }
+
+# within HUNDREDTHS CMD…: runs a command with a time limit. timeout(1) counts whole seconds in BusyBox, and uutils 0.0.30
+# sends no SIGKILL without an option that BusyBox lacks.
+within() {
+    (shift; exec "$@") &
+    limited=$! code=0
+    (pause "$1"; kill -s KILL "$limited") &
+    wait "$limited" || code=$?
+    [ "$code" -gt 128 ] || kill -s KILL $!
+    return "$code"
+}
 
 # Prints the time of a confirmation every sixth of the session timeout, and "lost" at the end.
 report_confirmations() {
@@ -365,7 +452,7 @@ report_confirmations() {
         echo "$confirmed"
         now
         [ "$((left = confirmed + timeout / 6 - now))" -le 0 ] ||
-            (within "$left" inotifywait -qq --event delete_self -- "$path") || [ $? -ne 1 ] || sleep 0.1
+            within "$left" inotifywait -qq --event delete_self -- "$path" || [ $? -ne 1 ] || sleep 0.1
     done
     echo lost
 }
@@ -406,7 +493,7 @@ check_name() {
 # after exec. Creates it again in the mount's next session if this one ends, but not if another client deletes it.
 register() {
     check_name "$2"
-    path=$1/$2 value=$3 hidden=$1/.$2.$(uname -n).$$ announced=''
+    path=$1/$2 value=$3 hidden=$1/.$2.$(uname -n).$$ turn=$1/.$2.lock announced=''
     until place; do
         [ $? -eq 1 ] || exit 1
         [ -n "$announced" ] || say "$path exists: waiting until it is deleted"
@@ -419,12 +506,12 @@ register() {
 # Creates the complete file. Returns 1 if it exists, 2 on errors.
 place() {
     read_session || { say "$path: not mounted"; return 2; }
-    printf '%s\n' "$value" >"$hidden@pid=$$" || return 2
-    # --no-clobber does not report whether it has moved the file.
-    mv --no-clobber --no-target-directory -- "$hidden" "$path" || return 2
+    printf '%s\n' "$value" | store "$hidden@pid=$$" || return 2
+    # Some versions of mv -n look before they rename, so contenders take turns. Their exit status differs too.
+    refusal=$(exec 2>&1; export LC_ALL=C; set -C; { [ -e "$path" ] || mv -n -T -- "$hidden" "$path"; } 7>"$turn@fd") || :
     is_missing "$hidden" && held_in=$session && return
     rm -f -- "$hidden"
-    [ -n "$error" ] || return 1
+    case ${error:=$refusal} in '' | *[Ff]'ile exists'* | *'existing file' | 'mv: not replacing'*) return 1 ;; esac
     say "$error"
     return 2
 }

@@ -20,14 +20,14 @@ publish() {
     next=$parent.${path##*/}.$(uname -n).$$
     trap 'stop_waiting; rm -f -- "$next"' EXIT
     if is_missing "$path" || [ -L "$path" ]; then
-        cat >"$next"
+        store "$next"
     else
         [ -z "$error" ] || fail "$error"
-        (umask 077 && cat >"$next")
-        chown --reference="$path" -- "$next" 2>/dev/null || :
-        chmod --reference="$path" -- "$next"
+        (umask 077 && store "$next")
+        chown "$(stat -c %u:%g -- "$path")" -- "$next" 2>/dev/null || :
+        chmod "$(stat -c %a -- "$path")" -- "$next"
     fi
-    mv --no-target-directory -- "$next" "$path"
+    mv -T -- "$next" "$path"
 }
 
 # A single read never mixes two versions.

@@ -20,7 +20,7 @@ check_name "$name"
 
 mkdir -p -- "$barrier"
 path=$barrier/$name
-error=$(LC_ALL=C mkdir -- "$path@pid=$$" 2>&1) || fail "${error#mkdir: }"
+claim "$path@pid=$$" || fail "$output"
 hold || fail "$path: lost: the session of the mount ended"
 
 # Sets members. Fails during an outage.

@@ -21,8 +21,8 @@ shift 2
 
 # Prints the candidates' files in queue order.
 candidates() {
-    names=$(LC_ALL=C ls --literal -- "$election") || return
-    printf '%s\n' "$names" | sed -n '/^candidate-[0-9]*$/p'
+    list_members "$election" || return
+    printf %s "$members" | sed -n '/^candidate-[0-9]*$/p'
 }
 
 # Sets leader to the leader's name, or to nothing if no candidate leads. Fails if that cannot be determined.
@@ -43,7 +43,7 @@ enter() {
     read_session || fail "$election: not mounted"
     held_in=$session
     command exec 9<>"$election/candidate-@seq,fd" || exit 1
-    read -r own <&9 && printf '%s\n' "$1" >&9 && path=$election/$own && attempt sync -- "$path"
+    read -r own <&9 && printf '%s\n' "$1" >&9 && path=$election/$own && attempt catch_up "$path"
 }
 
 # Waits in the queue; fails if we have lost our place.
@@ -86,7 +86,7 @@ case $action in
         ELECTION_TERM=${own#candidate-}
         export ELECTION_TERM
         (keep $$ &)
-        exec "$@"
+        exec "$@" 9>&9
         ;;
     leader)
         [ $# -eq 0 ] || usage

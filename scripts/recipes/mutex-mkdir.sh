@@ -14,7 +14,7 @@ recipes=${0%"${0##*/}"}
 on_mount "$1"
 shift
 
-release() { case $answer in 'mkdir: created '*) remove_lock ;; esac; }
+release() { ! has_claimed || remove_lock; }
 trap 'stop_waiting; release' EXIT
 until make_lock eph && hold; do release; done
 run "$@"

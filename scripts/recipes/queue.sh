@@ -24,13 +24,13 @@ ITEM_LENGTH_MAX=500000
 put() {
     new=$queue/.new.$own
     trap 'stop_waiting; rm -f -- "$new"' EXIT
-    cat >"$new"
-    [ "$(stat --format=%s -- "$new")" -le "$ITEM_LENGTH_MAX" ] ||
+    store "$new"
+    [ "$(stat -c %s -- "$new")" -le "$ITEM_LENGTH_MAX" ] ||
         fail "item too large: limit $ITEM_LENGTH_MAX bytes"
     # The ticket is deleted when it is closed. Its number is never used again.
     command exec 9<>"$queue/.ticket-@seq,fd" || exit 1
     read -r ticket <&9
-    mv --no-target-directory -- "$new" "$queue/item-${ticket#.ticket-}"
+    mv -T -- "$new" "$queue/item-${ticket#.ticket-}"
     trap - EXIT
 }
 
@@ -40,7 +40,7 @@ take() {
         [ -f "$item" ] && [ ! -L "$item" ] || continue
         taken=$queue/.taken-${item#"$queue/item-"}.$own
         # An item that this client may not read is left to others.
-        [ -r "$item" ] && attempt mv --no-target-directory -- "$item" "$taken" || continue
+        [ -r "$item" ] && attempt mv -T -- "$item" "$taken" || continue
         # If the output fails, the item stays there.
         cat -- "$taken" || exit
         rm -- "$taken" || exit

@@ -67,6 +67,12 @@ impl Mounted {
         self.shells.sh_to("nowhere.invalid", &self.script(0, script))
     }
 
+    /// Removes a name whose lock may be ending at that moment, which fails BusyBox's `rm -f`.
+    #[track_caller]
+    fn remove(&self, name: &str) {
+        self.sh(&format!("rm -rf $mount/{name} || rm -rf $mount/{name}")).ok();
+    }
+
     pub fn start(&self, mount: usize, script: &str) -> Background {
         self.shells.start_to("nowhere.invalid", &self.script(mount, script))
     }
@@ -193,7 +199,8 @@ fn recipes_never_act_outside_the_mount(server: &mut dyn Server) {
         assert!(!world.shells.path("ran").exists(), "{recipe}");
         for (directory, path) in [(".", "in/held"), ("$mount/d", "held"), ("$mount", "d//held/")] {
             run_in(directory, path).ok();
-            world.sh("rm ran && rm -rf $mount/d/held").ok();
+            world.sh("rm ran").ok();
+            world.remove("d/held");
         }
     }
     assert_eq!(world.sh("ls -A local").ok(), "");
@@ -243,7 +250,8 @@ fn recipes_pass_arguments_input_and_status(server: &mut dyn Server) {
         assert_eq!(world.sh(&format!("{recipe} sh -c 'kill -TERM $$'")).code, 143, "{recipe}");
         assert_eq!(world.sh(&format!("{recipe} no-such-program")).code, 127, "{recipe}");
         // A barrier is used only once, and one recipe's lock is another one's file.
-        world.sh("rm -rf $mount/run $mount/held").ok();
+        world.remove("run");
+        world.remove("held");
     }
 }
 
@@ -260,7 +268,8 @@ fn a_signal_ends_the_command_and_releases_the_lock(server: &mut dyn Server) {
         holder.signal(Signal::SIGTERM);
         let status = holder.wait(SOON).and_then(|status| status.code());
         assert_eq!(status, Some(4), "{recipe}: {}", holder.log_text());
-        world.sh(&format!("{recipe} true; rm -rf $mount/held")).ok();
+        world.sh(&format!("{recipe} true")).ok();
+        world.remove("held");
     }
 }
 
@@ -286,7 +295,7 @@ fn killed_holders_and_waiters_leave_no_locks_or_queue_entries(server: &mut dyn S
         holder.kill();
         world.sh(&format!("{recipe} true")).ok();
         assert!(!world.shells.path("ran").exists());
-        world.sh("rm -rf $mount/held").ok();
+        world.remove("held");
     }
 }
 
@@ -313,8 +322,10 @@ fn readers_share_a_lock_and_writers_do_not(server: &mut dyn Server) {
         world.start(mount, &format!("read-write-lock.sh read $mount/table sh -c '{wait}'"))
     };
     wait_for_all(&mut [meet(0, "one", "two"), meet(1, "two", "one")]);
-    let mut writer = world
-        .start(0, "exec read-write-lock.sh write $mount/table sh -c 'touch in; sleep 9876703'");
+    let mut writer = world.start(
+        0,
+        "exec read-write-lock.sh write $mount/table sh -c 'touch in; sleep 9876703; true'",
+    );
     wait_until("it writes", SOON, || world.shells.path("in").exists());
     let mut reader = world.start(1, "read-write-lock.sh read $mount/table touch read");
     wait_until("it waits", SOON, || queue_length(&world, "table") == 2);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use znodefs_tests::deadline::pause;
 use znodefs_tests::replicas::restart_one;
-use znodefs_tests::{Deadline, Ensemble, Random, Replicas, ZooKeeperEnsemble, number_in};
+use znodefs_tests::{Deadline, Ensemble, Proxy, Random, Replicas, ZooKeeperEnsemble, number_in};
 
 use crate::recipes::{Mounted, Serving};
 use crate::world::Background;
@@ -46,6 +46,7 @@ fn rounds(everyday: usize) -> usize {
 /// An ensemble with its mounts, and the random numbers that choose the members to kill.
 struct Arena {
     world: Mounted,
+    _links: Vec<Proxy>,
     random: Random,
     restarts: usize,
     rounds: usize,
@@ -54,13 +55,15 @@ struct Arena {
 impl Arena {
     fn of(replicas: Box<dyn Replicas>, everyday_rounds: usize) -> Arena {
         let random = Random::announced();
-        let address = replicas.connect_string();
+        let links: Vec<_> = replicas.connect_string().split(',').map(Proxy::of).collect();
+        links.iter().for_each(|link| link.delay(Duration::from_millis(1)));
+        let address = links.iter().map(Proxy::address).collect::<Vec<_>>().join(",");
         let world = Mounted::of(Serving::Several(replicas), &address, MOUNTS, &[]);
         for (name, script) in [("section", SECTION), ("reading", READING)] {
             std::fs::write(world.shells.path(name), script).expect("a file of the test");
         }
         world.sh("chmod +x section reading").ok();
-        Arena { world, random, restarts: 0, rounds: rounds(everyday_rounds) }
+        Arena { world, _links: links, random, restarts: 0, rounds: rounds(everyday_rounds) }
     }
 
     /// Starts twenty contenders. `script` gets their numbers.
