@@ -50,7 +50,8 @@ impl Ran {
     #[track_caller]
     pub fn fails(self, message: &str) -> String {
         assert_ne!(self.code, 0, "{self:#?}");
-        assert!(self.stderr.contains(message), "expected '{message}' in {self:#?}");
+        let has_message = self.stderr.contains(message) || reworded(&self.stderr).contains(message);
+        assert!(has_message, "expected '{message}' in {self:#?}");
         self.stderr
     }
 
@@ -197,6 +198,14 @@ impl Shell {
         let (code, first_failure) = (exit_code(status), stderr.len());
         Ran { command: line, code, stdout, stderr, failed: Vec::new(), first_failure }
     }
+}
+
+/// Replaces the words that uutils has for some errors with those of strerror(3).
+pub fn reworded(messages: &str) -> String {
+    messages
+        .replace(": Already exists", ": File exists")
+        .replace(": Invalid input", ": Invalid argument")
+        .replace(": Timed out", ": Connection timed out")
 }
 
 fn exit_code(status: std::process::ExitStatus) -> i32 {

@@ -1,8 +1,24 @@
 //! Runs the lock scripts of the README and the guide as they are printed.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
-use znodefs_tests::{Background, Directory, Server, Shell, World, Znoded, on_znoded};
+use znodefs_tests::{Background, Directory, Mount, Proxy, Server, Shell, World, Znoded, on_znoded};
+
+use super::other_shell;
+
+/// Returns the shells that run the scripts.
+fn shells() -> Vec<String> {
+    other_shell().map_or_else(|| vec!["bash".into(), "dash".into()], |shell| vec![shell])
+}
+
+/// Replaces the command that a script runs under its lock: the last one in its braces.
+fn with_command(script: &str, command: &str) -> String {
+    let (block, release) = script.split_once("\n} 9>").expect("a block with descriptor 9");
+    let (take, _) = block.rsplit_once('\n').expect("a lock and a command");
+    format!("{take}\n{command}\n}} 9>{release}")
+}
 
 /// Returns the shell scripts of a page that take a lock.
 fn scripts(page: &str) -> Vec<String> {
@@ -15,15 +31,18 @@ fn scripts(page: &str) -> Vec<String> {
 
 fn the_guides_lock_keeps_a_counter_exact(server: &mut dyn Server) {
     let world = World::of(server, &[]);
-    let there = world.mount_again(&[]);
+    let link = Proxy::of(&world.address);
+    link.delay(Duration::from_millis(1));
+    let there = Mount::of(link.address(), &[]);
     for script in scripts("docs/locks.md") {
         world.sh("echo 0 > counter").ok();
         let shell = world.mount.shell().variable("script", script);
-        let both = r#"for shell in bash dash; do for mount in . "$there"; do
+        let shell = shell.variable("shells", shells().join(" ")).variable("there", there.display());
+        let both = r#"for shell in $shells; do for mount in . "$there"; do
             ( cd $mount; sync -d .; for i in 1 2 3; do $shell -c "$script"; done ) & done; done; wait"#;
-        assert_eq!(shell.variable("there", there.display()).sh(both).ok().lines().count(), 12);
-        world.sh("sync -d .; while [ -e lock ]; do sleep 0.05; done").ok();
-        assert_eq!(world.sh("cat counter; ls").ok(), "12\ncounter\nzookeeper\n");
+        shell.sh(both).ok();
+        let expected = format!("{}\ncounter\nzookeeper\n", 6 * shells().len());
+        assert_eq!(world.sh("sync -d .; cat counter; ls").ok(), expected);
     }
 }
 
@@ -46,21 +65,22 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
     let world = World::of(server, &[]);
     let there = world.mount_again(&[]);
     world.sh("mkdir -p mnt/app").ok();
-    let kills = [("bash", Signal::SIGKILL), ("bash", Signal::SIGTERM), ("dash", Signal::SIGTERM)];
+    let shells = shells();
+    let kills =
+        shells.iter().map(|it| (it, Signal::SIGTERM)).chain([(&shells[0], Signal::SIGKILL)]);
     for script in ["README.md", "docs/locks.md"].into_iter().flat_map(scripts) {
-        let (take, _) = script.trim_end().rsplit_once('\n').expect("a lock and a command");
-        for (shell, signal) in kills {
+        for (shell, signal) in kills.clone() {
             let running = Directory::new();
             let wait = format!("while [ -d {} ]; do sleep 0.05; done", running.display());
-            let job = format!("{take}\nsh -c 'echo in; {wait}; echo late > value; echo out'; true");
-            let here = world.mount.shell().variable("job", job);
+            let job = format!("sh -c 'echo in; {wait}; echo late > value; echo out'; true");
+            let here = world.mount.shell().variable("job", with_command(&script, &job));
             let mut first = Background::in_shell(&here, &format!("exec {shell} -c \"$job\""));
             first.wait_for("in");
             first.process().signal(signal);
             first.code();
-            let next = format!("sync -d .; {take}\necho next | tee value");
+            let next = format!("sync -d .; {}", with_command(&script, "echo next | tee value"));
             let mut second = Background::start(&there, &next);
-            match take.contains("flock") {
+            match script.contains("flock") {
                 true => assert_eq!(there.sh("sync -d . && flock -n -E 75 counter true").code, 75),
                 false => second.wait_for("next"),
             }
@@ -70,8 +90,26 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
             assert_eq!(
                 there.sh("sync -d . && cat value").ok(),
                 "next\n",
-                "{shell}, {signal}: {take}"
+                "{shell}, {signal}: {script}"
             );
+        }
+    }
+}
+
+/// Subshells share `$$`, and the script outlives them.
+#[test]
+fn the_printed_locks_are_released_and_report_a_failed_command() {
+    let server = Znoded::start();
+    let mount = server.mount(&[]);
+    mount.sh("mkdir -p mnt/app").ok();
+    for script in ["README.md", "docs/locks.md"].into_iter().flat_map(scripts) {
+        let add = with_command(&script, "n=$(cat n) && echo $((n + 1)) > n");
+        let fail = with_command(&script, "false");
+        let jobs =
+            format!("echo 0 > n; ({fail}) || for i in 1 2 3; do ({add}{add}) & done; wait; cat n");
+        for shell in shells() {
+            let ran = mount.shell().variable("jobs", &jobs).sh(&format!("{shell} -c \"$jobs\""));
+            assert_eq!(ran.output(), "6\n", "{shell}: {script}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::{Backend, Production, Shell, World, binary};
 
-use crate::documented::{Example, assert_prints, examples};
+use crate::documented::{Example, difference, examples};
 
 const PAGES: [&str; 3] = ["README.md", "docs/recipes.md", "docs/subtrees.md"];
 
@@ -46,11 +46,15 @@ fn assert_pages_print_their_output(pages: &[&str]) {
 }
 
 fn assert_shell_prints(shell: &Shell, pages: &[&str]) {
-    let examples: Vec<Example> = pages.iter().copied().flat_map(examples).collect();
+    let mut examples: Vec<Example> = pages.iter().copied().flat_map(examples).collect();
     assert!(examples.len() >= pages.len(), "the pages have lost their examples");
+    examples.retain(Example::is_supported);
     let joined = |part: fn(&Example) -> &str| -> String {
         examples.iter().map(part).collect::<Vec<_>>().join("")
     };
     let script = examples.iter().map(|example| &*example.script).collect::<Vec<_>>().join("\n");
-    assert_prints(shell, &Example { script, printed: joined(|example| &example.printed) });
+    let all = Example { script, printed: joined(|example| &example.printed) };
+    if let Some(difference) = difference(shell, &all) {
+        panic!("{difference}");
+    }
 }

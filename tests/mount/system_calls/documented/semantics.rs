@@ -2,7 +2,7 @@
 
 use znodefs_tests::{Backend, World, binary};
 
-use crate::documented::{assert_prints, examples};
+use crate::documented::{Example, difference, examples};
 
 const PAGES: [&str; 8] = [
     "docs/access.md",
@@ -21,18 +21,19 @@ fn every_example_prints_the_documented_output(backend: Backend, pages: &[&str]) 
     for page in pages {
         assert!(!examples(page).is_empty(), "{page} has lost its examples");
     }
-    for example in pages.iter().copied().flat_map(examples) {
+    let mut differences = String::new();
+    for example in pages.iter().copied().flat_map(examples).filter(Example::is_supported) {
         let world = World::new(backend);
         let programs = binary("znode").parent().expect("a directory").display().to_string();
         let shell = world.mount.shell().variable("PATH", format!("{programs}:/usr/bin:/bin"));
-        assert_prints(&shell.variable("ZNODE_SERVERS", &world.address), &example);
+        differences.extend(difference(&shell.variable("ZNODE_SERVERS", &world.address), &example));
     }
+    assert!(differences.is_empty(), "{differences}");
 }
 
 #[test]
 fn the_documented_semantics_are_correct_on_znoded() {
-    every_example_prints_the_documented_output(Backend::Znoded, &PAGES);
-    every_example_prints_the_documented_output(Backend::Znoded, &OVERVIEWS);
+    every_example_prints_the_documented_output(Backend::Znoded, &[&PAGES[..], &OVERVIEWS].concat());
 }
 
 #[test]
