@@ -215,8 +215,10 @@ impl OpenFile {
     }
 
     /// Creates the state of a sequential file, which returns its name until something is written.
+    /// A write-only one stays seekable, as the `dd` of uutils requires.
     pub(crate) fn sequential(mode: OpenMode, opener: u32, name: &str) -> OpenFile {
-        let position = Position::Name(format!("{name}\n").into());
+        let name = Position::Name(format!("{name}\n").into());
+        let position = if mode.read { name } else { Position::Kernel };
         OpenFile { position, ..OpenFile::created(mode, opener) }
     }
 
