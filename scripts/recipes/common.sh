@@ -476,7 +476,12 @@ signal_trees() {
         # In a container without an init the keeper is a child of the command.
         [ "$process" != "$keeper" ] || continue
         ! kill -s "$signal" "$process" 2>/dev/null || echo "$process"
-        signal_trees "$signal" $(cat "/proc/$process/task/"*/children 2>/dev/null)
+        # Starting cat for each process could take the whole grace period.
+        for list in "/proc/$process/task/"*/children; do
+            children=''
+            { read -r children <"$list"; } 2>/dev/null || :
+            signal_trees "$signal" $children
+        done
     done
 }
 
