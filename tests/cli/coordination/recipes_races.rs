@@ -91,7 +91,7 @@ fn nothing_is_published_after_a_refused_commit() {
     world.sh("mkdir $mount/d; echo old > $mount/d/f").ok();
     world.shells.sh_to(&world.servers, "znode quota set /d --hard-bytes 8").ok();
     for recipe in [
-        "dd of=$mount/d/f conv=fsync status=none",
+        "dd conv=fsync,notrunc status=none > $mount/d/f",
         "config.sh publish $mount/d/f",
         "queue.sh put $mount/d",
         "rendezvous.sh host $mount/d/host a-long-address true",
