@@ -604,10 +604,7 @@ impl OpenFile {
     /// it contains parts of the previous one.
     pub(crate) fn other_committed(&mut self, committed: &Value, is_whole: bool) {
         // The truncation came first, as in `(flock 9; echo new > f) 9> f`.
-        if self.changes == Changes::truncation(0) && !self.has_read() {
-            self.changes = Changes::default();
-            self.starts_empty = true;
-        }
+        self.cancel_truncation();
         self.starts_empty &= is_whole;
         let Some(value) = &self.value else { return };
         let follows = match self.mode.write {
@@ -617,6 +614,22 @@ impl OpenFile {
         };
         if follows && !self.detached && committed.version.wrapping_sub(value.version) > 0 {
             self.value = Some(committed.clone());
+        }
+    }
+
+    /// Records that a process has emptied the file through another open file. If the value that it
+    /// writes there is refused, its earlier truncation must not empty the znode: the `cp` of uutils
+    /// opens its target twice.
+    pub(crate) fn other_truncated(&mut self, process: u32) {
+        if self.opener == process && process != 0 && !self.mode.read {
+            self.cancel_truncation();
+        }
+    }
+
+    fn cancel_truncation(&mut self) {
+        if self.changes == Changes::truncation(0) && !self.has_read() {
+            self.changes = Changes::default();
+            self.starts_empty = true;
         }
     }
 

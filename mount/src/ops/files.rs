@@ -284,6 +284,7 @@ pub(super) fn add(fs: &Filesystem, inode: &Inode, mut file: OpenFile) -> Opened 
     let opening = Opening { inode: inode.number, thread: file.opener(), time };
     let file = FileHandle::new(opening, file, fs.tree.own_session(&inode.znode.stat));
     if mode.truncate {
+        fs.files.of(inode.number).iter().for_each(|it| it.state().other_truncated(opening.thread));
         fs.committer.number_change(&file, true);
         fs.cache.truncated(inode.number, 0);
     }

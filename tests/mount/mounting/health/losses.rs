@@ -42,6 +42,8 @@ fn each_refused_or_discarded_write_is_reported_once() {
         expect_trace(&mut mount, name, reason);
         assert_eq!(metric(port, "lost_writes_total"), Some(count), "{name}");
     }
+    mount.sh("echo a > q/twice; exec 3> q/twice; echo too long > q/twice; exit $?");
+    assert_eq!(mount.sh("cat q/twice").ok(), "a\n", "the first truncation goes with the value");
 }
 
 #[test]
