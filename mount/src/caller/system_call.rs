@@ -149,17 +149,24 @@ pub(super) fn removal_call(thread: u32) -> Option<RemovalCall> {
 }
 
 /// Recognizes the commands that do nothing but remove, where their system call does not help: it
-/// cannot be seen, or it is an unlink of `NAME/`, which the kernel rejects without a request.
+/// cannot be seen, it is an unlink of `NAME/`, which the kernel rejects without a request, or it is the
+/// stat(2) after whose failure uutils and BusyBox make no other call.
 pub(super) fn is_removing(thread: u32, name: &str) -> bool {
     if !matches!(&*Caller::of_thread(thread).command(), "rm" | "rmdir" | "unlink") {
         return false;
     }
-    let call = SystemCall::of(thread).map(|call| call.removal());
+    let call = SystemCall::of(thread);
+    let arguments = Caller::of_thread(thread).arguments();
+    let passes =
+        |path: &String| path.trim_end_matches('/').rsplit('/').skip(1).any(|it| it == name);
     let counts = |path: &&str| {
-        call.is_none_or(|call| call == Some(RemovalCall::Unlink) && path.ends_with('/'))
+        call.as_ref().is_none_or(|call| {
+            call.removal() == Some(RemovalCall::Unlink) && path.ends_with('/')
+                || call.path_call() == Some(PathCall::Examines)
+                    && !arguments.iter().skip(1).any(passes)
+        })
     };
     let ends_with_name = |path: &str| path.trim_end_matches('/').rsplit('/').next() == Some(name);
-    let arguments = Caller::of_thread(thread).arguments();
     arguments.iter().map(String::as_str).skip(1).filter(counts).any(ends_with_name)
 }
 
