@@ -106,6 +106,19 @@ pub fn make_fresh(fs: &Filesystem) {
     fs.configure(Behavior { fresh: true, ..fs.tree.behavior() });
 }
 
+pub fn make_hard(fs: &Filesystem) {
+    fs.configure(Behavior { hard: true, ..fs.tree.behavior() });
+}
+
+pub fn ignore_flags(fs: &Filesystem) {
+    fs.configure(Behavior { no_flags: true, ..fs.tree.behavior() });
+}
+
+/// Returns how often buffered data was dropped.
+pub fn lost_writes(fs: &Filesystem) -> usize {
+    fs.committer.loss_count()
+}
+
 /// Makes the mount forget what is unused, as it does regularly.
 pub fn schedule_sweep(fs: &Filesystem) {
     fs.cache.lock().sweeper().schedule();

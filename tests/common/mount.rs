@@ -1,5 +1,7 @@
 //! Mounts under test: `znode-mount` in the foreground, always removed at the end.
 
+pub mod options;
+
 use std::ops::Deref;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

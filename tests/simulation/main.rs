@@ -170,7 +170,7 @@ fn mounts_hold_their_invariants_for_a_fixed_set_of_seeds() {
     let mount::Counts { looks, changes, events, outages, expiries, renames, locks, .. } = total;
     let mount::Counts { stale_looks, fences, .. } = total;
     let tried = [looks, changes, events, outages, expiries, renames, locks, stale_looks, fences];
-    assert!(!tried.contains(&0) && total.take_overs > 0, "{total:?}");
+    assert!(!tried.contains(&0) && total.take_overs > 0 && total.kept_commits > 0, "{total:?}");
 }
 
 #[test]

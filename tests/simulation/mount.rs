@@ -34,6 +34,7 @@ use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Permissions, SessionId};
 use znodefs_mount::MountOptions;
 use znodefs_mount::harness::{Limits, set_limits};
+use znodefs_tests::mount::options::{Check, contradicts_stale};
 
 use crate::replica::invariants::Violation;
 use crate::replica::log::{Detail, Log};
@@ -69,6 +70,8 @@ pub struct Counts {
     /// Reads and listings that `-o stale` had to answer.
     pub stale_looks: u64,
     pub take_overs: u64,
+    /// Programs that have ended with buffered data in an outage of a `hard` mount.
+    pub kept_commits: u64,
 }
 
 impl Counts {
@@ -86,6 +89,7 @@ impl Counts {
         self.fences += other.fences;
         self.stale_looks += other.stale_looks;
         self.take_overs += other.take_overs;
+        self.kept_commits += other.kept_commits;
     }
 }
 
@@ -199,7 +203,7 @@ thread_local! {
 }
 
 /// The longest run, in simulated time.
-const DURATION_MAX_US: u64 = 300_000_000;
+const DURATION_MAX_US: u64 = 400_000_000;
 
 /// Advances the time until a condition holds. Returns false on a deadlock.
 async fn pass(clock: &VirtualClock, idle: &Idle, is_so: impl Fn() -> bool) -> bool {
@@ -239,6 +243,7 @@ async fn simulate(settings: Settings, idle: Idle) -> Outcome {
     fleet::modes::run(&world, &idle, [&mounts[0], &mounts[1]]).await;
     run_lock_files(&world, &idle, &mounts).await;
     scripts::outputs::run(&world, &idle, &mounts).await;
+    scripts::exits::run(&world, &idle, &mounts).await;
     scripts::areas::run(&world, &idle, &mounts).await;
     if world.is_stale {
         stale::run_outage(&world, &idle, &mounts[0]).await;
@@ -388,6 +393,9 @@ async fn start(world: Arc<World>, number: usize, id: SessionId) -> Arc<Mount> {
     let is_stale = world.is_stale && mutation != Some(Mutation::NoStale);
     let stale = is_stale.then_some(Duration::from_micros(DURATION_MAX_US));
     let identities = privacy::identities(id).into_iter().map(|it| (it.scheme, it.id)).collect();
+    let mut drawn = Check::Simulator.draw(world.settings.seed, number);
+    drawn.retain(|option| !(world.is_stale && contradicts_stale(option)));
+    world.note(number, || format!("has the options {drawn:?}"));
     let options = MountOptions {
         uid: Some(0),
         gid: Some(0),
@@ -400,11 +408,33 @@ async fn start(world: Arc<World>, number: usize, id: SessionId) -> Arc<Mount> {
     };
     let machine = Machine::new(clock, random, mutation);
     world.machines.lock().push(machine.clone());
-    let process = Process::new(&world, &machine, &session, options);
+    let process = Process::new(&world, &machine, &session, options, drawn);
+    if process.has("early") {
+        session.isolate(0);
+    }
     process.listen();
     machine.mount(process).await;
     machine.filesystem().serve();
-    Mount::new(number, machine, session)
+    let mount = Mount::new(number, machine, session);
+    if mount.machine.filesystem().has("early") {
+        connect_late(&world, &mount).await;
+    }
+    mount
+}
+
+/// A program waits for the first connection, also for longer than the session timeout.
+async fn connect_late(world: &World, mount: &Mount) {
+    let process = mount.machine.filesystem();
+    let early = process.cacheable.begin_early();
+    let connect = async {
+        world.clock.sleep_us(world.random.pick(&[1000, 1000, 11_000_000])).await;
+        mount.session.rejoin().await;
+        early.await;
+    };
+    let (listed, ()) = tokio::join!(biased; mount.machine.list(programs::caller(99), "/"), connect);
+    if !listed.as_ref().is_ok_and(|names| names.iter().any(|name| name == "zookeeper")) {
+        world.violate("calls wait for the first connection", format!("ls: {listed:?}"));
+    }
 }
 
 async fn cut_connections(world: Arc<World>, mounts: Vec<Arc<Mount>>) {

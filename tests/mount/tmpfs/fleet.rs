@@ -15,6 +15,14 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub const SWEEPER: usize = 1;
 const CACHE_TIME: Duration = Duration::from_millis(200);
 
+/// The options of the hosts in a sequence that names none.
+pub const PLAIN: [&str; HOSTS] = ["rw", "rw", "fresh"];
+
+fn all_options(host: usize, own: &str) -> String {
+    let sweeping = format!(",cache_time={}ms", CACHE_TIME.as_millis());
+    format!("-oallow_other,timeout=40,{own}{}", if host == SWEEPER { &sweeping } else { "" })
+}
+
 pub struct Fleet {
     pub hosts: [Host; HOSTS],
     /// The number of sequences so far. Each has its own directory.
@@ -25,13 +33,21 @@ pub struct Fleet {
 impl Fleet {
     pub fn start() -> Fleet {
         let server = Znoded::start();
-        let sweeping = format!("cache_time={}ms", CACHE_TIME.as_millis());
-        let hosts = ["rw", &sweeping, "fresh"].map(|option| {
+        let hosts = std::array::from_fn(|host| {
             let link = Proxy::of(&server.address());
-            let options = format!("-oallow_other,timeout=40,{option}");
+            let options = all_options(host, PLAIN[host]);
             Host { mount: Mount::of(link.address(), &[&options]), link, options, is_cut: false }
         });
         Fleet { hosts, sequences: 0, _server: server }
+    }
+
+    /// Restarts the mounts that have other options than these.
+    pub fn configure<'a>(&mut self, options: impl IntoIterator<Item = &'a str>) {
+        for (number, (host, own)) in self.hosts.iter_mut().zip(options).enumerate() {
+            if std::mem::replace(&mut host.options, all_options(number, own)) != host.options {
+                host.restart();
+            }
+        }
     }
 }
 
@@ -73,13 +89,35 @@ impl Host {
         self.settle();
     }
 
+    pub fn has(&self, option: &str) -> bool {
+        self.options.split(',').any(|own| own == option)
+    }
+
+    pub fn wait_until_cut_off(&self) {
+        wait_until("it notices the outage", LIMIT, || self.status("state") != "connected\n");
+    }
+
+    pub fn mend_link(&self) {
+        self.link.mend();
+    }
+
+    /// With `early`, the mount starts without a server.
+    fn restart(&mut self) {
+        if self.has("early") {
+            self.link.cut();
+        }
+        self.mount.restart(Signal::SIGTERM, &[&self.options, self.link.address()]);
+        self.mend_link();
+        assert!(self.mount.join("zookeeper").exists(), "the first call finds the tree");
+    }
+
     pub fn disturb(&mut self, how: &str) {
         let arguments = [self.options.as_str(), self.link.address()];
         match how {
             "sweep" => pause(3 * CACHE_TIME),
             // The kernel forgets all that is unused, also if it is too old for sweeps.
             "remount" => self.mount.free_names(),
-            "restart" => drop(self.mount.restart(Signal::SIGTERM, &arguments)),
+            "restart" => self.restart(),
             "take-over" => self.mount.take_over(&arguments),
             "cut" => {
                 self.link.cut();

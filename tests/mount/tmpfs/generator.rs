@@ -25,6 +25,7 @@ const CALLS: &[(usize, &str)] = &[
     (6, "open FILE SLOT"), (3, "open-log FILE SLOT"), (3, "open DIRECTORY SLOT"),
     (5, "fstat HELD"), (8, "fread HELD"), (7, "fwrite HELD LINE"), (2, "fchmod HELD MODE"),
     (4, "fchdir HELD"), (5, "map HELD"), (7, "mapped HELD"), (1, "close HELD"),
+    (2, "exit FILE LINE"), (2, "exit-offline FILE LINE LINE LINE"),
 ];
 
 const DISTURBANCES: &[(usize, &str)] =

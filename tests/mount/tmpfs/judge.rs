@@ -1,20 +1,22 @@
 //! Compares the replies of tmpfs and a mount, and finds the accepted difference that explains them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use nix::errno::Errno::{EISDIR, ENOENT, ENOTDIR, ESTALE};
 use znodefs_tests::local_disk::Accepted;
 
 use crate::program::Reply;
 use crate::reference::Reference;
-use crate::step::{HOSTS, Step};
+use crate::step::{HOSTS, Start, Step};
 
 #[derive(Default)]
 pub struct Identities {
     /// For each host and inode number of tmpfs, the number that the mount has shown.
     shown: [BTreeMap<u64, u64>; HOSTS],
-    /// For each host, the files that another host has renamed over others.
-    published: [BTreeSet<u64>; HOSTS],
+    /// For each host, the file that another host has renamed over another in the last step.
+    published: [Option<u64>; HOSTS],
+    /// The hosts and descriptors that have opened such a file.
+    early: Vec<(usize, Start)>,
 }
 
 impl Identities {
@@ -39,7 +41,8 @@ impl Identities {
         }
         let is_other =
             |known: &BTreeMap<u64, u64>| known.get(&file).is_some_and(|it| *it != number);
-        if case.step.is("fstat") && self.published[*host].contains(&file) {
+        if case.step.is("fstat") && case.step.paths().any(|it| self.early.contains(&(*host, it.0)))
+        {
             if is_other(&self.shown[*host]) {
                 Accepted::EarlyDescriptor.count();
             }
@@ -61,6 +64,18 @@ impl Identities {
         Ok(())
     }
 
+    pub fn open(&mut self, host: usize, descriptor: Start, file: Option<u64>) {
+        self.early.retain(|other| *other != (host, descriptor));
+        if file.is_some() && file == self.published[host] {
+            self.early.push((host, descriptor));
+        }
+    }
+
+    /// Returns whether a host is in the instant after another host's `mv`, which ends now.
+    pub fn end_instant(&mut self, host: usize) -> bool {
+        self.published[host].take().is_some()
+    }
+
     /// Forgets the numbers that only a running mount keeps.
     pub fn restart(&mut self, host: usize, reference: &Reference) {
         self.shown[host].retain(|file, _| !reference.replacements.contains(file));
@@ -70,7 +85,7 @@ impl Identities {
     pub fn replace(&mut self, host: usize, file: u64) {
         for other in (0..HOSTS).filter(|other| *other != host) {
             self.shown[other].remove(&file);
-            self.published[other].insert(file);
+            self.published[other] = Some(file);
         }
     }
 }

@@ -14,12 +14,13 @@ mod run;
 mod step;
 
 use znodefs_tests::local_disk::Accepted;
-use znodefs_tests::{Feature, number_in};
+use znodefs_tests::mount::options::Check;
+use znodefs_tests::{Feature, binary, number_in};
 
-use fleet::Fleet;
+use fleet::{Fleet, PLAIN};
 use generator::Generator;
 use run::{End, Run};
-use step::Step;
+use step::{HOSTS, Step};
 
 const STEPS: usize = 60;
 
@@ -30,9 +31,10 @@ struct Failure {
 }
 
 impl Failure {
-    fn print(&self, title: &str) {
+    fn print(&self, title: &str, options: Option<&str>) {
+        let options = options.map(|it| format!("options {it}\n")).unwrap_or_default();
         let steps: String = self.steps.iter().map(|step| format!("{step}\n")).collect();
-        eprintln!("{title}: {}\n{steps}", self.difference);
+        eprintln!("{title}: {}\n{options}{steps}", self.difference);
     }
 }
 
@@ -67,6 +69,9 @@ fn random_calls_have_the_results_of_tmpfs() {
     let shrunk_max = number_in("ZNODEFS_SHRINK").unwrap_or(usize::MAX);
     let (mut fleet, mut failed, mut steps) = (Fleet::start(), Vec::new(), 0);
     for seed in first..first + count {
+        let draw = |host| [vec!["rw"], Check::Tmpfs.draw(seed, host)].concat().join(",");
+        let options = (0..HOSTS).map(draw).collect::<Vec<_>>().join(" ");
+        fleet.configure(options.split(' '));
         let mut generator = Generator::new(seed);
         let failure = play(&mut fleet, |run| {
             for _ in 0..STEPS {
@@ -79,7 +84,7 @@ fn random_calls_have_the_results_of_tmpfs() {
         if failed.len() < shrunk_max {
             failure = shrink(&mut fleet, failure);
         }
-        failure.print(&format!("# Seed {seed}"));
+        failure.print(&format!("# Seed {seed}"), Some(&options));
         failed.push(seed);
     }
     eprintln!("{count} sequences with {steps} steps\n{}", Accepted::take_counts());
@@ -96,10 +101,30 @@ fn calls_that_once_differed_have_the_results_of_tmpfs() {
     let (mut fleet, mut failed) = (Fleet::start(), 0);
     for sequence in std::fs::read_to_string(file).unwrap().split_terminator("\n\n") {
         let (title, steps) = sequence.split_once('\n').expect("a comment, and then steps");
+        let (options, rest) =
+            steps.strip_prefix("options ").and_then(|it| it.split_once('\n')).unzip();
+        fleet.configure(options.map_or(PLAIN.into(), |it| Vec::from_iter(it.split(' '))));
+        let steps = rest.unwrap_or(steps);
         let failure =
             play(&mut fleet, |run| steps.lines().try_for_each(|line| run.step(&Step::parse(line))));
-        failed += failure.inspect(|failure| failure.print(title)).iter().count();
+        failed += failure.inspect(|failure| failure.print(title, options)).iter().count();
     }
     eprint!("{}", Accepted::take_counts());
     assert_eq!(failed, 0, "sequences differ from tmpfs");
+}
+
+#[test]
+fn each_mount_option_is_drawn_or_excused() {
+    let help = std::process::Command::new(binary("znode-mount")).arg("--help").output().unwrap();
+    let help = String::from_utf8(help.stdout).unwrap();
+    let table = help.lines().skip_while(|line| !line.starts_with("  ro, rw"));
+    let rows = table.map_while(|line| Some(line.strip_prefix("  ")?.split_once("  ")?.0));
+    let options = rows.flat_map(|row| row.split(", "));
+    let mut names: Vec<_> = options.filter_map(|option| option.split('=').next()).collect();
+    names.sort_unstable();
+    for check in [Check::Simulator, Check::Tmpfs] {
+        let mut considered = check.considered();
+        considered.sort_unstable();
+        assert_eq!(considered, names, "{check:?}: see tests/common/mount/options.rs");
+    }
 }

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{DirEntryExt, FileExt};
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
@@ -42,7 +43,12 @@ impl Program {
             kernel::own_working_directory();
             stat::umask(Mode::empty());
             unistd::chdir(&top).expect("the directory of the sequence");
-            let mut state = State { top, files: BTreeMap::new(), mappings: BTreeMap::new() };
+            let mut state = State {
+                top,
+                files: BTreeMap::new(),
+                mappings: BTreeMap::new(),
+                writers: Vec::new(),
+            };
             received.into_iter().for_each(|job| job(&mut state));
             // A join does not wait for the kernel to release it.
             unistd::chdir("/").expect("the root");
@@ -65,6 +71,13 @@ impl Program {
             let reply = state.call(&step);
             act_as(0);
             reply.map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))
+        })
+    }
+
+    /// Lets the writers write and end, one after the other. Returns whether all have succeeded.
+    pub fn end_writers(&self) -> bool {
+        self.ask(|state| {
+            state.writers.drain(..).all(|mut it| it.wait().is_ok_and(|it| it.success()))
         })
     }
 
@@ -93,6 +106,8 @@ struct State {
     top: PathBuf,
     files: BTreeMap<usize, File>,
     mappings: BTreeMap<usize, Mapping>,
+    /// Each writes its line when its input ends.
+    writers: Vec<Child>,
 }
 
 impl State {
@@ -158,6 +173,12 @@ impl State {
                 let slot = argument.parse().expect("a descriptor");
                 self.mappings.remove(&slot);
                 self.files.insert(slot, file.into());
+            }
+            "start-writer" => {
+                let output = open(OFlag::O_WRONLY | OFlag::O_APPEND)?;
+                let mut shell = Command::new("/bin/sh");
+                shell.args(["-c", r#"read -r _; echo "$0""#, argument]).current_dir("/");
+                self.writers.push(shell.stdin(Stdio::piped()).stdout(output).spawn()?);
             }
             "write" => write(OFlag::O_TRUNC)?,
             "append" => write(OFlag::O_APPEND)?,

@@ -97,14 +97,44 @@ impl Run<'_> {
             self.fleet.hosts[host].disturb(&step.verb);
         } else if step.is("watch") {
             self.watch(step);
+        } else if step.is("exit exit-offline") {
+            self.write_and_exit(step)?;
         } else {
             self.call(step)?;
         }
         self.read_tmpfs();
+        for (number, host) in self.fleet.hosts.iter().enumerate() {
+            if !host.is_cut && self.identities.end_instant(number) {
+                host.settle();
+            }
+        }
         if let Some((_, new)) = self.reference.replaced() {
             self.identities.replace(host, new);
         }
         self.tell_hosts(step).map_err(End::Difference)
+    }
+
+    /// Only a `hard` mount promises the order of several writers.
+    fn write_and_exit(&mut self, step: &Step) -> Result<(), End> {
+        let Step { host, who, arguments, .. } = step;
+        let count = if self.fleet.hosts[*host].has("hard") { arguments.len() } else { 2 };
+        let path = &arguments[0];
+        for line in &arguments[1..count] {
+            self.call(&Step::parse(&format!("{host} {who} start-writer {path} {line}")))?;
+        }
+        if step.is("exit-offline") {
+            self.fleet.hosts[*host].settle();
+            self.fleet.hosts[*host].disturb("cut");
+            self.fleet.hosts[*host].wait_until_cut_off();
+        }
+        let Twins { on_tmpfs, on_mount, .. } = self.twins(*host);
+        if on_tmpfs.end_writers() != on_mount.end_writers() {
+            return Err(End::Difference("a writer has failed".into()));
+        }
+        self.fleet.hosts[*host].mend_link();
+        self.call(&Step::parse(&format!("{host} root read {path}")))?;
+        self.fleet.hosts[*host].mend();
+        Ok(())
     }
 
     fn watch(&mut self, step: &Step) {
@@ -123,7 +153,7 @@ impl Run<'_> {
         let starts: Vec<_> = step.paths().filter_map(|it| self.inode_at(step.host, it.0)).collect();
         let Twins { on_tmpfs, on_mount, .. } = self.twins[step.host].as_ref().expect("twins");
         let (expected, mut found) = (on_tmpfs.call(step), on_mount.call(step));
-        if step.is("write append create fwrite truncate") && expected.is_ok() {
+        if step.is("write append create fwrite truncate start-writer") && expected.is_ok() {
             let inode = step.paths().find_map(|path| on_tmpfs.inode(path)).expect("the file");
             let line = step.arguments.get(1).cloned().unwrap_or_default();
             self.reference.lines.entry(inode).or_default().insert(line);
@@ -132,6 +162,10 @@ impl Run<'_> {
             let inode = step.paths().find_map(|path| on_tmpfs.inode(path));
             let removed = inode.filter(|inode| self.reference.path(*inode).is_none());
             self.reference.changed_late.extend(removed);
+        }
+        if step.is("open open-log") && expected.is_ok() {
+            let slot = Start::Descriptor(step.arguments[1].parse().expect("a descriptor"));
+            self.identities.open(step.host, slot, on_tmpfs.inode((slot, "")));
         }
         let held = SLOTS.map(|slot| on_tmpfs.inode((Start::Descriptor(slot), "")));
         let is_open = expected.iter().flat_map(|it| &it.inodes).any(|it| held.contains(&Some(*it)));
@@ -169,7 +203,10 @@ impl Run<'_> {
                 true => host.sync(),
                 false => host.settle(),
             }
-            watchers.iter_mut().try_for_each(|it| it.compare(step, &self.reference))?;
+            watchers.iter_mut().try_for_each(|it| match step.is("exit-offline") {
+                true => it.compare_after_outage(&self.reference),
+                false => it.compare(step, &self.reference),
+            })?;
         }
         Ok(())
     }

@@ -3,6 +3,9 @@
 //! `root` and `user` make a system call, and `mount` disturbs the host's mount. The path `/a` starts
 //! at the directory of the sequence, `a` at the working directory, and `3:a` at descriptor 3.
 //! `offline` is `root` during an outage, which any other step of its host ends.
+//!
+//! In `exit FILE LINE…`, one program for each line appends it and ends without a close. With
+//! `exit-offline`, they do that in an outage.
 
 use std::fmt;
 

@@ -86,6 +86,8 @@ pub struct Machine {
     /// The process was replaced.
     replaced: Notify,
     last_request: AtomicU64,
+    /// Each pending `RELEASE` of an ended process has a clone.
+    releases: Arc<()>,
     drops_names_after_errors: bool,
     caches: Mutex<Caches>,
     clock: Arc<VirtualClock>,
@@ -144,6 +146,7 @@ impl Machine {
             mounted,
             replaced: Notify::new(),
             last_request: AtomicU64::new(0),
+            releases: Arc::default(),
             drops_names_after_errors: random.one_in(2),
             caches,
             clock,
@@ -182,8 +185,13 @@ impl Machine {
         self.mounted.lock().clone().expect("mounted")
     }
 
+    /// Returns the number of calls, without those that a successor would get again.
     pub fn pending_calls(&self) -> usize {
-        self.mounted.lock().as_ref().map_or(0, |process| Arc::strong_count(process) - 1)
+        let Some(process) = &*self.mounted.lock() else { return 0 };
+        let calls = (Arc::strong_count(process) - 1).max(process.cacheable.pending());
+        let releases = Arc::strong_count(&self.releases) - 1;
+        let only_releases_wait = calls == releases && releases == process.cacheable.waiting();
+        if only_releases_wait { 0 } else { calls }
     }
 
     /// Describes a contradiction within the mount, or between it and the kernel.

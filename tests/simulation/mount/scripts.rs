@@ -2,6 +2,7 @@
 //! that it relies on.
 
 pub mod areas;
+pub mod exits;
 mod lock_files;
 pub mod outputs;
 

@@ -22,7 +22,13 @@ use super::mutations::Mutation;
 use super::shared_random::SharedRandom;
 use super::stale;
 
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time between two attempts to connect in a partition.
+const RETRY_US: u64 = 230_000;
+
 struct Asked {
+    since_us: u64,
     id: u64,
     op_code: OpCode,
     body: Bytes,
@@ -48,6 +54,10 @@ struct Line {
     is_busy: bool,
     stalls: bool,
     may_expire: bool,
+    /// In a partition, how long the client takes to notice it.
+    partition: Option<u64>,
+    /// The next session, if the servers have ended this one.
+    successor: Option<SessionId>,
 }
 
 /// The session.
@@ -85,6 +95,8 @@ impl Session {
             is_busy: false,
             stalls: false,
             may_expire: true,
+            partition: None,
+            successor: None,
         };
         let (submitted, cut) = (Notify::new(), Notify::new());
         let (waiters, line) = (EventHub::new(), Mutex::new(line));
@@ -133,6 +145,50 @@ impl Session {
         self.cut();
     }
 
+    /// Begins a partition, which the client notices after this time. The session survives it, unless
+    /// [`Session::expire_at_servers`] is called.
+    pub fn isolate(&self, unnoticed_us: u64) {
+        self.line.lock().partition = Some(unnoticed_us);
+        self.cut();
+    }
+
+    /// Ends a partition, and waits for the next connection.
+    pub async fn rejoin(&self) {
+        while self.is_connected() {
+            self.clock.sleep_us(RETRY_US).await;
+        }
+        self.line.lock().partition = None;
+        while !self.is_connected() {
+            self.clock.sleep_us(RETRY_US).await;
+        }
+    }
+
+    pub fn expire_at_servers(&self, ensemble: &Ensemble) {
+        let line = &mut *self.line.lock();
+        ensemble.renew(line.id, *line.successor.insert(SessionId(line.id.0 + 0x100)));
+    }
+
+    /// Waits for the end of a partition, and gives up requests after the session timeout.
+    async fn wait_in_partition(&self) {
+        let began_us = self.clock.now_us();
+        while self.line.lock().partition.is_some() {
+            self.clock.sleep_us(RETRY_US).await;
+            let waited =
+                |it: &Asked| Duration::from_micros(self.clock.now_us() - it.since_us.max(began_us));
+            let unsent = &mut self.line.lock().unsent;
+            let late = unsent.iter().take_while(|it| waited(it) >= TIMEOUT).count();
+            for Asked { op_code: operation, path, complete, .. } in unsent.drain(..late) {
+                let reason = "partition".into();
+                let _ = complete.send(Err(Error::TimedOut {
+                    operation,
+                    path,
+                    waited: TIMEOUT,
+                    reason,
+                }));
+            }
+        }
+    }
+
     /// How often the connection was lost.
     pub fn outages(&self) -> u64 {
         self.line.lock().outages
@@ -161,6 +217,8 @@ impl Session {
 
     async fn run(self: Arc<Session>, ensemble: Arc<Ensemble>) {
         loop {
+            self.wait_in_partition().await;
+            self.notice_expiry();
             let (id, seen) = {
                 let line = self.line.lock();
                 (line.id, line.replied.max(line.reported))
@@ -172,7 +230,7 @@ impl Session {
             self.enter(SessionState::Connected);
             // The real client restores its watches. Waking all waiters has the same effect.
             self.waiters.session_ended();
-            loop {
+            while self.line.lock().partition.is_none() {
                 self.send(&up);
                 tokio::select! {
                     biased;
@@ -192,6 +250,12 @@ impl Session {
                     () = self.submitted.notified() => {}
                 }
             }
+            let partition = self.line.lock().partition;
+            if let Some(unnoticed_us) = partition {
+                self.clock.sleep_us(unnoticed_us).await;
+                let line = &mut *self.line.lock();
+                line.in_flight.append(&mut line.unsent);
+            }
             self.enter(SessionState::Suspended);
             self.requeue();
             // The server may still execute the requests that it has received.
@@ -201,19 +265,18 @@ impl Session {
             let outage = self.random.pick(&[100, 10_000, 10_000, 900_000]);
             let least = std::mem::take(&mut self.line.lock().outage_us);
             self.clock.sleep_us(self.random.around(outage).max(least)).await;
-            if self.random.one_in(4) && self.line.lock().may_expire {
-                self.expire(&ensemble);
+            if partition.is_none() && self.random.one_in(4) && self.line.lock().may_expire {
+                self.expire_at_servers(&ensemble);
             }
         }
     }
 
-    /// The servers have ended the session: a new one continues without its ephemeral znodes. Reads
+    /// If the servers have ended the session, a new one continues without its ephemeral znodes. Reads
     /// are sent again, writes fail.
-    fn expire(&self, ensemble: &Ensemble) {
+    fn notice_expiry(&self) {
         let lost: VecDeque<Asked> = {
             let line = &mut *self.line.lock();
-            let new = SessionId(line.id.0 + 0x100);
-            ensemble.renew(line.id, new);
+            let Some(new) = line.successor.take() else { return };
             line.id = new;
             line.expiries += 1;
             let (writes, reads) =
@@ -313,7 +376,15 @@ impl Session {
         let id = line.last_id;
         let path = request.path().unwrap_or_default().to_string();
         let (op_code, body) = (request.op_code(), encode(request));
-        line.unsent.push_back(Asked { id, op_code, body, path, follows, complete });
+        line.unsent.push_back(Asked {
+            since_us: self.clock.now_us(),
+            id,
+            op_code,
+            body,
+            path,
+            follows,
+            complete,
+        });
         let is_late = line.is_busy && self.random.one_in(20);
         let stalls = matches!(request, Request::Multi(_)) && std::mem::take(&mut line.stalls);
         drop(line);
@@ -368,7 +439,7 @@ impl Service for Client {
     }
 
     fn session_timeout(&self) -> Duration {
-        Duration::from_secs(10)
+        TIMEOUT
     }
 
     fn server(&self) -> Option<SocketAddr> {

@@ -1,6 +1,7 @@
 //! Open files: their system calls and their state in the kernel.
 
 use std::ffi::OsStr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fuser::{Errno, FileAttr, FileType};
@@ -131,6 +132,31 @@ impl Machine {
             fs.cacheable.release(file.handle).await;
         }
         flushed
+    }
+
+    /// Ends a process that has the last descriptor of a file. It waits for `FLUSH` for a second at
+    /// most, and not at all for `RELEASE`.
+    pub async fn exit_with(self: &Arc<Self>, caller: Caller, file: OpenFile<'_>) {
+        let (machine, handle, inode) = (self.clone(), file.handle, file.inode);
+        self.processes.begin_exit(caller);
+        let _ = self.filesystem().cacheable.flush(caller, handle, 0).await;
+        tokio::spawn(async move {
+            let (mut held, _pending) = (machine.held(), machine.releases.clone());
+            held.add(inode);
+            loop {
+                let fs = machine.filesystem();
+                tokio::select! {
+                    biased;
+                    () = machine.replaced.notified() => {}
+                    () = fs.cacheable.release(handle) => return,
+                }
+                // Linux sends requests again in the order of a hash table.
+                machine.clock.sleep_us(machine.random.around(100)).await;
+            }
+        });
+        // The request precedes all later ones.
+        self.clock.sleep_us(1).await;
+        self.processes.exit(caller);
     }
 
     /// Opens, reads to the end in two steps, and closes.

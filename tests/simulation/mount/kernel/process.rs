@@ -34,6 +34,7 @@ pub struct Process {
     events: Arc<EventStream>,
     surroundings: Arc<Surroundings>,
     options: MountOptions,
+    drawn: Vec<&'static str>,
 }
 
 impl std::ops::Deref for Process {
@@ -49,8 +50,22 @@ impl Process {
         world: &World,
         machine: &Arc<Machine>,
         session: &Arc<Session>,
-        options: MountOptions,
+        mut options: MountOptions,
+        drawn: Vec<&'static str>,
     ) -> Process {
+        let mut settings: Vec<fn(&Filesystem)> = Vec::new();
+        for option in &drawn {
+            match option.split_once('=').unwrap_or((option, "")) {
+                ("hard", _) => settings.push(harness::make_hard),
+                ("fresh", _) => settings.push(harness::make_fresh),
+                ("noflags", _) => settings.push(harness::ignore_flags),
+                ("nocache", _) => options.cache = false,
+                ("cache_size", size) => options.cached_bytes_max = size.parse().expect("a size"),
+                // It only concerns the start.
+                ("early", _) => {}
+                _ => panic!("unknown option {option}"),
+            }
+        }
         let surroundings = Arc::new(Surroundings {
             has_ended: Arc::default(),
             client: Client(session.clone()),
@@ -61,14 +76,20 @@ impl Process {
         let clock = surroundings.clone();
         let processes = machine.processes.clone();
         let filesystem = Arc::new(Filesystem::with_processes(service, &options, clock, processes));
+        settings.iter().for_each(|apply| apply(&filesystem));
         filesystem.set_nostream(machine.mutation == Some(Mutation::NoStream));
         if world.settings.is_fresh && machine.mutation != Some(Mutation::NoFresh) {
             znodefs_mount::harness::make_fresh(&filesystem);
         }
         harness::set_limits(&filesystem, *world.limits.lock());
         filesystem.attach(surroundings.clone());
-        let cacheable = CacheableRequests::new(filesystem.clone());
-        Process { filesystem, cacheable, events: Arc::default(), surroundings, options }
+        let cacheable =
+            CacheableRequests::with_signals(filesystem.clone(), machine.processes.clone());
+        Process { filesystem, cacheable, events: Arc::default(), surroundings, options, drawn }
+    }
+
+    pub fn has(&self, option: &str) -> bool {
+        self.drawn.contains(&option)
     }
 
     /// Receives what the session delivers from now on.
@@ -84,7 +105,9 @@ impl Process {
 
     /// Begins to cache and to replay.
     pub fn serve(&self) {
-        self.filesystem.start_caching();
+        if self.options.cache {
+            self.filesystem.start_caching();
+        }
         tokio::spawn(replayer::run(self.filesystem.clone()));
     }
 }
@@ -128,7 +151,7 @@ impl World {
         self.note(mount.number, || format!("is taken over; events are missed: {has_gap}"));
         self.counts.lock().take_overs += 1;
         session.forget_unsent();
-        let new = Process::new(self, machine, session, old.options.clone());
+        let new = Process::new(self, machine, session, old.options.clone(), old.drawn.clone());
         take_over::load(&new, &saved, has_gap.then(|| old.surroundings.last_zxid()));
         harness::set_limits(&new, *self.limits.lock());
         new.listen();

@@ -7,7 +7,9 @@ use std::time::Duration;
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use znodefs_mount::harness::{Caller, Opening, ProcessId, Processes, TICK, Timer, Waiting};
+use znodefs_mount::harness::{
+    Caller, Opening, ProcessId, Processes, Signals, TICK, Timer, Waiting,
+};
 
 use crate::mount::clock::VirtualClock;
 use crate::mount::mutations::Mutation;
@@ -29,6 +31,8 @@ struct Process {
     files: BTreeMap<u64, u64>,
     /// The name that it is removing.
     removing: Option<String>,
+    /// Whether it is closing its files at exit.
+    is_exiting: bool,
     /// Dropped when it exits.
     watchers: Vec<oneshot::Sender<()>>,
 }
@@ -74,6 +78,13 @@ impl ProcessTree {
             Process { started, parent: Some(parent.thread), files, ..Process::default() },
         );
         Caller { thread: pid, ..parent }
+    }
+
+    pub fn begin_exit(&self, process: Caller) {
+        let mut running = self.running.lock();
+        let process = running.get_mut(&process.thread).expect("a running process");
+        process.is_exiting = true;
+        process.files.clear();
     }
 
     pub fn exit(&self, process: Caller) {
@@ -149,6 +160,15 @@ impl ProcessTree {
         let started = self.running.lock().get(&pid).map(|process| process.started);
         let started = started.or((pid >= PIDS_END).then_some(Duration::ZERO))?;
         Some(ProcessId { pid, started })
+    }
+}
+
+impl Signals for ProcessTree {
+    fn killed(&self, thread: u32) -> Waiting<()> {
+        match self.running.lock().get(&thread).is_some_and(|it| it.is_exiting) {
+            true => self.clock.sleep(Duration::from_secs(1)),
+            false => Box::pin(std::future::pending()),
+        }
     }
 }
 
