@@ -3,6 +3,7 @@
 //! ([`length`], [`looks`]).
 
 pub(crate) mod changes;
+pub(crate) mod close_queue;
 pub(crate) mod closes;
 pub(crate) mod commit;
 pub(crate) mod fences;

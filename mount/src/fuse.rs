@@ -36,6 +36,7 @@ use znodefs::client::Operations;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
 use crate::naming::MARKER_PREFIX;
+use crate::ops::locking::kept;
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
@@ -163,7 +164,7 @@ impl Served {
             is_disconnected.store(true, Ordering::Release);
             tasks.iter().for_each(JoinHandle::abort);
             // Commits changes from the last closes before the process may exit.
-            runtime.block_on(filesystem.barriers.settle(None));
+            runtime.block_on(kept::settle(&filesystem));
             finished.send_replace(true);
         })?;
         Ok(())
@@ -208,7 +209,7 @@ impl Served {
 
     /// Waits for the commits of closed files.
     pub(crate) async fn settle(&self) {
-        self.filesystem.barriers.settle(None).await;
+        kept::settle(&self.filesystem).await;
     }
 
     /// Waits until the tree is unmounted and no longer in use.

@@ -8,6 +8,7 @@ pub(crate) mod queues;
 pub(crate) mod registry;
 pub(crate) mod saved;
 pub(crate) mod table;
+pub(crate) mod unfenced;
 pub(crate) mod warnings;
 
 use std::collections::HashMap;

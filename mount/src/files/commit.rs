@@ -18,6 +18,7 @@ use znodefs::client::{Error, Operations};
 use znodefs::{ErrorCode, Permissions, Stat};
 
 use super::changes::Changes;
+use super::close_queue::CloseQueue;
 use super::looks::EarlyLook;
 use super::open_file::stream::Due;
 use super::open_file::{Commit, Value};
@@ -78,6 +79,7 @@ pub(crate) struct Committer {
     /// The files that were changed under a lock, also closed ones until their last commit.
     pub(super) fenced: Mutex<Vec<Weak<FileHandle>>>,
     pub timer: CommitTimer,
+    pub closes: CloseQueue,
     identities: ProvedIdentities,
     stores_metadata: bool,
     /// Shared by renames and removals from their request until the inodes show their result.
@@ -104,6 +106,7 @@ impl Committer {
             locks,
             fenced: Mutex::default(),
             timer: CommitTimer::default(),
+            closes: CloseQueue::default(),
             identities,
             stores_metadata,
             renaming: RwLock::default(),
@@ -222,7 +225,7 @@ impl Committer {
         let _turn = file.committing.lock().await;
         self.resolve_doubt(file).await?;
         let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
-        let fences = file.fences().all.clone();
+        let fences = self.fences_of_commit(file);
         let mut expiries = 0;
         let failure = loop {
             let asked = self.cache.moment();
@@ -345,6 +348,7 @@ impl Committer {
 
     fn is_open(&self, file: &FileHandle) -> bool {
         self.files.of(file.inode).iter().any(|open| std::ptr::eq(&**open, file))
+            && !self.closes.is_released(file)
     }
 
     /// Tells other mounts that a new file is complete without data, by setting none. A failure only

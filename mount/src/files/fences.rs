@@ -5,14 +5,16 @@ use std::sync::{Arc, Weak};
 
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
+use znodefs::client::Operations;
 
 use super::FileHandle;
 use super::commit::Committer;
 use super::policy::Trigger;
 use crate::caller::processes::{Opening, Processes, TICK, inspect};
 use crate::failure::Result;
-use crate::locks::registry::{Fence, Lock};
+use crate::locks::registry::{Fence, Lock, LockId};
 use crate::locks::table::LockKey;
+use crate::tree::outage::{POLL_PAUSE, has_quorum};
 
 /// The fences of the locks to which the pending changes of an open file belong.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -20,6 +22,9 @@ pub(crate) struct Fences {
     pub all: Vec<Arc<Fence>>,
     /// `None` if no holder has changed the file: a truncation then only depends on the locks.
     writer: Option<Writer>,
+    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of the last process that has closed it.
+    #[serde(skip)]
+    pub of_closer: Vec<Arc<Fence>>,
 }
 
 /// A thread holds the same locks until the registry's generation changes, it closes a file, or its
@@ -46,7 +51,7 @@ impl Committer {
     /// Returns the locks under which a thread changes a file.
     pub(crate) async fn fences_of(&self, thread: u32) -> Fences {
         let writer = Some(self.writer(thread));
-        Fences { all: self.locks.fences_of(thread).await, writer }
+        Fences { all: self.locks.fences_of(thread).await, writer, ..Fences::default() }
     }
 
     /// Records that a thread is about to change an open file. Fails if it has lost a lock.
@@ -109,7 +114,7 @@ impl Committer {
         });
         for (file, is_inherited) in files.iter().zip(inherited.await) {
             if is_inherited && is_unfenced(file) {
-                self.set_fences(file, Fences { all: vec![fence.clone()], writer: None });
+                self.set_fences(file, Fences { all: vec![fence.clone()], ..Fences::default() });
             }
         }
     }
@@ -127,6 +132,59 @@ impl Committer {
             }
         }
         Ok(())
+    }
+
+    /// Returns the locks whose loss drops the next commit of a file.
+    pub(super) fn fences_of_commit(&self, file: &FileHandle) -> Vec<Arc<Fence>> {
+        let Fences { mut all, of_closer, .. } = file.fences().clone();
+        all.extend(of_closer.into_iter().filter(|_| self.closes.count_of(file) > 0));
+        all
+    }
+
+    pub(crate) fn has_uncommitted_under(&self, fence: &Fence) -> bool {
+        self.files_under(fence)
+            .iter()
+            .any(|it| it.has_uncommitted() && it.fences().writer.is_some())
+    }
+
+    /// With `-o hard`, waits for the commits that must precede the end of a lock for which the kernel
+    /// sends no request.
+    pub(crate) async fn wait_for_commits_under(&self, id: LockId) {
+        let fence = self.locks.registry().get(id).map(|lock| lock.fence.clone());
+        let Some(fence) = fence.filter(|_| self.is_hard()) else { return };
+        let ticket = self.closes.ticket();
+        let is_ready = || {
+            !self.closes.blocks_change(ticket)
+                && (has_quorum(&self.tree) || !self.has_uncommitted_under(&fence))
+        };
+        loop {
+            self.wait_until(is_ready).await;
+            let _chore = self.locks.begin_chore();
+            if self.commit_under(&fence).await.is_ok() {
+                return;
+            }
+            self.tree.sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// The successor of a `hard` mount acts like one until the closes that it has got are done.
+    pub(crate) fn is_hard(&self) -> bool {
+        self.tree.behavior().hard || self.closes.has_kept()
+    }
+
+    /// Waits for a condition on the queue of closes and the connection.
+    pub(crate) async fn wait_until(&self, is_ready: impl Fn() -> bool) {
+        loop {
+            let advanced = self.closes.advanced.notified();
+            if is_ready() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = advanced => {}
+                () = self.tree.sleep(POLL_PAUSE) => {}
+            }
+        }
     }
 
     /// Ends a file lock at once. The future commits what was written under it.

@@ -51,14 +51,6 @@ impl<T> Handles<T> {
         Some(closed)
     }
 
-    /// Undoes [`Handles::remove`].
-    pub(crate) fn restore(&self, handle: u64, inode: u64, closed: Arc<T>) {
-        let Tables { by_handle, by_inode, .. } = &mut *self.0.lock();
-        let older = by_handle.range(..handle).filter(|(_, (other, _))| *other == inode).count();
-        by_inode.entry(inode).or_default().insert(older, closed.clone());
-        by_handle.insert(handle, (inode, closed));
-    }
-
     /// Returns those of an inode, oldest first.
     pub(crate) fn of(&self, inode: u64) -> Vec<Arc<T>> {
         self.0.lock().by_inode.get(&inode).cloned().unwrap_or_default()
@@ -101,7 +93,6 @@ mod tests {
         for number in 0..20 {
             table.insert(number % 7, number);
         }
-        table.restore(8, 0, table.remove(8).unwrap());
         assert!(table.of(0).iter().map(|number| **number).eq([0, 7, 14]));
         assert!(table.all().iter().map(|number| **number).eq(0..20));
     }

@@ -14,6 +14,7 @@ use super::open_file::stream::Due;
 use super::policy::{Blame, Trigger};
 use crate::failure::Failure;
 use crate::locks::registry::Lock;
+use crate::tree::outage::has_quorum;
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -51,7 +52,7 @@ impl Committer {
     }
 
     fn is_served(&self) -> bool {
-        self.tree.is_connected() && !self.tree.service().is_read_only()
+        has_quorum(&self.tree) && !self.closes.has_kept()
     }
 
     fn tick(self: &Arc<Self>) {
@@ -61,7 +62,7 @@ impl Committer {
         for file in self.files.all() {
             match self.due(&file) {
                 // Its changes come back if it fails.
-                _ if file.is_committing() => {}
+                _ if file.is_committing() || self.closes.count_of(&file) > 0 => {}
                 Due::Nothing => continue,
                 Due::Commit { .. } if is_served => ready.push(file),
                 Due::Commit { .. } | Due::Later => {}

@@ -3,7 +3,8 @@
 //!
 //! A call waits only before it has begun, or after an attempt that can be repeated. So it holds
 //! nothing in this process: a signal can cancel it, fences apply when it runs, and the kernel can
-//! send it again to a successor.
+//! send it again to a successor. A close cannot be cancelled: it stays in the
+//! [queue](crate::files::close_queue), for which later calls wait in the same way.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use znodefs::SessionId;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call};
@@ -18,11 +20,12 @@ use super::route::Router;
 use crate::cache::ROOT;
 use crate::caller::Caller;
 use crate::failure::Result;
+use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::ops::access::want;
-use crate::ops::{Filesystem, locking, lookup};
-use crate::tree::outage;
+use crate::ops::locking::kept;
+use crate::ops::{Filesystem, lookup};
+use crate::tree::outage::{self, POLL_PAUSE};
 
-const POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The thread of the service manager. While it waits, no unit starts and no user logs in.
 const INIT: u32 = 1;
 /// How long an attempt of [`INIT`] may take in an outage. Memory answers sooner.
@@ -38,17 +41,25 @@ pub(crate) struct Waiters {
     /// Ends the waiting calls without a reply, after the kernel has taken them back.
     pub recalled: Notify,
     waiting: Inodes,
+    /// The waiting closes that have had their reply.
+    detached: Inodes,
+    /// The session of the last call that has had a quorum.
+    session: Mutex<SessionId>,
     /// The directories that the kernel has locked for a pending call.
     locked: Inodes,
 }
 
 impl Waiters {
     pub(super) fn are_wanted(&self, fs: &Filesystem) -> bool {
-        self.is_early() || fs.tree.behavior().hard
+        self.is_early() || fs.committer.is_hard()
     }
 
     pub(super) fn is_early(&self) -> bool {
         self.is_early.load(Ordering::Acquire)
+    }
+
+    pub(super) fn count_detached(&self) -> usize {
+        self.detached.0.lock().len()
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -91,10 +102,8 @@ enum Wait {
     AfterFailure,
     /// Before the first attempt too, so that the change of an interrupted call is not made later.
     Always,
-    /// Only before the attempt, which gives something up even if it fails.
-    Before,
-    /// Before each attempt, until the data of a closed file is committed. No program could hear of
-    /// a failure.
+    /// Before each attempt of a close or an unlock, until its data is committed. A failure would only
+    /// leave the data to a later commit.
     UntilCommitted,
 }
 
@@ -106,12 +115,7 @@ impl Wait {
             Call::GetAttributes(_) | Call::OpenDirectory if inode == ROOT => Wait::Never,
             Call::Lock { request, .. } if request.waiting.is_some() => Wait::InQueue,
             Call::Lock { .. } => Wait::Always,
-            Call::Unlock(key, ..) | Call::Flush(key, _) if fs.locks.queues.table().holds(*key) => {
-                Wait::Before
-            }
-            Call::Release(handle) if file(handle).is_some_and(|it| it.has_uncommitted()) => {
-                Wait::UntilCommitted
-            }
+            Call::Unlock(key, ..) if fs.locks.queues.table().holds(*key) => Wait::UntilCommitted,
             Call::Write { handle, .. }
                 if file(handle).is_some_and(|it| it.state().mode().write_through) =>
             {
@@ -134,6 +138,8 @@ pub(super) struct PendingCall<'a> {
     call: &'a Call,
     wait: Wait,
     is_early: bool,
+    ticket: Ticket,
+    pub close: Option<QueuedClose<'a>>,
 }
 
 impl<'a> PendingCall<'a> {
@@ -145,7 +151,71 @@ impl<'a> PendingCall<'a> {
     ) -> PendingCall<'a> {
         let wait = if may_wait { Wait::of(fs, inode, call) } else { Wait::Soft };
         let is_early = may_wait && router.waiters.is_early();
-        PendingCall { router, fs, caller, inode, call, wait, is_early }
+        let ticket = fs.committer.closes.ticket();
+        PendingCall { router, fs, caller, inode, call, wait, is_early, ticket, close: None }
+    }
+
+    /// Queues a close, before the first `await`. Returns whether the call waits before its first attempt.
+    pub(super) async fn begin(&mut self) -> bool {
+        let PendingCall { router, fs, caller, .. } = *self;
+        if self.wait == Wait::Soft || !fs.committer.is_hard() {
+            return self.waits_at_first();
+        }
+        let session = fs.tree.session_id();
+        if !self.is_outage() {
+            *router.waiters.session.lock() = session;
+        }
+        let close = match *self.call {
+            Call::Flush(key, handle) => Close { handle, flush: Some((caller, key)) },
+            Call::Release(handle) => Close { handle, flush: None },
+            _ => return self.waits_at_first() || self.is_blocked(),
+        };
+        let resumed = fs.committer.closes.resume(close);
+        let flush = close.flush.filter(|_| resumed.is_none());
+        let Some(queued) = resumed.or_else(|| kept::enqueue(fs, close)) else { return false };
+        let waits = self.is_outage() || queued.is_blocked();
+        if let Some((_, key)) = flush {
+            let (file, session) = (queued.file(), *router.waiters.session.lock());
+            Box::pin(kept::note_closer(fs, caller, &file, session)).await;
+            if waits && !Box::pin(kept::needs_server(fs, caller, key, &file)).await {
+                return false;
+            }
+        }
+        (self.wait, self.close) = (Wait::UntilCommitted, Some(queued));
+        waits
+    }
+
+    /// Returns whether the call must follow a close that is still queued.
+    fn is_blocked(&self) -> bool {
+        let (fs, closes) = (self.fs, &self.fs.committer.closes);
+        if let Some(close) = &self.close {
+            return close.is_blocked();
+        } else if closes.is_empty() {
+            return false;
+        }
+        let blocks_read = |inode| closes.blocks_read(self.ticket, inode);
+        // A writer calls fstat(2) before it fills its buffer, which must not wait.
+        let has_writer = || {
+            let files = fs.files.of(self.inode);
+            files.iter().any(|it| !closes.is_released(it) && it.state().mode().write)
+        };
+        match (self.wait, self.call) {
+            (Wait::Always | Wait::UntilCommitted, _)
+            | (_, Call::Fsync(_) | Call::FsyncDirectory | Call::TestLock(_)) => {
+                closes.blocks_change(self.ticket)
+            }
+            // A conversion gives a lock up.
+            (_, Call::Lock { request, .. }) => {
+                closes.blocks_change(self.ticket) && fs.locks.queues.table().holds(request.key)
+            }
+            (_, Call::Lookup(name)) => {
+                let found = fs.cache.find(self.inode, &name.to_string_lossy());
+                found.is_some_and(|inode| blocks_read(inode.number))
+            }
+            (_, Call::GetAttributes(_)) if self.is_outage() && has_writer() => false,
+            (_, Call::Read { .. }) => blocks_read(self.inode),
+            (_, call) => call.reads_tree() && blocks_read(self.inode),
+        }
     }
 
     /// Records that the kernel has locked the call's directory, until the result is dropped.
@@ -169,52 +239,90 @@ impl<'a> PendingCall<'a> {
             && self.router.waiters.locked.0.lock().contains(&self.inode)
     }
 
-    pub(super) fn waits_at_first(&self) -> bool {
+    fn waits_at_first(&self) -> bool {
         match (self.wait, self.call) {
             (Wait::Soft | Wait::Never | Wait::InQueue, _) | (_, Call::ListXattr) => false,
             (Wait::AfterFailure, Call::FsyncDirectory) => self.is_early,
             (Wait::AfterFailure, call) => self.is_early && call.reads_tree(),
-            (Wait::Always | Wait::Before | Wait::UntilCommitted, _) => self.is_outage(),
+            (Wait::Always | Wait::UntilCommitted, _) => self.is_outage(),
         }
     }
 
-    pub(super) async fn wait_for_server(&self) -> Result<(), Errno> {
+    /// Waits for a server and for earlier closes, unless the caller gives up.
+    pub(super) async fn wait(&self, is_retry: bool) -> Result<(), Errno> {
+        let waiters = &self.router.waiters;
+        let is_answered = self.close.as_ref().is_some_and(QueuedClose::is_answered);
+        let _listed =
+            if is_answered { &waiters.detached } else { &waiters.waiting }.add(self.inode);
+        let has_caller = !is_answered && !matches!(self.call, Call::Release(_));
+        tokio::select! {
+            biased;
+            () = self.wait_for_turn(is_retry) => Ok(()),
+            errno = self.leaves_wait(), if has_caller => Err(errno),
+        }
+    }
+
+    async fn wait_for_turn(&self, is_retry: bool) {
         let (tree, waiters) = (&self.fs.tree, &self.router.waiters);
-        let _waiting = waiters.waiting.add(self.inode);
-        let (thread, limit) = match (self.call, self.caller.thread) {
-            // No program waits for it.
-            (Call::Release(_), _) => (INVISIBLE, None),
-            (_, INIT) => return Err(Errno::ETIMEDOUT),
-            (_, INVISIBLE) => (INVISIBLE, Some(tree.now() + tree.service().session_timeout())),
-            (_, thread) => (thread, None),
-        };
-        let mut stopped = self.router.signals.asked_to_stop(thread);
         // A read-only server may answer it, unless that has just refused it.
         let takes_any =
             self.wait == Wait::AfterFailure && (waiters.is_early() || !tree.is_connected());
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut stopped => return Err(Errno::EINTR),
-                () = self.fs.tree.sleep(POLL_PAUSE) => {}
-            }
-            if !self.is_outage() || takes_any && !waiters.is_early() && tree.is_connected() {
-                return Ok(());
-            } else if waiters.is_stopping.load(Ordering::Relaxed) {
-                return Err(Errno::ENOTCONN);
-            } else if limit.is_some_and(|limit| limit < tree.now()) {
-                return Err(Errno::ETIMEDOUT);
+        if is_retry {
+            self.close.iter().for_each(QueuedClose::keep);
+            tree.sleep(POLL_PAUSE).await;
+        }
+        let is_ready = || {
+            let is_outage = self.is_outage();
+            self.close.iter().filter(|_| is_outage).for_each(QueuedClose::keep);
+            let has_any = takes_any && !waiters.is_early() && tree.is_connected();
+            (!is_outage || has_any) && !self.is_blocked()
+        };
+        self.fs.committer.wait_until(is_ready).await;
+    }
+
+    async fn poll_until(&self, is_so: impl Fn() -> bool) {
+        while !is_so() {
+            self.fs.tree.sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Returns when the caller must not wait any longer.
+    async fn leaves_wait(&self) -> Errno {
+        let (tree, thread) = (&self.fs.tree, self.caller.thread);
+        let Router { signals, waiters, .. } = self.router;
+        tokio::select! {
+            biased;
+            () = self.poll_until(|| self.is_outage()) => {}
+            () = signals.killed(thread) => return Errno::EINTR,
+        }
+        if thread == INIT {
+            return Errno::ETIMEDOUT;
+        }
+        tokio::select! {
+            biased;
+            () = signals.asked_to_stop(thread) => Errno::EINTR,
+            () = self.poll_until(|| waiters.is_stopping.load(Ordering::Relaxed)) => Errno::ENOTCONN,
+            () = tree.sleep(tree.service().session_timeout()), if thread == INVISIBLE => Errno::ETIMEDOUT,
+        }
+    }
+
+    /// Precedes each attempt of a queued close. Fails only with ETIMEDOUT.
+    async fn prepare_close(&self, close: &QueuedClose<'_>) -> Result<()> {
+        if close.is_kept() {
+            let fences = close.file().fences().of_closer.clone();
+            match self.fs.locks.verify_unfenced(&fences).await {
+                Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
+                // The commit notices the end of the session itself.
+                _ => {}
             }
         }
+        let Call::Release(handle) = self.call else { return Ok(()) };
+        kept::commit_before_release(self.fs, *handle).await
     }
 
     /// Returns the answer, and whether to wait and try again instead.
     pub(super) async fn attempt(&self) -> (Result<Answer>, bool) {
-        let PendingCall { router, fs, caller, inode, call, wait, is_early } = *self;
-        if let (Wait::UntilCommitted, Call::Release(handle)) = (wait, call) {
-            router.status.count_request();
-            return (Ok(Answer::Done), !Box::pin(locking::try_release(fs, *handle)).await);
-        }
+        let PendingCall { router, fs, caller, inode, call, wait, is_early, .. } = *self;
         let buffered = || match call {
             Call::Write { handle, .. } => fs.files.get(*handle).map(|file| file.last_change()),
             _ => None,
@@ -225,15 +333,19 @@ impl<'a> PendingCall<'a> {
                 // The root was opened before its mode was known.
                 Box::pin(lookup::access(fs, caller, inode, want::READ)).await?;
             }
+            if let Some(close) = &self.close {
+                Box::pin(self.prepare_close(close)).await?;
+            }
             router.answer(fs, caller, inode, call).await
         })
         .await;
         let may_repeat = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
-            && fs.tree.behavior().hard
-            && caller.thread != INVISIBLE
-            && !matches!(wait, Wait::Soft | Wait::Never | Wait::Before)
-            && !has_changed
-            && buffered() == before;
+            && (fs.committer.is_hard() || self.close.is_some())
+            && match wait {
+                Wait::Soft | Wait::Never => false,
+                Wait::UntilCommitted => true,
+                _ => caller.thread != INVISIBLE && !has_changed && buffered() == before,
+            };
         (answer, may_repeat)
     }
 
@@ -245,9 +357,7 @@ impl<'a> PendingCall<'a> {
             return std::future::pending().await;
         }
         let in_outage = async {
-            while !self.is_outage() {
-                self.fs.tree.sleep(POLL_PAUSE).await;
-            }
+            self.poll_until(|| self.is_outage()).await;
             if thread == INIT {
                 self.fs.tree.sleep(INIT_LIMIT).await;
                 return Errno::ETIMEDOUT;

@@ -32,6 +32,8 @@ pub(super) enum Reply {
     /// With the size of the caller's buffer, or 0 if it asks for the length.
     Xattr(ReplyXattr, u32),
     Lock(ReplyLock, Range),
+    /// A predecessor has replied.
+    Sent,
     /// Like `Empty`, for the request with this ID, which a predecessor has read.
     Inherited {
         device: Arc<File>,
@@ -109,6 +111,7 @@ impl Reply {
 
     pub(super) fn fail(self, errno: Errno) {
         match self {
+            Reply::Sent => {}
             Reply::Empty(reply) => reply.error(errno),
             Reply::Entry(reply) => reply.error(errno),
             Reply::Attributes(reply) => reply.error(errno),

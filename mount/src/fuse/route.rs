@@ -18,6 +18,7 @@ use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
+use crate::files::close_queue::{QueuedClose, SavedClose};
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
@@ -73,51 +74,76 @@ impl Router {
     ) {
         let is_local = || self.is_replay(caller) || status::concerns(inode, call);
         let may_wait = self.waiters.are_wanted(fs) && !is_local();
-        let request = PendingCall::new(self, fs, (caller, inode, call), may_wait);
+        let mut request = PendingCall::new(self, fs, (caller, inode, call), may_wait);
         if request.leads_init_to_a_lock() {
             return reply(Err(Errno::ETIMEDOUT));
         }
         let _locked = request.lock_directory();
         let mut recalled = pin!(self.waiters.recalled.notified());
-        let mut must_wait = request.waits_at_first();
+        let mut must_wait = request.begin().await;
+        let is_answered = request.close.as_ref().is_some_and(QueuedClose::is_answered);
+        let mut reply = Some(reply).filter(|_| !is_answered);
+        let mut is_retry = false;
         let answer = loop {
+            let has_reply = reply.is_some();
+            let mut interrupt = |errno| {
+                request.close.iter().for_each(QueuedClose::detach);
+                reply.take().into_iter().for_each(|reply| reply(Err(errno)));
+            };
             if must_wait {
                 let waited = tokio::select! {
                     biased;
-                    // Dropping it would answer the request.
-                    () = &mut recalled => return std::mem::forget(reply),
-                    waited = Box::pin(request.wait_for_server()) => waited,
+                    () = &mut recalled, if has_reply => break None,
+                    waited = Box::pin(request.wait(is_retry)) => waited,
                 };
-                if let Err(errno) = waited {
-                    reply(Err(errno));
+                match waited.map_err(&mut interrupt) {
+                    Ok(()) => {}
                     // The kernel has closed the descriptor anyway.
-                    if let Call::Flush(..) | Call::Release(_) = call {
-                        let _ = self.answer(fs, caller, inode, call).await;
-                    }
-                    return;
+                    Err(()) if request.close.is_some() => continue,
+                    Err(()) => return,
                 }
             }
             let mut attempt = pin!(request.attempt());
             let (answer, may_repeat) = tokio::select! {
                 biased;
-                () = &mut recalled => return std::mem::forget(reply),
+                () = &mut recalled, if has_reply => break None,
                 outcome = &mut attempt => outcome,
-                errno = request.leaves_attempt() => {
-                    reply(Err(errno));
-                    return Box::pin(undo(fs, attempt.await.0)).await;
+                errno = request.leaves_attempt(), if has_reply => {
+                    interrupt(errno);
+                    attempt.await
                 }
             };
-            if !may_repeat {
-                break answer;
+            if !may_repeat || reply.is_none() && request.close.is_none() {
+                break Some(answer);
             }
-            must_wait = true;
+            (must_wait, is_retry) = (true, true);
         };
+        let Some(answer) = answer else {
+            request.close.into_iter().for_each(QueuedClose::suspend);
+            // Dropping it would answer the request.
+            return std::mem::forget(reply);
+        };
+        drop(request);
+        let Some(reply) = reply else { return Box::pin(undo(fs, answer)).await };
         record_name(fs, inode, call, &answer);
         reply(answer.map_err(|failure| {
             self.status.count_failure(failure.errno());
             let path = || fs.cache.inode(inode).map(|inode| inode.path.to_string());
             failure.report(|| path().unwrap_or_default())
         }));
+    }
+
+    /// Returns the number of calls, without the closes that a successor gets with the saved state.
+    pub(crate) fn pending(&self) -> usize {
+        self.gate.calls().saturating_sub(self.waiters.count_detached())
+    }
+
+    /// Continues the closes that a predecessor has answered and not finished.
+    pub(crate) fn resume_flushes(self: &Arc<Self>, fs: &Arc<Filesystem>) {
+        let closes = fs.committer.closes.save();
+        for (caller, key, handle) in closes.iter().filter_map(SavedClose::answered_flush) {
+            tokio::spawn(self.admit(fs, caller, key.inode, Call::Flush(key, handle), Reply::Sent));
+        }
     }
 
     fn is_replay(&self, caller: Caller) -> bool {

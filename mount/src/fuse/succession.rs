@@ -66,13 +66,13 @@ impl Served {
 
     /// Returns whether the only pending calls are those that a successor can continue.
     pub(crate) fn is_quiet(&self) -> bool {
-        SavedFilesystem::is_possible(&self.filesystem, self.router.gate.calls())
+        SavedFilesystem::is_possible(&self.filesystem, self.router.pending())
     }
 
     /// Returns whether the mount would be quiet without the calls that wait for a server.
     pub(crate) fn only_waits(&self) -> bool {
         let waiting = self.router.waiters.count();
-        let others = self.router.gate.calls().saturating_sub(waiting);
+        let others = self.router.pending().saturating_sub(waiting);
         waiting > 0
             && !has_quorum(&self.filesystem.tree)
             && SavedFilesystem::is_possible(&self.filesystem, others)
@@ -138,6 +138,7 @@ impl Successor {
         }
         let waiters = inheritance.resume(&served.filesystem);
         catch_up();
+        served.router.resume_flushes(&served.filesystem);
         for waiter in waiters {
             let call = Call::Lock { id: waiter.id, request: waiter.request };
             let reply = Reply::Inherited { device: served.device.clone(), id: waiter.id };

@@ -59,7 +59,12 @@ impl CacheableRequests {
 
     /// Returns the number of requests that are being served, also after their reply.
     pub fn pending(&self) -> usize {
-        self.router.gate.calls()
+        self.router.pending()
+    }
+
+    /// Continues the closes of a predecessor. Call it after [`take_over::load`].
+    pub fn resume_flushes(&self) {
+        self.router.resume_flushes(&self.filesystem);
     }
 
     /// Returns how many of them wait for a server, so that the kernel may send them again.

@@ -513,7 +513,12 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
 /// Commits what may be of the files that are still open when the mount stops. Logs the rest, and
 /// the locks that end with the session.
 pub(crate) async fn commit_at_stop(fs: &Filesystem) {
-    for file in fs.files.all() {
+    let is_closed = |file: &Arc<FileHandle>| fs.committer.closes.count_of(file) > 0;
+    let (closed, open): (Vec<_>, Vec<_>) = fs.files.all().into_iter().partition(is_closed);
+    for file in closed.iter().filter(|file| file.has_uncommitted()) {
+        fs.committer.report_loss(file, "the mount stopped before a server answered");
+    }
+    for file in open {
         // A failed commit has reported its changes as lost, or has left them.
         let _ = fs.committer.commit_named(Trigger::Stop, &file).await;
         if file.state().is_changed() {

@@ -140,6 +140,10 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
     tokio::spawn(async move {
+        let ended = async {
+            ended.await;
+            committer.wait_for_commits_under(id).await;
+        };
         tokio::select! {
             biased;
             _ = dropped => {}

@@ -1,6 +1,7 @@
 //! File locks and closes: `SETLK`, `GETLK`, `FLUSH` and `RELEASE`. Writes are committed before a
 //! lock is released, and reads after acquiring it return new data.
 
+pub(crate) mod kept;
 pub(crate) mod pitfalls;
 
 use std::sync::Arc;
@@ -135,10 +136,13 @@ fn register(
 pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: u32) {
     let locks = fs.locks.clone();
     let committer = fs.committer.clone();
-    let id = fence_of(fs, key).map(|fence| fence.id);
+    let Some(id) = fence_of(fs, key).map(|fence| fence.id) else { return };
     tokio::spawn(async move {
-        let is_held = || id.is_some_and(|id| locks.registry().get(id).is_some());
+        let is_held = || locks.registry().get(id).is_some();
         if locks.queues.wait_for_close(key.inode, process, is_held).await {
+            committer.wait_for_commits_under(id).await;
+        }
+        if is_held() {
             let _chore = locks.begin_chore();
             let held = locks.queues.table().unlock_all(key);
             committer.end_file_lock(key).await;
@@ -160,6 +164,7 @@ pub(crate) async fn unlock(
     let Some(fence) = fence_of(fs, key) else { return Ok(()) };
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(handle);
+    kept::commit_before_unlock(fs, key).await?;
     let has_data = file.as_ref().is_some_and(|file| file.state().has_data());
     let committed = commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await;
     if fs.committer.commit_under(&fence).await.is_err() {
@@ -193,6 +198,7 @@ pub(crate) async fn flush(
     key: LockKey,
     handle: u64,
 ) -> Result<()> {
+    kept::commit_before_unlock(fs, key).await?;
     let held = fs.locks.queues.table().unlock_all(key);
     let ending = fs.committer.end_file_lock(key);
     let mut committed = Ok(());
@@ -261,22 +267,7 @@ pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
 }
 
 pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
-    finish_or_keep(fs, closing, None).await;
-}
-
-/// `RELEASE` for a caller that repeats it. If no server takes the data, only the file's locks end, it
-/// stays open, and this returns false.
-pub(crate) async fn try_release(fs: &Filesystem, handle: u64) -> bool {
-    if let Some(closing) = release(fs, handle) {
-        finish_or_keep(fs, closing, Some(handle)).await;
-    }
-    fs.files.get(handle).is_none()
-}
-
-/// A file whose commit times out gets the handle `retry` back.
-async fn finish_or_keep(fs: &Filesystem, closing: Closing, retry: Option<u64>) {
     let Closing { file, ended, barrier, held } = closing;
-    let mut kept = None;
     for lock in &ended {
         fs.committer.end_lock(lock).await;
     }
@@ -285,18 +276,13 @@ async fn finish_or_keep(fs: &Filesystem, closing: Closing, retry: Option<u64>) {
         drop(file.committing.lock().await);
         fs.tree.delete_own(znode).await;
         fs.cache.lock().record(Outcome::Found(file.inode, None));
-    } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await {
-        kept = retry.filter(|_| error.errno() == Errno::ETIMEDOUT);
-        if kept.is_none() && file.state().is_changed() {
-            fs.committer.report_loss(&file, error);
-        }
+    } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await
+        && file.state().is_changed()
+    {
+        fs.committer.report_loss(&file, error);
     }
-    if let Some(handle) = kept {
-        fs.files.restore(handle, file.inode, file.clone());
-    } else {
-        fs.committer.finish_empty(&file).await;
-        files::closed(fs, &file);
-    }
+    fs.committer.finish_empty(&file).await;
+    files::closed(fs, &file);
     drop(barrier);
     let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
     end_locks(fs, file.inode, process, held).await;

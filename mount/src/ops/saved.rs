@@ -11,6 +11,7 @@ use crate::cache::inode_table::retired::{self, SavedReplacement};
 use crate::cache::recent::SavedRecent;
 use crate::cache::view::replaced;
 use crate::cache::view::saved::{SavedMoves, SavedView};
+use crate::files::close_queue::SavedClose;
 use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
 use crate::locks::holder::Holder;
@@ -46,8 +47,14 @@ pub(crate) struct Format4 {
     replacements: Vec<SavedReplacement>,
 }
 
-/// What formats 2, 3 and 4 append.
-pub(crate) type Extensions = (Additions, SavedMoves, Format4);
+/// The state that format 5 appends.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Format5 {
+    closes: Vec<SavedClose>,
+}
+
+/// What formats 2 to 5 append.
+pub(crate) type Extensions = (Additions, SavedMoves, Format4, Format5);
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
@@ -112,6 +119,7 @@ impl SavedFilesystem {
 
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
         let additions = Additions { files: fs.files.save(FileAdditions::of) };
+        let format_5 = Format5 { closes: fs.committer.closes.save() };
         let mut view = fs.cache.lock();
         (
             additions,
@@ -121,13 +129,15 @@ impl SavedFilesystem {
                 closed: view.closed_directories().save(),
                 replacements: retired::save(view.inodes()),
             },
+            format_5,
         )
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
     pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
-        let (Additions { files }, moves, Format4 { numbers, closed, replacements }) = extensions;
+        let (Additions { files }, moves, Format4 { numbers, closed, replacements }, format_5) =
+            extensions;
         self.tree.load(&fs.tree);
         self.view.load(moves, numbers, &mut fs.cache.lock());
         replaced::load(&mut fs.cache.lock(), replacements);
@@ -141,6 +151,7 @@ impl SavedFilesystem {
         fs.repetitions.load(fs.recent.load(self.recent));
         fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);
+        fs.committer.closes.load(&format_5.closes, &fs.files, &self.locks.registry);
         fs.locks.load_registry(&mut self.locks);
         fs.listings.load(self.directories);
         Inheritance { locks: self.locks }

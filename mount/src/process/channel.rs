@@ -98,19 +98,21 @@ impl Channel {
         Ok(decode(&self.receive_bytes()?)?.0)
     }
 
-    /// Receives a message and three extensions, which earlier releases do not send.
-    pub(super) fn receive_extended<T, E, F, G>(&self) -> io::Result<(T, (E, F, G))>
+    /// Receives a message and four extensions, which earlier releases do not send.
+    pub(super) fn receive_extended<T, E, F, G, H>(&self) -> io::Result<(T, (E, F, G, H))>
     where
         T: DeserializeOwned,
         E: DeserializeOwned + Default,
         F: DeserializeOwned + Default,
         G: DeserializeOwned + Default,
+        H: DeserializeOwned + Default,
     {
         let bytes = self.receive_bytes()?;
         let (message, rest) = decode(&bytes)?;
         let (first, rest) = decode_extension(rest)?;
         let (second, rest) = decode_extension(rest)?;
-        Ok((message, (first, second, decode_extension(rest)?.0)))
+        let (third, rest) = decode_extension(rest)?;
+        Ok((message, (first, second, third, decode_extension(rest)?.0)))
     }
 
     fn receive_bytes(&self) -> io::Result<Vec<u8>> {

@@ -19,6 +19,9 @@ use crate::naming::MARKER_PREFIX;
 /// How long to wait for a server before using memory. Most reconnections are faster.
 const PATIENCE: Duration = Duration::from_millis(500);
 
+/// The time between checks whether an outage has begun or ended.
+pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
+
 tokio::task_local! {
     /// The number of changes of the present [`attempt`] that may have reached a server.
     static CHANGES: Arc<AtomicUsize>;

@@ -1,5 +1,7 @@
 //! Calls that wait for a server without a limit: `-o early` and `-o hard`.
 
+mod kept;
+
 use std::path::Path;
 
 use nix::sys::signal::Signal;

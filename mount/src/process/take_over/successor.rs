@@ -121,7 +121,9 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
             "its state has version {version}, and this release reads version {VERSION} (upgrade \
              one release at a time)"
         );
-        Ok(channel.receive_extended().map(|(offer, (identities, (), ()))| (offer, identities))?)
+        Ok(channel
+            .receive_extended()
+            .map(|(offer, (identities, (), (), ()))| (offer, identities))?)
     };
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {

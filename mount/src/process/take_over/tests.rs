@@ -80,11 +80,11 @@ fn releases_with_and_without_an_extension_understand_each_other() {
     sender.send((7, "more")).unwrap();
     assert_eq!(receiver.receive::<i32>().unwrap(), 7);
     sender.send(8).unwrap();
-    assert_eq!(receiver.receive_extended().unwrap(), (8, (String::new(), 0, 0)));
+    assert_eq!(receiver.receive_extended().unwrap(), (8, (String::new(), 0, 0, 0)));
     sender.send((9, "more")).unwrap();
-    assert_eq!(receiver.receive_extended().unwrap(), (9, (String::from("more"), 0, 0)));
-    sender.send((9, ("more", 3, 4), "later")).unwrap();
-    assert_eq!(receiver.receive_extended().unwrap(), (9, (String::from("more"), 3, 4)));
+    assert_eq!(receiver.receive_extended().unwrap(), (9, (String::from("more"), 0, 0, 0)));
+    sender.send((9, ("more", 3, 4, 5), "later")).unwrap();
+    assert_eq!(receiver.receive_extended().unwrap(), (9, (String::from("more"), 3, 4, 5)));
 }
 
 fn recording(since: i64, events: &[(&str, Option<i64>)]) -> Recording {

@@ -156,6 +156,7 @@ impl World {
         harness::set_limits(&new, *self.limits.lock());
         new.listen();
         new.serve();
+        new.cacheable.resume_flushes();
         machine.replace(new);
         if has_gap {
             session.cut();

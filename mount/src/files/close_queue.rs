@@ -1,0 +1,206 @@
+//! The closes of a `hard` mount that have data to commit, or a lock to end after that, in the order of
+//! their arrival. No I/O: each close runs in the task of its request when it is not blocked.
+//!
+//! While a server answers, closes run concurrently. One that meets an outage is *kept*, and precedes
+//! all later closes and changes. Its file stays open and its locks stay held until then.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::{FileHandle, OpenFiles};
+use crate::caller::Caller;
+use crate::locks::registry::{Fence, Registry};
+use crate::locks::table::LockKey;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Close {
+    pub handle: u64,
+    /// The arguments of a `FLUSH`; `None` for a `RELEASE`.
+    pub flush: Option<(Caller, LockKey)>,
+}
+
+/// Orders a call among the closes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+struct Entry {
+    ticket: Ticket,
+    close: Close,
+    file: Arc<FileHandle>,
+    /// Whether its program has gone on, and so takes the file for written.
+    has_returned: bool,
+    is_kept: bool,
+    /// False in a take-over, until its request has come again.
+    has_task: bool,
+}
+
+#[derive(Default)]
+struct State {
+    next: Ticket,
+    entries: Vec<Entry>,
+}
+
+#[derive(Default)]
+pub(crate) struct CloseQueue {
+    state: Mutex<State>,
+    /// A close has ended.
+    pub advanced: Notify,
+}
+
+/// A close leaves the queue when this is dropped.
+pub(crate) struct QueuedClose<'a> {
+    queue: &'a CloseQueue,
+    ticket: Ticket,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedClose {
+    close: Close,
+    has_returned: bool,
+    fences: Vec<Arc<Fence>>,
+}
+
+impl SavedClose {
+    /// Returns a `FLUSH` that has had its reply, so that the kernel does not send it again.
+    pub(crate) fn answered_flush(&self) -> Option<(Caller, LockKey, u64)> {
+        let (caller, key) = self.close.flush.filter(|_| self.has_returned)?;
+        Some((caller, key, self.close.handle))
+    }
+}
+
+impl CloseQueue {
+    pub(crate) fn push(&self, close: Close, file: Arc<FileHandle>) -> QueuedClose<'_> {
+        let has_returned = close.flush.is_none();
+        // The kernel holds further `RELEASE` requests back while 64 have no reply. Those are older
+        // than the calls that wait.
+        let is_kept = has_returned && file.has_uncommitted() && self.has_kept();
+        let mut state = self.state.lock();
+        let ticket = state.next;
+        state.next.0 += 1;
+        state.entries.push(Entry { ticket, close, file, has_returned, is_kept, has_task: true });
+        QueuedClose { queue: self, ticket }
+    }
+
+    /// Continues a close that was [suspended](QueuedClose::suspend).
+    pub(crate) fn resume(&self, close: Close) -> Option<QueuedClose<'_>> {
+        let mut state = self.state.lock();
+        let entry = state.entries.iter_mut().find(|it| !it.has_task && it.close == close)?;
+        entry.has_task = true;
+        Some(QueuedClose { queue: self, ticket: entry.ticket })
+    }
+
+    /// Returns the ticket of a call that arrives now.
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.state.lock().next
+    }
+
+    fn any(&self, matches: impl Fn(&Entry) -> bool) -> bool {
+        self.state.lock().entries.iter().any(matches)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().entries.is_empty()
+    }
+
+    pub(crate) fn has_uncommitted(&self) -> bool {
+        self.any(|it| it.file.has_uncommitted())
+    }
+
+    pub(crate) fn has_kept(&self) -> bool {
+        self.any(|it| it.is_kept)
+    }
+
+    pub(crate) fn count_of(&self, file: &FileHandle) -> usize {
+        self.state.lock().entries.iter().filter(|it| std::ptr::eq(&*it.file, file)).count()
+    }
+
+    /// Returns whether no program has a file open any more.
+    pub(crate) fn is_released(&self, file: &FileHandle) -> bool {
+        self.any(|it| it.close.flush.is_none() && std::ptr::eq(&*it.file, file))
+    }
+
+    pub(crate) fn blocks_change(&self, ticket: Ticket) -> bool {
+        self.any(|it| it.is_kept || it.has_returned && it.ticket < ticket)
+    }
+
+    pub(crate) fn blocks_read(&self, ticket: Ticket, inode: u64) -> bool {
+        self.any(|it| {
+            let is_earlier = it.has_returned && (it.is_kept || it.ticket < ticket);
+            is_earlier && it.file.inode == inode && it.file.has_uncommitted()
+        })
+    }
+
+    pub(crate) fn save(&self) -> Vec<SavedClose> {
+        let save = |it: &Entry| SavedClose {
+            close: it.close,
+            has_returned: it.has_returned,
+            fences: it.file.fences().of_closer.clone(),
+        };
+        self.state.lock().entries.iter().map(save).collect()
+    }
+
+    pub(crate) fn load(&self, saved: &[SavedClose], files: &OpenFiles, registry: &Registry) {
+        let share = |it: &Arc<Fence>| registry.get(it.id).map_or(it, |lock| &lock.fence).clone();
+        for SavedClose { close, has_returned, fences } in saved {
+            let Some(file) = files.get(close.handle) else { continue };
+            file.fences().of_closer = fences.iter().map(share).collect();
+            let queued = self.push(*close, file);
+            queued.with(|it| (it.has_returned, it.is_kept) = (*has_returned, true));
+            queued.suspend();
+        }
+    }
+}
+
+impl QueuedClose<'_> {
+    fn with<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
+        let mut state = self.queue.state.lock();
+        access(state.entries.iter_mut().find(|it| it.ticket == self.ticket).expect("its entry"))
+    }
+
+    pub(crate) fn file(&self) -> Arc<FileHandle> {
+        self.with(|it| it.file.clone())
+    }
+
+    pub(crate) fn is_kept(&self) -> bool {
+        self.with(|it| it.is_kept)
+    }
+
+    pub(crate) fn is_answered(&self) -> bool {
+        self.with(|it| it.has_returned && it.close.flush.is_some())
+    }
+
+    pub(crate) fn is_blocked(&self) -> bool {
+        let inode = self.with(|it| it.file.inode);
+        let precedes = |it: &Entry| it.is_kept || it.has_returned && it.file.inode == inode;
+        self.queue.any(|it| it.ticket < self.ticket && precedes(it))
+    }
+
+    /// Records that it has met an outage, and so have all before it.
+    pub(crate) fn keep(&self) {
+        let mut state = self.queue.state.lock();
+        let earlier = state.entries.iter_mut().filter(|it| it.ticket <= self.ticket);
+        earlier.for_each(|it| it.is_kept = true);
+    }
+
+    /// Records that the caller has gone on without the result.
+    pub(crate) fn detach(&self) {
+        self.with(|it| it.has_returned = true);
+        self.keep();
+    }
+
+    /// Keeps the position for a request that will come again.
+    pub(crate) fn suspend(self) {
+        self.with(|it| it.has_task = false);
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for QueuedClose<'_> {
+    fn drop(&mut self) {
+        self.queue.state.lock().entries.retain(|it| it.ticket != self.ticket);
+        self.queue.advanced.notify_waiters();
+    }
+}

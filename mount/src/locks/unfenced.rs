@@ -1,0 +1,88 @@
+//! Locks such as `NAME@eph`, whose holders may go on writing after a loss. A close that `-o hard` has
+//! kept through the loss must not commit, though: by default it would have failed.
+
+use std::sync::Arc;
+
+use znodefs::client::Operations;
+use znodefs::{ErrorCode, SessionId};
+
+use super::Locks;
+use super::holder::Holder;
+use super::registry::{Fence, Lock, Registry};
+use crate::caller::processes::{ProcessId, inspect};
+use crate::failure::{Result, Unless};
+
+/// Returns whether a process with this lineage works under a lock. That holds for the creator of the
+/// lock and its descendants. `mkdir` leaves the lock to its parent, and to what that starts afterwards.
+/// A further ancestor may be cron or sshd.
+fn works_under(holder: &Holder, lineage: &[ProcessId], runs: impl Fn(ProcessId) -> bool) -> bool {
+    let Holder::Nearest(candidates) = holder else { return false };
+    let Some(creator) = candidates.first() else { return false };
+    let is_younger = |it: &ProcessId| (it.started, it.pid) >= (creator.started, creator.pid);
+    let parent = lineage.iter().position(|it| Some(it) == candidates.get(1));
+    let follows = parent.is_some_and(|at| lineage[..at].last().is_none_or(is_younger));
+    lineage.contains(creator) || follows && !runs(*creator)
+}
+
+impl Locks {
+    /// Returns the fences of a thread's unfenced locks. `session` is the last one that had a quorum: if
+    /// it has ended, its locks were lost in the present outage, and still count.
+    pub(crate) async fn unfenced_of(&self, thread: u32, session: SessionId) -> Vec<Arc<Fence>> {
+        let has_ended = session != self.tree.live_session();
+        let counts = |registry: &Registry, lock: &Lock| {
+            !registry.is_fenced(lock.id())
+                && (!lock.is_lost() || has_ended && lock.fence.session == Some(session))
+        };
+        let has_any = |registry: &Registry| registry.all().any(|lock| counts(registry, lock));
+        if !has_any(&self.registry()) {
+            return Vec::new();
+        }
+        let lineage = inspect(&self.processes, move |it| it.lineage(thread)).await;
+        let related: Vec<Lock> = {
+            let registry = self.registry();
+            let is_related = |lock: &&Lock| works_under(&lock.holder, &lineage, |_| false);
+            registry.all().filter(is_related).filter(|it| counts(&registry, it)).cloned().collect()
+        };
+        if related.is_empty() {
+            return Vec::new();
+        }
+        inspect(&self.processes, move |processes| {
+            let is_own = |lock: &Lock| works_under(&lock.holder, &lineage, |it| processes.runs(it));
+            related.into_iter().filter(is_own).map(|lock| lock.fence).collect()
+        })
+        .await
+    }
+
+    /// Finds out which of these locks were removed, or have reached their TTL, during an outage.
+    pub(crate) async fn verify_unfenced(&self, fences: &[Arc<Fence>]) -> Result<()> {
+        for fence in fences {
+            let held = self.registry().get(fence.id).filter(|it| !it.is_lost()).cloned();
+            let Some(lock) = held else { continue };
+            self.tree.sync("/").await?;
+            let found = self.tree.exists(&lock.path, false).await.unless(ErrorCode::NoAuth)?;
+            if found.is_some_and(|stat| stat.is_none_or(|it| !lock.is(&it))) {
+                self.registry().lose_znode(fence.id);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_the_script_and_its_later_commands_work_under_its_lock() {
+        let [cron, script, earlier, mkdir, later] =
+            [2, 3, 4, 5, 6].map(|pid| ProcessId { pid, started: Duration::from_secs(pid.into()) });
+        let holder = Holder::Nearest(vec![mkdir, script, cron]);
+        let works = |lineage: &[_], creator_runs| works_under(&holder, lineage, |_| creator_runs);
+        assert!(works(&[script, cron], false) && works(&[later, script, cron], false));
+        assert!(works(&[later, mkdir, script, cron], true));
+        assert!(!works(&[later, script, cron], true), "a program holds its own lock");
+        assert!(!works(&[later, earlier, script, cron], false) && !works(&[later, cron], false));
+    }
+}

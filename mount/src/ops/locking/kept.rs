@@ -1,0 +1,111 @@
+//! Closes and unlocks of a `hard` mount. They commit before they give anything up, so they can be
+//! retried after a timeout. The [queue](crate::files::close_queue) orders them.
+
+use fuser::Errno;
+use znodefs::SessionId;
+
+use super::fence_of;
+use crate::caller::Caller;
+use crate::failure::Result;
+use crate::files::FileHandle;
+use crate::files::close_queue::{Close, QueuedClose};
+use crate::files::policy::Trigger;
+use crate::locks::registry::Lock;
+use crate::locks::table::LockKey;
+use crate::ops::Filesystem;
+use crate::tree::outage::has_quorum;
+
+/// Queues a close, unless nothing depends on its order.
+pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> {
+    let committer = &fs.committer;
+    let file = fs.files.get(close.handle)?;
+    let must_follow = |lock: &Lock| {
+        !has_quorum(&fs.tree)
+            || committer.closes.has_kept()
+            || committer.has_uncommitted_under(&lock.fence)
+    };
+    let is_due = file.has_uncommitted()
+        || committer.closes.count_of(&file) > 0
+        || locks_ended_by(fs, close).iter().any(must_follow);
+    is_due.then(|| committer.closes.push(close, file))
+}
+
+fn locks_ended_by(fs: &Filesystem, Close { handle, flush }: Close) -> Vec<Lock> {
+    let registry = fs.locks.registry();
+    match flush {
+        Some((_, key)) => registry.of_file_lock(key).into_iter().cloned().collect(),
+        None => registry.fenced().filter(|it| it.handles.contains(&handle)).cloned().collect(),
+    }
+}
+
+/// Records the locks of a queued `FLUSH` while its process exists. `RELEASE` names none.
+pub(crate) async fn note_closer(
+    fs: &Filesystem,
+    caller: Caller,
+    file: &FileHandle,
+    session: SessionId,
+) {
+    let found = fs.locks.unfenced_of(caller.thread, session).await;
+    let is_only_close = fs.committer.closes.count_of(file) == 1;
+    let fences = &mut file.fences().of_closer;
+    fences.retain(|old| !is_only_close && found.iter().all(|new| new.id != old.id));
+    fences.extend(found);
+}
+
+/// Returns whether a `FLUSH` commits or ends a lock. Others, as at the end of each command of
+/// `{ a; b; } > f`, must not wait.
+pub(crate) async fn needs_server(
+    fs: &Filesystem,
+    caller: Caller,
+    key: LockKey,
+    file: &FileHandle,
+) -> bool {
+    if fence_of(fs, key).is_some() {
+        return true;
+    }
+    if file.is_committing() {
+        let opener = file.state().opener();
+        return opener == caller.thread || caller.belongs_to(opener);
+    }
+    fs.committer.close_of(caller, file).await.decide(file).is_some()
+}
+
+/// Fails after a timeout, with the lock still held.
+pub(super) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) -> Result<()> {
+    let Some(fence) = fs.committer.is_hard().then(|| fence_of(fs, key)).flatten() else {
+        return Ok(());
+    };
+    Box::pin(fs.committer.commit_under(&fence)).await
+}
+
+/// Fails after a timeout, with the file still open and its locks still held.
+pub(crate) async fn commit_before_release(fs: &Filesystem, handle: u64) -> Result<()> {
+    let Some(file) = fs.files.get(handle) else { return Ok(()) };
+    let _barrier = fs.barriers.raise(file.inode);
+    let locks = locks_ended_by(fs, Close { handle, flush: None });
+    // The data of `NAME@fd` ends with its znode.
+    let is_doomed = locks.iter().any(|lock| lock.znode().is_some() && lock.handles == [handle]);
+    if is_doomed {
+        *file.fences() = Default::default();
+    }
+    for lock in locks.iter().filter(|lock| lock.handles == [handle]) {
+        fs.committer.commit_under(&lock.fence).await?;
+    }
+    if is_doomed {
+        return Ok(());
+    }
+    match fs.committer.commit_named(Trigger::Release, &file).await {
+        Err(failure) if failure.errno() == Errno::ETIMEDOUT => Err(failure),
+        // Any other failure was reported as a loss.
+        _ => Ok(()),
+    }
+}
+
+/// Waits for the commits of closed files when the mount stops, for the session timeout at most.
+pub(crate) async fn settle(fs: &Filesystem) {
+    let limit = fs.tree.now() + fs.tree.service().session_timeout();
+    fs.committer
+        .wait_until(|| !fs.committer.closes.has_uncommitted() || limit < fs.tree.now())
+        .await;
+    fs.barriers.settle(None).await;
+}

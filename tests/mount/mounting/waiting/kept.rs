@@ -1,0 +1,183 @@
+//! `-o hard` keeps the data of programs that exit in an outage: its order, and its locks.
+
+use super::*;
+
+/// Options with which the session outlasts the outage.
+const LASTING: &str = "hard,timeout=30";
+
+/// `gen WORD` prints its word after [`Host::go_on`], and exits without a close.
+fn start(host: &Host, script: &str) -> Background {
+    let go = host.scratch.join("go");
+    let wait = format!("echo ready >&2; until [ -e {} ]; do sleep 0.1; done", go.display());
+    let define = format!("gen() {{ exec sh -c 'cd /; ({wait}) >&2; echo $0' $1; }}");
+    let script = host.start(&format!("{define}; {script}"));
+    script.wait_for("ready");
+    script
+}
+
+/// Returns what a command prints on another mount, after the last close.
+fn at_last(host: &Host, command: &str) -> String {
+    wait_until("the files close", LIMIT, || metric(host.port, "open_handles") == Some(0));
+    host.server.mount(&[]).sh(&format!("{command} | xargs")).ok()
+}
+
+#[test]
+fn kept_data_precedes_every_later_call() {
+    let host = Host::new(LASTING, "for n in `seq 0 7`; do mkdir $n; echo old >$n/f; done");
+    let cases = [
+        ("echo second | dd of=f status=none", "second"),
+        ("echo second >>f", "first second"),
+        ("truncate -s 2 f", "fi"),
+        ("mv f g", "first"),
+        ("rm f; echo new >f", "new"),
+        ("x=$(cat f); echo $x >g", "first first"),
+        ("x=$(stat -c %s f); echo $x >g", "first 6"),
+        ("touch -d @5 f; stat -c %Y f >g", "first 5"),
+    ];
+    let script = |(n, (call, _))| format!("cd {n}; (gen first >f); echo ended; {call}");
+    let mut scripts: Vec<_> = (0..).zip(cases).map(|it| start(&host, &script(it))).collect();
+    host.cut();
+    host.go_on();
+    scripts.iter().for_each(|script| script.wait_for("ended"));
+    host.link.mend();
+    scripts.iter_mut().for_each(|script| assert_eq!(script.code(), 0));
+    assert_eq!(at_last(&host, "grep -h . [0-7]/*").trim(), cases.map(|it| it.1).join(" "));
+}
+
+/// The kernel has at most 64 `RELEASE` requests pending.
+#[test]
+fn many_kept_commits_have_the_order_of_their_closes_also_after_a_take_over() {
+    for is_taken_over in [false, true] {
+        let mut host = Host::new(LASTING, "touch w/log");
+        let mut script = start(
+            &host,
+            r#"for n in {99..20}; do eval "exec $n>>w/log"; done
+            { stand_by; for n in {20..99}; do eval "echo $n >&$n; exec $n>&-"; done; echo ended; } &
+            for n in {20..99}; do eval "exec $n>&-"; done
+            echo passed; wait; echo 100 >>w/log"#,
+        );
+        script.wait_for("passed");
+        host.cut();
+        host.go_on();
+        script.wait_for("ended");
+        if is_taken_over {
+            host.take_over_or(Proxy::mend)
+        } else {
+            host.link.mend()
+        }
+        assert_eq!(script.code(), 0);
+        assert_eq!(at_last(&host, "cat w/log"), host.mount.sh("echo {20..100}").ok());
+    }
+}
+
+#[test]
+fn a_lock_ends_after_the_kept_data_of_its_holder() {
+    let fcntl = |mode, kind| {
+        format!(
+            "export -f gen; exec python3 -c 'import fcntl, os, subprocess; l = open(\"l\", \"{mode}\"); \
+             fcntl.lockf(l, fcntl.{kind}); subprocess.run([\"bash\", \"-c\", \"GEN\"]); os._exit(0)'"
+        )
+    };
+    let (flock, mkdir) = ("flock l true", "until mkdir m; do sleep 0.05; done");
+    let cases = [
+        ("exec 9>>l; flock 9; GEN", flock),
+        ("exec 9<l; flock 9; GEN; flock -u 9", flock),
+        ("exec 9<l; flock 9; GEN; flock -s 9", "flock -s l true"),
+        (&fcntl("a", "LOCK_EX"), flock),
+        (&fcntl("r", "LOCK_SH"), flock),
+        ("exec 9>m@fd; GEN", mkdir),
+        ("mkdir m@pid=$$; GEN", mkdir),
+        ("mkdir m@eph; GEN; rmdir m", mkdir),
+        ("mkdir m; GEN; mv m n", mkdir),
+    ];
+    // The lookups of the last two would delay a take-over for the session timeout.
+    for (is_taken_over, last) in [(false, 8), (true, 6)] {
+        let mut host = Host::new(LASTING, "for n in `seq 0 8`; do mkdir $n; touch $n/{f,l}; done");
+        let other = host.server.mount(&[]);
+        let start_both = |(n, (holder, lock)): (u8, (&str, &str))| {
+            let holder = holder.replace("GEN", "(gen kept >f); echo ended");
+            let holder = start(&host, &format!("cd {n}; {holder}"));
+            (
+                holder,
+                Background::start(&other, &format!("cd {n}; {lock} 2>&-; echo {n} $(<f) >seen")),
+            )
+        };
+        let mut scripts: Vec<_> = (0..=last).zip(cases).map(start_both).collect();
+        host.cut();
+        host.go_on();
+        scripts.iter().for_each(|(holder, _)| holder.wait_for("ended"));
+        if is_taken_over {
+            host.take_over_or(Proxy::mend)
+        } else {
+            host.link.mend()
+        }
+        scripts.iter_mut().for_each(|(_, next)| assert_eq!(next.code(), 0));
+        assert_eq!(
+            other.sh("cat ?/seen").ok(),
+            other.sh(&format!("seq -f '%g kept' 0 {last}")).ok()
+        );
+    }
+}
+
+/// The calls time out, while the stopped server lets no session expire.
+#[test]
+fn a_lock_and_its_data_outlast_an_outage_of_all_servers() {
+    let mut host = Host::new("hard", ":");
+    let mut script = start(&host, "exec 9>>lock; flock 9; (gen kept >d/a); exit");
+    host.server.kill();
+    host.go_on();
+    assert_eq!(script.code(), 0);
+    let reader = host.start("cat e/b");
+    host.has_waiting(3);
+    host.server.start_again();
+    reader.wait_for("2");
+    assert_eq!(at_last(&host, "flock lock cat d/a"), "kept\n");
+}
+
+#[test]
+fn kept_data_is_dropped_and_reported_if_its_lock_is_lost() {
+    for (options, is_taken_over) in [("hard", false), ("hard,stale=1h", true), (LASTING, false)] {
+        let mut host = Host::new(options, "touch e/{1,2,3,4}");
+        let area = format!(
+            "{} --servers {} locks --create-area /run",
+            binary("znode").display(),
+            host.server.address()
+        );
+        host.mount.sh(&format!("{area}; sync -d .")).ok();
+        let scripts = [
+            "mkdir w/1@eph; (gen old >e/1)",
+            "(set -C; : >w/2@eph); (gen old >>e/2)",
+            "mkdir run/3; (gen old >e/3)",
+            "(gen bystander >e/4)",
+        ];
+        let mut scripts = scripts.map(|it| start(&host, &format!("{it}; exit")));
+        host.cut();
+        host.go_on();
+        scripts.iter_mut().for_each(|script| assert_eq!(script.code(), 0));
+        let other = host.server.mount(&[]);
+        if options == LASTING {
+            other.sh(&area.replace("locks --create-area /run", "rm -r /w/1 /w/2 /run/3")).ok();
+        }
+        wait_until("the locks end", LIMIT, || host.client().stat("/w/1").is_none());
+        other.sh("echo next | tee e/{1,2,3}").ok();
+        if is_taken_over {
+            host.take_over_or(Proxy::mend)
+        } else {
+            host.link.mend()
+        }
+        assert_eq!(at_last(&host, "cat e/[1-4]"), "next next next bystander\n", "{options}");
+        let reported = host.mount.sh("grep -o '/e/. was lost' @status/problems | sort").ok();
+        assert_eq!(reported, "/e/1 was lost\n/e/2 was lost\n/e/3 was lost\n");
+    }
+}
+
+#[test]
+fn a_mount_that_stops_in_an_outage_reports_its_kept_data() {
+    let mut host = Host::new("hard", ":");
+    let mut script = start(&host, "gen kept >>d/a");
+    host.cut();
+    host.go_on();
+    assert_eq!(script.code(), 0);
+    assert!(host.mount.stop(Signal::SIGTERM).success());
+    host.mount.process().wait_for_log("the mount stopped before a server answered");
+}
