@@ -2,7 +2,6 @@
 
 mod suffixes;
 
-use std::path::Path;
 use std::process::Command;
 
 use znodefs_tests::{Shell, on_znoded, wait_until};
@@ -151,13 +150,22 @@ fn programs_that_follow_a_file_see_remote_writes(mounts: &mut TwoMounts) {
 }
 
 fn changes_in_directories_never_accessed_are_not_reported(mounts: &mut TwoMounts) {
-    mounts.there.sh("mkdir -p deep/er; touch deep/er/f").ok();
-    let watching = Inotifywait::of(&mounts.here.join("zookeeper"));
-    mounts.there.sh("echo x > deep/er/f; rm deep/er/f; rmdir deep/er deep").ok();
-    mounts.there.sh("mkdir after").ok();
-    let seen = || Shell::new(Path::new("/")).sh(&format!("ls {}", mounts.here.display())).ok();
-    wait_until("the directory is there", LIMIT, || seen().contains("after"));
-    assert_eq!(watching.events(), Vec::<String>::new());
+    mounts.there.sh("mkdir -p deep/er").ok();
+    mounts.here.sh("sync -d .").ok();
+    let watching = Inotifywait::without_subdirectories(&mounts.here);
+    // A watch would be an access. But the mount cannot report a file without giving it an inode.
+    let inodes_after_changes = |round: &str| {
+        mounts.there.sh(&format!("touch deep/er/{round}{{1..20}}; mkdir {round}")).ok();
+        watching.wait_for(&format!("CREATE,ISDIR {round}"));
+        let is_idle = || mounts.here.sh("grep 'queued_changes 0' @status/stats").code == 0;
+        wait_until("all is reported", LIMIT, is_idle);
+        mounts.here.sh("sed -n 's/^inodes //p' @status/stats").ok().trim().parse::<u32>().unwrap()
+    };
+    assert!(inodes_after_changes("unseen") < 20);
+    let inner = Inotifywait::without_subdirectories(&mounts.here.join("deep/er"));
+    assert!(inodes_after_changes("seen") > 20);
+    inner.wait_for("CREATE seen20");
+    assert_eq!(inner.names_of("CREATE").len(), 20);
 }
 
 on_znoded![|server| &mut super::TwoMounts::on(server);

@@ -42,8 +42,20 @@ async fn the_time_of_a_failed_copy_does_not_reach_another_file() {
     mount.tree.delete("/f");
     mount.tree.create("/f", Some(""));
     assert_eq!(mount.close(handle).await, Err(Errno::ESTALE));
-    // The time would apply to the version that the copy would have written.
+    // A time is stored in the ACL.
+    let successor = mount.tree.stat("/f").unwrap();
+    assert_eq!((successor.aversion, successor.version), (0, 0));
+}
+
+#[tokio::test]
+async fn the_time_of_a_rejected_copy_does_not_reach_the_next_value() {
+    let mount = Mount::new();
+    let handle = begin_a_copy(&mount).await;
+    mount.tree.reject(OpCode::SetData, znodefs::ErrorCode::QuotaExceeded);
+    assert_eq!(mount.close(handle).await, Err(Errno::EDQUOT));
+    // It has the version that the copy would have written.
     mount.tree.set("/f", "other");
+    assert_eq!(mount.tree.stat("/f").unwrap().version, 1);
     assert_ne!(mount.walk("/f").await.unwrap().mtime, before_1970());
 }
 
