@@ -37,7 +37,7 @@ const EXCUSED: &[(&str, &[Check], &str)] = &[
     ("close_after_rename", BOTH, "adds events that a local disk does not have"),
     ("uid gid umask nometadata strict_chmod", BOTH, "modes and owners differ from a local disk by design"),
     ("empty", BOTH, "changes the type of other clients' znodes by design"),
-    ("allow_other allow_root noexec", BOTH, "the kernel applies it"),
+    ("allow_other allow_root noexec context", BOTH, "the kernel applies it"),
     ("credentials tls_ca tls_cert tls_key tls_password_file", BOTH, "needs other servers: see tests/production"),
     ("timeout connect_timeout jute_maxbuffer", BOTH, "only moves a limit of the client"),
     ("metrics noreport nonempty seal fsname subtype log debug", BOTH, "changes no system call in the mount"),
