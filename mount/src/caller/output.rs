@@ -2,13 +2,10 @@
 //! redirection, as in `command > f`, from the closes with which a shell only moves descriptors.
 
 use super::processes::{Opening, TICK};
-use super::{Caller, inode_of, is_thread_of, number_of, numbers_in, read_proc, stat_of};
+use super::{Caller, inode_of, number_of, numbers_in, read_proc, stat_of, threads_of};
 
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];
-
-/// How many of the newest PIDs are searched for a child that was just started.
-const NEWEST_MAX: usize = 256;
 
 /// What identifies a writable open file in proc_pid_fdinfo(5).
 #[derive(Clone, Copy)]
@@ -51,19 +48,14 @@ impl WrittenFile {
 
     /// Returns a new child of the opener that has the file as its output, or has yet to call exec.
     pub(crate) fn find_child(self) -> Option<u32> {
-        // Not every kernel has /proc/PID/task/TID/children.
-        let load = std::fs::read_to_string("/proc/loadavg").ok()?;
-        let newest: u32 = load.split_whitespace().last()?.parse().ok()?;
-        let processes = (1..=newest).rev().take(NEWEST_MAX).filter(|pid| is_thread_of(*pid, *pid));
         let opened = (self.opening.time.as_millis() / TICK.as_millis()) as u64;
+        let is_new = |child: &u32| stat_of(*child).is_none_or(|stat| stat.starttime >= opened);
         let is_starting = |child| self.other_descriptors(child).any(|it| it & libc::O_CLOEXEC != 0);
-        processes
-            .take_while(|pid| *pid != self.opening.thread)
-            .filter_map(stat_of)
-            .take_while(|stat| stat.starttime >= opened)
-            .filter(|stat| stat.ppid as u32 == self.opening.thread)
-            .map(|stat| stat.pid as u32)
+        threads_of(self.opening.thread).into_iter().find_map(|thread| {
+            let children = read_proc(thread, &format!("task/{thread}/children"))?;
+            let newest = children.split_whitespace().rev().filter_map(|pid| pid.parse().ok());
             // In this order, since the child may be moving the descriptor.
-            .find(|child| is_starting(*child) || self.is_output_of(*child))
+            newest.take_while(is_new).find(|child| is_starting(*child) || self.is_output_of(*child))
+        })
     }
 }
