@@ -182,12 +182,11 @@ impl Cache {
 
     /// Makes the kernel drop cached data. Returns false if it cannot, or has forgotten the inode.
     pub(crate) fn forget(&self, what: Forget) -> bool {
-        if let Forget::Attributes(inode) = what
-            && self.paged.get(inode).is_some_and(|file| file.state.lock().is_resizing)
-        {
-            return true;
-        }
-        self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
+        let paged = if let Forget::Attributes(inode) = what { self.paged.get(inode) } else { None };
+        // It stays locked, so that no lease begins between the check and the notification.
+        let pages = paged.as_ref().map(|file| file.state.lock());
+        pages.as_ref().is_some_and(|pages| pages.is_resizing)
+            || self.kernel().is_some_and(|kernel| kernel.forget(what).is_ok())
     }
 
     /// Tells the kernel that a file has grown to this value. sendfile(2) and splice(2) stop at the

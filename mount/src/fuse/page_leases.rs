@@ -8,7 +8,7 @@ use fuser::FileAttr;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call};
-use crate::cache::page_cache::{LEASE, Lease, PagedFile, Pages};
+use crate::cache::page_cache::{Lease, PagedFile, Pages};
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
@@ -128,7 +128,6 @@ impl PagedCall<'_> {
     async fn wait(&self, conflicts: impl Fn(&Bytes) -> bool) -> tokio::sync::MutexGuard<'_, ()> {
         let conflict = || self.leased().filter(|(value, _)| conflicts(value));
         let (tree, thread) = (&self.fs.tree, self.caller.thread);
-        let deadline = tree.now() + LEASE;
         // A thread cannot wait for itself.
         self.file.end_leases(|lease| lease.thread == thread && thread != 0);
         let turn = self.file.queue.lock().await;
@@ -136,9 +135,7 @@ impl PagedCall<'_> {
             tokio::select! {
                 biased;
                 () = self.file.lease_ended.notified() => {}
-                () = tree.sleep(end.min(deadline).saturating_sub(tree.now())) => {
-                    self.file.end_leases(|_| true);
-                }
+                () = tree.sleep(end.saturating_sub(tree.now())) => {}
             }
         }
         turn
@@ -201,6 +198,8 @@ impl PagedCall<'_> {
             matches!(call, Call::Lookup(_) | Call::GetAttributes(None))
                 && self.file.state.lock().cached_length > length
         };
+        // A lease that begins from now on voids the reply.
+        self.file.state.lock().length_sent(length);
         let must_wait = self.leased().map_or_else(cuts_pages, |(leased, _)| conflicts(&leased));
         let _turn = if must_wait { Some(self.wait(|_| true).await) } else { None };
         if must_wait && cuts_pages() {
