@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use znodefs::{SessionId, Zxid};
 
+use super::closes::Usage;
 use super::commit::Committer;
 use super::commit::times::PendingTimes;
 use super::fences::Fences;
@@ -99,6 +100,23 @@ impl Committer {
             state.stream = added.stream;
             state.look = added.look;
             state.is_abandoned = added.is_abandoned;
+        }
+    }
+
+    pub(crate) fn save_redirections(&self) -> Vec<(u64, Option<u32>)> {
+        let (_, usages) = self.files.save(|file| file.state().usage);
+        let redirection = |(handle, _, usage)| match usage {
+            Usage::Redirection { writer } => Some((handle, writer)),
+            Usage::Unknown | Usage::Direct => None,
+        };
+        usages.into_iter().filter_map(redirection).collect()
+    }
+
+    pub(crate) fn load_redirections(&self, saved: Vec<(u64, Option<u32>)>) {
+        for (handle, writer) in saved {
+            self.files
+                .get(handle)
+                .inspect(|file| file.state().usage = Usage::Redirection { writer });
         }
     }
 

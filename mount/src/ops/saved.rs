@@ -51,6 +51,10 @@ pub(crate) struct Format4 {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Format5 {
     closes: Vec<SavedClose>,
+    /// The handles of redirections, each with its last writer.
+    redirections: Vec<(u64, Option<u32>)>,
+    /// The last path that each thread has missed.
+    misses: Vec<(u32, String)>,
 }
 
 /// What formats 2 to 5 append.
@@ -119,7 +123,11 @@ impl SavedFilesystem {
 
     pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
         let additions = Additions { files: fs.files.save(FileAdditions::of) };
-        let format_5 = Format5 { closes: fs.committer.closes.save() };
+        let format_5 = Format5 {
+            closes: fs.committer.closes.save(),
+            redirections: fs.committer.save_redirections(),
+            misses: fs.misses.save(),
+        };
         let mut view = fs.cache.lock();
         (
             additions,
@@ -151,6 +159,8 @@ impl SavedFilesystem {
         fs.repetitions.load(fs.recent.load(self.recent));
         fs.committer.load_files(self.files, &self.locks.registry);
         fs.committer.load_additions(files);
+        fs.committer.load_redirections(format_5.redirections);
+        format_5.misses.into_iter().for_each(|(thread, path)| fs.misses.record(thread, path));
         fs.committer.closes.load(&format_5.closes, &fs.files, &self.locks.registry);
         fs.locks.load_registry(&mut self.locks);
         fs.listings.load(self.directories);

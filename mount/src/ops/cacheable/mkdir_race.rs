@@ -38,6 +38,11 @@ impl Misses {
         self.0.lock().pop(&thread);
     }
 
+    /// Returns all, oldest first.
+    pub(crate) fn save(&self) -> Vec<(u32, String)> {
+        self.0.lock().iter().rev().map(|(thread, path)| (*thread, path.clone())).collect()
+    }
+
     /// Returns the threads that have missed an inode, if it is a directory.
     pub(super) fn of(&self, inode: &Inode) -> Vec<u32> {
         if !inode.shape.is_directory() {

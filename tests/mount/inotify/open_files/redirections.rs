@@ -1,6 +1,6 @@
 //! Each shell moves descriptors in its own way, and `>` publishes once in all of them.
 
-use znodefs_tests::{Mount, Server, WireClient, Znoded};
+use znodefs_tests::{Background, Mount, Server, WireClient, Znoded};
 
 /// Each writes the lines `a` and `b` to `f`. `job` does so with a warning and a pause in between.
 const REDIRECTIONS: [&str; 10] = [
@@ -81,4 +81,18 @@ fn a_job_in_the_background_does_not_delay_the_commit_of_its_script() {
     ] {
         assert_eq!(mount.sh(&format!("{script}; cat f; kill $!")).ok(), value, "{script}");
     }
+}
+
+#[test]
+fn a_redirection_outlasts_a_take_over() {
+    let server = Znoded::start();
+    let mut mount = server.mount(&[]);
+    let script = "{ echo a; echo begun >&2; until [ -e go ]; do sleep 0.05; done
+        echo warning >&2; echo b; } > f";
+    let mut job = Background::start(&mount, script);
+    job.wait_for("begun");
+    mount.take_over(&[&server.address()]);
+    mount.sh("mkdir go").ok();
+    assert_eq!(job.code(), 0);
+    assert_eq!(WireClient::connect(&server.address()).stat("/f").unwrap().version, 1);
 }
