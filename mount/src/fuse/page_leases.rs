@@ -183,10 +183,11 @@ impl PagedCall<'_> {
     /// A new length changes the last page, even if a pipe still has it, so it must leave the cache
     /// first. That also voids the attributes in replies which the kernel has not applied yet.
     async fn drop_pages(&self) {
-        self.file.state.lock().cached_length = 0;
         let (cache, pages) = (self.fs.cache.clone(), Forget::Listing(self.inode));
         // It waits for pending reads, and fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || cache.forget(pages)).await;
+        let refilled = self.leased().map_or(0, |(value, _)| value.len());
+        self.file.state.lock().cached_length = refilled;
     }
 
     /// Prepares the kernel for attributes. Returns whether it may still cache them.
@@ -200,8 +201,8 @@ impl PagedCall<'_> {
         };
         // A lease that begins from now on voids the reply.
         self.file.state.lock().length_sent(length);
-        let must_wait = self.leased().map_or_else(cuts_pages, |(leased, _)| conflicts(&leased));
-        let _turn = if must_wait { Some(self.wait(|_| true).await) } else { None };
+        let must_wait = self.leased().is_some_and(|(leased, _)| conflicts(&leased)) || cuts_pages();
+        let _turn = if must_wait { Some(self.wait(conflicts).await) } else { None };
         if must_wait && cuts_pages() {
             self.drop_pages().await;
         }
