@@ -52,6 +52,8 @@ fn locks_outlast_a_runaway_script_and_the_administrator_cleans_up() {
         "echo old | tee held free config gone; mkdir run; setfattr -n user.znode.locks -v 1 run",
     )
     .ok();
+    web1.sh("mkdir -p folder/sub; echo x | tee folder/f first second third; touch -d @1 second")
+        .ok();
     let holder = Background::in_shell(&web1.shell(), "flock held -c 'echo held; sleep 3600'");
     holder.wait_for("held");
 
@@ -64,10 +66,14 @@ fn locks_outlast_a_runaway_script_and_the_administrator_cleans_up() {
     let metric = |key| production.ensemble.monitored(1, key).unwrap().parse::<u64>().unwrap();
     assert!((0..=256 << 10).contains(&(metric("zk_tree_bytes") - metric("zk_max_tree_bytes"))));
 
-    for growth in ["mkdir new", "seq 1000 | tee config", "seq 1000 | tee -a config"] {
+    for growth in
+        ["mkdir new", "mv first longer", "seq 1000 | tee config", "seq 1000 | tee -a config"]
+    {
         web2.sh(growth).fails("Disk quota exceeded");
     }
     web2.sh("seq 1000 | znode create /new -").fails("maxTreeBytes");
+    let renames = "mv first 1; mv folder dir1; mv 1 third; mv second 2; stat -c %Y 2";
+    assert_eq!(web2.sh(renames).ok(), "1\n");
     let script = "cat config; echo new | tee config; flock free true; znode lock /a/queue true
         mkdir pid@pid=$$ ttl@ttl=1h dir@pid=$$,container; echo $$ | tee dir/pid > member@pid=$$
         mkdir run/job; echo $$ | tee run/job/pid > /dev/null; rm -r run/job gone";

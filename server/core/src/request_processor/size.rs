@@ -2,12 +2,14 @@
 //!
 //! The net growth of a transaction counts, so a full tree still takes deletions and replacements.
 //! Locks may pass the limit by a reserve. Each host has a share of that, so that a script which
-//! creates locks without end blocks only its own host.
+//! creates locks without end blocks only its own host. Renames may use half of the reserve for the
+//! inode numbers and times that mounts add to the ACLs.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use znodefs_wire::role::rule::LOCKS_PATH;
-use znodefs_wire::{Zxid, path};
+use znodefs_wire::stat::size;
+use znodefs_wire::{Acl, Permissions, Zxid, path};
 
 use super::RequestContext;
 use super::outstanding::{NodeState, OutstandingChanges};
@@ -32,6 +34,8 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 #[derive(Clone, Copy, Debug, Default)]
 struct Growth {
     ordinary: i64,
+    /// The part of `ordinary` that is the metadata of created and deleted znodes.
+    of_metadata: i64,
     of_locks: i64,
     /// Of revocations and quotas, with which the superuser stops a host.
     exempt: i64,
@@ -64,6 +68,12 @@ pub(super) fn written_path(change: &TxnChange) -> Option<&str> {
 fn may_use_reserve(path: &str, node: &NodeState) -> bool {
     let is_of_mounts = || path::parent(LOCKS_PATH).is_some_and(|top| path::is_within(path, top));
     node.data_length <= SMALL_DATA_MAX && (node.kind != OwnerKind::Persistent || is_of_mounts())
+}
+
+/// Returns the size of the entries that grant nothing, in which mounts store metadata.
+fn metadata_size(acl: &[Acl]) -> i64 {
+    let entries = acl.iter().filter(|entry| entry.permissions == Permissions::default());
+    entries.map(|entry| size::of_acl(std::slice::from_ref(entry)).cast_signed()).sum()
 }
 
 /// Returns the subject of the client's certificate, or else its address.
@@ -101,6 +111,9 @@ impl SizeLimit {
             self.request.of_locks += bytes;
         } else {
             self.request.ordinary += bytes;
+            if self.bytes_max > 0 && bytes.abs() == node.size(path) {
+                self.request.of_metadata += bytes.signum() * metadata_size(&node.acl);
+            }
         }
     }
 
@@ -114,7 +127,7 @@ impl SizeLimit {
         if self.bytes_max == 0 {
             return true;
         }
-        let Growth { ordinary, of_locks, exempt } = self.request;
+        let Growth { mut ordinary, of_metadata, of_locks, exempt } = self.request;
         let growth = ordinary + of_locks + exempt;
         let excess = self.future_size(context) + growth - self.bytes_max;
         let reserve = (self.bytes_max / RESERVE_DIVISOR).max(SHARES_MIN * SHARE);
@@ -124,6 +137,9 @@ impl SizeLimit {
         };
         if excess <= 0 {
             self.borrowed.clear();
+        }
+        if excess <= reserve / 2 {
+            ordinary -= of_metadata.max(0);
         }
         let fits = match ordinary {
             _ if excess <= 0 || sets_access() => true,
