@@ -104,6 +104,8 @@ pub struct ClientConnection {
     /// The monotonic time in milliseconds from which pings overtake the pending requests. They
     /// overtake the move of a session at once.
     overdue_at_ms: u64,
+    /// The monotonic time in milliseconds of the last reply that has overtaken, or of the start.
+    kept_alive_at_ms: u64,
     /// The monotonic time in milliseconds until which the next request is delayed, because it is a
     /// superuser login after failed ones.
     held_until_ms: Option<u64>,
@@ -135,6 +137,7 @@ impl ClientConnection {
         let login = Login::new(&shared.config, &connection);
         connection.outbox().identities = login.identities();
         ClientConnection {
+            kept_alive_at_ms: shared.clock.monotonic_ms(),
             shared,
             connection,
             input: BytesMut::new(),

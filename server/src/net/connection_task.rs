@@ -161,7 +161,9 @@ impl ConnectionTask {
         }
         loop {
             self.client.work(|bytes| self.writer.try_write(&mut self.stream, bytes))?;
-            self.wait().await?;
+            if !self.client.keep_alive() {
+                self.wait().await?;
+            }
         }
     }
 

@@ -39,6 +39,25 @@ impl ClientConnection {
         !outbox.takes_requests() && self.input.len() < LOOKAHEAD_MAX && self.is_stalled(outbox)
     }
 
+    /// Queues the reply to a ping unasked if the client has heard nothing for half the time after
+    /// which it gives up, and returns whether it has. The Java client pings only while it is idle.
+    pub(in crate::net) fn keep_alive(&mut self) -> bool {
+        let mut outbox = self.connection.outbox();
+        if !self.is_stalled(&outbox) {
+            return false;
+        }
+        let (now_ms, zxid) = (self.shared.clock.monotonic_ms(), outbox.stats.last_zxid);
+        let replied_at_ms = self.kept_alive_at_ms.max(outbox.stats.last_reply_ms);
+        // The client takes a reply for a renewal of its session, so that must be recent.
+        let is_due = replied_at_ms + outbox.timeout_ms / 3 < now_ms
+            && now_ms <= self.connection.last_heard.get() + outbox.timeout_ms / 6;
+        if is_due {
+            self.kept_alive_at_ms = now_ms;
+            outbox.put_reply(xid::PING, zxid, |_| Ok(()));
+        }
+        is_due
+    }
+
     /// Takes the pings out of the unprocessed input of a stalled connection, and answers them.
     pub(super) fn answer_waiting_pings(&mut self) {
         let mut outbox = self.connection.outbox();
@@ -54,6 +73,7 @@ impl ClientConnection {
         // A newer zxid would claim that the client has the events of watches that are not set yet.
         let zxid = outbox.stats.last_zxid;
         for _ in 0..decoded - self.batch.len() + removed {
+            self.kept_alive_at_ms = self.connection.last_heard.get();
             outbox.stats.received += 1;
             outbox.put_reply(xid::PING, zxid, |_| Ok(()));
         }
