@@ -34,7 +34,7 @@ groups:
         expr: disk_stalled{job="znodefs"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has left the ensemble because its disk does not respond"
+          summary: "{{ $labels.instance }} has left the ensemble because its disk does not respond or is too slow"
       - alert: ZnodefsMemberLags
         # Compares with a minute ago, since replicas are not scraped at the same time.
         expr: last_zxid{job="znodefs"} < on (job) group_left () max by (job) (last_zxid{job="znodefs"} offset 1m)

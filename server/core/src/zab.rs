@@ -140,6 +140,7 @@ impl Zab {
         let next = self.on_event(event);
         self.state.vouched = None;
         self.follow_up(next);
+        self.leave_if_behind();
         let since = self.disk_silent_since.unwrap_or(self.state.now);
         self.disk_silent_since = self.state.disk.is_busy().then_some(since);
         if self.state.serving && !served {

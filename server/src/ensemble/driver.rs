@@ -205,6 +205,10 @@ impl Driver {
         self.retired |= self.stop_by_ms.is_some_and(|by| by <= self.now.monotonic_ms);
         self.check_full_disk()?;
         self.execute_effects()?;
+        if let Some(backend) = self.disk.backend() {
+            let runs_ahead = self.zab.delivered() > self.zab.durable();
+            backend.log().set_backlog(runs_ahead || !self.zab.is_serving());
+        }
         self.check_read_only_mode();
         self.publish_status();
         Ok(())

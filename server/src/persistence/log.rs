@@ -36,6 +36,8 @@ const BUFFER_LENGTH_KEPT_MAX: usize = 8 << 20;
 /// Maximum length of a batch in bytes: the distance of a record to its batch has 32 bits.
 const BATCH_LENGTH_MAX: usize = 1 << 30;
 
+const STRETCH: u64 = 4;
+
 #[derive(Clone, Copy, Debug)]
 pub struct TxnLogOptions {
     pub ensemble_id: EnsembleId,
@@ -76,6 +78,9 @@ pub struct TxnLog {
     pending_first: Option<Zxid>,
     /// The last transaction, durable or pending.
     last: Zxid,
+    /// Whether segments end only at [`STRETCH`] times their length. A new one costs two syncs,
+    /// which a disk with a backlog cannot spare.
+    is_stretched: bool,
     poisoned: Option<String>,
 }
 
@@ -120,6 +125,7 @@ impl TxnLog {
             pending: Vec::new(),
             pending_first: None,
             last,
+            is_stretched: false,
             poisoned: None,
         };
         Ok(log)
@@ -219,7 +225,9 @@ impl TxnLog {
     /// segments can be purged.
     pub fn roll(&mut self) -> Result<(), LogError> {
         self.check_usable()?;
-        self.end_segment();
+        if !self.is_stretched {
+            self.end_segment();
+        }
         Ok(())
     }
 
@@ -315,7 +323,8 @@ impl TxnLog {
             if active.end + needed <= active.allocated {
                 return Ok(());
             }
-            if active.end + needed <= self.options.preallocate {
+            let factor = if self.is_stretched { STRETCH } else { 1 };
+            if active.end + needed <= self.options.preallocate.saturating_mul(factor) {
                 return self.extend(needed);
             }
             self.end_segment();

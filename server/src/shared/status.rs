@@ -42,7 +42,7 @@ pub struct ReplicaStatus {
     pub read_only: bool,
     /// Whether it has left the ensemble because its disk is full.
     pub disk_full: bool,
-    /// Whether it has left the ensemble because its disk does not respond.
+    /// Whether it has left the ensemble because its disk does not respond or is too slow.
     pub disk_stalled: bool,
     pub leader: Option<ServerId>,
     /// currentEpoch.

@@ -1,5 +1,5 @@
-//! A replica whose disk is full or does not respond leaves the ensemble: it cannot log what
-//! the others commit, and it must not win an election.
+//! A replica whose disk is full, does not respond or falls behind leaves the ensemble: it cannot
+//! log what the others commit, and it must not win an election.
 
 use std::cmp::Reverse;
 
@@ -11,6 +11,13 @@ use super::{Role, Zab};
 
 /// How long a sync of an elected leader may take if those of the other voters take no time.
 const CANDIDATE_SYNC_MS: u64 = 500;
+
+/// The most bytes by which the disk of a leader may be behind the commits.
+const LEADER_LAG_MAX: usize = 32 << 20;
+
+/// The same for a learner, which has no successor and returns only with a larger backlog. It also
+/// limits the history that a learner takes at once: its next attempt continues after that.
+const LEARNER_LAG_MAX: usize = 128 << 20;
 
 impl Leader {
     /// Returns how long a sync may take while a quorum of other voters waits only for this leader's
@@ -75,11 +82,32 @@ impl Zab {
             return self
                 .leave_ensemble(Role::Stalled, "elected, but other voters have faster disks");
         }
+        self.wait_for_disk("the disk has not responded within syncLimit")
+    }
+
+    /// Like [`Zab::stall`], if the disk responds but does not keep up with the others.
+    pub(super) fn leave_if_behind(&mut self) {
+        let state = &self.state;
+        let (bytes_max, catches_up) = match &self.role {
+            Role::Leading(_) => (LEADER_LAG_MAX, false),
+            Role::Following(follower) => (LEARNER_LAG_MAX, !follower.is_active()),
+            _ => return,
+        };
+        if state.disk_lag.is_excessive(state.settings.sync_limit_ms(), bytes_max)
+            && state.disk.is_busy()
+            || catches_up && state.disk.pending_bytes() > bytes_max
+        {
+            let next = self.wait_for_disk("the disk is too far behind the other members");
+            self.follow_up(next);
+        }
+    }
+
+    fn wait_for_disk(&mut self, reason: &'static str) -> Next {
         if let Role::Leading(leader) = &mut self.role {
             // Without a successor, the others hold an election.
             let _ = leader.appoint_successor(&mut self.state);
         }
-        self.leave_ensemble(Role::Stalled, "the disk has not responded within syncLimit")
+        self.leave_ensemble(Role::Stalled, reason)
     }
 
     /// Returns for how long the disk has had work without completing any.
@@ -87,7 +115,7 @@ impl Zab {
         self.disk_silent_since.map_or(0, |since| now_ms.saturating_sub(since))
     }
 
-    /// Returns whether the replica has left the ensemble because its disk does not respond.
+    /// Returns whether the replica has left the ensemble until its disk has completed its work.
     pub fn is_stalled(&self) -> bool {
         matches!(self.role, Role::Stalled)
     }

@@ -4,6 +4,7 @@
 //! The folder has its parts that keep invariants of their own.
 
 pub(super) mod continuity;
+mod disk_lag;
 pub(super) mod disk_queue;
 pub(super) mod log_window;
 mod own_disk;
@@ -20,6 +21,7 @@ use super::packet::{DataState, LearnerInfo, LogEntry, Packet, Vote};
 use super::quorum::{Ensemble, QuorumVerifier, ServerId};
 use super::settings::{Recovered, ZabIdentity, ZabSettings};
 use continuity::Continuity;
+use disk_lag::DiskLag;
 use disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
 use log_window::LogWindow;
 use own_disk::OwnDisk;
@@ -49,6 +51,7 @@ pub(super) struct ZabState {
     /// The last zxid delivered to the tree.
     pub(super) delivered: Zxid,
     pub(super) own_disk: OwnDisk,
+    pub(super) disk_lag: DiskLag,
     pub(super) serving: bool,
     pub(super) continuity: Continuity,
     /// Elections since this replica last served clients, except those that others have reopened.
@@ -92,6 +95,7 @@ impl ZabState {
             committed: recovered.delivered,
             delivered: recovered.delivered,
             own_disk: OwnDisk::default(),
+            disk_lag: DiskLag::default(),
             serving: false,
             continuity: Continuity::default(),
             elections: 0,
@@ -177,7 +181,7 @@ impl ZabState {
     /// Appends entries to the log. The caller has checked that there is no gap.
     pub(super) fn append(&mut self, entries: Arc<[LogEntry]>) {
         let Some(last) = entries.last() else { return };
-        let ticket = self.disk.submit(QueuedOperation::Append(last.zxid));
+        let ticket = self.disk.submit_bytes(QueuedOperation::Append(last.zxid), length(&*entries));
         for entry in &*entries {
             self.window.push(entry.clone());
             if let Some(ensemble) = (self.read_configuration)(entry) {
@@ -257,7 +261,13 @@ impl ZabState {
 
     /// Advances the commit index.
     pub(super) fn commit(&mut self, zxid: Zxid) {
-        self.committed = self.committed.max(zxid);
+        if zxid > self.committed {
+            let durable = self.disk.facts().zxid();
+            let unsynced =
+                (zxid > durable).then(|| self.window.between(self.committed.max(durable), zxid));
+            self.disk_lag.commit(self.now, zxid, unsynced.map_or(0, length), durable);
+            self.committed = zxid;
+        }
         if self.quorum.is_joint() {
             let committed = self.committed;
             self.configure(|quorum| quorum.committed_through(committed));
@@ -312,7 +322,13 @@ impl ZabState {
             self.effects.push(Effect::StopServing);
         }
         self.own_disk = OwnDisk::default();
+        self.disk_lag = DiskLag::default();
         self.syncs.clear();
         self.touched.clear();
     }
+}
+
+/// Returns the length of transactions in bytes.
+fn length<'a>(entries: impl IntoIterator<Item = &'a LogEntry>) -> usize {
+    entries.into_iter().map(|entry| entry.payload.len()).sum()
 }

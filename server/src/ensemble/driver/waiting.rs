@@ -139,7 +139,7 @@ fn describe(
             text
         }
         WaitingReason::Disk => {
-            "the disk does not respond; this replica rejoins the ensemble once its writes complete"
+            "the disk does not respond or is too slow; this replica rejoins once its writes complete"
                 .into()
         }
         WaitingReason::Election => "electing a leader".into(),

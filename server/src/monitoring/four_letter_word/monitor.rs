@@ -309,7 +309,7 @@ fn add_member(shared: &SharedState, status: &ReplicaStatus, all: &mut MetricList
     all.gauge(
         "disk_stalled",
         stalled,
-        "1 after leaving the ensemble because the disk does not respond",
+        "1 after leaving the ensemble because the disk does not respond or is too slow",
     );
     all.gauge("quorum_size", status.voters, "Voters of the ensemble");
     all.gauge("current_epoch", status.epoch.0, "Current epoch");

@@ -3,7 +3,7 @@
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, mem};
@@ -24,6 +24,9 @@ use crate::persistence::snapshot::files::SnapshotFiles;
 /// Maximum length of a group in bytes, which bounds the latency of the first transaction in a long
 /// queue.
 const GROUP_LENGTH_MAX: usize = 8 << 20;
+
+/// The same while no reply waits for this log. A disk with slow syncs catches up only in large groups.
+const BACKLOG_GROUP_LENGTH_MAX: usize = 128 << 20;
 
 /// Maximum disk space for replacing an epoch file, in bytes.
 const EPOCH_FILE_LENGTH: u64 = 4096;
@@ -118,6 +121,7 @@ enum LogCommand {
 struct CommandQueue {
     commands: Mutex<Vec<LogCommand>>,
     arrived: Condvar,
+    is_backlog: AtomicBool,
 }
 
 /// Called on the log thread with each event, and with whether the log has no more work. Must not
@@ -170,6 +174,11 @@ impl LogHandle {
     /// [`LogEvent::Resumed`].
     pub fn resume(&self) {
         self.send(LogCommand::Resume);
+    }
+
+    /// Sets whether the queue is a backlog, of which only the end matters.
+    pub(crate) fn set_backlog(&self, is_backlog: bool) {
+        self.queue.is_backlog.store(is_backlog, Ordering::Relaxed);
     }
 
     pub fn statistics(&self) -> &Arc<LogStatistics> {
@@ -392,6 +401,7 @@ impl LogWorker {
     /// Reports a full disk and drops requests until the sender acknowledges it.
     fn halt(&mut self, error: LogError) {
         self.log.discard_pending();
+        self.log.is_stretched = false;
         self.halted = true;
         let durable = self.log.durable_zxid();
         self.report(LogEvent::Full { durable, error });
@@ -404,7 +414,10 @@ impl LogWorker {
             }
             self.log.append(zxid, &payload)?;
             self.pending_txns += 1;
-            if self.log.pending_length() >= GROUP_LENGTH_MAX {
+            let length = self.log.pending_length();
+            if length >= BACKLOG_GROUP_LENGTH_MAX
+                || length >= GROUP_LENGTH_MAX && !self.queue.is_backlog.load(Ordering::Relaxed)
+            {
                 self.flush()?;
             }
         }
@@ -417,6 +430,8 @@ impl LogWorker {
         if txns == 0 {
             return Ok(());
         }
+        self.log.is_stretched |= self.log.pending_length() >= GROUP_LENGTH_MAX;
+        self.log.is_stretched &= self.queue.is_backlog.load(Ordering::Relaxed);
         let start = Instant::now();
         match self.log.write_and_sync() {
             Ok(durable) => {

@@ -91,6 +91,41 @@ fn pings_and_the_syncs_of_other_clients_overtake_a_write_that_waits_for_the_disk
 }
 
 #[test]
+fn a_client_that_keeps_writing_and_never_pings_hears_from_its_member() {
+    let (disks, ensemble) = start(3);
+    let _creator = writer(&ensemble, ensemble.leader());
+    let request = ConnectRequest { timeout_ms: 9000, ..ConnectRequest::default() };
+    let address = ensemble.address(ensemble.follower());
+    let mut client = WireClient::connect_with(&address, &request).expect("a session");
+    disks.slow_down_all(HANGS);
+    for _ in 0..5 {
+        pause(Duration::from_millis(client.timeout_ms as u64 / 12));
+        propose(&ensemble, &mut client, &set("new"));
+    }
+    assert_eq!(client.receive_record().expect("a reply").0.xid, xid::PING);
+    disks.mend_all();
+}
+
+#[test]
+fn a_member_whose_disk_falls_behind_leaves_until_it_has_caught_up() {
+    let (disks, mut ensemble) = start(3);
+    let steady = ensemble.follower();
+    let (slow, mut client) = (ensemble.leader(), writer(&ensemble, steady));
+    for (role, megabytes) in [("leader", 34), ("follower", 135)] {
+        disks.slow_down(ensemble.process(slow), HANGS);
+        (0..megabytes).for_each(|_| client.set("/a", Some(&vec![0; 1_000_000])));
+        wait_until(&format!("the {role} leaves"), SERVICE_LIMIT, || {
+            client.set("/a", Some(role.as_bytes()));
+            ensemble.word(slow, "mntr").is_some_and(|it| it.contains("too slow"))
+        });
+        assert_ne!(ensemble.leader(), slow);
+        disks.mend_all();
+        ensemble.wait_until_serving(slow);
+        assert_eq!(WireClient::connect(&ensemble.address(slow)).data("/a"), Some(role.into()));
+    }
+}
+
+#[test]
 fn a_member_whose_disk_hangs_serves_new_values_and_writes() {
     let (disks, mut ensemble) = start(3);
     let members = [ensemble.leader(), ensemble.follower()];

@@ -55,7 +55,9 @@ pub(crate) struct DiskQueue {
     facts: DurableFacts,
     last: DiskTicket,
     done: DiskTicket,
-    pending: VecDeque<(DiskTicket, QueuedOperation)>,
+    /// Each with the bytes that it keeps in memory.
+    pending: VecDeque<(DiskTicket, QueuedOperation, usize)>,
+    pending_bytes: usize,
 }
 
 impl DiskQueue {
@@ -66,6 +68,7 @@ impl DiskQueue {
             last: DiskTicket(0),
             done: DiskTicket(0),
             pending: VecDeque::new(),
+            pending_bytes: 0,
         }
     }
 
@@ -78,12 +81,22 @@ impl DiskQueue {
         self.facts = DurableFacts { zxid, accepted_epoch, current_epoch };
         self.done = self.last;
         self.pending.clear();
+        self.pending_bytes = 0;
     }
 
     pub(crate) fn submit(&mut self, operation: QueuedOperation) -> DiskTicket {
+        self.submit_bytes(operation, 0)
+    }
+
+    pub(crate) fn submit_bytes(&mut self, operation: QueuedOperation, bytes: usize) -> DiskTicket {
+        self.pending_bytes += bytes;
         self.last = DiskTicket(self.last.0 + 1);
-        self.pending.push_back((self.last, operation));
+        self.pending.push_back((self.last, operation, bytes));
         self.last
+    }
+
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
     }
 
     /// Returns the last issued ticket.
@@ -109,7 +122,10 @@ impl DiskQueue {
     pub(crate) fn complete(&mut self, ticket: DiskTicket) {
         assert!(ticket <= self.last, "{ticket:?} was never issued");
         self.done = self.done.max(ticket);
-        while let Some((_, operation)) = self.pending.pop_front_if(|(next, _)| *next <= ticket) {
+        while let Some((_, operation, bytes)) =
+            self.pending.pop_front_if(|(next, ..)| *next <= ticket)
+        {
+            self.pending_bytes -= bytes;
             match operation {
                 QueuedOperation::Append(zxid) => self.facts.zxid = zxid,
                 QueuedOperation::Truncate(zxid) => self.facts.zxid = self.facts.zxid.min(zxid),

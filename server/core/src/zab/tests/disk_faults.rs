@@ -168,3 +168,56 @@ fn a_disk_that_completes_the_syncs_of_one_operation_is_not_stalled() {
     }
     assert!(leader.zab.is_serving());
 }
+
+fn entry_of(counter: u32, mib: usize) -> LogEntry {
+    LogEntry { payload: vec![0; mib << 20].into(), ..entry(2, counter) }
+}
+
+/// Returns a leader after its two followers have committed an entry each second, while its disk has
+/// only shown signs of life. Also returns the effects of the last commit.
+fn lagging_leader(seconds: u32, mib: usize) -> (Replica, Vec<Effect>) {
+    let (mut leader, mut effects) = (Replica::serving_leader(), Vec::new());
+    leader.join(2);
+    leader.packet(2, Packet::Ack(Ack::forged(zxid(2, 0))));
+    for counter in 1..=seconds {
+        leader.now += 1000;
+        leader.step(Event::Durable(DiskTicket::default()));
+        leader.step(Event::Propose(vec![entry_of(counter, mib)]));
+        leader.packet(1, Packet::Ack(Ack::forged(zxid(2, counter))));
+        effects = leader.packet(2, Packet::Ack(Ack::forged(zxid(2, counter))));
+    }
+    (leader, effects)
+}
+
+#[test]
+fn a_leader_whose_disk_falls_behind_in_age_or_bytes_hands_over() {
+    for (seconds, mib) in [(11, 0), (8, 4), (3, 20)] {
+        assert!(lagging_leader(seconds, mib).0.zab.is_serving());
+        let (leader, effects) = lagging_leader(seconds + 1, mib);
+        assert!(sent(&effects, 1).contains(&Packet::Handover { successor: server(2) }));
+        assert!(leader.zab.is_stalled());
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_is_behind_stays_once_the_quorum_needs_it() {
+    let (mut leader, _) = lagging_leader(11, 0);
+    leader.step(Event::Propose(vec![entry(2, 12)]));
+    pass_with_follower(&mut leader, STALL_MS - 1);
+    leader.packet(1, Packet::Ack(Ack::forged(zxid(2, 12))));
+    assert!(leader.zab.is_serving());
+}
+
+#[test]
+fn a_learner_takes_no_long_history_ahead_of_its_disk_and_keeps_what_it_has_taken() {
+    let mut follower = Replica::with_history(1, 3, 0);
+    follower.follow(3);
+    follower.packet_and_sync(9, Packet::LeaderInfo { epoch: Epoch(2), counts: true });
+    follower.packet(9, Packet::Diff { zxid: follower.zab.last_logged() });
+    follower.packet(9, proposal(&[entry_of(1, 128)]));
+    assert!(!follower.zab.is_stalled());
+    let ticket = last_ticket(&follower.packet(9, proposal(&[entry(2, 2)]))).unwrap();
+    assert!(follower.zab.is_stalled());
+    assert_eq!(looked(&follower.step(Event::Durable(ticket))), Some("the disk responds again"));
+    assert_eq!(follower.zab.durable(), zxid(2, 2));
+}
