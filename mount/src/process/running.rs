@@ -27,7 +27,7 @@ use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
 use super::take_over::predecessor::{self, Applicants, Incumbent};
 use super::take_over::successor::{self, TakenOver};
 use super::{idle, mountpoint, session};
-use crate::caller::mounts::{Automount, MountEntry};
+use crate::caller::mounts::{Automount, MountEntry, mounts_at};
 use crate::caller::{Caller, Capability};
 use crate::fuse::session::{ClientService, EventStream};
 use crate::fuse::{Served, Watching, serve_filesystem};
@@ -220,8 +220,7 @@ impl<'a> RunningMount<'a> {
         }
         drop(applicants);
         guard.expect_pulse(None);
-        self.stop(signals).await;
-        ExitCode::SUCCESS
+        self.stop(signals).await
     }
 
     /// Tells systemd that the mount is ready. Returns its pulses, and the line that systemd has.
@@ -310,12 +309,17 @@ impl<'a> RunningMount<'a> {
         }
     }
 
-    /// Unmounts, closes the session and stops the replica, each with a timeout.
-    pub(super) async fn stop(self, signals: &mut StopSignals) {
+    /// Unmounts, closes the session and stops the replica, each with a timeout. Fails if the
+    /// mount remains.
+    pub(super) async fn stop(self, signals: &mut StopSignals) -> ExitCode {
+        let mut status = ExitCode::SUCCESS;
         service_manager::stopping();
         self.kernel.mount.served.stop_replay().await;
         if !self.kernel.mount.served.is_finished() || self.is_mounted() {
-            self.unmount(signals).await;
+            if let Err(error) = self.unmount(signals).await {
+                tracing::error!(path = %self.mountpoint().display(), %error, "cannot unmount");
+                status = ExitCode::FAILURE;
+            }
             tokio::select! {
                 () = self.wait_for_users() => {}
                 name = signals.next() => tracing::warn!(
@@ -325,6 +329,7 @@ impl<'a> RunningMount<'a> {
             }
         }
         self.close().await;
+        status
     }
 
     /// Waits briefly for the last users of an unmounted tree, and then for the commits of the files
@@ -375,10 +380,10 @@ impl<'a> RunningMount<'a> {
     }
 
     /// Retries for a while, then detaches the mount. A second signal detaches it at once.
-    async fn unmount(&self, signals: &mut StopSignals) {
+    async fn unmount(&self, signals: &mut StopSignals) -> Result<(), UnmountError> {
         for _ in 0..UNMOUNT_TRIES {
             match self.unmount_once(false).await {
-                Ok(()) | Err(UnmountError::NotMounted) => return,
+                Ok(()) | Err(UnmountError::NotMounted) => return Ok(()),
                 Err(UnmountError::Busy) => {}
                 Err(UnmountError::Other(reason)) => {
                     tracing::warn!(path = %self.mountpoint().display(), %reason, "cannot unmount");
@@ -397,11 +402,10 @@ impl<'a> RunningMount<'a> {
                     mountpoint = %place,
                     "mountpoint busy; detached it, open files become unusable"
                 );
+                Ok(())
             }
-            Err(UnmountError::NotMounted) => {}
-            Err(error) => {
-                tracing::error!(path = %self.mountpoint().display(), %error, "cannot unmount");
-            }
+            Err(UnmountError::NotMounted) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -411,7 +415,14 @@ impl<'a> RunningMount<'a> {
         let moved = is_served.then(|| identity.locate()).flatten();
         let mountpoint = moved.unwrap_or_else(|| self.mountpoint().to_owned());
         // The kernel may send requests to this process before it unmounts.
-        let unmounting = move || kernel_mount::unmount(&mountpoint, identity, lazily);
+        let unmounting = move || match kernel_mount::unmount(&mountpoint, identity, lazily) {
+            Err(UnmountError::NotMounted)
+                if is_served && mounts_at(&mountpoint).any(|it| it.device == identity.device) =>
+            {
+                Err(UnmountError::Other("another mount covers it".into()))
+            }
+            result => result,
+        };
         match tokio::task::spawn_blocking(unmounting).await {
             Ok(result) => result,
             Err(error) => Err(UnmountError::Other(error.to_string())),

@@ -81,9 +81,22 @@ fn a_mount_that_cannot_unmount_still_ends_its_session() {
     place.sh("mkdir $MNT/lock@eph").ok();
     send(process("znode-mount", &place.mountpoint), Signal::SIGTERM);
     mount.process().wait_for_log("cannot unmount");
-    assert_eq!(mount.code(), 0);
+    assert_eq!(mount.code(), 1);
     place.sh("mkdir $MNT/other").fails("not connected");
     server.mount(&[]).sh("mkdir lock@eph").ok();
+}
+
+#[test]
+fn a_mount_that_another_covers_exits_with_a_failure() {
+    let (server, place) = (Znoded::start(), Place::new());
+    let script = format!("exec {} -f {} mnt", binary("znode-mount").display(), server.address());
+    let mut mount = Background::start(&place.directory, &script);
+    mount.process().wait_for_log("mounted ");
+    place.sh("mount -t tmpfs cover $MNT").ok();
+    mount.process().signal(Signal::SIGTERM);
+    let code = mount.code();
+    place.sh("umount $MNT").ok();
+    assert_eq!((code, place.is_dead()), (1, true));
 }
 
 #[test]
