@@ -47,7 +47,7 @@ END
     on "$1" <<'END'
 cd /etc/systemd/system
 mkdir worker.service.d
-printf '[Service]\nReadWritePaths=/share\n' >worker.service.d/share.conf
+printf '[Service]\nProtectSystem=strict\nPrivateTmp=yes\nReadWritePaths=/mnt/zk /share\n' >worker.service.d/share.conf
 # A path unit whose author has not read the guide.
 printf '[Path]\nPathChanged=/mnt/zk/deny\n[Install]\nWantedBy=paths.target\n' >plain.path
 printf '[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=touch /share/plain-%%H\n' >plain.service

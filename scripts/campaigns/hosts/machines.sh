@@ -53,10 +53,19 @@ end_with() {
 
 shut_down() { end_with RTMIN+4 "$@"; }
 
-# Kills every process at once, and lets no packet out. The page cache survives.
-power_cut() {
+cut_off() {
     local host
     for host; do ip link set "vb-$host" nomaster; done
+}
+
+reconnect() {
+    local host
+    for host; do ip link set "vb-$host" master br0; done
+}
+
+# Kills every process at once, and lets no packet out. The page cache survives.
+power_cut() {
+    cut_off "$@"
     end_with KILL "$@"
 }
 
@@ -81,7 +90,7 @@ create() {
             LinkLocalAddressing=no IPv6AcceptRA=no >"$root/etc/systemd/network/10-host0.network"
         rm -f "$root"/etc/systemd/system/{timers.target.wants/*,*.wants/{nginx.service,e2scrub*}}
         rm -f "$root"/etc/{resolv.conf,apt/apt.conf.d/*needrestart} "$root/var/lib/man-db/auto-update"
-        chroot "$root" sh -c 'systemctl --quiet enable systemd-networkd; useradd --uid 1500 app'
+        unshare --root "$root" --mount-proc sh -c 'systemctl --quiet enable systemd-networkd; useradd --uid 1500 app'
     done
     power_on "$@"
 }

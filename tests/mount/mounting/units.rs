@@ -294,12 +294,16 @@ fn the_generator_orders_units_after_a_mount_with_any_path() {
         touch '/etc/znodefs/mount-srv-a\x2db.conf'
         ln -s ../znode-mount@.service 'a.wants/znode-mount@srv-a\x2db.service'
         echo PathChanged=/srv/a-b/f >below.path; echo PathChanged=/srv/a-bc >beside.path
-        cd "$OLDPWD/out"; "$1" . . .
+        mkdir in.path.d; echo 'PathExists = /srv/a-b' >in.path.d/a.conf
+        printf 'RequiresMountsFor=/var \\\n"/srv/a-b"\n' >in.service
+        echo '#RequiresMountsFor=/srv/a-b' >inactive.service
+        cd "$OLDPWD/out"; "$1" . . .; echo in*
         grep -h -e ^After -e ^EnvironmentFile srv-a* be*/* znode-mount@srv-a*/*"#;
     std::fs::write(place.directory.join("script"), script).unwrap();
     let generator = source_directory().join("scripts/systemd/znodefs-generator");
     let said = place.sh(&format!("unshare --mount sh -e script {}", generator.display())).ok();
     let expected = [
+        "in.path.d in.service.d",
         r"After=znode-mount@srv-a\x2db.service",
         r"After=znode-online@srv-a\x2db.service",
         r"EnvironmentFile=-/etc/znodefs/mount-srv-a\\x2db.conf",
