@@ -4,6 +4,7 @@
 mod writer;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -23,10 +24,11 @@ pub struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     ensemble_id: EnsembleId,
     shared: Arc<Mutex<History>>,
+    /// Changed only under that lock, which is held during syncs. The core thread reads it without.
+    generation: Arc<AtomicU64>,
 }
 
 struct History {
-    generation: u64,
     /// Incremented whenever the log is truncated or replaced.
     era: u64,
     /// The log that the snapshots belong to.
@@ -35,8 +37,8 @@ struct History {
 
 impl SnapshotFiles {
     pub fn new(disk: Arc<dyn Disk>, ensemble_id: EnsembleId) -> SnapshotFiles {
-        let shared = Arc::new(Mutex::new(History { generation: 0, era: 0, log: None }));
-        SnapshotFiles { disk, ensemble_id, shared }
+        let shared = Arc::new(Mutex::new(History { era: 0, log: None }));
+        SnapshotFiles { disk, ensemble_id, shared, generation: Arc::default() }
     }
 
     /// Sets the log that the snapshots belong to.
@@ -105,7 +107,7 @@ impl SnapshotFiles {
         // Exclude a purge or the end of a snapshot meanwhile.
         let mut shared = self.shared.lock();
         let base = log.base();
-        let mut rebuildable = base == Zxid::ZERO && shared.generation == 0;
+        let mut rebuildable = base == Zxid::ZERO && self.generation() == 0;
         let found = self.list()?;
         for info in &found {
             let fits = info.newest <= zxid && info.zxid >= base;
@@ -127,8 +129,7 @@ impl SnapshotFiles {
     /// generations into the history.
     pub fn begin_generation(&self, generation: u64) -> Result<(), SnapshotError> {
         let mut shared = self.shared.lock();
-        if generation != shared.generation {
-            shared.generation = generation;
+        if self.generation.swap(generation, Ordering::AcqRel) != generation {
             shared.era += 1;
         }
         for info in self.list()?.iter().rev().filter(|info| info.generation < generation) {
@@ -148,13 +149,13 @@ impl SnapshotFiles {
 
     /// Returns the generation of new snapshots.
     pub fn generation(&self) -> u64 {
-        self.shared.lock().generation
+        self.generation.load(Ordering::Acquire)
     }
 
     /// Returns the generation and the era, which changes whenever the log is truncated or replaced.
     pub(crate) fn generation_and_era(&self) -> (u64, u64) {
         let shared = self.shared.lock();
-        (shared.generation, shared.era)
+        (self.generation(), shared.era)
     }
 
     pub(crate) fn ensemble_id(&self) -> EnsembleId {
@@ -179,8 +180,7 @@ impl SnapshotFiles {
         }
         self.disk.rename(temporary, &info.name)?;
         self.disk.sync_dir()?;
-        if info.generation != shared.generation {
-            shared.generation = info.generation;
+        if self.generation.swap(info.generation, Ordering::AcqRel) != info.generation {
             shared.era += 1;
         }
         Ok(())
