@@ -6,8 +6,9 @@
 //! those of a copy start again. So every tool that copies ACLs passes them through [`for_copy`] or
 //! [`for_import`] if it creates the znode, and through [`replacing`] if that exists.
 
+use crate::wire::filter::MARKER_PREFIX;
 use crate::wire::role::rule;
-use crate::{Acl, Permissions, Stat};
+use crate::{Acl, Permissions, Stat, Zxid};
 
 const SCHEME: &str = "digest";
 const PREFIX: &str = "znodefs;";
@@ -67,6 +68,14 @@ pub fn as_lock_area(acl: &[Acl], stat: &Stat) -> Vec<Acl> {
 pub fn holder(acl: &[Acl]) -> Option<String> {
     let encoded = Fields::of(acl).get("holder")?;
     Some(percent_encoding::percent_decode_str(encoded).decode_utf8_lossy().into_owned())
+}
+
+/// The [`holder`] of a lock on Apache ZooKeeper, whose real one is the data of [`holder_path`].
+pub const HOLDER_ELSEWHERE: &str = "-";
+
+/// Returns the znode that names the holder of the lock with this czxid.
+pub fn holder_path(czxid: Zxid) -> String {
+    format!("{MARKER_PREFIX}holder-{:x}", czxid.0)
 }
 
 /// Returns the ACL of a symbolic link that is open to everyone.

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::TimeOrNow;
 use percent_encoding::percent_decode_str;
-use znodefs::metadata::TTL_LOCK_MARK;
+use znodefs::metadata::{HOLDER_ELSEWHERE, TTL_LOCK_MARK};
 use znodefs::recipe::lock_directory::MARK;
 use znodefs::{Acl, Permissions, Stat};
 
@@ -183,6 +183,15 @@ impl Metadata {
             self.holder.iter().map(|it| format!("holder={}", percent_encode(it.as_bytes()))),
         );
         fields.join(";")
+    }
+
+    /// Returns whether other znodes are unlikely to get the same. The attribute of an area recurs.
+    pub(crate) fn is_unique(&self) -> bool {
+        self.times.is_some()
+            || self.inode.is_some()
+            || self.interim.is_some()
+            || self.holder.as_ref().is_some_and(|holder| holder != HOLDER_ELSEWHERE)
+            || self.xattrs.keys().any(|name| !name.starts_with("user.znode."))
     }
 
     /// Returns the total length of the extended attributes.

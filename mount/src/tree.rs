@@ -3,6 +3,7 @@
 //! with the markers of [`once`]. Each change names its [`Target`]. [`stale`] answers reads without a
 //! quorum.
 
+mod acl_table;
 pub(crate) mod barriers;
 mod binding;
 pub(crate) mod catch_up;
@@ -34,6 +35,7 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use crate::kernel::{Timer, Waiting};
 use crate::options::Behavior;
+pub(crate) use acl_table::holder_names;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
 use change::oversize::{Oversize, send_within_limit};
@@ -70,6 +72,11 @@ pub trait Service: Send + Sync + 'static {
 
     /// Returns whether the watch has lost its filter because it followed too many directories.
     fn has_filter_overflowed(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the servers are known to lack the extensions of `znoded`.
+    fn is_apache(&self) -> bool {
         false
     }
 
@@ -141,6 +148,8 @@ struct Shared {
     doubts: AtomicU64,
     outage: outage::Outage,
     markers: once::Markers,
+    pins: acl_table::Pins,
+    named: holder_names::Named,
     refusal: target::Refusal,
     /// The targets of the changes between their comparison and their reply.
     compared: barriers::Barriers<Target>,
@@ -202,14 +211,14 @@ impl Tree {
     fn send(&self, request: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
         let service = &self.service;
-        let reply = match self.is_absolute {
+        let send = || match self.is_absolute {
             true => send_within_limit(self, request, "", || service.submit_absolute(request)),
             false if self.is_followed => {
                 send_within_limit(self, request, service.chroot(), || service.submit(request))
             }
             false => service.submit_unfollowed(request),
         };
-        outage::counted(request, reply)
+        outage::counted(request, acl_table::with_pins(self, request, send))
     }
 
     /// Sends a request with paths from the real root that makes these changes.
@@ -219,11 +228,13 @@ impl Tree {
 
     fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
-        let reply = send_within_limit(self, absolute, "", || match self.is_absolute {
-            true => self.service.submit_absolute(absolute),
-            false => self.service.submit_as(absolute, relative),
-        });
-        outage::counted(absolute, reply)
+        let send = || {
+            send_within_limit(self, absolute, "", || match self.is_absolute {
+                true => self.service.submit_absolute(absolute),
+                false => self.service.submit_as(absolute, relative),
+            })
+        };
+        outage::counted(absolute, acl_table::with_pins(self, absolute, send))
     }
 
     /// Returns the session, or 0 between its expiry and the next one.

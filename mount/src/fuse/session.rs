@@ -91,6 +91,10 @@ impl Service for ClientService {
         self.client.has_filter_overflowed()
     }
 
+    fn is_apache(&self) -> bool {
+        *self.changes.servers.lock() == Servers::Apache
+    }
+
     fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
         self.changes.submit(relative, || {
             let pending = self.client.submit_absolute(absolute);
@@ -143,11 +147,34 @@ impl Service for ClientService {
     }
 }
 
+/// The kind of the servers, as their answers about the filter show it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Servers {
+    #[default]
+    Znoded,
+    /// `znoded` is about to end the filter.
+    Overflowing,
+    Apache,
+}
+
+impl Servers {
+    fn learn(&mut self, news: &FilterNews<'_>) {
+        *self = match (*self, news) {
+            (_, FilterNews::Overflowed) => Servers::Overflowing,
+            (Servers::Overflowing, _) | (_, FilterNews::Detail(_)) => Servers::Znoded,
+            (_, FilterNews::IsFiltered(false)) => Servers::Apache,
+            // The client also reports a filter while it has no connection.
+            (known, _) => known,
+        };
+    }
+}
+
 /// Connects a session with a file system. Create it before the session.
 #[derive(Default)]
 pub struct EventStream {
     filesystem: OnceLock<Weak<Filesystem>>,
     stale: OnceLock<Arc<Stale>>,
+    servers: parking_lot::Mutex<Servers>,
     position: parking_lot::Mutex<EventPosition>,
 }
 
@@ -227,6 +254,7 @@ impl EventStream {
 
     /// Handles what the client learns from a filtered watch.
     pub fn note_filter(&self, news: FilterNews<'_>) {
+        self.servers.lock().learn(&news);
         let Some(filesystem) = self.filesystem() else { return };
         match news {
             FilterNews::Detail(detail) => {

@@ -17,8 +17,8 @@ use crate::failure::{Failure, Result};
 use crate::locks::warnings::Topic;
 use crate::metadata::Metadata;
 use crate::naming::HOLDER;
-use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
+use crate::tree::{Znode, holder_names};
 pub(super) use pid_file::{note_removed, note_value, note_write};
 pub(super) use renames::{
     adapt_lifetime, may_move_directory, note_locked, note_renamed, set_ordinary,
@@ -54,15 +54,14 @@ fn may_end_with_session(stat: &Stat) -> bool {
     stat.ephemeral_owner.0 != 0 || may_be_lock_directory(stat)
 }
 
-/// Returns the path and the metadata of the lock of an area that a znode is, or is a file of.
-fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(String, Metadata)> {
+/// Returns the path and the znode of the lock of an area that a znode is, or is a file of.
+fn lock_of(fs: &Filesystem, parent: u64, path: &str, znode: &Znode) -> Option<(String, Znode)> {
     if !may_end_with_session(&znode.stat) {
         return None;
     }
     // The mark is enough, since this mount may not have heard yet that the directory is an area.
-    let metadata = Metadata::of(&znode.acl);
-    if metadata.has_area_lock_mark || is_area(fs, parent) {
-        return Some((path.into(), metadata));
+    if Metadata::of(&znode.acl).has_area_lock_mark || is_area(fs, parent) {
+        return Some((path.into(), znode.clone()));
     }
     let directory = fs.cache.inode(parent).ok().filter(|it| !it.is_root())?;
     lock_of(fs, directory.parent, &directory.path, &directory.znode)
@@ -84,11 +83,12 @@ async fn keeper_of(fs: &Filesystem, path: &str, stat: &Stat) -> Result<Keeper> {
     })
 }
 
-fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Metadata), remedy: &str) -> Failure {
-    let (path, Metadata { holder, .. }) = lock;
+async fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Znode), remedy: &str) -> Failure {
+    let (path, znode) = lock;
     if !fs.locks.is_due(topic, &path) {
         return Errno::EPERM.into();
     }
+    let holder = Box::pin(holder_names::read(&fs.tree, &znode)).await;
     let holder = znodefs::escape::foreign(holder.as_deref().unwrap_or("a process"));
     let reason = format!("{holder} holds this lock on another mount ({remedy})");
     Failure::explained(Errno::EPERM, &path, reason)
@@ -107,7 +107,7 @@ pub(super) async fn check_change(
         return Ok(());
     }
     let remedy = "it ends with its host; to break it, use 'znode rm -r'";
-    Err(refusal(fs, Topic::ForeignLock, lock, remedy))
+    Err(refusal(fs, Topic::ForeignLock, lock, remedy).await)
 }
 
 /// Like [`check_change`], for the znode of an inode.
@@ -130,7 +130,7 @@ pub(super) async fn admits_files(fs: &Filesystem, directory: &Inode) -> Result<b
     let Some(lock) = lock_of(fs, *parent, path, znode) else { return Ok(false) };
     match keeper_of(fs, path, &znode.stat).await? {
         Keeper::ThisMount => Ok(true),
-        Keeper::OtherMount => Err(refusal(fs, Topic::ForeignDirectory, lock, NESTING)),
+        Keeper::OtherMount => Err(refusal(fs, Topic::ForeignDirectory, lock, NESTING).await),
         Keeper::None => Err(Errno::ENOENT.into()),
     }
 }

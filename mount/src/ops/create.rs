@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fuser::Errno;
-use znodefs::metadata::{as_lock_area, is_lock_area};
+use znodefs::metadata::{HOLDER_ELSEWHERE, as_lock_area, is_lock_area};
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, ErrorCode, Stat, path};
 
@@ -346,6 +346,9 @@ async fn create_znode(
         let named = process.as_ref().map(|(process, _)| process.pid);
         holder = Some(lock_znode::describe_holder(fs, caller, named).await);
     }
+    let is_marked = fs.access.stores_metadata() || new.is_area_lock;
+    let elsewhere = holder.as_mut().filter(|_| is_marked && fs.tree.service().is_apache());
+    let holder_name = elsewhere.map(|name| std::mem::replace(name, HOLDER_ELSEWHERE.into()));
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
     let mode = kind.create_mode();
     let ttl_ms = kind.time_to_live_ms();
@@ -394,6 +397,7 @@ async fn create_znode(
         suffix: *suffix,
         lineage,
         process,
+        holder_name,
     };
     Ok(Some(NewEntry { entry, inode, znode }))
 }

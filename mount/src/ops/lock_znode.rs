@@ -17,6 +17,7 @@ use crate::locks::Locks;
 use crate::locks::holder::Holder;
 use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
 use crate::naming::suffix::Suffix;
+use crate::tree::holder_names;
 
 /// A znode that was just created.
 pub(super) struct NewZnode {
@@ -32,6 +33,8 @@ pub(super) struct NewZnode {
     pub lineage: Vec<ProcessId>,
     /// The process of `@pid=N`, and its end.
     pub process: Option<(ProcessId, Waiting<()>)>,
+    /// `HOST:PID:PROGRAM`, if the ACL must not have it.
+    pub holder_name: Option<String>,
 }
 
 fn is_fenced(suffix: Suffix) -> bool {
@@ -85,12 +88,17 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
     let since = if is_fenced { fs.locks.processes.now() } else { Duration::ZERO };
     let owner = Some(new.stat.ephemeral_owner).filter(|owner| owner.0 != 0);
     let session = new.suffix.is_ephemeral().then(|| owner.unwrap_or(fs.tree.session_id()));
+    let named = new.holder_name.map(|name| ((new.path.clone(), new.stat.czxid), name));
     let fence = {
         let mut registry = fs.locks.registry();
         let fence = registry.new_fence(session);
         let lock = Lock { path: new.path, holder, since, handles, kind, fence, is_leaving: false };
         registry.begin(lock, is_fenced)
     };
+    if let Some((lock, name)) = named {
+        let is_held = |path: &str| fs.locks.registry().at(path).any(|lock| !lock.is_lost());
+        holder_names::publish(&fs.tree, lock, &name, is_held);
+    }
     if let Some(ended) = ended {
         end_with(fs, fence.id, ended);
     }

@@ -339,7 +339,8 @@ async fn read_sources(
     to.confine(fs, &mut sources).await?;
     let target = (&*to.path, target);
     let ends = area::adapt_lifetime(fs, [from.parent, to.parent], &mut sources[0], target).await?;
-    if fs.access.stores_metadata() && !to.is_plain {
+    // Each number makes a new ACL, which Apache ZooKeeper may lose.
+    if fs.access.stores_metadata() && !to.is_plain && !fs.tree.service().is_apache() {
         numbers::carry(&fs.cache.inodes(), [from, to], &mut sources);
     }
     Ok(Some((sources, ends)))

@@ -114,7 +114,7 @@ pub async fn read_claims(
 ) -> Result<Vec<Claim>, (String, Error)> {
     let (mut candidates, others): (Vec<_>, _) =
         candidates.into_iter().partition(|path| contender(path::name(path)).is_some());
-    let (mut claims, mut owners) = (Vec::new(), BTreeMap::new());
+    let (mut claims, mut owners, mut elsewhere) = (Vec::new(), BTreeMap::new(), Vec::new());
     let read = |path: &String| client.get_acl(lock_of(path));
     pipeline(others, read, |path, reply| {
         let (acl, stat) = match reply {
@@ -125,9 +125,19 @@ pub async fn read_claims(
         };
         let owner = metadata::holder(&acl);
         if owner.is_some() || stat.data_length == 0 {
-            owners.extend(owner.map(|owner| (path.clone(), owner)));
+            if owner.as_deref() == Some(metadata::HOLDER_ELSEWHERE) {
+                elsewhere.push((path.clone(), metadata::holder_path(stat.czxid)));
+            }
+            owners.extend(owner.map(|owner| (path.clone(), Some(owner))));
             candidates.push(path);
         }
+        Ok(())
+    })
+    .await?;
+    let read = |(_, name): &(String, String)| client.get_data(name, false);
+    pipeline(elsewhere, read, |(path, name), reply| {
+        let data = if_exists(reply).map_err(|error| (name, error))?.and_then(|(data, _)| data);
+        owners.insert(path, data.map(|data| String::from_utf8_lossy(&data).into_owned()));
         Ok(())
     })
     .await?;
@@ -145,7 +155,7 @@ pub async fn read_claims(
             queue.insert(name.to_string(), (stat, owner));
         } else if data.is_none() || owners.contains_key(&path) {
             let kind = if data.is_none() { LockKind::Directory } else { LockKind::Exclusive };
-            let owner = owners.remove(&path);
+            let owner = owners.remove(&path).flatten();
             claims.push(Claim { owner, ..Claim::holder(lock_of(&path).into(), kind, &stat) });
         }
         Ok(())

@@ -34,6 +34,11 @@ impl DebianZooKeeper {
         DebianZooKeeper::with(java, lines, jaas)
     }
 
+    /// Returns its dataDir.
+    pub fn data_directory(&self) -> PathBuf {
+        self.directory.join("data")
+    }
+
     fn with(java: Java, lines: &str, jaas: &str) -> DebianZooKeeper {
         let (directory, port) = (Directory::new(), free_port());
         write_configuration(&directory, port, lines, jaas);

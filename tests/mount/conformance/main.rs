@@ -1,6 +1,8 @@
 //! External test programs for file systems on real mounts: pjdfstest, fsx and stress-ng, installed
-//! by `scripts/test`. `scripts/campaigns/conformance` runs their long form.
+//! by `scripts/test`. `scripts/campaigns/conformance` runs their long form. Also whether Apache ZooKeeper
+//! can load what mounts have written.
 
+mod apache_snapshots;
 mod fsx;
 mod pjdfstest;
 mod programs;

@@ -1,0 +1,117 @@
+//! Keeps the mount's ACLs in Apache ZooKeeper's table of ACLs.
+//!
+//! ZooKeeper numbers the ACLs in use, and a snapshot has that table before the znodes. So it lacks
+//! an ACL that comes into use while it is written, and the server may fail to load it
+//! (ZOOKEEPER-4689 and 4846). An empty znode, a *pin*, keeps each recurring ACL in use.
+
+pub(crate) mod holder_names;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use znodefs::ErrorCode::{InvalidAcl, NodeExists, NotReadOnly, ThrottledOp};
+use znodefs::wire::Request;
+use znodefs::wire::request::CreateRequest;
+use znodefs::{Acl, CreateMode, SessionId};
+
+use super::{PendingReply, Tree};
+use crate::metadata::Metadata;
+use crate::naming::MARKER_PREFIX;
+
+/// The most pins of one session.
+const PINS_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Pins {
+    /// A session, and the ACLs for which it has requested pins.
+    requested: Mutex<(SessionId, BTreeSet<Vec<Acl>>)>,
+    has_warned: AtomicBool,
+}
+
+impl Pins {
+    /// Returns whether to request a pin.
+    fn add(&self, session: SessionId, acl: &[Acl]) -> bool {
+        let mut requested = self.requested.lock();
+        if requested.0 != session {
+            *requested = (session, BTreeSet::new());
+        }
+        if requested.1.contains(acl) {
+            return false;
+        } else if Metadata::of(acl).is_unique() {
+            self.warn(acl, "a file has times, extended attributes or the mark of an open file");
+        } else if requested.1.len() >= PINS_MAX {
+            self.warn(acl, "files have too many different modes and owners");
+        } else {
+            return requested.1.insert(acl.to_vec());
+        }
+        false
+    }
+
+    fn warn(&self, acl: &[Acl], reason: &str) {
+        if acl.iter().any(znodefs::metadata::is_entry)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                reason,
+                "stored metadata makes new ACLs: Apache ZooKeeper may fail to load a snapshot that it \
+                 writes meanwhile (ZOOKEEPER-4689; mount with -o nometadata; logged once)"
+            );
+        }
+    }
+}
+
+/// Calls `send` for a request, after requesting the pins that it needs. That takes no round trip.
+pub(super) fn with_pins(
+    tree: &Tree,
+    request: &Request<'_>,
+    send: impl FnOnce() -> PendingReply,
+) -> PendingReply {
+    if !tree.service.is_apache() {
+        return send();
+    }
+    let session = tree.live_session();
+    let new = acls_of(request).filter(|acl| tree.shared.pins.add(session, acl));
+    let pins: Vec<_> = new.map(|acl| (acl.to_vec(), pin(tree, session, acl))).collect();
+    let (reply, shared) = (send(), tree.shared.clone());
+    if pins.is_empty() {
+        return reply;
+    }
+    Box::pin(async move {
+        for (acl, pinned) in pins {
+            let Err(error) = pinned.await else { continue };
+            match error.code() {
+                Some(NodeExists | InvalidAcl) => {}
+                None | Some(NotReadOnly | ThrottledOp) => {
+                    shared.pins.requested.lock().1.remove(&acl);
+                }
+                Some(_) => shared.pins.warn(&acl, &error.to_string()),
+            }
+        }
+        reply.await
+    })
+}
+
+fn acls_of<'a>(request: &'a Request<'a>) -> impl Iterator<Item = &'a [Acl]> {
+    let operations = match request {
+        Request::Multi(operations) => operations,
+        single => std::slice::from_ref(single),
+    };
+    operations.iter().filter_map(|operation| match operation {
+        Request::Create(CreateRequest { acl, .. }) | Request::SetAcl { acl, .. } => Some(&acl[..]),
+        _ => None,
+    })
+}
+
+/// A pin is persistent, or each start of a mount would make the ACL new again. But the scheme `auth`
+/// means another ACL in each session.
+fn pin(tree: &Tree, session: SessionId, acl: &[Acl]) -> PendingReply {
+    let text: String = acl.iter().map(|entry| format!("{entry},")).collect();
+    let hash = crc32c::crc32c(text.as_bytes());
+    let (path, mode) = match acl.iter().any(|entry| entry.scheme == "auth") {
+        true => (format!("{MARKER_PREFIX}{:x}-acl-{hash:08x}", session.0), CreateMode::Ephemeral),
+        false => (format!("{MARKER_PREFIX}acl-{hash:08x}"), CreateMode::Persistent),
+    };
+    let create = CreateRequest::new(&path, Some(Vec::new().into()), acl.to_vec(), mode, 0);
+    tree.service.submit_absolute(&Request::Create(create))
+}
