@@ -212,6 +212,8 @@ has_result() { [[ $(curl --noproxy '*' --silent 127.0.0.1:9090/api/v1/query --da
 monitoring() {
     local host query
     step "Prometheus scrapes the fleet as the guide says, and alerts"
+    # A worker that an outage has ended may have lost its last write, which its mount reports as a problem.
+    for host in "${webs[@]}"; do on "$host" "systemctl stop worker; systemctl restart $unit"; done
     for host in "${replicas[@]}"; do
         grep ^metricsProvider docs/production.md | on "$host" 'cat >>/etc/znodefs/zoo.cfg; systemctl restart znoded'
         within 60 admin ensemble status --all
