@@ -9,10 +9,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use znodefs::SessionId;
 
 use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
-use crate::locks::registry::{Fence, Registry};
 use crate::locks::table::LockKey;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +48,8 @@ pub(crate) struct CloseQueue {
     state: Mutex<State>,
     /// A close has ended.
     pub advanced: Notify,
+    /// The session of the last call that has had a quorum.
+    pub session: Mutex<SessionId>,
 }
 
 /// A close leaves the queue when this is dropped.
@@ -60,7 +62,6 @@ pub(crate) struct QueuedClose<'a> {
 pub(crate) struct SavedClose {
     close: Close,
     has_returned: bool,
-    fences: Vec<Arc<Fence>>,
 }
 
 impl SavedClose {
@@ -134,19 +135,13 @@ impl CloseQueue {
     }
 
     pub(crate) fn save(&self) -> Vec<SavedClose> {
-        let save = |it: &Entry| SavedClose {
-            close: it.close,
-            has_returned: it.has_returned,
-            fences: it.file.fences().of_closer.clone(),
-        };
+        let save = |it: &Entry| SavedClose { close: it.close, has_returned: it.has_returned };
         self.state.lock().entries.iter().map(save).collect()
     }
 
-    pub(crate) fn load(&self, saved: &[SavedClose], files: &OpenFiles, registry: &Registry) {
-        let share = |it: &Arc<Fence>| registry.get(it.id).map_or(it, |lock| &lock.fence).clone();
-        for SavedClose { close, has_returned, fences } in saved {
+    pub(crate) fn load(&self, saved: &[SavedClose], files: &OpenFiles) {
+        for SavedClose { close, has_returned } in saved {
             let Some(file) = files.get(close.handle) else { continue };
-            file.fences().of_closer = fences.iter().map(share).collect();
             let queued = self.push(*close, file);
             queued.with(|it| (it.has_returned, it.is_kept) = (*has_returned, true));
             queued.suspend();

@@ -22,9 +22,10 @@ pub(crate) struct Fences {
     pub all: Vec<Arc<Fence>>,
     /// `None` if no holder has changed the file: a truncation then only depends on the locks.
     writer: Option<Writer>,
-    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of the last process that has closed it.
+    /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of its last writer. They only
+    /// bind a queued close. A `FLUSH` cannot look for them: `/proc` waits for a caller in execve(2).
     #[serde(skip)]
-    pub of_closer: Vec<Arc<Fence>>,
+    pub unfenced: Vec<Arc<Fence>>,
 }
 
 /// A thread holds the same locks until the registry's generation changes, it closes a file, or its
@@ -51,7 +52,13 @@ impl Committer {
     /// Returns the locks under which a thread changes a file.
     pub(crate) async fn fences_of(&self, thread: u32) -> Fences {
         let writer = Some(self.writer(thread));
-        Fences { all: self.locks.fences_of(thread).await, writer, ..Fences::default() }
+        let all = self.locks.fences_of(thread).await;
+        let mut unfenced = Vec::new();
+        if self.is_hard() {
+            let session = *self.closes.session.lock();
+            unfenced = Box::pin(self.locks.unfenced_of(thread, session)).await;
+        }
+        Fences { all, writer, unfenced }
     }
 
     /// Records that a thread is about to change an open file. Fails if it has lost a lock.
@@ -135,9 +142,9 @@ impl Committer {
     }
 
     /// Returns the locks whose loss drops the next commit of a file.
-    pub(super) fn fences_of_commit(&self, file: &FileHandle) -> Vec<Arc<Fence>> {
-        let Fences { mut all, of_closer, .. } = file.fences().clone();
-        all.extend(of_closer.into_iter().filter(|_| self.closes.count_of(file) > 0));
+    pub(crate) fn fences_of_commit(&self, file: &FileHandle) -> Vec<Arc<Fence>> {
+        let Fences { mut all, unfenced, .. } = file.fences().clone();
+        all.extend(unfenced.into_iter().filter(|_| self.closes.count_of(file) > 0));
         all
     }
 

@@ -120,6 +120,18 @@ impl Committer {
         }
     }
 
+    pub(crate) fn load_unfenced(
+        &self,
+        (_, saved): SavedHandles<Vec<Arc<Fence>>>,
+        registry: &Registry,
+    ) {
+        let share = |it: &Arc<Fence>| registry.get(it.id).map_or(it, |lock| &lock.fence).clone();
+        for (handle, _, fences) in saved {
+            let Some(file) = self.files.get(handle) else { continue };
+            file.fences().unfenced = fences.iter().map(share).collect();
+        }
+    }
+
     /// Loads the open files of a predecessor, which has had these locks.
     pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, registry: &Registry) {
         self.files.load(saved, SavedFile::load);

@@ -12,7 +12,6 @@ use std::time::Duration;
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use znodefs::SessionId;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call};
@@ -43,8 +42,6 @@ pub(crate) struct Waiters {
     waiting: Inodes,
     /// The waiting closes that have had their reply.
     detached: Inodes,
-    /// The session of the last call that has had a quorum.
-    session: Mutex<SessionId>,
     /// The directories that the kernel has locked for a pending call.
     locked: Inodes,
 }
@@ -157,13 +154,13 @@ impl<'a> PendingCall<'a> {
 
     /// Queues a close, before the first `await`. Returns whether the call waits before its first attempt.
     pub(super) async fn begin(&mut self) -> bool {
-        let PendingCall { router, fs, caller, .. } = *self;
+        let PendingCall { fs, caller, .. } = *self;
         if self.wait == Wait::Soft || !fs.committer.is_hard() {
             return self.waits_at_first();
         }
         let session = fs.tree.session_id();
         if !self.is_outage() {
-            *router.waiters.session.lock() = session;
+            *fs.committer.closes.session.lock() = session;
         }
         let close = match *self.call {
             Call::Flush(key, handle) => Close { handle, flush: Some((caller, key)) },
@@ -174,12 +171,10 @@ impl<'a> PendingCall<'a> {
         let flush = close.flush.filter(|_| resumed.is_none());
         let Some(queued) = resumed.or_else(|| kept::enqueue(fs, close)) else { return false };
         let waits = self.is_outage() || queued.is_blocked();
-        if let Some((_, key)) = flush {
-            let (file, session) = (queued.file(), *router.waiters.session.lock());
-            Box::pin(kept::note_closer(fs, caller, &file, session)).await;
-            if waits && !Box::pin(kept::needs_server(fs, caller, key, &file)).await {
-                return false;
-            }
+        if let Some((_, key)) = flush.filter(|_| waits)
+            && !Box::pin(kept::needs_server(fs, caller, key, &queued.file())).await
+        {
+            return false;
         }
         (self.wait, self.close) = (Wait::UntilCommitted, Some(queued));
         waits
@@ -309,7 +304,7 @@ impl<'a> PendingCall<'a> {
     /// Precedes each attempt of a queued close. Fails only with ETIMEDOUT.
     async fn prepare_close(&self, close: &QueuedClose<'_>) -> Result<()> {
         if close.is_kept() {
-            let fences = close.file().fences().of_closer.clone();
+            let fences = self.fs.committer.fences_of_commit(&close.file());
             match self.fs.locks.verify_unfenced(&fences).await {
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
                 // The commit notices the end of the session itself.

@@ -25,13 +25,17 @@ fn works_under(holder: &Holder, lineage: &[ProcessId], runs: impl Fn(ProcessId) 
 }
 
 impl Locks {
-    /// Returns the fences of a thread's unfenced locks. `session` is the last one that had a quorum: if
-    /// it has ended, its locks were lost in the present outage, and still count.
+    /// Returns whether an unfenced lock is held. `session` is the last one that had a quorum: if it has
+    /// ended, its locks were lost in the present outage, and still count.
+    pub(crate) fn counts_as_held(&self, lock: &Lock, session: SessionId) -> bool {
+        !lock.is_lost()
+            || lock.fence.session == Some(session) && session != self.tree.live_session()
+    }
+
+    /// Returns the fences of a thread's unfenced locks that [count as held](Locks::counts_as_held).
     pub(crate) async fn unfenced_of(&self, thread: u32, session: SessionId) -> Vec<Arc<Fence>> {
-        let has_ended = session != self.tree.live_session();
         let counts = |registry: &Registry, lock: &Lock| {
-            !registry.is_fenced(lock.id())
-                && (!lock.is_lost() || has_ended && lock.fence.session == Some(session))
+            !registry.is_fenced(lock.id()) && self.counts_as_held(lock, session)
         };
         let has_any = |registry: &Registry| registry.all().any(|lock| counts(registry, lock));
         if !has_any(&self.registry()) {
@@ -57,7 +61,9 @@ impl Locks {
     pub(crate) async fn verify_unfenced(&self, fences: &[Arc<Fence>]) -> Result<()> {
         for fence in fences {
             let held = self.registry().get(fence.id).filter(|it| !it.is_lost()).cloned();
-            let Some(lock) = held else { continue };
+            let Some(lock) = held.filter(|it| !self.registry().is_fenced(it.id())) else {
+                continue;
+            };
             self.tree.sync("/").await?;
             let found = self.tree.exists(&lock.path, false).await.unless(ErrorCode::NoAuth)?;
             if found.is_some_and(|stat| stat.is_none_or(|it| !lock.is(&it))) {

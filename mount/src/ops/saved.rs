@@ -1,5 +1,7 @@
 //! The state of a [`Filesystem`] that a successor takes over. Each part saves and loads its own.
 
+use std::sync::Arc;
+
 use fuser::Errno;
 use serde::{Deserialize, Serialize};
 use znodefs::Zxid;
@@ -16,7 +18,7 @@ use crate::files::handles::SavedHandles;
 use crate::files::saved::{FileAdditions, SavedFile};
 use crate::locks::holder::Holder;
 use crate::locks::queues::succession::Waiter;
-use crate::locks::registry::LockKind;
+use crate::locks::registry::{Fence, LockKind};
 use crate::locks::saved::SavedLocks;
 use crate::tree::saved::SavedTree;
 
@@ -55,6 +57,8 @@ pub(crate) struct Format5 {
     redirections: Vec<(u64, Option<u32>)>,
     /// The last path that each thread has missed.
     misses: Vec<(u32, String)>,
+    /// The unfenced locks under which each open file was written.
+    unfenced: SavedHandles<Vec<Arc<Fence>>>,
 }
 
 /// What formats 2 to 5 append.
@@ -127,6 +131,7 @@ impl SavedFilesystem {
             closes: fs.committer.closes.save(),
             redirections: fs.committer.save_redirections(),
             misses: fs.misses.save(),
+            unfenced: fs.files.save(|file| file.fences().unfenced.clone()),
         };
         let mut view = fs.cache.lock();
         (
@@ -161,7 +166,8 @@ impl SavedFilesystem {
         fs.committer.load_additions(files);
         fs.committer.load_redirections(format_5.redirections);
         format_5.misses.into_iter().for_each(|(thread, path)| fs.misses.record(thread, path));
-        fs.committer.closes.load(&format_5.closes, &fs.files, &self.locks.registry);
+        fs.committer.closes.load(&format_5.closes, &fs.files);
+        fs.committer.load_unfenced(format_5.unfenced, &self.locks.registry);
         fs.locks.load_registry(&mut self.locks);
         fs.listings.load(self.directories);
         Inheritance { locks: self.locks }

@@ -2,7 +2,6 @@
 //! retried after a timeout. The [queue](crate::files::close_queue) orders them.
 
 use fuser::Errno;
-use znodefs::SessionId;
 
 use super::fence_of;
 use crate::caller::Caller;
@@ -19,14 +18,17 @@ use crate::tree::outage::has_quorum;
 pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> {
     let committer = &fs.committer;
     let file = fs.files.get(close.handle)?;
+    let is_queued = committer.closes.count_of(&file) > 0;
+    if close.flush.is_some() && !is_queued {
+        forget_ended_locks(fs, &file);
+    }
     let must_follow = |lock: &Lock| {
         !has_quorum(&fs.tree)
             || committer.closes.has_kept()
             || committer.has_uncommitted_under(&lock.fence)
     };
-    let is_due = file.has_uncommitted()
-        || committer.closes.count_of(&file) > 0
-        || locks_ended_by(fs, close).iter().any(must_follow);
+    let is_due =
+        file.has_uncommitted() || is_queued || locks_ended_by(fs, close).iter().any(must_follow);
     is_due.then(|| committer.closes.push(close, file))
 }
 
@@ -38,18 +40,13 @@ fn locks_ended_by(fs: &Filesystem, Close { handle, flush }: Close) -> Vec<Lock> 
     }
 }
 
-/// Records the locks of a queued `FLUSH` while its process exists. `RELEASE` names none.
-pub(crate) async fn note_closer(
-    fs: &Filesystem,
-    caller: Caller,
-    file: &FileHandle,
-    session: SessionId,
-) {
-    let found = fs.locks.unfenced_of(caller.thread, session).await;
-    let is_only_close = fs.committer.closes.count_of(file) == 1;
-    let fences = &mut file.fences().of_closer;
-    fences.retain(|old| !is_only_close && found.iter().all(|new| new.id != old.id));
-    fences.extend(found);
+/// Lets a close commit, as it does by default, if an unfenced lock has ended before it.
+fn forget_ended_locks(fs: &Filesystem, file: &FileHandle) {
+    let session = *fs.committer.closes.session.lock();
+    let mut fences = std::mem::take(&mut file.fences().unfenced);
+    let is_held = |lock: &Lock| fs.locks.counts_as_held(lock, session);
+    fences.retain(|fence| fs.locks.registry().get(fence.id).is_some_and(is_held));
+    file.fences().unfenced = fences;
 }
 
 /// Returns whether a `FLUSH` commits or ends a lock. Others, as at the end of each command of

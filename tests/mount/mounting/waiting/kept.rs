@@ -181,3 +181,24 @@ fn a_mount_that_stops_in_an_outage_reports_its_kept_data() {
     assert!(host.mount.stop(Signal::SIGTERM).success());
     host.mount.process().wait_for_log("the mount stopped before a server answered");
 }
+
+#[test]
+fn a_close_commits_if_an_unfenced_lock_was_lost_before_it() {
+    let host = Host::new("hard", ":");
+    let mut script = start(&host, "mkdir w/m@eph; { echo one; stand_by >&2; } >d/a");
+    host.server.mount(&[]).sh("rmdir w/m").ok();
+    host.mount.sh("sync -d .").ok();
+    host.go_on();
+    assert_eq!(script.code(), 0);
+    assert_eq!(at_last(&host, "cat d/a"), "one\n");
+}
+
+/// `/proc/PID/stat` can wait for that close.
+#[test]
+fn the_holder_of_a_lock_can_close_a_written_file_by_exec() {
+    let host = Host::new("hard", ":");
+    let python =
+        "import os; os.write(os.open('d/a', os.O_WRONLY), b'9'); os.execlp('true', 'true')";
+    assert_eq!(host.start(&format!("mkdir w/m@eph; python3 -c \"{python}\"")).code(), 0);
+    assert_eq!(at_last(&host, "cat d/a"), "9\n");
+}
