@@ -33,6 +33,9 @@ reword() {
 # store FILE: writes standard input. Only fsync makes every set of tools report a failed commit.
 store() { dd of="$1" bs=65536 conv=fsync status=none; }
 
+# load FILE: prints it. The cat of uutils 0.0.30 takes an error for the end of the file.
+load() { dd if="$1" bs=65536 conv=notrunc status=none; }
+
 # catch_up PATH: waits for an answer of the leader. The sync of uutils ignores PATH without -d, and 0.0.30 ignores errors.
 catch_up() {
     sync -d -- "$1" && read -r state <"$status/state" || return
@@ -130,7 +133,7 @@ END
 # read_line FILE: sets value to what another client has stored, as one line that cannot control a terminal.
 # Does not follow a symbolic link, which may lead to a local file.
 read_line() {
-    [ ! -L "$1" ] && value=$(cat -- "$1" 2>/dev/null) || return
+    [ ! -L "$1" ] && value=$(load "$1" 2>/dev/null) || return
     case $value in
         *[[:cntrl:]]*) value=$(printf %s "$value" | tr '\001-\010\012-\037\177' '?') ;;
     esac
@@ -361,6 +364,8 @@ run() {
     keep "$child" &
     # wait also returns when a signal arrives.
     until { code=0; wait "$child" || code=$?; ! kill -0 "$child" 2>/dev/null; }; do :; done
+    # ksh reports signal N as 256 + N.
+    [ "$code" -lt 256 ] || code=$((code - 128))
     kill -s ALRM $! 2>/dev/null || :
 }
 

@@ -31,7 +31,7 @@ publish() {
 }
 
 # A single read never mixes two versions.
-value() { { cat -- "$path"; } 2>/dev/null; }
+value() { { load "$path"; } 2>/dev/null; }
 
 case $action in
     publish)

@@ -42,7 +42,7 @@ take() {
         # An item that this client may not read is left to others.
         [ -r "$item" ] && attempt mv -T -- "$item" "$taken" || continue
         # If the output fails, the item stays there.
-        cat -- "$taken" || exit
+        load "$taken" || exit
         rm -- "$taken" || exit
         return
     done

@@ -324,7 +324,7 @@ fn readers_share_a_lock_and_writers_do_not(server: &mut dyn Server) {
     wait_for_all(&mut [meet(0, "one", "two"), meet(1, "two", "one")]);
     let mut writer = world.start(
         0,
-        "exec read-write-lock.sh write $mount/table sh -c 'touch in; sleep 9876703; true'",
+        "exec read-write-lock.sh write $mount/table sh -c 'touch in; /bin/sleep 9876703; true'",
     );
     wait_until("it writes", SOON, || world.shells.path("in").exists());
     let mut reader = world.start(1, "read-write-lock.sh read $mount/table touch read");
