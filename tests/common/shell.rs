@@ -50,7 +50,8 @@ impl Ran {
     #[track_caller]
     pub fn fails(self, message: &str) -> String {
         assert_ne!(self.code, 0, "{self:#?}");
-        let has_message = self.stderr.contains(message) || reworded(&self.stderr).contains(message);
+        let has_message = self.stderr.contains(message)
+            || has_uutils() && reworded(&self.stderr).contains(&reworded(message));
         assert!(has_message, "expected '{message}' in {self:#?}");
         self.stderr
     }
@@ -200,9 +201,18 @@ impl Shell {
     }
 }
 
-/// Replaces the words that uutils has for some errors with those of strerror(3).
+/// Returns whether the commands are those of uutils.
+pub fn has_uutils() -> bool {
+    let printed = Command::new("rm").arg("--version").output();
+    printed
+        .is_ok_and(|it| it.status.success() && !String::from_utf8_lossy(&it.stdout).contains("GNU"))
+}
+
+/// Makes the words of uutils and of strerror(3) comparable. uutils often has the same for EPERM and
+/// EACCES.
 pub fn reworded(messages: &str) -> String {
     messages
+        .replace("Operation not permitted", "Permission denied")
         .replace(": Already exists", ": File exists")
         .replace(": Invalid input", ": Invalid argument")
         .replace(": Timed out", ": Connection timed out")

@@ -164,7 +164,7 @@ fn a_name_that_was_absent_appears_in_a_recreated_directory(mounts: &mut TwoMount
 fn a_directory_that_changes_unseen_has_a_recent_time(mounts: &mut TwoMounts) {
     mounts.there.sh("mkdir d").ok();
     pause(Duration::from_millis(1500));
-    let before = mounts.there.sh("date +%s%3N; mkdir d/new").ok();
+    let before = mounts.there.sh("echo $((${EPOCHREALTIME/./} / 1000)); mkdir d/new").ok();
     let seen = mounts.here.sh("sync -d .; stat --format=%.3Y d | tr -d .").ok();
     let [before, seen] = [before, seen].map(|time| time.trim().parse::<i64>().unwrap());
     assert!(seen >= before - 10, "{seen} for a change after {before}");

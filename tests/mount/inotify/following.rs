@@ -131,7 +131,7 @@ fn a_watch_and_tail_follow_a_file(mounts: &mut TwoMounts) {
     for target in ["g", "far/away/g", "seen", "unseen"] {
         mounts.there.sh("echo first > f").ok();
         let watcher = watch_itself(&mounts.here, "f");
-        let tail = Background::start(&mounts.here, "exec tail -f -s 0.1 f");
+        let tail = Background::start(&mounts.here, "exec tail ---disable-inotify -f -s 0.1 f");
         tail.wait_for("first");
         mounts.there.sh(&format!("mv f {target}; echo second >> {target}")).ok();
         watcher.wait_for("MOVE_SELF");

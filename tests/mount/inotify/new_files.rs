@@ -5,6 +5,7 @@ use std::io::Write;
 
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::server::write_private;
+use znodefs_tests::shell::has_uutils;
 use znodefs_tests::{Background, Directory, Mount, Shell, WireClient, wait_until};
 
 use crate::fixture::{Inotifywait, LIMIT, TwoMounts, on_both_servers};
@@ -58,7 +59,7 @@ fn files_that_are_complete_without_data_are_closed(mounts: &mut TwoMounts) {
 fn a_copy_has_its_mode_and_times_when_it_is_closed(mounts: &mut TwoMounts) {
     let source = Directory::new();
     let prepare = "mkdir s; for n in 1 2 3 4 5 6; do echo $n > s/f$n; done; : > s/empty
-        chmod 444 s/f6; chown 1001 s/*; touch -d @1000000000 s/*; tar cf s.tar -C s .";
+        chmod 444 s/f6; chown $((UID ? UID : 1001)) s/*; touch -d @1000000000 s/*; tar cf s.tar -C s .";
     Shell::new(&source).sh(prepare).ok();
     let credentials = source.join("credentials");
     write_private(&credentials, "digest:ann:a good password\n");
@@ -80,7 +81,9 @@ fn a_copy_has_its_mode_and_times_when_it_is_closed(mounts: &mut TwoMounts) {
             expected = expected.replace(" 644 ", " 444 ");
         }
         let once = expected.clone();
-        for copy in ["cp -p $S/s/* .", "rm f6; cp -a $S/s/. .", "rm ./*; tar xf $S/s.tar"] {
+        let copies = ["cp -p $S/s/* .", "rm f6; cp -a $S/s/. .", "rm -f ./*; tar xf $S/s.tar"];
+        // The cp of uutils sets the times after its close.
+        for copy in copies.into_iter().filter(|copy| !(copy.contains("cp ") && has_uutils())) {
             writer.sh(&format!("S={}; sync -d .; cd {directory} && {copy}", source.display())).ok();
             let mut reported = Vec::new();
             wait_until("each file is reported", LIMIT, || {

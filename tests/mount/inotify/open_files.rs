@@ -33,7 +33,9 @@ struct Daemon(Child);
 impl Daemon {
     fn start(mount: &Mount, redirection: &str) -> Daemon {
         let mut command = Command::new("bash");
-        command.arg("-c").arg(format!("exec cat {redirection}"));
+        // Not cat: that of uutils calls splice(2), which `/proc/PID/io` does not count.
+        let copy = "import os\nwhile data := os.read(0, 1 << 17): os.write(1, data)\nos.close(1)";
+        command.arg("-c").arg(format!("exec /usr/bin/python3 -BISc '{copy}' {redirection}"));
         command.current_dir(&**mount).stdin(Stdio::piped());
         die_with_this_thread(&mut command);
         Daemon(command.spawn().unwrap())

@@ -102,7 +102,8 @@ fn only_exclusive_creations_in_the_area_end_with_the_mount(server: &mut dyn Serv
         t=$(mktemp -p .); echo $$ > $t; mv $t ../published
         t=$(mktemp -d -p .); echo x > $t/f; mv $t ../tree
         echo x > lock/next; mv lock/next state
-        ln -s a link; ln -sfn b link; (set -C; : > replaced); echo x > new; mv new replaced
+        ln -s a link; ln -s b next; mv -T next link
+        (set -C; : > replaced); echo x > new; mv new replaced
         mv $(mktemp -p .) renamed; mkdir last@pid=$$"#;
     here.sh(script).ok();
     wait_until_gone(server, "/run/last");

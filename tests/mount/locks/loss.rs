@@ -26,7 +26,7 @@ fn a_file_with_a_lost_lock_can_only_be_closed(server: &mut dyn Server) {
     let there = world.mount_again(&[]);
     world.sh("echo kept > f; echo kept > g").ok();
     let script = "exec 8<g 9<>f; flock 9; echo in; until [ -e go ]; do read -rt 0.01 <> <(:); done
-        cat <&9; echo lost >&9; flock -n 9; cat <&8";
+        dd status=none <&9 > /dev/null; echo lost >&9; flock -n 9; cat <&8";
     let mut holder = Background::start(&world.mount, script);
     holder.wait_for("in");
     world.mount.process().signal(Signal::SIGSTOP);
@@ -74,7 +74,7 @@ fn deleting_the_contender_loses_the_lock(server: &mut dyn Server) {
     let world = World::of(server, &[]);
     world.sh("echo kept > f").ok();
     let script = "exec 9<f; flock 9; echo in; until [ -e go ]; do read -rt 0.01 <> <(:); done
-        until ! cat <&9; do :; done";
+        until ! dd status=none <&9 > /dev/null; do :; done";
     let mut holder = Background::start(&world.mount, script);
     holder.wait_for("in");
     let mut client = world.client();

@@ -77,14 +77,13 @@ fn concurrent_appends_on_two_mounts_are_not_lost(world: &World) {
 
 fn exclusive_creation_succeeds_for_one_caller(world: &World) {
     let other = world.mount_again(&[]);
-    let script = "dd if=/dev/null of=once conv=excl 2>&1";
+    let script = "dd if=/dev/null of=once conv=excl";
     std::thread::scope(|scope| {
         let one = scope.spawn(|| world.sh(script).code);
         let two = scope.spawn(|| other.sh(script).code);
         assert_eq!(one.join().unwrap() + two.join().unwrap(), 1, "one of both");
     });
-    let refused = world.sh(script);
-    assert!(refused.stdout.contains("File exists"), "{refused:#?}");
+    world.sh(script).fails("File exists");
 }
 
 fn a_partial_overwrite_keeps_the_rest(world: &World) {
@@ -211,7 +210,8 @@ fn fsync_commits_pending_writes(world: &World) {
 fn touching_an_existing_file_notifies_watchers(world: &World) {
     world.sh("echo value > f").ok();
     let before = version(world, "/f");
-    world.sh("touch f").ok();
+    // The calls of touch(1), except for that of uutils 0.0.30, which passes the time of its clock.
+    world.sh("/usr/bin/python3 -c 'import os; os.utime(os.open(\"f\", os.O_WRONLY))'").ok();
     assert_eq!(version(world, "/f"), before + 1);
     assert_eq!(data(world, "/f"), "value\n");
     world.sh("touch --date=2001-01-01 f").ok();

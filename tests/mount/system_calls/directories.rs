@@ -21,7 +21,7 @@ fn invalid_directory_operations_fail_with_the_usual_errors(world: &World) {
 fn unsupported_file_types_are_not_permitted(world: &World) {
     world.sh("touch f").ok();
     world.sh("ln f link").fails("Operation not permitted");
-    world.sh("mkfifo fifo").fails("Operation not permitted");
+    world.sh("mknod fifo p").fails("Operation not permitted");
     world.sh("mknod device c 1 3").fails("Operation not permitted");
     assert_eq!(world.client().children("/"), ["f", "zookeeper"]);
 }

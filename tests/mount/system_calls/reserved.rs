@@ -36,7 +36,8 @@ fn reserved_names_refuse_what_they_cannot_be(server: &mut dyn Server) {
 
 fn a_sequential_file_reads_as_its_name_only_before_the_first_write(server: &mut dyn Server) {
     let world = World::of(server, &[]);
-    let script = "mkdir d; exec 3<> d/f@seq; cat <&3; echo a >&3; cat <&3; echo b >&3; exec 3>&-";
+    let script =
+        "mkdir d; exec 3<> d/f@seq; sed -n p <&3; echo a >&3; sed -n p <&3; echo b >&3; exec 3>&-";
     assert_eq!(world.sh(&format!("{script}; cat d/f0000000000")).ok(), "f0000000000\na\nb\n");
 }
 

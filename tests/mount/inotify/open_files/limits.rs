@@ -22,7 +22,8 @@ fn a_value_that_is_too_large_leaves_the_old_one(mounts: &mut TwoMounts) {
     let big = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&big, "123456789\n".repeat(160_000)).unwrap();
     let watching = Inotifywait::of(&mounts.here);
-    mounts.there.sh("echo good > config").ok();
+    // The cp of uutils copies the mode before the data.
+    mounts.there.sh(&format!("chmod 644 {}; echo good > config", big.path().display())).ok();
     let before = events_of("config", &watching, &mounts.there);
     for command in [
         "cp $BIG config",

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 
 use znodefs_tests::deadline::{Deadline, pause};
 use znodefs_tests::server::four_letter_word_to;
+use znodefs_tests::shell::has_uutils;
 use znodefs_tests::{Background, Directory, Server, WireClient, Znoded, wait_until};
 
 use super::{Daemon, QUIET, counter, events_of, everywhere, wait_for_value};
@@ -21,7 +22,9 @@ fn tail_follows_a_log_whose_close_is_reported_once(mounts: &mut TwoMounts) {
     daemon.say("first\n");
     wait_for_value(&mounts.there, "log", "first\n");
     let mut tails = both.map(|mount| Background::start(mount, "exec tail -f log"));
-    for text in ["second\n", "third\n", "no end"] {
+    // The tail of uutils 0.0.30 prints only whole lines.
+    let unfinished = (!has_uutils()).then_some("no end");
+    for text in ["second\n", "third\n"].into_iter().chain(unfinished) {
         daemon.say(text);
         for tail in &mut tails {
             wait_until(text, LIMIT, || tail.process().log_ends_with(&format!("\n{text}")));
@@ -141,7 +144,7 @@ fn logrotate_with_create_works_on_another_machine(mounts: &mut TwoMounts) {
 fn tail_from_the_end_notices_that_the_log_starts_again(mounts: &mut TwoMounts) {
     for (name, restart) in [("emptied", ": > emptied"), ("replaced", ": > t; mv t replaced")] {
         mounts.there.sh(&format!("seq 1000 > {name}")).ok();
-        let script = format!("sync -d .; exec tail -n0 -F --sleep-interval=0.1 {name}");
+        let script = format!("sync -d .; exec tail -c +3894 -F --sleep-interval=0.1 {name}");
         let mut tail = Background::start(&mounts.here, &script);
         let pid = tail.process().pid();
         wait_until("tail is at the end", LIMIT, || {
