@@ -11,15 +11,15 @@ link_commands() {
 
 gnu_of_conda() {
     has micromamba || fail "micromamba not found: it installs GNU $1"
-    micromamba create --quiet --yes --prefix "$place/root" --override-channels --channel conda-forge "$1" >&2
-    ln -s "$place"/root/bin/* "$place/bin"
+    micromamba create --quiet --yes --prefix "$place/files" --override-channels --channel conda-forge "$1" >&2
+    ln -s "$place"/files/bin/* "$place/bin"
 }
 
 # of_debian SUITE PACKAGE PROGRAM
 of_debian() {
-    unpack_suite "$place/root" "$1" "$(dpkg --print-architecture)" "$2"
-    program=$place/root/usr/bin/$3
-    use_own_libraries "$place/root" "$program"
+    unpack_suite "$place/files" "$1" "$(dpkg --print-architecture)" "$2"
+    program=$place/files/usr/bin/$3
+    use_own_libraries "$place/files" "$program"
 }
 
 # Replaces only what the packages of these names have installed, so that `mount` and `ps` stay.
@@ -43,9 +43,9 @@ install_toolset() {
         uutils-newest) of_debian sid rust-coreutils coreutils; replace_packages coreutils ;;
         uutils-0.8)
             say "building the commands of uutils 0.8 that work on files (takes a few minutes)"
-            cargo install --quiet --locked --debug --config profile.dev.debug=false --root "$place/root" --version 0.8.0 coreutils \
+            cargo install --quiet --locked --debug --config profile.dev.debug=false --root "$place/files" --version 0.8.0 coreutils \
                 --no-default-features --features 'cat chmod cp dd ln mkdir mktemp mv rm rmdir stat sync tee touch'
-            program=$place/root/bin/coreutils
+            program=$place/files/bin/coreutils
             replace_packages coreutils
             ;;
         busybox) of_debian trixie busybox busybox; replace_packages coreutils diffutils findutils grep sed tar ;;

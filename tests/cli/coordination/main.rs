@@ -12,7 +12,6 @@ mod outage;
 mod recipes;
 mod recipes_contended;
 mod recipes_lost;
-mod recipes_races;
 mod register;
 mod status;
 mod terminal;

@@ -2,6 +2,8 @@
 //! `recipes_contended` tests them with many contenders and restarts, `recipes_lost` with lost
 //! sessions.
 
+mod races;
+
 use nix::sys::signal::Signal;
 use znodefs_tests::binaries::source_directory;
 use znodefs_tests::restarts::settle;
