@@ -7,6 +7,9 @@ use super::{Caller, inode_of, number_of, numbers_in, read_proc, stat_of, threads
 /// Standard output and standard error.
 const OUTPUTS: [u32; 2] = [1, 2];
 
+/// The lowest descriptor to which a shell moves its output during `>&2`.
+const SAVED_MIN: u32 = 10;
+
 /// What identifies a writable open file in proc_pid_fdinfo(5).
 #[derive(Clone, Copy)]
 pub(crate) struct WrittenFile {
@@ -30,11 +33,11 @@ impl WrittenFile {
         OUTPUTS.into_iter().any(|descriptor| self.flags_of(thread, descriptor).is_some())
     }
 
-    /// Returns the flags of a thread's descriptors of this file, apart from the [`OUTPUTS`].
-    fn other_descriptors(self, thread: u32) -> impl Iterator<Item = i32> {
+    /// Returns a thread's descriptors of this file with their flags, apart from the [`OUTPUTS`].
+    fn other_descriptors(self, thread: u32) -> impl Iterator<Item = (u32, i32)> {
         numbers_in(&format!("/proc/{thread}/fdinfo"))
             .filter(|descriptor| !OUTPUTS.contains(descriptor))
-            .filter_map(move |descriptor| self.flags_of(thread, descriptor))
+            .filter_map(move |descriptor| Some((descriptor, self.flags_of(thread, descriptor)?)))
     }
 
     pub(crate) fn is_open_in(self, Caller { thread, .. }: Caller) -> bool {
@@ -50,12 +53,19 @@ impl WrittenFile {
     pub(crate) fn find_child(self) -> Option<u32> {
         let opened = (self.opening.time.as_millis() / TICK.as_millis()) as u64;
         let is_new = |child: &u32| stat_of(*child).is_none_or(|stat| stat.starttime >= opened);
-        let is_starting = |child| self.other_descriptors(child).any(|it| it & libc::O_CLOEXEC != 0);
         threads_of(self.opening.thread).into_iter().find_map(|thread| {
             let children = read_proc(thread, &format!("task/{thread}/children"))?;
             let newest = children.split_whitespace().rev().filter_map(|pid| pid.parse().ok());
-            // In this order, since the child may be moving the descriptor.
-            newest.take_while(is_new).find(|child| is_starting(*child) || self.is_output_of(*child))
+            // The child runs, and may move the descriptor past one search.
+            newest.take_while(is_new).find(|child| (0..2).any(|_| self.is_left_to(*child)))
         })
+    }
+
+    fn is_left_to(self, child: u32) -> bool {
+        let is_moved = |(descriptor, flags): (u32, i32)| {
+            flags & libc::O_CLOEXEC != 0
+                || descriptor >= SAVED_MIN && Caller::of_thread(child).is_shell()
+        };
+        self.other_descriptors(child).any(is_moved) || self.is_output_of(child)
     }
 }
