@@ -33,6 +33,7 @@ use answers::Answers;
 use inode_table::InodeTable;
 pub(crate) use inode_table::{Dentry, Inode, Presence, ROOT};
 pub(crate) use journal::Moment;
+use page_cache::{Lease, Pages};
 pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};
 use view::{ViewOptions, effects::ViewEffect};
 
@@ -46,7 +47,7 @@ pub(crate) struct Cache {
     view: Mutex<KernelView>,
     clock: Arc<dyn Timer>,
     kernel: OnceLock<Arc<dyn Kernel>>,
-    pub paged: page_cache::PagedFiles,
+    pub paged: PagedFiles,
     task_ready: Notify,
     sweep_due: Notify,
     file_removed: Notify,
@@ -101,6 +102,40 @@ impl Drop for Arrival<'_> {
         if self.cache.view.lock().announcer.changes.end_arrival(self.begun) {
             self.cache.wake_replayer();
         }
+    }
+}
+
+/// The inodes that were read through the page cache.
+#[derive(Default)]
+pub(crate) struct PagedFiles(Mutex<HashMap<u64, Arc<PagedFile>>>);
+
+impl PagedFiles {
+    pub(crate) fn get(&self, inode: u64) -> Option<Arc<PagedFile>> {
+        self.0.lock().get(&inode).cloned()
+    }
+
+    pub(crate) fn add(&self, inode: u64) -> Arc<PagedFile> {
+        self.0.lock().entry(inode).or_default().clone()
+    }
+
+    pub(crate) fn forget(&self, inode: u64) {
+        self.0.lock().remove(&inode);
+    }
+}
+
+/// Shares the [leases](page_cache) of an inode among the requests that wait for them.
+#[derive(Default)]
+pub(crate) struct PagedFile {
+    pub state: Mutex<Pages>,
+    /// Held while a request waits for the leases, so that later readers do not pass it.
+    pub queue: tokio::sync::Mutex<()>,
+    pub lease_ended: Notify,
+}
+
+impl PagedFile {
+    pub(crate) fn end_leases(&self, has_ended: impl Fn(&Lease) -> bool) {
+        self.state.lock().end_leases(has_ended);
+        self.lease_ended.notify_one();
     }
 }
 

@@ -5,49 +5,12 @@
 //! file was read that way, each new reader takes a *lease*: until it closes the file or reads
 //! directly, for at most [`LEASE`], the kernel gets no other value or length for that inode.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 /// How long a reader can hold up others.
 const LEASE: Duration = Duration::from_secs(1);
-
-/// The inodes that were read through the page cache.
-#[derive(Default)]
-pub(crate) struct PagedFiles(Mutex<HashMap<u64, Arc<PagedFile>>>);
-
-impl PagedFiles {
-    pub(crate) fn get(&self, inode: u64) -> Option<Arc<PagedFile>> {
-        self.0.lock().get(&inode).cloned()
-    }
-
-    pub(crate) fn add(&self, inode: u64) -> Arc<PagedFile> {
-        self.0.lock().entry(inode).or_default().clone()
-    }
-
-    pub(crate) fn forget(&self, inode: u64) {
-        self.0.lock().remove(&inode);
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct PagedFile {
-    pub state: Mutex<Pages>,
-    /// Held while a request waits for the leases, so that later readers do not pass it.
-    pub queue: tokio::sync::Mutex<()>,
-    pub lease_ended: Notify,
-}
-
-impl PagedFile {
-    pub(crate) fn end_leases(&self, has_ended: impl Fn(&Lease) -> bool) {
-        self.state.lock().end_leases(has_ended);
-        self.lease_ended.notify_one();
-    }
-}
 
 pub(crate) struct Lease {
     pub handle: u64,
@@ -70,7 +33,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    fn end_leases(&mut self, has_ended: impl Fn(&Lease) -> bool) {
+    pub(super) fn end_leases(&mut self, has_ended: impl Fn(&Lease) -> bool) {
         self.leases.retain(|lease| !has_ended(lease));
         if self.leases.is_empty() {
             (self.value, self.is_resizing) = (Bytes::new(), false);

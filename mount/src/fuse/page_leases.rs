@@ -8,7 +8,8 @@ use fuser::FileAttr;
 use znodefs::client::Operations;
 
 use super::call::{Answer, Call};
-use crate::cache::page_cache::{Lease, PagedFile, Pages};
+use crate::cache::PagedFile;
+use crate::cache::page_cache::{Lease, Pages};
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
