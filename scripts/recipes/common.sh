@@ -347,8 +347,9 @@ confirm() {
 }
 
 # hold: call it after creating or locking path. Waits for a recent confirmation; fails if we have lost path.
-hold() {
-    read_inode && ours=$inode || return
+hold() { read_inode && ours=$inode && confirm_if_old; }
+
+confirm_if_old() {
     while now && [ "$now" -gt "$((confirmed + timeout / 6))" ]; do
         is_same_session && confirm || return
     done
@@ -366,7 +367,8 @@ run() {
     until { code=0; wait "$child" || code=$?; ! kill -0 "$child" 2>/dev/null; }; do :; done
     # ksh reports signal N as 256 + N.
     [ "$code" -lt 256 ] || code=$((code - 128))
-    kill -s ALRM $! 2>/dev/null || :
+    # Shells do not report this signal.
+    kill -s PIPE $! 2>/dev/null || :
 }
 
 pass_on() {
@@ -402,13 +404,13 @@ command_runs() { read_stat /proc/self/fd/6 && [ -n "${fields##[ZX]*}" ]; }
 
 # keep PID: ends PID and its descendants when we may no longer own path: at once if it is lost; with SIGTERM if
 # the servers have not answered for two thirds of the session timeout, and with SIGKILL after another sixth.
-# Call it after hold, in the background. SIGALRM dismisses it until it starts to watch.
+# Call it after hold, in the background. SIGPIPE dismisses it until it starts to watch.
 keep() {
     detach "$1"
     # Most commands end before a watch would be set up.
     (LC_ALL=C exec sleep 0.05 2>&-)
     command_runs || return 0
-    trap '' ALRM
+    trap '' PIPE
     read -r keeper _ </proc/self/stat
     if make_pipe; then follow_confirmations; else heard=lost; fi
     if command_runs; then

@@ -38,6 +38,7 @@ all_there() {
     attempt mkdir -- "$barrier/.ready" || [ -e "$barrier/.ready" ]
 }
 look_until "$barrier" all_there
+confirm_if_old || fail "$path: lost while waiting for the others"
 
 run "$@"
 exit_on_signals

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use znodefs_tests::deadline::pause;
 use znodefs_tests::{Mount, Proxy, Server, Znoded, wait_until};
 
-use crate::recipes::{HOLDERS, Mounted, Serving};
+use crate::recipes::{HOLDERS, Mounted, Serving, wait_for_all};
 use crate::world::{SOON, Shells};
 
 /// The shortest timeout that servers grant by default.
@@ -79,6 +79,17 @@ fn a_short_outage_does_not_affect_holders() {
         assert!(status.success(), "{recipe}: {status}: {}", holder.log_text());
         assert_eq!(world.shells.read("got"), "in\ndone\n", "{recipe}");
     });
+}
+
+#[test]
+fn a_long_wait_at_a_double_barrier_is_no_outage() {
+    let (world, _proxy) = severable();
+    let mut early = world.start(0, "exec double-barrier.sh $mount/run 2 ann sleep 1");
+    wait_until("it waits", SOON, || world.mounts[1].join("run/ann").exists());
+    // The session timeout.
+    pause(Duration::from_secs(4));
+    world.sh("double-barrier.sh $mount/run 2 bob true").ok();
+    wait_for_all(std::slice::from_mut(&mut early));
 }
 
 #[test]
