@@ -286,6 +286,17 @@ impl Committer {
                 Err(failure) => break failure,
             }
         };
+        self.fail(file, (pending, stage), blame, failure)
+    }
+
+    /// Ends a failed commit. Its changes stay buffered, or are reported as lost.
+    fn fail(
+        &self,
+        file: &FileHandle,
+        (pending, stage): (Commit, CommitKind),
+        blame: Blame,
+        failure: Failure,
+    ) -> Result<()> {
         let keeps =
             matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
         let changes = pending.into_changes();

@@ -341,14 +341,8 @@ async fn create_znode(
     if suffix.sequential {
         new.file_name(&format!("{znode_name}{}", "0".repeat(naming::COUNTER_LENGTH)))?;
     }
-    let mut holder = None;
-    if suffix.is_ephemeral() && !suffix.sequential && new.exclusive {
-        let named = process.as_ref().map(|(process, _)| process.pid);
-        holder = Some(lock_znode::describe_holder(fs, caller, named).await);
-    }
-    let is_marked = fs.access.stores_metadata() || new.is_area_lock;
-    let elsewhere = holder.as_mut().filter(|_| is_marked && fs.tree.service().is_apache());
-    let holder_name = elsewhere.map(|name| std::mem::replace(name, HOLDER_ELSEWHERE.into()));
+    let named = process.as_ref().map(|(process, _)| process.pid);
+    let (holder, holder_name) = name_holder(fs, caller, new, named).await;
     let acl = fs.access.acl_of_new(caller, &current_acl(fs, directory).await?, new.mode)?;
     let mode = kind.create_mode();
     let ttl_ms = kind.time_to_live_ms();
@@ -400,6 +394,24 @@ async fn create_znode(
         holder_name,
     };
     Ok(Some(NewEntry { entry, inode, znode }))
+}
+
+/// Returns the holder of a new lock for its ACL, and its name if that must be stored elsewhere.
+async fn name_holder(
+    fs: &Filesystem,
+    caller: Caller,
+    new: &NewFile<'_>,
+    named: Option<u32>,
+) -> (Option<String>, Option<String>) {
+    if !new.suffix.is_ephemeral() || new.suffix.sequential || !new.exclusive {
+        return (None, None);
+    }
+    let name = lock_znode::describe_holder(fs, caller, named).await;
+    let is_marked = fs.access.stores_metadata() || new.is_area_lock;
+    match is_marked && fs.tree.service().is_apache() {
+        true => (Some(HOLDER_ELSEWHERE.into()), Some(name)),
+        false => (Some(name), None),
+    }
 }
 
 /// Returns the ACL that a directory hands down. What a mount with credentials creates must not be
