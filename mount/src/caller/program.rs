@@ -21,6 +21,16 @@ fn is_multi_call(name: &str) -> bool {
     matches!(name, "busybox" | "coreutils" | "toybox")
 }
 
+/// Returns whether a command line has an option, whose long form can be abbreviated.
+fn has_option(arguments: &[String], short: &[char], long: &str) -> bool {
+    let is_it = |option: &str| match option.strip_prefix('-') {
+        Some(start) => long.starts_with(start),
+        None => option.contains(short),
+    };
+    let options = arguments.iter().take_while(|argument| *argument != "--");
+    options.filter_map(|argument| argument.strip_prefix('-')).any(is_it)
+}
+
 impl Program {
     /// `arguments` returns the command line, which is read only if the name is not enough.
     fn of(name: &str, arguments: &dyn Fn() -> Vec<String>) -> Program {
@@ -42,13 +52,8 @@ impl Program {
     }
 
     fn of_mkdir(arguments: &[String]) -> Program {
-        // No mode contains a `p`, and long options can be abbreviated.
-        let makes_parents = |option: &str| match option.strip_prefix('-') {
-            Some(long) => "parents".starts_with(long),
-            None => option.contains('p'),
-        };
-        let options = arguments.iter().take_while(|argument| *argument != "--");
-        match options.filter_map(|argument| argument.strip_prefix('-')).any(makes_parents) {
+        // No mode contains a `p`.
+        match has_option(arguments, &['p'], "parents") {
             true => Program::Idempotent,
             false if arguments.is_empty() => Program::Other,
             false => Program::Mkdir,
@@ -59,6 +64,11 @@ impl Program {
 impl Caller {
     pub(crate) fn program(self) -> Program {
         Program::of(&self.command(), &|| self.arguments())
+    }
+
+    /// Returns whether it is rm(1) without `-r`.
+    pub(crate) fn removes_only_files(self) -> bool {
+        self.command() == "rm" && !has_option(&self.arguments(), &['r', 'R'], "recursive")
     }
 
     /// A script gives its process its own name, but the command line begins with the interpreter.

@@ -100,7 +100,8 @@ async fn give_back_if_lost(fs: &Filesystem, caller: Caller, name: (u64, &OsStr))
         let opening = Opening { inode: number, thread: caller.thread, time: Duration::MAX };
         processes.count_open(*processes.lineage(caller.thread).first()?, device, opening)
     });
-    if count.await > Some(0) {
+    // The `rm` of uutils 0.12 opens the directory of any file.
+    if count.await > Some(0) && !caller.inspect(Caller::removes_only_files).await {
         give_back(fs, caller, &path).await;
     }
 }
