@@ -1,5 +1,7 @@
+# shellcheck shell=bash
 # Sourced by the other scripts. Installs missing programs and prints their names.
 
+# shellcheck source=/dev/null # it is checked on its own
 . "${BASH_SOURCE[0]%/*}/prerequisites.sh"
 
 # Runs a command and reports how long it took.
