@@ -1,6 +1,8 @@
 //! Through which descriptors a process and its new children write a file. That tells the close of a
 //! redirection, as in `command > f`, from the closes with which a shell only moves descriptors.
 
+use procfs_core::process::StatFlags;
+
 use super::processes::{Opening, TICK};
 use super::{Caller, inode_of, number_of, numbers_in, read_proc, stat_of, threads_of};
 
@@ -62,9 +64,13 @@ impl WrittenFile {
     }
 
     fn is_left_to(self, child: u32) -> bool {
+        // A subshell has inherited the descriptors of `exec {fd}> f`, and has not moved them.
+        let is_script = || {
+            stat_of(child).is_some_and(|it| it.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
+                && Caller::of_thread(child).is_shell()
+        };
         let is_moved = |(descriptor, flags): (u32, i32)| {
-            flags & libc::O_CLOEXEC != 0
-                || descriptor >= SAVED_MIN && Caller::of_thread(child).is_shell()
+            flags & libc::O_CLOEXEC != 0 || descriptor >= SAVED_MIN && is_script()
         };
         self.other_descriptors(child).any(is_moved) || self.is_output_of(child)
     }
