@@ -96,7 +96,8 @@ fn a_mount_that_another_covers_exits_with_a_failure() {
     mount.process().signal(Signal::SIGTERM);
     let code = mount.code();
     place.sh("umount $MNT").ok();
-    assert_eq!((code, place.is_dead()), (1, true));
+    assert_eq!(code, 1);
+    place.sh("mkdir $MNT/other").fails("not connected");
 }
 
 #[test]
