@@ -18,6 +18,8 @@ pub(crate) struct WrittenFile {
     pub opening: Opening,
     /// Whether it has `O_APPEND`, if the inode has other open files. fcntl(2) can change the flag.
     pub appends: Option<bool>,
+    /// Whether descriptors at offset 0 belong to other open files, as in `command > f 2> f`.
+    pub has_advanced: bool,
 }
 
 impl WrittenFile {
@@ -27,6 +29,7 @@ impl WrittenFile {
         let flags = number_of(&text, "flags:", 8)? as i32;
         let matches = inode_of(&text)? == self.opening.inode
             && flags & libc::O_ACCMODE != libc::O_RDONLY
+            && !(self.has_advanced && number_of(&text, "pos:", 10)? == 0)
             && self.appends.is_none_or(|appends| appends == (flags & libc::O_APPEND != 0));
         matches.then_some(flags)
     }

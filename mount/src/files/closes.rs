@@ -88,12 +88,16 @@ impl Committer {
             // Another process may have started the commit, which leaves the changes if it fails.
             drop(file.committing.lock().await);
         }
-        let (usage, mode, opener) = {
+        let (usage, mode, opener, has_data) = {
             let state = file.state();
-            (state.usage, state.mode(), state.opener())
+            (state.usage, state.mode(), state.opener(), state.has_data())
         };
-        let appends = (self.files.of(file.inode).len() > 1).then_some(mode.append);
-        let written = WrittenFile { opening: Opening { thread: opener, ..file.opening }, appends };
+        let has_siblings = self.files.of(file.inode).len() > 1;
+        let written = WrittenFile {
+            opening: Opening { thread: opener, ..file.opening },
+            appends: has_siblings.then_some(mode.append),
+            has_advanced: has_siblings && has_data,
+        };
         let matters = close(true).decide(file) != close(false).decide(file);
         let remains = match usage {
             Usage::Unknown if !mode.read && caller.belongs_to(opener) => {

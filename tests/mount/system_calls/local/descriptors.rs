@@ -45,6 +45,12 @@ for command in [
     '(flock 9; echo new > f) 9> f',
     '(flock 9; echo new >> f) 9> f',
     '/bin/echo new > f 2> f',
+    '/bin/echo new 2> f > f',
+    'echo new > f 2> f',
+    'echo new 2> f > f',
+    'echo new > f 2> f >&2',
+    '{ /bin/echo new > f; } 2> f',
+    '{ echo new > f; } 2> f',
     'sh -c "echo new > /dev/stdout" > f',
     '{ /bin/echo one; /bin/echo two >> f; } > f',
 ]:
