@@ -30,7 +30,7 @@ struct Entry {
     ticket: Ticket,
     close: Close,
     file: Arc<FileHandle>,
-    /// Whether its program has gone on, and so takes the file for written.
+    /// Whether close(2) has returned, so that the program assumes the file is written.
     has_returned: bool,
     is_kept: bool,
     /// False in a take-over, until its request has come again.
@@ -173,7 +173,7 @@ impl QueuedClose<'_> {
         self.queue.any(|it| it.ticket < self.ticket && precedes(it))
     }
 
-    /// Records that it has met an outage, and so have all before it.
+    /// Marks this close and all earlier ones as kept through an outage.
     pub(crate) fn keep(&self) {
         let mut state = self.queue.state.lock();
         let earlier = state.entries.iter_mut().filter(|it| it.ticket <= self.ticket);

@@ -174,7 +174,7 @@ impl Committer {
         }
     }
 
-    /// The successor of a `hard` mount acts like one until the closes that it has got are done.
+    /// The successor of a `hard` mount acts like one until its inherited closes are done.
     pub(crate) fn is_hard(&self) -> bool {
         self.tree.behavior().hard || self.closes.has_kept()
     }

@@ -90,7 +90,7 @@ impl Locks {
         self.held_by(thread, |_| related).await.iter().map(|fence| fence.id).collect()
     }
 
-    /// Like [`Locks::held_by`] for fenced locks. One whose taker has ended is no longer among them.
+    /// Like [`Locks::held_by`] for fenced locks. Unfences and omits locks whose taker has exited.
     async fn fenced_for(&self, thread: u32, counts: impl Fn(&Lock) -> bool) -> Vec<Arc<Fence>> {
         let select = |registry: &Registry| ids(registry.fenced().filter(|lock| counts(lock)));
         // Another call may unfence a lock meanwhile, so this comes first.

@@ -254,7 +254,7 @@ impl Registry {
         self.takers = self.fenced().filter_map(taker).collect();
     }
 
-    /// Returns a lock for another mount process. Its holder ends at the taker, which no format has.
+    /// Returns a lock for another mount process. No format stores the taker, so it ends the lineage.
     fn exported(&self, id: LockId) -> Lock {
         let mut lock = self.locks[&id].clone();
         if let (Some(taker), Holder::Nearest(all)) = (self.takers.get(&id), &lock.holder) {
