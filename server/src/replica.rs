@@ -147,7 +147,7 @@ pub struct Replica {
     session_ids: SessionIdAllocator,
     session_addresses: SessionAddresses,
     revocation: Revocation,
-    withheld: notification::access::Withheld,
+    withheld: notification::access::HiddenDeletions,
     password_key: PasswordKey,
     imported_sessions: Option<ImportedSessions>,
     by_session: HashMap<SessionId, Arc<Connection>>,

@@ -19,7 +19,7 @@ use crate::config::ServerConfig;
 use crate::config::client_tls::PortSecurity;
 use crate::ensemble::{self, CoreResult, RecoveredMember};
 use crate::error::StartError;
-use crate::monitoring::admin::{self, Offer};
+use crate::monitoring::admin::{self, HttpRoutes};
 use crate::monitoring::certificates;
 use crate::net;
 use crate::persistence::{Disks, directories};
@@ -280,19 +280,19 @@ fn cannot_listen(address: SocketAddr, source: io::Error) -> StartError {
 }
 
 /// Opens the ports of the admin server and for Prometheus.
-fn bind_http(config: &ServerConfig) -> Result<Vec<(TcpListener, Offer)>, StartError> {
+fn bind_http(config: &ServerConfig) -> Result<Vec<(TcpListener, HttpRoutes)>, StartError> {
     let mut ports = Vec::new();
     if let Some(address) = config.admin_address {
         let listener = admin::bind(address);
         let listener =
             listener.map_err(|(address, source)| StartError::AdminListen { address, source })?;
-        ports.push((listener, Offer::Everything));
+        ports.push((listener, HttpRoutes::Everything));
     }
     if let Some(address) = config.metrics_address {
         let listener = admin::bind(address);
         let listener =
             listener.map_err(|(address, source)| StartError::MetricsListen { address, source })?;
-        ports.push((listener, Offer::Metrics));
+        ports.push((listener, HttpRoutes::Metrics));
     }
     Ok(ports)
 }

@@ -153,7 +153,7 @@ const DELAY_MIN_MS: u64 = 100;
 /// The longest delay, short enough for a superuser who shares an address with an attacker.
 const DELAY_MAX_MS: u64 = 2_000;
 /// The time without a failure after which an address is removed.
-const MEMORY_MS: u64 = 60_000;
+const FAILURE_EXPIRY_MS: u64 = 60_000;
 /// The largest number of addresses. The one whose last failure is the oldest is removed first.
 const ADDRESSES_MAX: usize = 1024;
 
@@ -174,7 +174,7 @@ impl FailedAttempts {
     /// too, because a quick answer would reveal them.
     pub fn delay_ms(&self, peer: IpAddr, now_ms: u64) -> u64 {
         match self.by_address.lock().get(&network(peer)) {
-            Some(failures) if now_ms.saturating_sub(failures.last_ms) < MEMORY_MS => {
+            Some(failures) if now_ms.saturating_sub(failures.last_ms) < FAILURE_EXPIRY_MS => {
                 let doublings = (failures.count - 1).min(16);
                 (DELAY_MIN_MS << doublings).min(DELAY_MAX_MS)
             }
@@ -193,7 +193,7 @@ impl FailedAttempts {
             }
         }
         let failures = by_address.entry(address).or_insert(Failures { count: 0, last_ms: now_ms });
-        if now_ms.saturating_sub(failures.last_ms) >= MEMORY_MS {
+        if now_ms.saturating_sub(failures.last_ms) >= FAILURE_EXPIRY_MS {
             failures.count = 0;
         }
         *failures = Failures { count: failures.count.saturating_add(1), last_ms: now_ms };
@@ -282,9 +282,9 @@ mod tests {
             .collect();
         assert_eq!(delays, [100, 200, 400, 800, 1600, 2000, 2000, 2000]);
         assert_eq!(attempts.delay_ms(other, 8), 0);
-        assert_eq!(attempts.delay_ms(PEER, 7 + MEMORY_MS), 0);
-        attempts.note(PEER, 7 + MEMORY_MS);
-        assert_eq!(attempts.delay_ms(PEER, 7 + MEMORY_MS), 100);
+        assert_eq!(attempts.delay_ms(PEER, 7 + FAILURE_EXPIRY_MS), 0);
+        attempts.note(PEER, 7 + FAILURE_EXPIRY_MS);
+        assert_eq!(attempts.delay_ms(PEER, 7 + FAILURE_EXPIRY_MS), 100);
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! - ACK of a proposal, even by the leader itself: the proposal and all preceding ones.
 //!
 //! A transaction is delivered once it is committed, so it never has to be rolled back. Delivery
-//! also waits for the local disk, but only briefly (`state::own_disk`).
+//! also waits for the local disk, but only briefly (`state::local_disk_wait`).
 
 mod broadcast;
 mod discovery;
@@ -160,7 +160,7 @@ impl Zab {
             }
             Role::Suspended | Role::Stalled | Role::Retired => None,
         };
-        of_role.map(|at| at.min(self.disk_deadline()).min(self.state.own_disk.deadline()))
+        of_role.map(|at| at.min(self.disk_deadline()).min(self.state.local_disk_wait.deadline()))
     }
 
     pub fn role(&self) -> RoleKind {
@@ -305,7 +305,7 @@ impl Zab {
         if self.disk_deadline() <= self.state.now {
             return self.stall();
         }
-        if self.state.own_disk.deadline() <= self.state.now {
+        if self.state.local_disk_wait.deadline() <= self.state.now {
             match &mut self.role {
                 Role::Following(follower) => follower.deliver(&mut self.state),
                 Role::Leading(leader) => {

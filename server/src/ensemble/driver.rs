@@ -3,7 +3,7 @@
 
 mod effects;
 mod full_disk;
-mod gathering;
+mod group_commit;
 mod reconfiguration;
 mod restored;
 mod waiting;
@@ -36,11 +36,11 @@ use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, MemberEvent};
 use crate::shared::status::{ReplicaRole, ReplicaStatus};
 use full_disk::FullDisk;
-use gathering::Gathering;
+use group_commit::GroupCommitDelay;
 use waiting::WaitingReport;
 
 /// Time limit for handing over the leadership at shutdown.
-const RETIRE_LIMIT_MS: u64 = 1_000;
+const HANDOVER_TIMEOUT_MS: u64 = 1_000;
 
 /// The syncs that a member needs to join a new leader.
 const ELECTION_SYNCS: u64 = 2;
@@ -70,7 +70,7 @@ pub struct Driver {
     pub(super) received: Option<ReceivedSnapshot>,
     pub(super) read_only: ReadOnlyMode,
     full_disk: FullDisk,
-    gathering: Gathering,
+    group_commit: GroupCommitDelay,
     /// Whether it has logged that it waits with restored data.
     has_ignored_votes: bool,
     waiting: WaitingReport,
@@ -134,7 +134,7 @@ impl Driver {
             received: None,
             read_only: parts.read_only,
             full_disk: FullDisk::new(),
-            gathering: Gathering::default(),
+            group_commit: GroupCommitDelay::default(),
             has_ignored_votes: false,
             waiting: WaitingReport::default(),
             effects: Effects::default(),
@@ -235,7 +235,7 @@ impl Driver {
         let disk = self.full_disk.next_due_ms();
         let proposal = match self.effects.append.ends.is_empty() {
             true => u64::MAX,
-            false => self.gathering.due_us().div_ceil(1000),
+            false => self.group_commit.due_us().div_ceil(1000),
         };
         self.replica.next_due_ms().min(zab).min(proposal).min(read_only).min(disk).min(stop)
     }
@@ -311,7 +311,7 @@ impl Driver {
         match event {
             CoreEvent::Member(event) => self.on_member_event(event),
             CoreEvent::Stop => {
-                self.stop_by_ms.get_or_insert(self.now.monotonic_ms + RETIRE_LIMIT_MS);
+                self.stop_by_ms.get_or_insert(self.now.monotonic_ms + HANDOVER_TIMEOUT_MS);
                 self.step(zab::Event::Shutdown)
             }
             other => {
@@ -587,7 +587,7 @@ impl Driver {
     fn is_proposal_due(&mut self) -> bool {
         let prepared = self.effects.append.ends.len();
         let synced = self.zab.durable().max(self.zab.committed());
-        let holds = self.gathering.holds(self.now.monotonic_us, synced, prepared);
+        let holds = self.group_commit.holds(self.now.monotonic_us, synced, prepared);
         // Only the protocol keeps a second reconfiguration out after this turn.
         prepared > 0 && (!holds || self.replica.is_reconfiguring())
     }
@@ -596,7 +596,7 @@ impl Driver {
     fn propose(&mut self) -> CoreResult {
         let batch = std::mem::take(&mut self.effects.append);
         let Some((last, _)) = batch.ends.last() else { return Ok(()) };
-        self.gathering.proposed(self.now.monotonic_us, *last, batch.ends.len());
+        self.group_commit.proposed(self.now.monotonic_us, *last, batch.ends.len());
         self.step(zab::Event::Propose(batch.into_entries()))
     }
 

@@ -53,7 +53,7 @@ type Body = BoxBody<Bytes, io::Error>;
 
 /// The service offered on a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Offer {
+pub(crate) enum HttpRoutes {
     Everything,
     /// Only `/metrics` and the probes, since backups and commands are not for everyone.
     Metrics,
@@ -61,7 +61,7 @@ pub(crate) enum Offer {
 
 struct Admin {
     shared: Arc<SharedState>,
-    offer: Offer,
+    offer: HttpRoutes,
     /// Allows one backup at a time, because each needs as much memory as the tree.
     backups: Arc<Semaphore>,
 }
@@ -76,15 +76,15 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::
 /// Starts the server, which runs until the task is aborted.
 pub(crate) fn start(
     listener: TcpListener,
-    offer: Offer,
+    offer: HttpRoutes,
     shared: Arc<SharedState>,
 ) -> JoinHandle<()> {
     if let Ok(address) = listener.local_addr() {
         match offer {
-            Offer::Everything => info!(
+            HttpRoutes::Everything => info!(
                 url = %format_args!("http://{address}/commands"), "admin server listening"
             ),
-            Offer::Metrics => info!(
+            HttpRoutes::Metrics => info!(
                 url = %format_args!("http://{address}/metrics"), "serving metrics"
             ),
         }
@@ -184,7 +184,7 @@ impl Admin {
                     (false, None) => text(StatusCode::SERVICE_UNAVAILABLE, "not serving\n"),
                 }
             }
-            path if self.offer == Offer::Metrics => {
+            path if self.offer == HttpRoutes::Metrics => {
                 failure(StatusCode::NOT_FOUND, path, "see /metrics")
             }
             "" | "/commands" => json_response(StatusCode::OK, &commands::list()),

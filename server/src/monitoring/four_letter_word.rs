@@ -75,7 +75,7 @@ async fn answer_uncounted(
     shared: &SharedState,
     asking: &Connection,
     out: &mut StreamedAnswer,
-) -> Result<(), Gone> {
+) -> Result<(), ClientGone> {
     let status = shared.status.borrow().clone();
     let is_allowed = shared.config.four_letter_words.allows(word);
     let text = match word {
@@ -131,7 +131,7 @@ macro_rules! line {
 mod long;
 mod monitor;
 
-pub(crate) use long::{Gone, StreamedAnswer};
+pub(crate) use long::{ClientGone, StreamedAnswer};
 pub(crate) use long::{
     WatchGrouping, expiring_sessions, memory_for_list, memory_for_watches, watches_text,
 };

@@ -36,7 +36,7 @@ const BUFFER_LENGTH_KEPT_MAX: usize = 8 << 20;
 /// Maximum length of a batch in bytes: the distance of a record to its batch has 32 bits.
 const BATCH_LENGTH_MAX: usize = 1 << 30;
 
-const STRETCH: u64 = 4;
+const BACKLOG_SEGMENT_FACTOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct TxnLogOptions {
@@ -78,7 +78,7 @@ pub struct TxnLog {
     pending_first: Option<Zxid>,
     /// The last transaction, durable or pending.
     last: Zxid,
-    /// Whether segments end only at [`STRETCH`] times their length. A new one costs two syncs,
+    /// Whether segments end only at [`BACKLOG_SEGMENT_FACTOR`] times their length. A new one costs two syncs,
     /// which a disk with a backlog cannot spare.
     is_stretched: bool,
     poisoned: Option<String>,
@@ -323,7 +323,7 @@ impl TxnLog {
             if active.end + needed <= active.allocated {
                 return Ok(());
             }
-            let factor = if self.is_stretched { STRETCH } else { 1 };
+            let factor = if self.is_stretched { BACKLOG_SEGMENT_FACTOR } else { 1 };
             if active.end + needed <= self.options.preallocate.saturating_mul(factor) {
                 return self.extend(needed);
             }

@@ -10,9 +10,9 @@ use znodefs_core::WatchManager;
 use znodefs_core::tree::{Applied, DataTree, put_reply};
 use znodefs_core::txn::{Txn, TxnBody, TxnOrigin};
 
-use super::notification::Audience;
+use super::notification::Recipients;
 use super::role_state::ServingRole;
-use super::submitted::{NewClient, Origin, Turn, WaitingClient};
+use super::submitted::{NewClient, Origin, ReadyReply, WaitingClient};
 use super::{Effects, Replica};
 use crate::replica::local_request::{self, Pace};
 use crate::shared::connection::{Connection, ConnectionId, Phase, RawRequest};
@@ -34,7 +34,7 @@ impl Replica {
     pub(super) fn apply_delivered(&mut self, mut delivered: Vec<Txn>, effects: &mut Effects) {
         let database = Arc::clone(&self.database);
         let mut rest = delivered.iter().peekable();
-        let mut audience = Audience::default();
+        let mut audience = Recipients::default();
         while rest.peek().is_some() {
             let mut tree = database.tree.write();
             let mut watches = database.watches.lock();
@@ -69,7 +69,7 @@ impl Replica {
         tree: &mut DataTree,
         watches: &mut WatchManager,
         txn: &Txn,
-        audience: &mut Audience,
+        audience: &mut Recipients,
         effects: &mut Effects,
     ) {
         let view = &mut LockedDatabase { tree, watches };
@@ -230,19 +230,23 @@ impl Replica {
         connection.close();
     }
 
-    fn answer_turn(&mut self, view: &mut LockedDatabase<'_>, turn: Turn, effects: &mut Effects) {
+    fn answer_turn(
+        &mut self,
+        view: &mut LockedDatabase<'_>,
+        turn: ReadyReply,
+        effects: &mut Effects,
+    ) {
         let zxid = view.tree.last_applied();
         match turn {
-            Turn::Synced(origin, record) | Turn::Answered(origin, record) => {
-                self.answer(view, &origin, zxid, effects, |out| {
+            ReadyReply::Synced(origin, record) | ReadyReply::Answered(origin, record) => self
+                .answer(view, &origin, zxid, effects, |out| {
                     out.extend_from_slice(&record);
                     Ok(())
-                })
-            }
-            Turn::Refused(origin, error) => {
+                }),
+            ReadyReply::Refused(origin, error) => {
                 self.answer(view, &origin, zxid, effects, |_| Err(error));
             }
-            Turn::CloseLocal(origin) => {
+            ReadyReply::CloseLocal(origin) => {
                 self.answer(view, &origin, zxid, effects, |_| Ok(()));
                 let session_id = origin.connection.outbox().session_id;
                 self.session_closed(session_id, effects);

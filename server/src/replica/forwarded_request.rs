@@ -42,11 +42,11 @@ impl ForwardedRequest {
 #[derive(Debug, Default)]
 pub(super) struct ForwardedIdentities {
     /// One entry for each learner, since a request can arrive after its session has moved away.
-    sessions: HashMap<SessionId, Vec<Known>>,
+    sessions: HashMap<SessionId, Vec<KnownIdentities>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownIdentities {
     server: u8,
     connection: u64,
     identities: Identities,
@@ -70,7 +70,7 @@ impl ForwardedIdentities {
         if is_open {
             let known = self.sessions.entry(request.session_id).or_default();
             known.retain(|known| known.server != server);
-            known.push(Known { server, connection, identities: identities.clone() });
+            known.push(KnownIdentities { server, connection, identities: identities.clone() });
         }
         Some(identities.clone())
     }

@@ -47,7 +47,7 @@ impl HeldClients {
 ///
 /// The others may have gone on since `last_contact_ms`. An idle client had then been silent for up
 /// to a third of its timeout, and this replica takes the second third.
-fn patience_ends_ms(timeout_ms: u64, last_contact_ms: u64, last_heard_ms: u64) -> u64 {
+fn hold_deadline_ms(timeout_ms: u64, last_contact_ms: u64, last_heard_ms: u64) -> u64 {
     (last_contact_ms + timeout_ms / 3).min(last_heard_ms + timeout_ms * 2 / 3)
 }
 
@@ -65,7 +65,7 @@ impl Replica {
             }
             outbox.hold();
             let last_heard_ms = connection.last_heard.get();
-            let until_ms = patience_ends_ms(outbox.timeout_ms, last_contact_ms, last_heard_ms);
+            let until_ms = hold_deadline_ms(outbox.timeout_ms, last_contact_ms, last_heard_ms);
             let held =
                 HeldClient { connection: Arc::clone(connection), until_ms: until_ms.min(limit_ms) };
             // A client that still waits from the previous election gets no more time.
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_third_of_the_timeout_remains_after_the_wait() {
-        assert_eq!(patience_ends_ms(9_000, 20_000, 19_000), 23_000);
-        assert_eq!(patience_ends_ms(9_000, 20_000, 15_000), 21_000, "a client that pings late");
+        assert_eq!(hold_deadline_ms(9_000, 20_000, 19_000), 23_000);
+        assert_eq!(hold_deadline_ms(9_000, 20_000, 15_000), 21_000, "a client that pings late");
     }
 }

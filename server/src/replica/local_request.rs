@@ -77,7 +77,7 @@ pub(crate) fn is_listing(op_code: i32) -> bool {
 }
 
 /// The parameters of a request that lists children.
-pub(crate) struct AskedListing<'r> {
+pub(crate) struct ListingRequest<'r> {
     pub path: &'r str,
     pub watch: bool,
     /// Whether the reply includes the stat.
@@ -85,14 +85,14 @@ pub(crate) struct AskedListing<'r> {
 }
 
 /// Decodes a request that lists children. Returns `None` for malformed and other requests.
-pub(crate) fn listing(request: &RawRequest) -> Option<AskedListing<'_>> {
+pub(crate) fn listing(request: &RawRequest) -> Option<ListingRequest<'_>> {
     let op_code = OpCode::from_code(request.op_code)?;
     match Request::decode(op_code, &mut Decoder::new(&request.body)).ok()? {
         Request::GetChildren { path, watch } => {
-            Some(AskedListing { path, watch, with_stat: false })
+            Some(ListingRequest { path, watch, with_stat: false })
         }
         Request::GetChildren2 { path, watch } => {
-            Some(AskedListing { path, watch, with_stat: true })
+            Some(ListingRequest { path, watch, with_stat: true })
         }
         _ => None,
     }
@@ -271,7 +271,7 @@ pub(crate) fn answer(
             let mut deletions = std::mem::take(&mut outbox.deletions);
             let replied = outbox.try_reply(request.xid, zxid, |out| {
                 let mut outcome = read_request::answer(tree, reader, read, out);
-                deletions.hide_successor(read, &mut outcome);
+                deletions.hide_recreated(read, &mut outcome);
                 watch = outcome.watch;
                 match outcome.needs_room {
                     Some(length) => Err(NeedsRoom(length)),

@@ -21,14 +21,14 @@ const REMOVED_PER_EVENT_MAX: usize = 64;
 
 /// The connections that have got events.
 #[derive(Default)]
-pub(super) struct Audience {
+pub(super) struct Recipients {
     /// How often an outbox was filled.
     pub notified: usize,
     /// The connections for [`crate::shared::fan_out`].
     pub fan_out: Vec<Arc<Connection>>,
 }
 
-impl Audience {
+impl Recipients {
     /// Arranges that a connection's outbox is sent.
     fn add(&mut self, connection: &Arc<Connection>, outbox: &mut Outbox, effects: &mut Effects) {
         self.notified += 1;
@@ -47,7 +47,7 @@ impl Replica {
         tree: &mut DataTree,
         watches: &mut WatchManager,
         txn: &Txn,
-        audience: &mut Audience,
+        audience: &mut Recipients,
         effects: &mut Effects,
     ) -> Applied {
         let has_roles = self.config.authentication.has_roles();

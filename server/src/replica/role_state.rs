@@ -24,7 +24,7 @@ use znodefs_core::{codec, zab};
 use super::forwarded_request::{ForwardedIdentities, ForwardedRequest};
 use super::sessions::NO_SESSION;
 use super::sessions::moves::MOVE;
-use super::submitted::{Origin, Submission, SubmittedRequests, SyncFor, Turn, WaitingClient};
+use super::submitted::{Origin, ReadyReply, Submission, SubmittedRequests, SyncFor, WaitingClient};
 use super::{Effects, Replica};
 use crate::error::FatalError;
 use crate::shared::connection::{Connection, ConnectionId, Identities, Phase};
@@ -714,9 +714,9 @@ impl Replica {
     }
 
     /// Takes the next request of a connection that can be answered without a transaction.
-    pub(super) fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
+    pub(super) fn take_turn(&mut self, connection: ConnectionId) -> Option<ReadyReply> {
         let turn = self.role_state.submitted.take_turn(connection)?;
-        if let Turn::Synced(origin, _) = &turn {
+        if let ReadyReply::Synced(origin, _) = &turn {
             origin.connection.outbox().is_settled = true;
             self.role_state.released.push(Arc::clone(&origin.connection));
         }

@@ -27,11 +27,11 @@ pub struct SnapshotTask {
     stops: Arc<AtomicBool>,
     block_length: usize,
     block: Vec<u8>,
-    begun: Option<Begun>,
+    begun: Option<OpenSnapshot>,
     result: Option<Result<Zxid, String>>,
 }
 
-struct Begun {
+struct OpenSnapshot {
     cursor: SnapshotCursor,
     writer: SnapshotWriter,
     /// [`Database::replacements`](crate::shared::database::Database::replacements) at the
@@ -121,7 +121,7 @@ impl SnapshotTask {
                     (SnapshotCursor::new(&tree), replaced())
                 };
                 let writer = self.snapshots.create(cursor.zxid())?;
-                none.insert(Begun { cursor, writer, replacements, newest: None })
+                none.insert(OpenSnapshot { cursor, writer, replacements, newest: None })
             }
         };
         let tree = database.tree.read();
@@ -142,7 +142,7 @@ impl SnapshotTask {
         }
         // The tree may be ahead of a slow disk, and only the log makes a fuzzy snapshot consistent.
         if let Some(newest) = begun.newest.filter(|newest| *newest <= self.log.last_zxid()) {
-            let Some(Begun { writer, .. }) = self.begun.take() else {
+            let Some(OpenSnapshot { writer, .. }) = self.begun.take() else {
                 return Ok(SnapshotStep::Aborted);
             };
             return writer.finish(newest).map(|info| SnapshotStep::Done(info.zxid));

@@ -101,7 +101,7 @@ pub(super) enum Submission {
 
 /// A request that can be answered now.
 #[derive(Debug)]
-pub(super) enum Turn {
+pub(super) enum ReadyReply {
     /// A completed `sync` with the record of its reply.
     Synced(Origin, Bytes),
     /// Another request with the record of its reply.
@@ -245,7 +245,7 @@ impl SubmittedRequests {
     }
 
     /// Takes the next request of a connection that can be answered without a transaction.
-    pub(crate) fn take_turn(&mut self, connection: ConnectionId) -> Option<Turn> {
+    pub(crate) fn take_turn(&mut self, connection: ConnectionId) -> Option<ReadyReply> {
         let queue = self.queues.get_mut(&connection)?;
         if queue.moving.as_ref().is_some_and(|moving| moving.stage == MoveStage::Gated) {
             return None;
@@ -256,10 +256,10 @@ impl SubmittedRequests {
             Submission::Write(_) | Submission::Held(_) => false,
         });
         match submission? {
-            Submission::Sync { origin, record, .. } => Some(Turn::Synced(origin, record)),
-            Submission::Answered(origin, record) => Some(Turn::Answered(origin, record)),
-            Submission::Refused(origin, error) => Some(Turn::Refused(origin, error)),
-            Submission::CloseLocal(origin) => Some(Turn::CloseLocal(origin)),
+            Submission::Sync { origin, record, .. } => Some(ReadyReply::Synced(origin, record)),
+            Submission::Answered(origin, record) => Some(ReadyReply::Answered(origin, record)),
+            Submission::Refused(origin, error) => Some(ReadyReply::Refused(origin, error)),
+            Submission::CloseLocal(origin) => Some(ReadyReply::CloseLocal(origin)),
             Submission::Write(_) | Submission::Held(_) => None,
         }
     }
@@ -417,7 +417,7 @@ mod tests {
             "another request's transaction"
         );
         assert!(submitted.take_write(CONNECTION, SESSION, 1).is_some());
-        assert!(matches!(submitted.take_turn(CONNECTION), Some(Turn::Synced(..))));
+        assert!(matches!(submitted.take_turn(CONNECTION), Some(ReadyReply::Synced(..))));
         assert!(!submitted.is_held(CONNECTION));
     }
 
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!([xids(&lost), xids(&unsent)], [[2], [4]]);
         assert!(submitted.identities_to_send(CONNECTION, &identities).is_some());
         assert!(submitted.take_write(CONNECTION, SESSION, 2).is_some());
-        assert!(matches!(submitted.take_turn(CONNECTION), Some(Turn::Synced(..))));
+        assert!(matches!(submitted.take_turn(CONNECTION), Some(ReadyReply::Synced(..))));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 use tracing::{info, warn};
 
 /// Time without changes after which the files are considered complete.
-const QUIET: Duration = Duration::from_millis(300);
+const DEBOUNCE: Duration = Duration::from_millis(300);
 /// How long other files in the same directories may delay a reload by changing all the time.
 const DELAY_MAX: Duration = Duration::from_secs(3);
 
@@ -134,8 +134,9 @@ async fn reload_on<T: Send + Sync + 'static>(
     mut last: FileContents,
 ) {
     while events.recv().await.is_some() {
-        let quiet =
-            async { while let Ok(Some(())) = tokio::time::timeout(QUIET, events.recv()).await {} };
+        let quiet = async {
+            while let Ok(Some(())) = tokio::time::timeout(DEBOUNCE, events.recv()).await {}
+        };
         // The contents decide, whether or not it became quiet.
         let _ = tokio::time::timeout(DELAY_MAX, quiet).await;
         let now = contents(paths);

@@ -28,7 +28,7 @@ impl Deletions {
 
     /// Turns the refusal of a watch on a deleted znode's successor into `NoNode`. Only until a
     /// watch is set: a client that asks again learns the truth.
-    pub(crate) fn hide_successor<'r>(
+    pub(crate) fn hide_recreated<'r>(
         &mut self,
         request: &Request<'r>,
         outcome: &mut ReadOutcome<'r>,

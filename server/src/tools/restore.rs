@@ -30,7 +30,7 @@ use crate::persistence::disk::file::{DIRECTORY_NAME, create_data_dir};
 use crate::persistence::log::index::parse_segment_name;
 use crate::persistence::log::location::LOG_IDENTITY_NAME;
 use crate::persistence::{Disk, EnsembleId, FileDisk, ReplicaIdentity};
-use displace::{Occupant, Succession};
+use displace::{ExistingData, RestoreLineage};
 use online::RestoreTarget;
 use subtree::Subtree;
 
@@ -119,17 +119,17 @@ pub(crate) fn run(arguments: &RestoreArguments) -> Result<(), ToolError> {
                 ToolError::Failed(format!("cannot restore {}: {error}", arguments.file.display()))
             },
         )?;
-    let succession = Succession { source, last: info.zxid, target: ensemble_id };
-    let displaced = match arguments.displace.then(|| succession.occupant(path)).transpose()? {
-        Some(Occupant::Restored) => {
+    let lineage = RestoreLineage { source, last: info.zxid, target: ensemble_id };
+    let displaced = match arguments.displace.then(|| lineage.existing_data(path)).transpose()? {
+        Some(ExistingData::Restored) => {
             say!(
                 "{}: already restored from this backup; it keeps its later writes",
                 path.display()
             );
             return Ok(());
         }
-        Some(Occupant::Unrelated(location)) => Some(location),
-        Some(Occupant::Nothing) | None => None,
+        Some(ExistingData::Unrelated(location)) => Some(location),
+        Some(ExistingData::Nothing) | None => None,
     };
     if arguments.dry_run {
         say!("would restore {} as of transaction {}", path.display(), info.zxid);

@@ -31,7 +31,7 @@ use slab::{NONE, Slab};
 
 /// Each of this number of bytes in a path counts as an additional watch towards the limit of an
 /// address.
-const PATH_LENGTH_OF_ONE: usize = 256;
+const PATH_BYTES_PER_WATCH: usize = 256;
 
 /// Identifies a connection with watches. Must not be reused before
 /// [`WatchManager::remove_watcher`].
@@ -456,7 +456,7 @@ impl WatchManager {
 
     /// Returns how much a watch on a path counts towards the limit.
     fn weight(&self, path: u32) -> usize {
-        1 + self.paths[path].path.len() / PATH_LENGTH_OF_ONE
+        1 + self.paths[path].path.len() / PATH_BYTES_PER_WATCH
     }
 
     /// Changes the kinds of a watch and updates all counters. Removes a watch without kinds.

@@ -25,7 +25,7 @@ use candidacy::Candidacy;
 
 /// The last vote of a replica.
 #[derive(Clone, Debug)]
-struct Heard {
+struct ReceivedVote {
     state: PeerState,
     vote: Vote,
     data_state: DataState,
@@ -39,9 +39,9 @@ pub(super) struct Election {
     vote: Vote,
     state: PeerState,
     /// Votes of this round.
-    received: BTreeMap<ServerId, Heard>,
+    received: BTreeMap<ServerId, ReceivedVote>,
     /// Votes of replicas that have a leader, from any round (`outofelection`).
-    settled: BTreeMap<ServerId, Heard>,
+    settled: BTreeMap<ServerId, ReceivedVote>,
     /// The members with a working election link, with the last reported state of their data.
     reachable: BTreeMap<ServerId, Option<DataState>>,
     decide_at: Option<u64>,
@@ -260,7 +260,7 @@ impl Election {
             // It may have missed the vote of this replica.
             self.answer(state, from);
         }
-        self.received.insert(from, Heard::of(notification));
+        self.received.insert(from, ReceivedVote::of(notification));
         self.settled.remove(&from);
         self.check(state)
     }
@@ -310,9 +310,9 @@ impl Election {
         notification: &Notification,
     ) -> Option<ServerId> {
         let leader = notification.vote.leader;
-        self.settled.insert(from, Heard::of(notification));
+        self.settled.insert(from, ReceivedVote::of(notification));
         if notification.round == self.round {
-            self.received.insert(from, Heard::of(notification));
+            self.received.insert(from, ReceivedVote::of(notification));
             // The votes of the quorum may not have arrived here, even if it elected this replica.
             let chosen = state.quorum.has_quorum(|id| names(&self.received, id, leader));
             if chosen && (leader == state.id || self.leads(leader)) && self.may_lead(state, leader)
@@ -350,7 +350,7 @@ impl Election {
     /// Returns the leader if a quorum agrees and all reachable voters have voted. If only a quorum
     /// agrees, starts the wait for better votes.
     fn check(&mut self, state: &ZabState) -> Option<ServerId> {
-        let agrees = |heard: &Heard| heard.vote == self.vote;
+        let agrees = |heard: &ReceivedVote| heard.vote == self.vote;
         let genesis = self.genesis(state);
         let agreed = state.is_voter()
             && self.vote != Vote::BLANK
@@ -359,7 +359,7 @@ impl Election {
                     .get(&id)
                     .is_some_and(|heard| agrees(heard) && (heard.data_state.initialized || genesis))
             });
-        let supports = |heard: &&Heard| heard.vote.leader == state.id;
+        let supports = |heard: &&ReceivedVote| heard.vote.leader == state.id;
         let supporters = self.received.values().filter(supports).count();
         let is_candidate = !agreed && self.vote.leader == state.id;
         self.candidacy.count_votes(state, if is_candidate { supporters } else { 0 });
@@ -408,7 +408,7 @@ impl Election {
     fn record_own(&mut self, state: &ZabState) {
         if state.is_voter() {
             let data_state = state.data_state();
-            let heard = Heard { state: PeerState::Looking, vote: self.vote, data_state };
+            let heard = ReceivedVote { state: PeerState::Looking, vote: self.vote, data_state };
             self.received.insert(state.id, heard);
         }
     }
@@ -460,9 +460,9 @@ impl Election {
     }
 }
 
-impl Heard {
-    fn of(notification: &Notification) -> Heard {
-        Heard {
+impl ReceivedVote {
+    fn of(notification: &Notification) -> ReceivedVote {
+        ReceivedVote {
             state: notification.state,
             vote: notification.vote,
             data_state: notification.data_state,
@@ -477,6 +477,6 @@ fn rank(state: &ZabState, vote: Vote) -> (Epoch, Zxid, bool, ServerId) {
     (vote.epoch, vote.zxid, is_known, vote.leader)
 }
 
-fn names(votes: &BTreeMap<ServerId, Heard>, id: ServerId, leader: ServerId) -> bool {
+fn names(votes: &BTreeMap<ServerId, ReceivedVote>, id: ServerId, leader: ServerId) -> bool {
     votes.get(&id).is_some_and(|heard| heard.vote.leader == leader)
 }

@@ -21,7 +21,7 @@ use super::state::ZabState;
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// The number of a learner's ping that answers none. The leader counts from 1.
-const UNASKED: u64 = 0;
+const UNSOLICITED_PING: u64 = 0;
 
 impl Zab {
     /// Lets the sync with this token, which must be the next event, cover only the transactions
@@ -107,7 +107,7 @@ impl Leader {
         sequence: u64,
         touched: Vec<(SessionId, i32)>,
     ) -> Next {
-        if sequence == UNASKED {
+        if sequence == UNSOLICITED_PING {
             self.on_progress(state, connection);
         }
         let Some(handler) = self.learners.get_mut(&connection) else { return Next::Stay };
@@ -154,7 +154,7 @@ impl Follower {
     pub(super) fn sync(&mut self, state: &mut ZabState, token: u64) {
         if state.serving {
             if !state.touched.is_empty() {
-                self.report(state, UNASKED);
+                self.report(state, UNSOLICITED_PING);
             }
             self.send(state, Packet::Sync { token });
         }
@@ -197,7 +197,7 @@ impl Follower {
     /// Tells the leader that this replica makes progress, if no ping has asked for too long.
     pub(super) fn report_if_due(&mut self, state: &mut ZabState) {
         if self.is_report_due(state.now) {
-            self.report(state, UNASKED);
+            self.report(state, UNSOLICITED_PING);
         }
     }
 

@@ -6,8 +6,8 @@
 pub(super) mod continuity;
 mod disk_lag;
 pub(super) mod disk_queue;
+mod local_disk_wait;
 pub(super) mod log_window;
-mod own_disk;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::settings::{Recovered, ZabIdentity, ZabSettings};
 use continuity::Continuity;
 use disk_lag::DiskLag;
 use disk_queue::{DiskQueue, DiskTicket, QueuedOperation};
+use local_disk_wait::LocalDiskWait;
 use log_window::LogWindow;
-use own_disk::OwnDisk;
 
 /// Decodes the configuration in a log entry, if it is a reconfiguration. The version must be the
 /// zxid of the entry.
@@ -50,7 +50,7 @@ pub(super) struct ZabState {
     pub(super) committed: Zxid,
     /// The last zxid delivered to the tree.
     pub(super) delivered: Zxid,
-    pub(super) own_disk: OwnDisk,
+    pub(super) local_disk_wait: LocalDiskWait,
     pub(super) disk_lag: DiskLag,
     pub(super) serving: bool,
     pub(super) continuity: Continuity,
@@ -94,7 +94,7 @@ impl ZabState {
             current_epoch: recovered.current_epoch,
             committed: recovered.delivered,
             delivered: recovered.delivered,
-            own_disk: OwnDisk::default(),
+            local_disk_wait: LocalDiskWait::default(),
             disk_lag: DiskLag::default(),
             serving: false,
             continuity: Continuity::default(),
@@ -277,7 +277,8 @@ impl ZabState {
     /// Delivers committed transactions, unless they still wait for the local disk.
     pub(super) fn deliver(&mut self) {
         let durable = self.disk.facts().zxid();
-        let through = self.own_disk.deliverable(self.now, self.committed, durable, self.delivered);
+        let through =
+            self.local_disk_wait.deliverable(self.now, self.committed, durable, self.delivered);
         if through > self.delivered {
             let base = self.window.base();
             if self.delivered < base {
@@ -321,7 +322,7 @@ impl ZabState {
         if std::mem::take(&mut self.serving) {
             self.effects.push(Effect::StopServing);
         }
-        self.own_disk = OwnDisk::default();
+        self.local_disk_wait = LocalDiskWait::default();
         self.disk_lag = DiskLag::default();
         self.syncs.clear();
         self.touched.clear();

@@ -16,10 +16,10 @@ use crate::error::FatalError;
 const SPACE_NEEDED: u64 = 4 << 20;
 
 /// Limits of the pause between checks for free space. It doubles each time the disk is full again
-/// within [`RELAPSE_MS`].
+/// within [`BACKOFF_RESET_MS`].
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 30_000;
-const RELAPSE_MS: u64 = 60_000;
+const BACKOFF_RESET_MS: u64 = 60_000;
 
 /// Schedule of the checks for free space. No I/O.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl FullDisk {
     }
 
     fn start(&mut self, now_ms: u64) {
-        let relapse = self.over_at_ms.is_some_and(|at| now_ms < at + RELAPSE_MS);
+        let relapse = self.over_at_ms.is_some_and(|at| now_ms < at + BACKOFF_RESET_MS);
         self.pause_ms = match relapse {
             true => (self.pause_ms * 2).min(PAUSE_MS_MAX),
             false => PAUSE_MS_MIN,
@@ -135,10 +135,10 @@ mod tests {
             assert_eq!(disk.next_due_ms(), began + pause);
         }
         disk.end(50_000);
-        disk.start(50_000 + RELAPSE_MS);
+        disk.start(50_000 + BACKOFF_RESET_MS);
         assert_eq!(
             disk.next_due_ms(),
-            50_000 + RELAPSE_MS + 1_000,
+            50_000 + BACKOFF_RESET_MS + 1_000,
             "the disk was not full for a long time"
         );
     }

@@ -30,7 +30,7 @@ pub(crate) struct StreamedAnswer {
 
 /// The client has disconnected.
 #[derive(Debug)]
-pub(crate) struct Gone;
+pub(crate) struct ClientGone;
 
 impl StreamedAnswer {
     /// Creates an empty answer and the receiver of its parts.
@@ -40,11 +40,11 @@ impl StreamedAnswer {
     }
 
     /// Sends the current part if it is long enough.
-    async fn send_if_long(&mut self) -> Result<(), Gone> {
+    async fn send_if_long(&mut self) -> Result<(), ClientGone> {
         if self.text.len() < PART_LENGTH {
             return Ok(());
         }
-        self.parts.send(std::mem::take(&mut self.text)).await.map_err(|_| Gone)
+        self.parts.send(std::mem::take(&mut self.text)).await.map_err(|_| ClientGone)
     }
 
     /// Sends the last part.
@@ -59,7 +59,7 @@ pub(super) async fn clients(
     shared: &SharedState,
     asking: &Connection,
     out: &mut StreamedAnswer,
-) -> Result<(), Gone> {
+) -> Result<(), ClientGone> {
     line!(out.text, "Clients:");
     for connection in &shared.connections.all() {
         line!(out.text, "{}", short_line(connection, asking));
@@ -74,7 +74,7 @@ pub(super) async fn connections(
     shared: &SharedState,
     asking: &Connection,
     out: &mut StreamedAnswer,
-) -> Result<(), Gone> {
+) -> Result<(), ClientGone> {
     for connection in &shared.connections.all() {
         let short = short_line(connection, asking);
         let details = {
@@ -93,7 +93,7 @@ pub(super) async fn connections(
 }
 
 /// Answers `dump`. Sessions may change in the meantime.
-pub(super) async fn dump(shared: &SharedState, out: &mut StreamedAnswer) -> Result<(), Gone> {
+pub(super) async fn dump(shared: &SharedState, out: &mut StreamedAnswer) -> Result<(), ClientGone> {
     let role = shared.status.borrow().role;
     line!(out.text, "SessionTracker dump:");
     match role {
@@ -146,7 +146,10 @@ pub(crate) async fn expiring_sessions(shared: &SharedState) -> SessionBuckets {
     receiver.await.unwrap_or_default()
 }
 
-async fn tracked_sessions(shared: &SharedState, out: &mut StreamedAnswer) -> Result<(), Gone> {
+async fn tracked_sessions(
+    shared: &SharedState,
+    out: &mut StreamedAnswer,
+) -> Result<(), ClientGone> {
     let buckets = expiring_sessions(shared).await;
     let now_ms = shared.clock.wall_ms();
     let count: usize = buckets.iter().map(|(_, sessions)| sessions.len()).sum();
@@ -163,7 +166,7 @@ async fn tracked_sessions(shared: &SharedState, out: &mut StreamedAnswer) -> Res
 }
 
 /// Adds the sessions with their timeouts.
-async fn known_sessions(shared: &SharedState, out: &mut StreamedAnswer) -> Result<(), Gone> {
+async fn known_sessions(shared: &SharedState, out: &mut StreamedAnswer) -> Result<(), ClientGone> {
     let sessions: Vec<_> = shared.database.tree.read().sessions().collect();
     line!(out.text, "Global Sessions({}):", sessions.len());
     for session in sessions {
@@ -208,7 +211,7 @@ pub(super) async fn watches(
     shared: &SharedState,
     by: WatchGrouping,
     out: &mut StreamedAnswer,
-) -> Result<(), Gone> {
+) -> Result<(), ClientGone> {
     match memory_for_watches(shared, size_of::<DataWatch>()) {
         Ok(_memory) => list_watches(shared, by, out).await,
         Err(error) => {
@@ -223,7 +226,7 @@ async fn list_watches(
     shared: &SharedState,
     by: WatchGrouping,
     out: &mut StreamedAnswer,
-) -> Result<(), Gone> {
+) -> Result<(), ClientGone> {
     let mut all: Vec<DataWatch> = Vec::new();
     for first in (0..).step_by(AT_ONCE) {
         let watches = shared.database.watches.lock();

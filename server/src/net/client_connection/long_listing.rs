@@ -9,7 +9,7 @@ use znodefs::{Permissions, SessionId};
 use znodefs_core::tree::{DataTree, LISTED_AT_ONCE_MAX, Listing, WatchKind, access};
 
 use crate::net::client_connection::ClientConnection;
-use crate::replica::local_request::{self, AskedListing};
+use crate::replica::local_request::{self, ListingRequest};
 use crate::shared::connection::{PENDING_REPLY_BYTES_LIMIT, RawRequest};
 use crate::shared::metrics::Limit;
 
@@ -18,7 +18,7 @@ const SLICE: usize = 8192;
 
 /// The largest number of attempts. If children change during each of them, the last one is
 /// completed in a single step.
-const BEGINNINGS_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 // No further requests are read after a request for a long listing, so no write has to wait for it.
 const _: () = assert!(LISTED_AT_ONCE_MAX >= PENDING_REPLY_BYTES_LIMIT);
@@ -73,7 +73,7 @@ impl ClientConnection {
             return false;
         }
         let Some(mut one) = current.or_else(begin) else { return false };
-        let most = if one.beginnings < BEGINNINGS_MAX { SLICE } else { usize::MAX };
+        let most = if one.beginnings < ATTEMPTS_MAX { SLICE } else { usize::MAX };
         if one.listing.advance(&tree, most) {
             self.listing = Some(one);
             return true;
@@ -100,7 +100,7 @@ impl ClientConnection {
     }
 
     /// Returns whether the client has the permission to read the znode and to set the watch.
-    fn may_list(&self, tree: &DataTree, request: &RawRequest, asked: &AskedListing<'_>) -> bool {
+    fn may_list(&self, tree: &DataTree, request: &RawRequest, asked: &ListingRequest<'_>) -> bool {
         let watcher = local_request::watcher(&self.connection);
         let acl = tree.node(asked.path).map(|node| node.acl());
         acl.is_some_and(|acl| access::is_allowed(acl, Permissions::READ, &request.identities))

@@ -25,7 +25,7 @@ pub(crate) const IDENTITY_NAME: &str = "identity";
 /// Header flag of currentEpoch.
 const DISTRUSTED: u32 = 1;
 /// Header flag of the identity: the payload also contains the ID of the previous ensemble.
-const LEFT_ANOTHER: u32 = 1;
+const HAS_PREVIOUS_ENSEMBLE: u32 = 1;
 
 /// An error of the epoch and identity files.
 #[derive(Debug, thiserror::Error)]
@@ -209,7 +209,7 @@ impl ReplicaIdentity {
         else {
             return Ok(None);
         };
-        let (replica_id, left) = match header.flags & LEFT_ANOTHER {
+        let (replica_id, left) = match header.flags & HAS_PREVIOUS_ENSEMBLE {
             0 => (decode::<IdentityPayload>(disk, IDENTITY_NAME, &payload)?.replica_id, None),
             _ => {
                 let changed: ChangedPayload = decode(disk, IDENTITY_NAME, &payload)?;
@@ -233,7 +233,7 @@ impl ReplicaIdentity {
         let changed = ChangedPayload { replica_id: self.replica_id, left: left.0 };
         let payload = encode(disk, IDENTITY_NAME, &changed)?;
         let header = FileHeader {
-            flags: LEFT_ANOTHER,
+            flags: HAS_PREVIOUS_ENSEMBLE,
             ..FileHeader::new(FileKind::Identity, self.ensemble_id)
         };
         Ok(files::replace(disk, IDENTITY_NAME, &header, &payload)?)

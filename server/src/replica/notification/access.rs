@@ -20,7 +20,7 @@ use znodefs_core::WatchManager;
 use znodefs_core::tree::{DataTree, TreeEvent, WatcherId};
 use znodefs_core::txn::{Txn, TxnBody, TxnChange};
 
-use super::{Audience, Effects, Replica};
+use super::{Effects, Recipients, Replica};
 use crate::shared::connection::ConnectionId;
 
 /// The digits at the end of a sequential name.
@@ -31,13 +31,13 @@ type Notice = (WatcherId, EventType, String);
 
 /// The deletions that rules have hidden from connections which watch exactly those znodes.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Withheld {
+pub(in crate::replica) struct HiddenDeletions {
     by_path: BTreeMap<String, Vec<WatcherId>>,
     /// The number of paths at which those without a watch are dropped.
     sweep_at: usize,
 }
 
-impl Withheld {
+impl HiddenDeletions {
     pub(super) fn note(
         &mut self,
         event: &TreeEvent<'_>,
@@ -94,7 +94,7 @@ impl Replica {
         tree: &DataTree,
         watches: &mut WatchManager,
         txn: &Txn,
-        audience: &mut Audience,
+        audience: &mut Recipients,
         effects: &mut Effects,
     ) {
         let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body else { return };

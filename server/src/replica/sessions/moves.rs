@@ -31,7 +31,7 @@ use crate::shared::connection::{Connection, ConnectionId, Phase, UnansweredReque
 pub(in crate::replica) const MOVE: i32 = -16;
 
 /// How long the reply to a connect request waits for the move.
-const PATIENCE_MS: u64 = 200;
+const MOVE_TIMEOUT_MS: u64 = 200;
 
 /// Returns whether a transaction has moved its session.
 fn is_move(txn: &Txn) -> bool {
@@ -51,7 +51,7 @@ impl Replica {
             identities: None,
             body: (client.timeout_ms as i32).to_be_bytes().to_vec().into(),
         };
-        let due_ms = self.now.monotonic_ms + PATIENCE_MS;
+        let due_ms = self.now.monotonic_ms + MOVE_TIMEOUT_MS;
         self.role_state.moves_due.push_back((due_ms, client.connection.id));
         self.role_state.submitted.begin_move(client);
         let database = Arc::clone(&self.database);

@@ -4,7 +4,7 @@ use tokio::net::TcpListener;
 use znodefs::wire::Request;
 
 use super::*;
-use crate::monitoring::admin::{self, Offer};
+use crate::monitoring::admin::{self, HttpRoutes};
 use crate::monitoring::four_letter_word;
 
 async fn get(address: std::net::SocketAddr, path: &str) -> String {
@@ -18,7 +18,7 @@ async fn get(address: std::net::SocketAddr, path: &str) -> String {
 async fn prometheus_gets_the_values_of_mntr_and_no_commands_on_its_port() {
     let server = TestServer::start().await;
     let shared = server.server.shared();
-    for offer in [Offer::Everything, Offer::Metrics] {
+    for offer in [HttpRoutes::Everything, HttpRoutes::Metrics] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let task = admin::start(listener, offer, Arc::clone(shared));
@@ -36,7 +36,11 @@ async fn prometheus_gets_the_values_of_mntr_and_no_commands_on_its_port() {
             assert!(has(name, "") || has(summary, "summary"), "no {name} in {answer}");
         }
         let commands = get(address, "/commands").await;
-        assert_eq!(commands.starts_with("HTTP/1.1 200"), offer == Offer::Everything, "{commands}");
+        assert_eq!(
+            commands.starts_with("HTTP/1.1 200"),
+            offer == HttpRoutes::Everything,
+            "{commands}"
+        );
         task.abort();
     }
 }

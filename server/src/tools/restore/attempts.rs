@@ -24,7 +24,7 @@ pub(super) struct Attempts<'c> {
 impl<'c> Attempts<'c> {
     /// Calls `attempt`, which compares anew each time, until it succeeds. `incomplete` ends the
     /// message of a failure after some changes.
-    pub(super) async fn repeat<T>(
+    pub(super) async fn retry<T>(
         client: &'c Client,
         incomplete: &str,
         mut attempt: impl AsyncFnMut(&mut Attempts<'c>) -> Result<T, WriteError>,

@@ -11,7 +11,7 @@ use crate::tools::data_dir::location::Location;
 use crate::tools::error::ToolError;
 
 /// The ensembles of a restore.
-pub(super) struct Succession {
+pub(super) struct RestoreLineage {
     /// The one that the backup is of, and its last transaction there.
     pub source: EnsembleId,
     pub last: Zxid,
@@ -20,7 +20,7 @@ pub(super) struct Succession {
 }
 
 /// What a directory has.
-pub(super) enum Occupant {
+pub(super) enum ExistingData {
     Nothing,
     /// No tree, or one that owes nothing to the backup.
     Unrelated(Location),
@@ -28,17 +28,17 @@ pub(super) enum Occupant {
     Restored,
 }
 
-impl Succession {
+impl RestoreLineage {
     /// Fails if the directory may have a later state of the backup's tree.
-    pub(super) fn occupant(&self, directory: &Path) -> Result<Occupant, ToolError> {
+    pub(super) fn existing_data(&self, directory: &Path) -> Result<ExistingData, ToolError> {
         if !directory.exists() || !Location::named(directory)?.data_path().exists() {
-            return Ok(Occupant::Nothing);
+            return Ok(ExistingData::Nothing);
         }
         let location = Location::find(directory, None)?;
         let disks = location.read_only();
         let is_unrelated = match ReplicaIdentity::read(&*disks.data)?.map(|it| it.ensemble_id) {
             None => true,
-            Some(id) if id == self.target => return Ok(Occupant::Restored),
+            Some(id) if id == self.target => return Ok(ExistingData::Restored),
             Some(id) if id == self.source => false,
             Some(_) => consistent_state(&location, &disks)?.1.nodes().all(|node| {
                 let path = node.path();
@@ -48,7 +48,7 @@ impl Succession {
             }),
         };
         if is_unrelated {
-            return Ok(Occupant::Unrelated(location));
+            return Ok(ExistingData::Unrelated(location));
         }
         Err(ToolError::DataDirectory(format!(
             "{} has data that may be newer than the backup: to roll it back, stop all replicas, and \

@@ -74,7 +74,7 @@ impl Subtree<'_> {
         let existing = if self.replace { Existing::Prune } else { Existing::Keep };
         let mut summary = Summary::default();
         let incomplete = "the restore is incomplete: repeat it to continue";
-        let plan = Attempts::repeat(client, incomplete, async |attempts| {
+        let plan = Attempts::retry(client, incomplete, async |attempts| {
             let mut plan = Plan::compare(client, &contents.archive, existing, || {}).await?;
             plan.is_forced = self.force;
             if !attempts.writer.has_written() {

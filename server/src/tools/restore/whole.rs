@@ -33,7 +33,7 @@ pub(super) async fn restore(
         true => "the backup was restored only in part: retry with --replace",
         false => "the backup was restored only in part: empty the chroot, and retry",
     };
-    let ephemerals = Attempts::repeat(client, incomplete, async |attempts| {
+    let ephemerals = Attempts::retry(client, incomplete, async |attempts| {
         let mut plans = Vec::new();
         for archive in &archives {
             plans.push(compare(client, archive, target).await?);

@@ -40,7 +40,7 @@ pub(crate) struct Node {
     pub path_hash: u32,
     pub acl: AclId,
     pub version: i32,
-    /// The index of its [`Rare`] fields, or [`NONE`].
+    /// The index of its [`RareFields`] fields, or [`NONE`].
     rare: u32,
     /// The name, then the data.
     body: Slot,
@@ -51,7 +51,7 @@ pub(crate) struct Node {
 
 /// The fields that have default values for most znodes.
 #[derive(Clone, Debug)]
-pub(crate) struct Rare {
+pub(crate) struct RareFields {
     pub pzxid: Zxid,
     /// The encoded [`OwnerKind`](crate::tree::owner::OwnerKind).
     pub ephemeral_owner: i64,
@@ -60,12 +60,12 @@ pub(crate) struct Rare {
     pub aversion: i32,
     pub num_children: i32,
     pub first_child: NodeNumber,
-    pub below: Below,
+    pub below: DescendantTotals,
 }
 
 /// Totals of all descendants of a znode, kept so that no request walks a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Below {
+pub(crate) struct DescendantTotals {
     /// Length of their data.
     pub data_length: u64,
     pub count: u32,
@@ -162,7 +162,7 @@ impl<'a> NodeView<'a> {
         self.node.data_length as usize
     }
 
-    fn rare(self) -> Option<&'a Rare> {
+    fn rare(self) -> Option<&'a RareFields> {
         self.store.rares.get(self.node.rare)
     }
 
@@ -190,8 +190,8 @@ impl<'a> NodeView<'a> {
         self.rare().map_or(NONE, |rare| rare.first_child)
     }
 
-    pub(crate) fn below(self) -> Below {
-        self.rare().map_or_else(Below::default, |rare| rare.below)
+    pub(crate) fn below(self) -> DescendantTotals {
+        self.rare().map_or_else(DescendantTotals::default, |rare| rare.below)
     }
 }
 
@@ -208,7 +208,7 @@ pub(crate) struct NodeStore {
     /// Includes free records.
     nodes: ChunkedVec<Node>,
     bodies: BodyStore,
-    rares: ChunkedVec<Rare>,
+    rares: ChunkedVec<RareFields>,
     free_rares: Vec<u32>,
     /// Head of the list of free records.
     free: Option<NodeNumber>,
@@ -329,7 +329,7 @@ impl NodeStore {
     }
 
     /// Updates the totals of `first` and of all its ancestors.
-    fn update_ancestors(&mut self, first: NodeNumber, update: impl Fn(&mut Below)) {
+    fn update_ancestors(&mut self, first: NodeNumber, update: impl Fn(&mut DescendantTotals)) {
         let mut current = first;
         while current != NONE {
             update(&mut self.rare_mut(current).below);
@@ -337,18 +337,18 @@ impl NodeStore {
         }
     }
 
-    /// Returns the [`Rare`] fields of a znode, adding them if there are none.
-    pub(crate) fn rare_mut(&mut self, number: NodeNumber) -> &mut Rare {
+    /// Returns the [`RareFields`] fields of a znode, adding them if there are none.
+    pub(crate) fn rare_mut(&mut self, number: NodeNumber) -> &mut RareFields {
         let place = match self[number].rare {
             NONE => {
-                let rare = Rare {
+                let rare = RareFields {
                     pzxid: self[number].czxid,
                     ephemeral_owner: 0,
                     child_counter: 0,
                     aversion: 0,
                     num_children: 0,
                     first_child: NONE,
-                    below: Below::default(),
+                    below: DescendantTotals::default(),
                 };
                 let place = match self.free_rares.pop() {
                     Some(place) => {

@@ -6,7 +6,7 @@ use znodefs_wire::stat::size;
 
 use crate::tree::data_tree::{DataTree, ephemeral_length};
 use crate::tree::owner::OwnerKind;
-use crate::tree::store::node_store::{Below, NONE, NodeNumber, ROOT};
+use crate::tree::store::node_store::{DescendantTotals, NONE, NodeNumber, ROOT};
 
 /// Panics if links, index, tables by kind, counters and ACL users are inconsistent.
 pub(super) fn check(tree: &DataTree) {
@@ -65,7 +65,7 @@ pub(super) fn check(tree: &DataTree) {
 fn check_children(tree: &DataTree, number: NodeNumber) {
     let mut previous = NONE;
     let mut count = 0;
-    let mut below = Below::default();
+    let mut below = DescendantTotals::default();
     for child in tree.store.children(number) {
         let node = tree.store.view(child);
         assert_eq!((node.parent, node.previous), (number, previous));

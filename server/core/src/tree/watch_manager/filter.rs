@@ -10,7 +10,7 @@ use znodefs_wire::filter::{ATTRIBUTES_PATH, RENEWED_PATH, request_path, root_of,
 use znodefs_wire::{Request, WatcherType, path};
 
 use super::interests::{Interests, Key};
-use super::selection::Raised;
+use super::selection::RaisedEvent;
 use super::slab::Slab;
 use super::{WatchKind, WatchManager, WatcherId};
 use crate::tree::{DataTree, NodeRef};
@@ -38,7 +38,7 @@ pub(super) struct Filters {
     pub by_connection: HashMap<u64, u32, foldhash::fast::FixedState>,
     pub interests: Interests,
     /// The events of the transaction that is being applied.
-    pub raised: Vec<Raised>,
+    pub raised: Vec<RaisedEvent>,
     pub is_rename: bool,
 }
 

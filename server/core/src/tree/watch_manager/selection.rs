@@ -26,7 +26,7 @@ use crate::txn::{Identity, Txn, TxnBody, TxnChange};
 
 /// An event of the transaction that is being applied.
 #[derive(Debug)]
-pub(super) struct Raised {
+pub(super) struct RaisedEvent {
     event_type: EventType,
     path: Box<str>,
     acl: Arc<[Acl]>,
@@ -37,7 +37,7 @@ pub(super) struct Raised {
     watchers: Vec<WatcherId>,
 }
 
-impl Raised {
+impl RaisedEvent {
     fn is_marker(&self) -> bool {
         self.path.starts_with(MARKER_PREFIX)
     }
@@ -59,8 +59,8 @@ impl Raised {
 
 /// An encoded event.
 #[derive(Debug)]
-struct Notice<'a> {
-    event: &'a Raised,
+struct EncodedEvent<'a> {
+    event: &'a RaisedEvent,
     frame: Bytes,
     /// The frame for the znode's administrators, if it is another one.
     admin_frame: Option<Bytes>,
@@ -77,7 +77,7 @@ struct Substitute<'a> {
 }
 
 impl<'a> Substitute<'a> {
-    fn of(tree: &'a DataTree, event: &'a Raised) -> Option<Substitute<'a>> {
+    fn of(tree: &'a DataTree, event: &'a RaisedEvent) -> Option<Substitute<'a>> {
         if let Some(acl) = &event.former_acl {
             return Some(Substitute { event_type: ACL_CHANGED, path: &event.path, acl });
         }
@@ -92,9 +92,13 @@ impl<'a> Substitute<'a> {
     }
 }
 
-impl<'a> Notice<'a> {
+impl<'a> EncodedEvent<'a> {
     /// `is_rename` is given for the last event of a change.
-    fn described(tree: &'a DataTree, event: &'a Raised, is_rename: Option<bool>) -> Notice<'a> {
+    fn described(
+        tree: &'a DataTree,
+        event: &'a RaisedEvent,
+        is_rename: Option<bool>,
+    ) -> EncodedEvent<'a> {
         let node = tree.node(&event.path);
         // The reader of the event may not be one of a znode that has replaced it.
         let [plain, full] = [false, true].map(|is_admin| match node {
@@ -107,14 +111,19 @@ impl<'a> Notice<'a> {
             event.frame(Some(detail))
         };
         let admin_frame = (plain != full).then(|| frame(full));
-        Notice { event, frame: frame(plain), admin_frame, substitute: Substitute::of(tree, event) }
+        EncodedEvent {
+            event,
+            frame: frame(plain),
+            admin_frame,
+            substitute: Substitute::of(tree, event),
+        }
     }
 }
 
 /// Events for one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Notices<'a> {
-    notices: &'a [Notice<'a>],
+    notices: &'a [EncodedEvent<'a>],
     root: &'a str,
     reports_attributes: bool,
     /// Set if the connection may not read one of them.
@@ -130,7 +139,7 @@ impl Notices<'_> {
         identities: &Arc<[Identity]>,
         mut send: impl FnMut(&[u8]) -> bool,
     ) {
-        for Notice { event, frame, admin_frame, substitute } in self.notices {
+        for EncodedEvent { event, frame, admin_frame, substitute } in self.notices {
             let is_admin = |_: &&Bytes| is_allowed(&event.acl, Permissions::ADMIN, identities);
             if !readers.may_read(&event.acl, identities) {
                 self.has_hidden.set(true);
@@ -169,7 +178,7 @@ impl WatchManager {
         if let TxnBody::Change(TxnChange::SetAcl { path, acl, .. }) = &txn.body
             && let Some(node) = tree.node(path)
         {
-            self.filters.raised.push(Raised {
+            self.filters.raised.push(RaisedEvent {
                 event_type: ACL_CHANGED,
                 path: path[..].into(),
                 acl: acl.clone(),
@@ -196,7 +205,7 @@ impl WatchManager {
             false => notify(watcher),
         });
         self.filters.by_connection = filtered;
-        let raised = Raised {
+        let raised = RaisedEvent {
             event_type,
             path: path.into(),
             acl: acl.clone(),
@@ -219,7 +228,8 @@ impl WatchManager {
             return Ok(());
         }
         let raised = std::mem::take(&mut self.filters.raised);
-        let (markers, events): (Vec<_>, Vec<_>) = raised.into_iter().partition(Raised::is_marker);
+        let (markers, events): (Vec<_>, Vec<_>) =
+            raised.into_iter().partition(RaisedEvent::is_marker);
         let writer = writer.and_then(|writer| self.filter_of(writer));
         // Setting an ACL follows nothing.
         let writer = writer.filter(|_| !sets_acl(&events));
@@ -232,7 +242,7 @@ impl WatchManager {
         self.follow_deletions(&events, &unaware);
         let Some(writer) = writer else { return Ok(()) };
         let has_directory =
-            |event: &&Raised| tree.node(path::parent(&event.path).unwrap_or("/")).is_some();
+            |event: &&RaisedEvent| tree.node(path::parent(&event.path).unwrap_or("/")).is_some();
         for event in events.iter().filter(has_directory) {
             let is_directory = |node: NodeRef<'_>| node.data().is_none() && !node.is_ephemeral();
             let is_new = event.event_type == EventType::NodeCreated;
@@ -246,7 +256,7 @@ impl WatchManager {
     fn send_change(
         &self,
         tree: &DataTree,
-        events: &[Raised],
+        events: &[RaisedEvent],
         writer: Option<u32>,
         send: &mut impl FnMut(WatcherId, Notices<'_>),
     ) -> Vec<u32> {
@@ -261,7 +271,7 @@ impl WatchManager {
         }
         let encoded = if audience.is_empty() { &[] } else { events };
         let is_rename = |index| (index + 1 == events.len()).then_some(self.filters.is_rename);
-        let encode = |(index, event)| Notice::described(tree, event, is_rename(index));
+        let encode = |(index, event)| EncodedEvent::described(tree, event, is_rename(index));
         let notices: Vec<_> = encoded.iter().enumerate().map(encode).collect();
         let mut unaware = Vec::new();
         for &number in &audience {
@@ -282,8 +292,8 @@ impl WatchManager {
         unaware
     }
 
-    fn concerned_directories(&self, tree: &DataTree, events: &[Raised]) -> Vec<Key> {
-        let is_creation = |event: &&Raised| event.event_type == EventType::NodeCreated;
+    fn concerned_directories(&self, tree: &DataTree, events: &[RaisedEvent]) -> Vec<Key> {
+        let is_creation = |event: &&RaisedEvent| event.event_type == EventType::NodeCreated;
         let creations = events.iter().filter(is_creation).count();
         let mut keys = vec![self.filters.interests.key(EVERYTHING)];
         for event in events {
@@ -304,8 +314,8 @@ impl WatchManager {
     /// Ends the interests in deleted directories, except for `unaware` filters, whose clients rely
     /// on them still. If the transaction may be a rename, which creates its target first and deletes
     /// its source last, they move to the new paths.
-    fn follow_deletions(&mut self, events: &[Raised], unaware: &BTreeSet<u32>) {
-        let is_deletion = |event: &&Raised| event.event_type == EventType::NodeDeleted;
+    fn follow_deletions(&mut self, events: &[RaisedEvent], unaware: &BTreeSet<u32>) {
+        let is_deletion = |event: &&RaisedEvent| event.event_type == EventType::NodeDeleted;
         let target = events.iter().find(|event| event.event_type == EventType::NodeCreated);
         let rename = events.last().filter(is_deletion).zip(target);
         let mut moved = Vec::new();
@@ -328,13 +338,13 @@ impl WatchManager {
     }
 }
 
-fn sets_acl(events: &[Raised]) -> bool {
+fn sets_acl(events: &[RaisedEvent]) -> bool {
     events.first().is_some_and(|event| event.event_type == ACL_CHANGED)
 }
 
 /// Sends an event for standard watches, except to connections that have got it from their filter.
 fn send_plain(
-    event: &Raised,
+    event: &RaisedEvent,
     has_got: impl Fn(WatcherId) -> bool,
     send: &mut impl FnMut(WatcherId, Notices<'_>),
 ) {
@@ -342,7 +352,7 @@ fn send_plain(
         return;
     }
     let notices =
-        &[Notice { event, frame: event.frame(None), admin_frame: None, substitute: None }];
+        &[EncodedEvent { event, frame: event.frame(None), admin_frame: None, substitute: None }];
     for watcher in event.watchers.iter().filter(|watcher| !has_got(**watcher)) {
         send(
             *watcher,

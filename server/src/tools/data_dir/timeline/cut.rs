@@ -9,7 +9,7 @@ const SKEW_MS: i64 = 1_000;
 /// How far the clock of a leader may be ahead of this machine's.
 const AHEAD_MS: i64 = 60_000;
 
-pub(super) struct Cut {
+pub(super) struct TimeCutoff {
     time_ms: i64,
     /// The transaction before `next`.
     last: Zxid,
@@ -21,9 +21,9 @@ pub(super) struct Cut {
     last_in_time: Zxid,
 }
 
-impl Cut {
-    pub(super) fn new(after: Zxid, time_ms: i64) -> Cut {
-        Cut { time_ms, last: after, next: None, contradiction: None, last_in_time: after }
+impl TimeCutoff {
+    pub(super) fn new(after: Zxid, time_ms: i64) -> TimeCutoff {
+        TimeCutoff { time_ms, last: after, next: None, contradiction: None, last_in_time: after }
     }
 
     /// Takes the next transaction of the log.
@@ -71,7 +71,7 @@ mod tests {
 
     /// Transaction 1 has the first time, and so on. All times are seconds, and it is 100 now.
     fn last(times: &[i64], time: i64) -> Result<i64, String> {
-        let mut cut = Cut::new(Zxid::ZERO, time * 1000);
+        let mut cut = TimeCutoff::new(Zxid::ZERO, time * 1000);
         (1..).zip(times).for_each(|(zxid, time)| cut.note(Zxid(zxid), time * 1000));
         cut.last(100_000).map(|zxid| zxid.0)
     }

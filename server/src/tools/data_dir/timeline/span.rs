@@ -7,7 +7,7 @@ use znodefs_core::codec;
 use znodefs_core::tree::DataTree;
 use znodefs_core::txn::Txn;
 
-use super::cut::Cut;
+use super::cut::TimeCutoff;
 use crate::persistence::history::HISTORY_PREFIX;
 use crate::persistence::log::format::{RecordKind, RecordReader, Salt, may_follow};
 use crate::persistence::{Disks, EnsembleId, SnapshotInfo};
@@ -160,8 +160,8 @@ impl Span {
     }
 
     /// Finds the place of a time among the transactions after `after`.
-    fn cut(&self, after: Zxid, time_ms: i64) -> Result<Cut, ToolError> {
-        let mut cut = Cut::new(after, time_ms);
+    fn cut(&self, after: Zxid, time_ms: i64) -> Result<TimeCutoff, ToolError> {
+        let mut cut = TimeCutoff::new(after, time_ms);
         let read = self.read(after, |txn| {
             cut.note(txn.zxid, txn.time_ms);
             Ok(ControlFlow::Continue(()))

@@ -38,7 +38,7 @@ enum Stage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Gathering {
+pub(super) struct GroupCommitDelay {
     stage: Stage,
     /// The time that the last group took.
     sync_us: u64,
@@ -49,7 +49,7 @@ pub(super) struct Gathering {
     pause: u32,
 }
 
-impl Gathering {
+impl GroupCommitDelay {
     /// Records the proposal of `txns` transactions up to `last`.
     pub(super) fn proposed(&mut self, now_us: u64, last: Zxid, txns: usize) {
         match &mut self.stage {
@@ -58,7 +58,7 @@ impl Gathering {
         }
     }
 
-    /// Returns whether the `prepared` transactions wait, at most until [`Gathering::due_us`].
+    /// Returns whether the `prepared` transactions wait, at most until [`GroupCommitDelay::due_us`].
     /// `synced` is the last one that is on the leader's disk, or on those of a quorum.
     pub(super) fn holds(&mut self, now_us: u64, synced: Zxid, prepared: usize) -> bool {
         if let Stage::Syncing { last, txns, later, since } = self.stage
@@ -113,8 +113,8 @@ mod tests {
     /// reply, and returns that of the writer's next write.
     fn syncs_per_write(writers: u64, next: fn(u64, u64) -> u64) -> f64 {
         let mut coming = Vec::from_iter((0..writers).map(|writer| writer * 1_200));
-        let (mut gathering, mut sent, mut syncing) =
-            (Gathering::default(), Vec::<u64>::new(), None::<(usize, u64)>);
+        let (mut group_commit, mut sent, mut syncing) =
+            (GroupCommitDelay::default(), Vec::<u64>::new(), None::<(usize, u64)>);
         let (mut proposed, mut synced, mut waited) = (0, 0, 0);
         for now in (0..1_000 * SYNC).step_by(100) {
             if let Some((last, _)) = syncing.take_if(|(_, end)| *end <= now) {
@@ -126,9 +126,9 @@ mod tests {
             }
             sent.extend(coming.extract_if(.., |at| *at <= now));
             let prepared = sent.len() - proposed;
-            if !gathering.holds(now, Zxid(synced as i64), prepared) && prepared > 0 {
+            if !group_commit.holds(now, Zxid(synced as i64), prepared) && prepared > 0 {
                 proposed = sent.len();
-                gathering.proposed(now, Zxid(proposed as i64), prepared);
+                group_commit.proposed(now, Zxid(proposed as i64), prepared);
             }
             syncing = syncing.or((proposed > synced).then_some((proposed, now + SYNC)));
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_at_a_fixed_rate_take_one_and_a_half_syncs_as_without_gathering() {
+    fn writes_at_a_fixed_rate_take_one_and_a_half_syncs_as_without_the_delay() {
         assert!(syncs_per_write(40, |sent, _| sent + 48_100) < 1.55);
     }
 }

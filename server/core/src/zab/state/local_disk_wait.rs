@@ -7,17 +7,17 @@
 use znodefs_wire::Zxid;
 
 /// The longest time that a committed transaction waits for the local disk.
-const PATIENCE_MS: u64 = 200;
+const LOCAL_DISK_TIMEOUT_MS: u64 = 200;
 
 /// The wait of a leader or a follower that delivers transactions.
 #[derive(Debug, Default)]
-pub(in crate::zab) struct OwnDisk {
+pub(in crate::zab) struct LocalDiskWait {
     /// A committed transaction that is not durable here, and the end of the wait for it.
     awaited: Option<(Zxid, u64)>,
 }
 
-impl OwnDisk {
-    /// Returns the time at which [`OwnDisk::deliverable`] stops waiting.
+impl LocalDiskWait {
+    /// Returns the time at which [`LocalDiskWait::deliverable`] stops waiting.
     pub(in crate::zab) fn deadline(&self) -> u64 {
         self.awaited.map_or(u64::MAX, |(_, until)| until)
     }
@@ -35,7 +35,7 @@ impl OwnDisk {
             self.awaited = None;
             return committed;
         }
-        self.awaited.get_or_insert((committed, now + PATIENCE_MS));
+        self.awaited.get_or_insert((committed, now + LOCAL_DISK_TIMEOUT_MS));
         durable
     }
 }
