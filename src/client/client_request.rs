@@ -29,7 +29,7 @@ pub(super) struct RequestBatch<T> {
 
 impl<T> ClientRequest<T> {
     /// Returns whether the request can be repeated safely, even in another session.
-    pub(super) fn is_repeatable(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         use OpCode::*;
         matches!(
             self.op_code,

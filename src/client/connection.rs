@@ -389,7 +389,7 @@ impl ConnectionDriver {
     /// Returns the reason to drop the connection, unless a write would fail because of it.
     fn move_to(&mut self, better: CandidateAddress, dialer: &mut Dialer) -> Result<(), String> {
         let waiting_since = self.search.take().map_or(self.now(), |search| search.waiting_since);
-        if !self.shared.abandons_writes.load(Ordering::Relaxed) && !self.session.can_repeat_all() {
+        if !self.shared.abandons_writes.load(Ordering::Relaxed) && !self.session.can_retry_all() {
             return Ok(());
         }
         let seconds = self.now().saturating_sub(waiting_since).as_secs_f64();

@@ -231,7 +231,7 @@ impl<T> ClientSession<T> {
     }
 
     /// Returns whether no request would fail if the connection were dropped now.
-    pub(crate) fn can_repeat_all(&self) -> bool {
+    pub(crate) fn can_retry_all(&self) -> bool {
         self.in_flight.iter().all(|request| self.may_send_again(request))
     }
 
@@ -478,7 +478,7 @@ impl<T> ClientSession<T> {
         handler.deliver(Delivery::State(SessionState::Expired));
         // Writes may depend on the old session, reads do not.
         for request in std::mem::take(&mut self.unsent) {
-            if request.is_repeatable() {
+            if request.is_retryable() {
                 self.unsent.push_back(request);
             } else {
                 handler.complete(request.completion, Err(Error::SessionExpired));
@@ -571,7 +571,7 @@ impl<T> ClientSession<T> {
                 request.resends += 1;
                 requeued.push_back(request);
             } else {
-                self.is_settled &= request.is_repeatable();
+                self.is_settled &= request.is_retryable();
                 let error = self.connection_loss(&request, reason);
                 handler.complete(request.completion, Err(error));
             }
@@ -584,8 +584,8 @@ impl<T> ClientSession<T> {
         // If the first close took effect, the next server rejects the session, which confirms it.
         let idempotent =
             matches!(request.op_code, OpCode::Auth | OpCode::AddWatch | OpCode::CloseSession);
-        let may_repeat = idempotent || self.config.retry_reads && request.is_repeatable();
-        may_repeat && request.resends < RESENDS_MAX
+        let may_retry = idempotent || self.config.retry_reads && request.is_retryable();
+        may_retry && request.resends < RESENDS_MAX
     }
 
     fn connection_loss(&self, request: &ClientRequest<T>, reason: &str) -> Error {
@@ -702,7 +702,7 @@ impl<T> ClientSession<T> {
         handler.deliver(Delivery::State(state));
         let auth = std::mem::take(&mut self.auth_in_flight).into_iter().flatten();
         for request in auth.chain(std::mem::take(&mut self.in_flight)) {
-            let error = match request.is_repeatable() || request.op_code == OpCode::Auth {
+            let error = match request.is_retryable() || request.op_code == OpCode::Auth {
                 true => error.clone(),
                 false => self.connection_loss(&request, &error.to_string()),
             };

@@ -5,8 +5,8 @@
 pub mod certificate;
 #[doc(hidden)]
 pub mod errors;
+mod fast_path;
 mod holder;
-mod ordinary;
 mod restrictions;
 mod signature;
 #[doc(hidden)]

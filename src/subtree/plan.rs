@@ -6,9 +6,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::archive::{Archive, Entry, Value};
 use super::author::{Author, is_masked};
 use super::existing::{has_other_type, has_replaced_directory, is_held, is_other_ttl_lock};
-use super::privacy::Privacy;
+use super::inheritance::AclInheritance;
 use super::read::{TreeReader, Znode};
-use super::review::{Placement, Review};
+use super::review::{AccessReview, Placement};
 use super::writes::may_need_two_requests;
 use super::{WriteError, absolute, ancestry};
 use crate::client::{Client, Error, Operations};
@@ -110,8 +110,8 @@ pub struct Plan<'a> {
     pub(super) seen: HashMap<String, Seen>,
     pub(super) author: Author,
     /// Set if the client has a role.
-    privacy: Option<Privacy>,
-    review: Review,
+    inheritance: Option<AclInheritance>,
+    review: AccessReview,
     /// Whether the user accepts the [objection](Plan::objection).
     pub is_forced: bool,
     /// The ACLs of new znodes that differ from those of their entries.
@@ -160,7 +160,7 @@ impl<'a> Plan<'a> {
             missing.map(|(path, new)| (path.clone(), Change::Create(new))).collect();
         plan.changes.append(&mut creations);
         plan.raise_counters();
-        plan.follow_rules();
+        plan.inherit_rules();
         plan.review_access(client.chroot());
         plan.review_returning_rules(client).await?;
         let sets_acl = |change: &Change<'_>| matches!(change, Change::Update { acl: Some(_), .. });
@@ -186,8 +186,8 @@ impl<'a> Plan<'a> {
             counters: BTreeMap::new(),
             seen: HashMap::new(),
             author: Author::default(),
-            privacy: None,
-            review: Review::default(),
+            inheritance: None,
+            review: AccessReview::default(),
             is_forced: false,
             new_acls: HashMap::new(),
             existing,
@@ -204,7 +204,8 @@ impl<'a> Plan<'a> {
             self.author = Author::of(client).await?;
         }
         if self.author.has_role() {
-            self.privacy = Some(Privacy::above(client, top, self.author.is_superuser()).await?);
+            self.inheritance =
+                Some(AclInheritance::above(client, top, self.author.is_superuser()).await?);
         }
         Ok(())
     }
@@ -232,12 +233,12 @@ impl<'a> Plan<'a> {
     }
 
     fn review_access(&mut self, chroot: Option<&str>) {
-        let Some(privacy) = &self.privacy else { return };
+        let Some(inheritance) = &self.inheritance else { return };
         let archive = self.archive;
         let top = absolute(chroot, &archive.top);
         let ancestors = archive.ancestors.iter().map(|(path, entry)| (path, entry));
         let created = ancestors.filter(|(path, _)| self.changes.contains_key(*path));
-        let mut review = Review::default();
+        let mut review = AccessReview::default();
         for (path, entry) in created.chain(&archive.entries).filter(|(it, _)| !self.is_kept(it)) {
             let from_root = absolute(chroot, path);
             let parent = path::parent(path).and_then(|parent| archive.entries.get(parent));
@@ -245,7 +246,7 @@ impl<'a> Plan<'a> {
                 path: &from_root,
                 saved: &entry.acl,
                 saved_parent: parent.map(|parent| &parent.acl[..]),
-                ruled: privacy.ruled(&from_root),
+                ruled: inheritance.ruled(&from_root),
                 has_children: parent.is_none() && archive.has_children(path),
                 is_written: self.changes.contains_key(path),
             };
@@ -278,11 +279,12 @@ impl<'a> Plan<'a> {
         self.new_acls.get(path).unwrap_or(&entry.acl)
     }
 
-    fn follow_rules(&mut self) {
-        let Some(privacy) = &mut self.privacy else { return };
+    fn inherit_rules(&mut self) {
+        let Some(inheritance) = &mut self.inheritance else { return };
         for (path, change) in &self.changes {
             if let Change::Create(entry) | Change::Recreate(_, entry) = change {
-                self.new_acls.extend(privacy.of_new(path, entry).map(|acl| (path.clone(), acl)));
+                self.new_acls
+                    .extend(inheritance.of_new(path, entry).map(|acl| (path.clone(), acl)));
             }
         }
     }
@@ -343,8 +345,10 @@ impl<'a> Plan<'a> {
     /// Returns the ACL to set, if it differs.
     fn new_acl(&mut self, znode: &Znode, entry: &Entry<'_>, is_reset: bool) -> Option<Vec<Acl>> {
         let wanted = if entry.resets_acl { &entry.acl } else { &znode.acl };
-        let protected =
-            self.privacy.as_mut().map(|privacy| privacy.protect(znode, wanted, is_reset));
+        let protected = self
+            .inheritance
+            .as_mut()
+            .map(|inheritance| inheritance.protect(znode, wanted, is_reset));
         let wanted = protected.as_ref().unwrap_or(wanted);
         // Servers reject an empty ACL.
         if *wanted == znode.acl || wanted.is_empty() {

@@ -29,7 +29,7 @@ pub(super) struct Placement<'a> {
 }
 
 #[derive(Default)]
-pub(super) struct Review {
+pub(super) struct AccessReview {
     /// The gains that need the user's consent.
     refused: Gains,
     /// All new readers.
@@ -38,7 +38,7 @@ pub(super) struct Review {
     lost: BTreeMap<String, Rule>,
 }
 
-impl Review {
+impl AccessReview {
     /// Adds an entry of the archive for the subtree `top`.
     pub(super) fn add(&mut self, top: &str, placement: &Placement<'_>) {
         let Placement { path, saved, ruled, is_written, .. } = *placement;

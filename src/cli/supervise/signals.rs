@@ -13,7 +13,7 @@ use znodefs::program::is_ignored;
 use crate::cli::failure::Failure;
 
 /// Signals to pass on to the child command.
-const PASSED_ON: [Signal; 9] = [
+const FORWARDED: [Signal; 9] = [
     Signal::SIGINT,
     Signal::SIGTERM,
     Signal::SIGHUP,
@@ -33,7 +33,7 @@ impl Signals {
     /// Catches SIGCHLD and the signals to pass on. Signals that were ignored at startup, by nohup
     /// or a shell's `&`, stay ignored, here and in child commands.
     pub fn catch() -> Result<Signals, Failure> {
-        let caught = PASSED_ON.into_iter().filter(|signal| !is_ignored(*signal));
+        let caught = FORWARDED.into_iter().filter(|signal| !is_ignored(*signal));
         let mut streams = Vec::new();
         for signal in caught.chain([Signal::SIGCHLD]) {
             let stream = unix::signal(SignalKind::from_raw(signal as i32))

@@ -8,14 +8,14 @@ use znodefs::subtree::{Archive, Change, Entry, Existing, Plan, WriteError, Write
 use znodefs::{Acl, metadata, path};
 
 use super::is_reserved;
-use super::text::{self, Doubt, lines::LineError};
+use super::text::{self, SuspectedTypo, lines::LineError};
 use crate::cli::failure::Failure;
 
 /// A checked text.
 pub struct Import {
     archive: Archive<'static>,
     /// Each with the path of its znode and the number of its line.
-    doubts: Vec<(String, usize, Doubt)>,
+    typos: Vec<(String, usize, SuspectedTypo)>,
 }
 
 impl Import {
@@ -27,12 +27,11 @@ impl Import {
         length_max: usize,
     ) -> Result<Import, LineError> {
         let mut archive = Archive::new(top);
-        let mut doubts = Vec::new();
+        let mut typos = Vec::new();
         text::parse(input, length_max, |block, line| {
             let path = path::clean(&format!("{top}{}", block.path));
             let data = archive.store(block.data.as_deref()).map_err(|error| error.to_string())?;
-            doubts
-                .extend(block.doubts.into_iter().map(|(line, doubt)| (path.clone(), line, doubt)));
+            typos.extend(block.typos.into_iter().map(|(line, typo)| (path.clone(), line, typo)));
             let resets_acl = keeps_acls && block.acl.is_some();
             let acl = match block.acl {
                 Some(acl) if keeps_acls => metadata::for_import(&acl, data.length() == 0),
@@ -57,7 +56,7 @@ impl Import {
         if archive.entries.is_empty() {
             return Err(LineError { line: 1, reason: "the text has no znode".into() });
         }
-        Ok(Import { archive, doubts })
+        Ok(Import { archive, typos })
     }
 
     /// Finds the changes that make the tree equal to the text. With `prune`, they delete what the
@@ -79,8 +78,8 @@ impl Import {
         if let Some(path) = plan.occupied.first() {
             return Err(failure_at(archive, path, &format!("{path} exists and is ephemeral")));
         }
-        for (path, line, doubt) in &self.doubts {
-            let checked = check(&plan, path, doubt);
+        for (path, line, typo) in &self.typos {
+            let checked = check(&plan, path, typo);
             checked.map_err(|reason| Failure::failed(format!("line {line}: {reason}")))?;
         }
         Ok(plan)
@@ -88,9 +87,9 @@ impl Import {
 }
 
 /// Fails if a doubt about the znode `path` would change the tree for the worse.
-fn check(plan: &Plan<'_>, path: &str, doubt: &Doubt) -> Result<(), String> {
-    match (doubt, plan.changes.get(path)) {
-        (Doubt::Blanks(name), Some(Change::Create(_))) => {
+fn check(plan: &Plan<'_>, path: &str, typo: &SuspectedTypo) -> Result<(), String> {
+    match (typo, plan.changes.get(path)) {
+        (SuspectedTypo::Blanks(name), Some(Change::Create(_))) => {
             let meant = path::join(path::parent(path).unwrap_or("/"), name);
             match plan.changes.get(&meant) {
                 Some(Change::Delete(_)) => Err(format!(
@@ -100,12 +99,12 @@ fn check(plan: &Plan<'_>, path: &str, doubt: &Doubt) -> Result<(), String> {
                 _ => Ok(()),
             }
         }
-        (Doubt::Hash(entry), Some(Change::Create(new) | Change::Recreate(_, new)))
+        (SuspectedTypo::Hash(entry), Some(Change::Create(new) | Change::Recreate(_, new)))
             if new.acl.contains(entry) =>
         {
             entry.check_hash().map_err(|error| error.to_string())
         }
-        (Doubt::Hash(entry), Some(Change::Update { acl: Some(acl), .. }))
+        (SuspectedTypo::Hash(entry), Some(Change::Update { acl: Some(acl), .. }))
             if !acl.old.contains(entry) =>
         {
             entry.check_hash().map_err(|error| error.to_string())

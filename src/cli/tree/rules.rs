@@ -43,7 +43,7 @@ pub async fn find(client: &Client, top: &str) -> Result<(Vec<Rule>, Vec<String>)
 }
 
 /// What becomes of a subtree.
-pub enum Goal<'a> {
+pub enum RuleChange<'a> {
     Set(&'a Rule),
     /// The znodes of the rule at this path get the rule above it. Without one, they keep their hosts.
     Remove(&'a str),
@@ -85,11 +85,11 @@ pub fn demoted_groups(changes: &[AclChange]) -> Vec<Hosts> {
     writers.into_iter().flatten().filter(|hosts| matches!(hosts, Hosts::Group(_))).collect()
 }
 
-impl Goal<'_> {
+impl RuleChange<'_> {
     pub fn top(&self) -> &str {
         match self {
-            Goal::Set(rule) => &rule.top,
-            Goal::Remove(top) => top,
+            RuleChange::Set(rule) => &rule.top,
+            RuleChange::Remove(top) => top,
         }
     }
 
@@ -98,11 +98,11 @@ impl Goal<'_> {
     pub async fn changes(&self, client: &Client) -> Result<Vec<AclChange>, PathError> {
         let top = self.top();
         let ruled = match (self, path::parent(top)) {
-            (Goal::Set(rule), _) => Some(rule.acl()),
-            (Goal::Remove(_), Some(parent)) => {
+            (RuleChange::Set(rule), _) => Some(rule.acl()),
+            (RuleChange::Remove(_), Some(parent)) => {
                 Rule::of(&nearest(client, parent).await?.acl).map(|rule| rule.acl())
             }
-            (Goal::Remove(_), None) => None,
+            (RuleChange::Remove(_), None) => None,
         };
         let mut changes = Vec::new();
         let mut other_top: Option<String> = None;
@@ -120,7 +120,7 @@ impl Goal<'_> {
     }
 
     fn change(&self, old: Found, ruled: Option<&[Acl]>) -> Option<AclChange> {
-        let is_removal = matches!(self, Goal::Remove(_));
+        let is_removal = matches!(self, RuleChange::Remove(_));
         let is_done = match ruled {
             _ if is_removal => rule::top_of(&old.acl).is_none_or(|top| top != self.top()),
             Some(ruled) => rule::applied(ruled, &old.acl) == rule::applied(&old.acl, &old.acl),

@@ -32,13 +32,13 @@ pub struct Block {
     /// `None` in a text without ACLs.
     pub acl: Option<Vec<Acl>>,
     /// With the numbers of their lines.
-    pub doubts: Vec<(usize, Doubt)>,
+    pub typos: Vec<(usize, SuspectedTypo)>,
 }
 
 /// Something that an export can contain, but that is more likely a slip in editing it. Only the
 /// tree can tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum SuspectedTypo {
     /// An unquoted name begins or ends with a blank. This is the name without them.
     Blanks(String),
     /// No password matches this entry.
@@ -130,9 +130,9 @@ pub fn parse(
                 };
             }
             ("znode", _) => parse_path(rest.trim_end()).map(|path| {
-                let blanks = without_blanks(rest.trim_end(), &path).map(Doubt::Blanks);
-                let doubts = Vec::from_iter(blanks.map(|doubt| (lines.number(), doubt)));
-                let block = Block { path, data: None, acl: has_acls.then(Vec::new), doubts };
+                let blanks = without_blanks(rest.trim_end(), &path).map(SuspectedTypo::Blanks);
+                let typos = Vec::from_iter(blanks.map(|typo| (lines.number(), typo)));
+                let block = Block { path, data: None, acl: has_acls.then(Vec::new), typos };
                 current = Some((block, lines.number()));
             }),
             (_, Some((block, _))) => add_to_block(block, keyword, rest, lines.number(), length_max),
@@ -183,7 +183,7 @@ fn add_to_block(
                 return Err(format!("ACL entry '{entry}' has no password hash"));
             }
             if entry.check_hash().is_err() {
-                block.doubts.push((line, Doubt::Hash(entry.clone())));
+                block.typos.push((line, SuspectedTypo::Hash(entry.clone())));
             }
             block.acl.as_mut().ok_or("ACL in a text whose first line excludes them")?.push(entry);
             return Ok(());

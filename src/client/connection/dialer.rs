@@ -26,7 +26,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// With fewer addresses, one share of a round is too long for a lock holder to wait.
 const MANY_ADDRESSES: usize = 3;
 /// With few addresses, the time after which a silent one is tried again.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 // The "reasons" of attempts that have neither failed nor succeeded.
 const RESOLVING: &str = "still resolving host name";
@@ -146,7 +146,7 @@ impl Dialer {
     /// at first, and doubles with each request that is not answered, since servers may be slow.
     pub(crate) fn resume_timeout(&self) -> Duration {
         match self.has_few_addresses() {
-            true => self.timeout().min(REPEAT_INTERVAL * (1 << self.unanswered.min(16))),
+            true => self.timeout().min(REDIAL_INTERVAL * (1 << self.unanswered.min(16))),
             false => self.timeout(),
         }
     }
@@ -186,7 +186,7 @@ impl Dialer {
                 }
             }
             let silent = self.connecting.first().filter(|_| self.has_few_addresses());
-            let repeat_at = silent.map(|(_, since)| *since + REPEAT_INTERVAL);
+            let redial_at = silent.map(|(_, since)| *since + REDIAL_INTERVAL);
             tokio::select! {
                 biased;
                 Some(Ok((candidate, result))) = self.connects.join_next() => {
@@ -212,7 +212,7 @@ impl Dialer {
                     }
                 },
                 () = tokio::time::sleep_until(self.start_at), if !is_due => {}
-                () = tokio::time::sleep_until(repeat_at.unwrap_or(self.start_at)), if repeat_at.is_some() => {
+                () = tokio::time::sleep_until(redial_at.unwrap_or(self.start_at)), if redial_at.is_some() => {
                     let (candidate, _) = self.connecting.remove(0);
                     self.connect(candidate);
                 }

@@ -12,17 +12,17 @@ use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
 /// The number of certificates that [`parse`] remembers.
-const REMEMBERED_MAX: usize = 16;
+const CACHED_MAX: usize = 16;
 
 /// The certificates that were used last, with their encodings; the most recent first.
-static REMEMBERED: Mutex<VecDeque<(Vec<u8>, X509)>> = Mutex::new(VecDeque::new());
+static CACHE: Mutex<VecDeque<(Vec<u8>, X509)>> = Mutex::new(VecDeque::new());
 
 /// Decodes a certificate. That takes OpenSSL longer than to verify a signature, a handshake needs
 /// the peer's certificate twice, and many peers send the same authority. So recent results are
 /// remembered. They contain no verdict: each handshake makes all checks.
 pub(super) fn parse(certificate: &CertificateDer<'_>) -> Result<X509, CertificateError> {
-    let remembered = || REMEMBERED.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut recent = remembered();
+    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut recent = cache();
     let place = recent.iter().position(|(encoded, _)| encoded[..] == certificate[..]);
     if let Some((encoded, parsed)) = place.and_then(|place| recent.remove(place)) {
         recent.push_front((encoded, parsed.clone()));
@@ -30,8 +30,8 @@ pub(super) fn parse(certificate: &CertificateDer<'_>) -> Result<X509, Certificat
     }
     drop(recent);
     let parsed = X509::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let mut recent = remembered();
-    recent.truncate(REMEMBERED_MAX - 1);
+    let mut recent = cache();
+    recent.truncate(CACHED_MAX - 1);
     recent.push_front((certificate.to_vec(), parsed.clone()));
     Ok(parsed)
 }
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn remembered_certificates_are_limited_and_found_by_their_whole_encoding() {
         let key = KeyPair::generate().unwrap();
-        for number in 0..2 * REMEMBERED_MAX {
+        for number in 0..2 * CACHED_MAX {
             let params = CertificateParams::new([format!("zoo{number}")]).unwrap();
             let mut encoded = params.self_signed(&key).unwrap().der().to_vec();
             for flipped in [0, 0, 1] {
@@ -166,7 +166,7 @@ mod tests {
                 assert_eq!(parse(&encoded[..].into()).unwrap().to_der().unwrap(), encoded);
             }
         }
-        assert_eq!(REMEMBERED.lock().unwrap().len(), REMEMBERED_MAX);
+        assert_eq!(CACHE.lock().unwrap().len(), CACHED_MAX);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use rustls::{
 };
 
 use super::certificate::parse;
-use super::ordinary;
+use super::fast_path;
 use super::store::Credentials;
 
 const RSA_BITS_MIN: u32 = 2048;
@@ -129,7 +129,7 @@ pub(super) fn verify(
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
-    if ordinary::has_signed(certificate, message, signed) {
+    if fast_path::has_signed(certificate, message, signed) {
         return Ok(HandshakeSignatureValid::assertion());
     }
     let key = parse(certificate)?.public_key().map_err(|_| CertificateError::BadEncoding)?;

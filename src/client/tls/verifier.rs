@@ -1,6 +1,6 @@
 //! Verifies the certificates of servers, clients and replicas against a trust store. OpenSSL
 //! validates the chains, because rustls rejects many that Java accepts: version 1, a trusted
-//! certificate that is itself presented, and several algorithms. [Ordinary](super::ordinary) ones
+//! certificate that is itself presented, and several algorithms. [Ordinary](super::fast_path) ones
 //! take a shorter way.
 
 use std::ffi::c_int;
@@ -23,7 +23,7 @@ use rustls::{
 
 use super::certificate::{check_host, check_parsed_dates, parse};
 use super::errors::rejection;
-use super::ordinary::{self, Authority};
+use super::fast_path::{self, Authority};
 use super::store::{self, StoreFile, TlsError};
 use super::{errors, holder, restrictions, signature};
 
@@ -49,7 +49,7 @@ pub trait Revocations: std::fmt::Debug + Send + Sync {
 #[derive(Debug)]
 struct Trusted {
     encoded: CertificateDer<'static>,
-    ordinary: Option<Authority>,
+    fast_path: Option<Authority>,
     /// A program whose peers are ordinary never starts OpenSSL.
     parsed: OnceLock<Option<X509>>,
 }
@@ -57,8 +57,8 @@ struct Trusted {
 impl Trusted {
     fn of(encoded: CertificateDer<'static>) -> Option<Trusted> {
         let trusted =
-            Trusted { ordinary: Authority::of(&encoded), encoded, parsed: OnceLock::new() };
-        (trusted.ordinary.is_some() || trusted.parsed().is_some()).then_some(trusted)
+            Trusted { fast_path: Authority::of(&encoded), encoded, parsed: OnceLock::new() };
+        (trusted.fast_path.is_some() || trusted.parsed().is_some()).then_some(trusted)
     }
 
     fn parsed(&self) -> Option<&X509> {
@@ -67,7 +67,7 @@ impl Trusted {
 
     /// Returns its encoded issuer and subject.
     fn names(&self) -> Vec<Vec<u8>> {
-        if self.ordinary.is_some() {
+        if self.fast_path.is_some() {
             return holder::names(&self.encoded);
         }
         let names = self.parsed().into_iter().flat_map(|it| [it.issuer_name(), it.subject_name()]);
@@ -119,7 +119,7 @@ impl Verifier {
         side: Side,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
-        let mut authorities = self.trusted.iter().filter_map(|one| one.ordinary.as_ref());
+        let mut authorities = self.trusted.iter().filter_map(|one| one.fast_path.as_ref());
         if intermediates.is_empty() && authorities.any(|it| it.accepts(certificate, side, now)) {
             return Ok(());
         }
@@ -252,7 +252,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.check(certificate, intermediates, Side::Server, now)?;
-        if self.checks_host && !ordinary::names(certificate, host) {
+        if self.checks_host && !fast_path::names(certificate, host) {
             check_host(certificate, host)?;
         }
         Ok(ServerCertVerified::assertion())

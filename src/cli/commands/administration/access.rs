@@ -17,7 +17,7 @@ use crate::cli::output::{print_line, print_table};
 use crate::cli::setup::directory::roster_beside;
 use crate::cli::tree::acl::PathError;
 use crate::cli::tree::ancestry;
-use crate::cli::tree::rules::{self, AclChange, Goal};
+use crate::cli::tree::rules::{self, AclChange, RuleChange};
 
 /// Passes over a subtree in which other clients keep creating znodes.
 const PASSES_MAX: usize = 20;
@@ -95,11 +95,11 @@ impl AccessCommand {
         let rule = Rule::new(&top, self.read.clone(), self.write.clone());
         let work = async |client: &Client| match (&self.path, self.remove) {
             (None, _) => list(connector, client, &top).await,
-            (_, true) => self.change(connector, client, Goal::Remove(&top)).await,
+            (_, true) => self.change(connector, client, RuleChange::Remove(&top)).await,
             _ if self.read.is_empty() && self.write.is_empty() => {
                 show(connector, client, &top).await
             }
-            _ => self.change(connector, client, Goal::Set(&rule)).await,
+            _ => self.change(connector, client, RuleChange::Set(&rule)).await,
         };
         connector.with_root_session(work).await
     }
@@ -108,13 +108,13 @@ impl AccessCommand {
         &self,
         connector: &Connector<'_>,
         client: &Client,
-        goal: Goal<'_>,
+        goal: RuleChange<'_>,
     ) -> Result<(), Failure> {
         let top = goal.top();
         let shown = connector.path_in_chroot(top);
         check_administrator(client).await?;
         let exists = check_place(client, top).await?;
-        if let Goal::Set(rule) = goal {
+        if let RuleChange::Set(rule) = goal {
             check_members(connector).await?;
             warn_of_closed_ancestors(client, rule).await;
             warn_of_empty_groups(connector, rule);
@@ -128,18 +128,20 @@ impl AccessCommand {
         self.check_force(connector, &changes, "nothing was changed")?;
         announce(&changes);
         let count = match goal {
-            Goal::Remove(_) if changes.is_empty() => return say(format!("{shown} has no rule")),
-            Goal::Set(rule) if !exists => {
+            RuleChange::Remove(_) if changes.is_empty() => {
+                return say(format!("{shown} has no rule"));
+            }
+            RuleChange::Set(rule) if !exists => {
                 rules::create(client, rule).await.map_err(failure)?;
                 1 + self.finish(connector, client, &goal, changes).await?
             }
             _ => self.finish(connector, client, &goal, changes).await?,
         };
         let outcome = match goal {
-            Goal::Set(rule) => {
+            RuleChange::Set(rule) => {
                 format!("read {}, write {}", names(&rule.readers), names(&rule.writers))
             }
-            Goal::Remove(_) => "removed the rule".into(),
+            RuleChange::Remove(_) => "removed the rule".into(),
         };
         say(format!("{shown}: {outcome}; znodes changed: {count}"))
     }
@@ -149,7 +151,7 @@ impl AccessCommand {
         &self,
         connector: &Connector<'_>,
         client: &Client,
-        goal: &Goal<'_>,
+        goal: &RuleChange<'_>,
         mut changes: Vec<AclChange>,
     ) -> Result<usize, Failure> {
         const INCOMPLETE: &str = "the change is incomplete: repeat the command";

@@ -12,7 +12,7 @@ import { searchPage, treePage } from "./tree.js";
 /** The pause between two refreshes, in milliseconds. */
 const INTERVAL = 400;
 /** After this many milliseconds without an answer the page warns, and after the second it asks again. */
-const PATIENCE = 4000, TIMEOUT = 30_000;
+const WARNING_TIMEOUT = 4000, TIMEOUT = 30_000;
 
 /** @param {string} selector */
 const part = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
@@ -80,7 +80,7 @@ async function route() {
     isDue = false;
     const overdue = setTimeout(() => {
       if (!signal.aborted) showOutage("znode web does not answer. What you see may be outdated.");
-    }, PATIENCE);
+    }, WARNING_TIMEOUT);
     try {
       const status = await call("status", {}, { token, signal: AbortSignal.timeout(TIMEOUT) });
       if (token) {

@@ -35,7 +35,7 @@ fn compare(authority: &[u8], holder: &[u8], side: Side) -> [bool; 2] {
     let Some(trusted) = Trusted::of(authority.to_vec().into()) else { return [false; 2] };
     let holder = holder.into();
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
-    let short = trusted.ordinary.as_ref().is_some_and(|it| it.accepts(&holder, side, now));
+    let fast = trusted.fast_path.as_ref().is_some_and(|it| it.accepts(&holder, side, now));
     let verifier = Verifier {
         trusted: vec![trusted],
         issuers: Vec::new(),
@@ -43,7 +43,7 @@ fn compare(authority: &[u8], holder: &[u8], side: Side) -> [bool; 2] {
         requires_certificate: true,
         revoked: None,
     };
-    [short, parse(&holder).and_then(|it| verifier.check_parsed(&it, &[], side, now)).is_ok()]
+    [fast, parse(&holder).and_then(|it| verifier.check_parsed(&it, &[], side, now)).is_ok()]
 }
 
 fn with_extension(params: &mut CertificateParams, kind: &[u64], value: &[u8], is_critical: bool) {
@@ -53,7 +53,7 @@ fn with_extension(params: &mut CertificateParams, kind: &[u64], value: &[u8], is
 }
 
 #[test]
-fn the_short_way_accepts_nothing_that_openssl_rejects() {
+fn the_fast_path_accepts_nothing_that_openssl_rejects() {
     let same: Change = |_| {};
     assert_eq!(verdicts(same, same, false), [true, true]);
     assert_eq!(verdicts(same, same, true), [false, false]);

@@ -121,7 +121,7 @@ fn originals(key: &KeyPair) -> [Value; 2] {
 }
 
 #[test]
-fn the_short_way_accepts_no_altered_certificate_that_openssl_rejects() {
+fn the_fast_path_accepts_no_altered_certificate_that_openssl_rejects() {
     let seed = std::env::var("ZNODEFS_SEED").map_or(0, |seed| seed.parse().unwrap());
     let random = &mut Rng::with_seed(seed);
     let key = KeyPair::generate().unwrap();

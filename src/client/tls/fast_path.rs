@@ -2,10 +2,10 @@
 //! of a handshake. No I/O.
 //!
 //! Ordinary are those that `znode ensemble` makes: P-256, signed directly by a trusted authority,
-//! and with nothing but the fields and extensions that [`form`] knows. Nothing is rejected
+//! and with nothing but the fields and extensions that [`profile`] knows. Nothing is rejected
 //! here. What is not accepted goes to OpenSSL, which decides and gives the reason.
 
-mod form;
+mod profile;
 
 use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
@@ -13,7 +13,7 @@ use webpki::EndEntityCert;
 use webpki::ring::ECDSA_P256_SHA256;
 
 use super::verifier::Side;
-use form::Form;
+use profile::Profile;
 
 /// A trusted certificate that signs ordinary ones.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ pub(super) struct Authority {
 
 impl Authority {
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Authority> {
-        let form = Form::of(certificate).filter(Form::is_authority)?;
+        let profile = Profile::of(certificate).filter(Profile::is_authority)?;
         let anchor = webpki::anchor_from_trusted_cert(certificate).ok()?.to_owned();
-        Some(Authority { anchor, key_id: form.key_id.map(Vec::from) })
+        Some(Authority { anchor, key_id: profile.key_id.map(Vec::from) })
     }
 
     /// Returns whether a certificate is ordinary, signed by this authority, and valid for a side.
@@ -46,7 +46,8 @@ impl Authority {
                 .verify_for_usage(&[ECDSA_P256_SHA256], anchors, &[], now, usage, None, None)
                 .is_ok()
         };
-        Form::of(certificate).is_some_and(|form| form.is_holder_below(self.key_id.as_deref()))
+        Profile::of(certificate)
+            .is_some_and(|profile| profile.is_holder_below(self.key_id.as_deref()))
             && EndEntityCert::try_from(certificate).is_ok_and(is_signed)
     }
 }

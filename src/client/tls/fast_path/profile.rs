@@ -41,7 +41,7 @@ const ADDRESS: u32 = 7;
 
 /// What a well-formed certificate says, beyond what webpki checks.
 #[derive(Default)]
-pub(super) struct Form<'a> {
+pub(super) struct Profile<'a> {
     pub key_id: Option<&'a [u8]>,
     issuer_key_id: Option<&'a [u8]>,
     usage: Option<u8>,
@@ -52,9 +52,9 @@ pub(super) struct Form<'a> {
     is_self_issued: bool,
 }
 
-impl<'a> Form<'a> {
+impl<'a> Profile<'a> {
     /// Returns `None` if any part is unusual.
-    pub(super) fn of(certificate: &'a [u8]) -> Option<Form<'a>> {
+    pub(super) fn of(certificate: &'a [u8]) -> Option<Profile<'a>> {
         let [signed, outer_algorithm, signature] = sequence(certificate).ok()?[..] else {
             return None;
         };
@@ -71,13 +71,13 @@ impl<'a> Form<'a> {
             && contents(signature, Tag::BitString)?.starts_with(&[0])
             && matches!(parts(dates, Tag::Sequence)?[..], [from, to] if is_time(from) && is_time(to))
             && contents(key, Tag::Sequence)?.strip_prefix(P256)?.len() == COORDINATES_LENGTH;
-        let mut form =
-            Form { is_self_issued: letters(issuer)? == letters(subject)?, ..Form::default() };
+        let mut profile =
+            Profile { is_self_issued: letters(issuer)? == letters(subject)?, ..Profile::default() };
         let mut kinds = Vec::new();
         for extension in sequence(contents(extensions, numbered(3, true))?).ok()? {
-            kinds.push(form.add(extension).filter(|kind| !kinds.contains(kind))?);
+            kinds.push(profile.add(extension).filter(|kind| !kinds.contains(kind))?);
         }
-        is_usual.then_some(form)
+        is_usual.then_some(profile)
     }
 
     /// Reads an extension, and returns its kind.

@@ -13,7 +13,7 @@ use crate::{Acl, ErrorCode, metadata, path};
 
 /// What directories hand down after the plan, by their paths without a chroot. Parents must come
 /// before their children.
-pub(super) struct Privacy {
+pub(super) struct AclInheritance {
     chroot: Option<String>,
     /// The existing ones that are private.
     closed: HashSet<String>,
@@ -23,14 +23,14 @@ pub(super) struct Privacy {
     is_superuser: bool,
 }
 
-impl Privacy {
+impl AclInheritance {
     /// Begins with the ancestors of `top`.
     pub(super) async fn above(
         client: &Client,
         top: &str,
         is_superuser: bool,
-    ) -> Result<Privacy, Error> {
-        let mut privacy = Privacy {
+    ) -> Result<AclInheritance, Error> {
+        let mut inheritance = AclInheritance {
             chroot: client.chroot().map(String::from),
             closed: HashSet::new(),
             ruled: HashMap::new(),
@@ -47,13 +47,13 @@ impl Privacy {
                 Err(error) if error.code() == Some(ErrorCode::NoNode) => None,
                 Err(error) => return Err(error),
             };
-            privacy.closed.extend(acl.as_deref().is_none_or(is_private).then(|| path.into()));
+            inheritance.closed.extend(acl.as_deref().is_none_or(is_private).then(|| path.into()));
             if let Some(acl) = acl {
-                privacy.hand_down(path.into(), &acl);
+                inheritance.hand_down(path.into(), &acl);
                 break;
             }
         }
-        Ok(privacy)
+        Ok(inheritance)
     }
 
     /// Returns the ACL that a znode has after the plan, if that has a rule.
