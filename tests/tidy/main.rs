@@ -233,7 +233,7 @@ fn has_test(text: &str, test: &str) -> bool {
 #[test]
 fn every_known_failure_has_its_tests() {
     let (mut findings, mut listed) = (Vec::new(), 0);
-    for row in read("tests/KNOWN_FAILURES.md").lines() {
+    for row in read("tests/REGRESSIONS.md").lines() {
         let Some(number) = row.split('|').nth(1).and_then(|cell| cell.trim().parse::<usize>().ok())
         else {
             continue;

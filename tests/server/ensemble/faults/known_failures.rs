@@ -1,5 +1,5 @@
 //! Failures of similar systems that need real processes to reproduce. Tests are named after the
-//! ticket and its number in `tests/KNOWN_FAILURES.md`.
+//! ticket and its number in `tests/REGRESSIONS.md`.
 
 use std::io::Write;
 use std::net::TcpStream;

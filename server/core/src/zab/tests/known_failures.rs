@@ -1,5 +1,5 @@
 //! Reproductions of known bugs of ZooKeeper, named after their ticket and item in
-//! `tests/KNOWN_FAILURES.md`.
+//! `tests/REGRESSIONS.md`.
 
 use super::synchronization::{follower, leader_with_window, sync_with};
 use super::*;
