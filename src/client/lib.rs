@@ -2,12 +2,17 @@
 //! watches to another server when the connection is lost, and can pass everything that servers send
 //! to a [`Sink`] in order.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), znodefs_client::Error> {
+//! In the examples, `servers` is a connect string such as `"zk1:2181,zk2:2181/app"`.
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
 //! use znodefs_client::{Acl, Client, ClientOptions, CreateMode, Operations};
 //!
-//! let servers = "127.0.0.1:2181/app".parse()?;
-//! let client = Client::connect(&servers, ClientOptions::default()).await?;
+//! let client = Client::connect(&servers.parse()?, ClientOptions::default()).await?;
 //! client.create("/greeting", Some("hello".into()), Acl::open(), CreateMode::Persistent).await?;
 //! // Both requests are sent before the first reply arrives.
 //! let set = client.set_data("/greeting", Some("hi".into()), None);
@@ -16,13 +21,104 @@
 //! let (data, stat) = get.await?;
 //! assert_eq!((data.as_deref(), stat.version), (Some(&b"hi"[..]), 1));
 //! client.close().await?;
-//! # Ok(())
-//! # }
+//! # server.stop().await; Ok(()) }
 //! ```
 //!
 //! [`Operations`] has the requests, [`recipe`] locks and elections, and [`tls`] the certificates.
 //! This crate and [`wire`] are the supported API of znodefs. Items that are hidden from this
 //! documentation exist only for its own programs.
+//!
+//! # Watch a znode
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
+//! use znodefs_client::recipe::EventHub;
+//! use znodefs_client::{Acl, Client, ClientOptions, CreateMode, Operations};
+//!
+//! let events = EventHub::new();
+//! let options = ClientOptions::default();
+//! let client = Client::connect_with_sink(&servers.parse()?, options, events.clone()).await?;
+//! client.create("/color", Some("red".into()), Acl::open(), CreateMode::Persistent).await?;
+//!
+//! // Subscribe before the read that sets the watch, or the event can be missed.
+//! let changed = events.next_event("/color");
+//! client.get_data("/color", true).await?;
+//! client.set_data("/color", Some("green".into()), None).await?;
+//! # let limit = std::time::Duration::from_secs(60);
+//! # let changed = async { tokio::time::timeout(limit, changed).await.expect("an event") };
+//! changed.await?;
+//!
+//! // A watch fires once and carries no data: read again, which sets the next one.
+//! let (data, _) = client.get_data("/color", true).await?;
+//! assert_eq!(data, Some("green".into()));
+//! # server.stop().await; Ok(()) }
+//! ```
+//!
+//! # Change znodes in one transaction
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
+//! use znodefs_client::wire::Request;
+//! use znodefs_client::{Acl, Client, ClientOptions, CreateMode, Error, ErrorCode, Operations};
+//!
+//! let client = Client::connect(&servers.parse()?, ClientOptions::default()).await?;
+//! for path in ["/host", "/port"] {
+//!     client.create(path, None, Acl::open(), CreateMode::Persistent).await?;
+//! }
+//! let set = |path, text: &'static str, version| {
+//!     Request::SetData { path, data: Some(text.into()), version }
+//! };
+//! client.multi(vec![set("/host", "db1", 0), set("/port", "5432", 0)]).await?;
+//!
+//! // Both znodes have version 1. The second operation fails, so neither takes effect.
+//! let stale = client.multi(vec![set("/host", "db2", 1), set("/port", "6432", 0)]).await;
+//! assert!(matches!(stale, Err(Error::MultiFailed { index: 1, code: ErrorCode::BadVersion, .. })));
+//! assert_eq!(client.get_data("/host", false).await?.0, Some("db1".into()));
+//! # server.stop().await; Ok(()) }
+//! ```
+//!
+//! # Hold a lock
+//!
+//! ```
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data = tempfile::tempdir()?;
+//! # let config = znodefs_server::ServerConfig::standalone(data.path(), "127.0.0.1:0".parse()?);
+//! # let server = znodefs_server::Server::start(config).await?;
+//! # let servers = server.address().to_string();
+//! use std::future::{pending, ready};
+//! use znodefs_client::recipe::{EventHub, LockError, LockMode, LockQueue, lock};
+//! use znodefs_client::{Client, ClientOptions};
+//!
+//! let events = EventHub::new();
+//! let options = ClientOptions::default();
+//! let client = Client::connect_with_sink(&servers.parse()?, options, events.clone()).await?;
+//! let [backup, cleanup] = ["backup", "cleanup"]
+//!     .map(|name| LockQueue::new(client.clone(), events.clone(), "/lock".into(), name.into()));
+//!
+//! // The second argument cancels the wait: `pending()` never does, and `ready(())` at once.
+//! let ticket = backup.acquire(LockMode::Exclusive, pending()).await?;
+//! let refused = cleanup.acquire(LockMode::Exclusive, ready(())).await;
+//! assert!(matches!(refused, Err(LockError::Held { holder, .. }) if holder == "backup"));
+//!
+//! // Dropping the ticket would not release the lock.
+//! lock::leave(&client, ticket).await;
+//! let ticket = cleanup.acquire(LockMode::Exclusive, ready(())).await?;
+//! lock::leave(&client, ticket).await;
+//! # server.stop().await; Ok(()) }
+//! ```
+//!
+//! A holder loses the lock when its session expires. To fence a write, put it into a transaction
+//! with a [`Request::Check`] of [`recipe::LockTicket::contender`].
+//!
+//! # Internals
 //!
 //! Callers encode requests into the `request_queue`. The `connection` task sends them and drives
 //! `session`, a state machine without I/O; in tests, `OfflineConnection` replaces the task. The
@@ -54,6 +150,10 @@ mod ticket;
 
 #[cfg(test)]
 mod tests;
+
+// Each example above runs against an in-process replica.
+#[cfg(doctest)]
+use znodefs_server as _;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
