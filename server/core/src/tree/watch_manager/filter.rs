@@ -19,7 +19,7 @@ use crate::tree::{DataTree, NodeRef};
 pub(super) const EVERYTHING: &str = "";
 
 /// The number of directories that all connections may follow, which need about 60 bytes each.
-const FOLLOWED_TOTAL_MAX: usize = 1 << 22;
+const SUBSCRIPTIONS_MAX: usize = 1 << 22;
 
 /// The filtered watch of a connection.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Filter {
     pub watcher: WatcherId,
     /// The watched znode, which is always followed.
     pub root: Box<str>,
-    followed: usize,
+    subscriptions: usize,
     /// Whether the client has asked for changes of ACLs and of hidden children.
     pub reports_attributes: bool,
 }
@@ -106,7 +106,8 @@ impl WatchManager {
         }
         // Lists and counters show the watch, and no change has to visit it.
         self.add(&request_path(root), watcher, WatchKind::PersistentRecursive);
-        let filter = Filter { watcher, root: root.into(), followed: 0, reports_attributes: false };
+        let filter =
+            Filter { watcher, root: root.into(), subscriptions: 0, reports_attributes: false };
         let filter = self.filters.all.insert(filter);
         self.filters.by_connection.insert(watcher.connection, filter);
         self.add_interest(filter, self.filters.interests.key(root));
@@ -174,7 +175,7 @@ impl WatchManager {
     pub(super) fn add_interest(&mut self, number: u32, key: Key) {
         if self.filters.interests.insert(number, key) {
             let filter = &mut self.filters.all[number];
-            filter.followed += 1;
+            filter.subscriptions += 1;
             self.by_address[filter.watcher.address as usize] += 1;
         }
     }
@@ -182,7 +183,7 @@ impl WatchManager {
     pub(super) fn remove_interest(&mut self, number: u32, key: Key) {
         if self.filters.interests.remove(number, key) {
             let filter = &mut self.filters.all[number];
-            filter.followed -= 1;
+            filter.subscriptions -= 1;
             self.by_address[filter.watcher.address as usize] -= 1;
         }
     }
@@ -196,10 +197,10 @@ impl WatchManager {
     /// Replaces a filter that has grown too much by the standard watch. Filters leave half of an
     /// address's limit to other watches, whose requests would fail.
     pub(super) fn check_limits(&mut self, number: u32) -> Result<(), Unfiltered> {
-        let Filter { watcher, followed, .. } = self.filters.all[number];
-        if followed <= FOLLOWED_MAX
+        let Filter { watcher, subscriptions, .. } = self.filters.all[number];
+        if subscriptions <= FOLLOWED_MAX
             && self.by_address[watcher.address as usize] <= self.per_address_max / 2
-            && self.filters.interests.len() <= FOLLOWED_TOTAL_MAX
+            && self.filters.interests.len() <= SUBSCRIPTIONS_MAX
         {
             return Ok(());
         }

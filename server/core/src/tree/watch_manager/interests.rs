@@ -41,7 +41,7 @@ impl Interests {
     }
 
     /// Returns the filters that follow a directory, in ascending order.
-    pub(super) fn followers(&self, key: Key) -> impl Iterator<Item = u32> + '_ {
+    pub(super) fn subscribers(&self, key: Key) -> impl Iterator<Item = u32> + '_ {
         self.by_directory.range((key, 0)..=(key, u32::MAX)).map(|(_, filter)| *filter)
     }
 

@@ -261,8 +261,8 @@ impl WatchManager {
         send: &mut impl FnMut(WatcherId, Notices<'_>),
     ) -> Vec<u32> {
         let directories = self.concerned_directories(tree, events).into_iter();
-        let followers = directories.flat_map(|key| self.filters.interests.followers(key));
-        let mut audience: Vec<u32> = followers.chain(writer).collect();
+        let subscribers = directories.flat_map(|key| self.filters.interests.subscribers(key));
+        let mut audience: Vec<u32> = subscribers.chain(writer).collect();
         // The followers of each directory are sorted, which this algorithm uses.
         audience.sort();
         audience.dedup();
@@ -327,7 +327,7 @@ impl WatchManager {
                     self.filters.interests.key(&format!("{}{below}", to.path))
                 },
             );
-            for filter in self.filters.interests.followers(key).collect::<Vec<_>>() {
+            for filter in self.filters.interests.subscribers(key).collect::<Vec<_>>() {
                 if self.filters.all[filter].root != event.path && !unaware.contains(&filter) {
                     self.remove_interest(filter, key);
                     moved.extend(new_key.map(|new_key| (filter, new_key)));
