@@ -54,7 +54,8 @@ struct Cli {
     /// The arguments that name znodes.
     #[arg(skip)]
     znodes: Vec<String>,
-    /// Whether the command goes on if they do not exist, so that no failure shows a wrong path.
+    /// Whether the command accepts znodes that do not exist, so that a mistaken path causes no
+    /// error.
     #[arg(skip)]
     accepts_missing: bool,
 }

@@ -14,16 +14,17 @@ const SCHEME: &str = "digest";
 const PREFIX: &str = "znodefs;";
 const SUFFIX: &str = ":x";
 
-/// The inode number of a renamed file, which no copy of it may have.
+/// The metadata field with the inode number of a renamed file. Copies must not inherit it.
 const INODE: &str = "inode";
 
 /// The fields of the times, with the versions for which they hold.
 const TIMES: [&str; 4] = ["mtime", "atime", "version", "cversion"];
 const CREATED: &str = "created";
-/// The marks of a new file, of a lock and of a file that is still open.
+/// The metadata fields that mark a new file, a lock, and a file that is still open.
 const MARKS: [&str; 4] = [CREATED, "lock", "holder", "interim"];
 
-/// The field of a lock area. It is an extended attribute, which older mounts keep in a `chmod`.
+/// The metadata field that marks a lock area. It is an extended attribute, so older mounts preserve
+/// it in a `chmod`.
 const LOCK_AREA: &str = "xattr.user.znode.locks=1";
 
 /// The field of a znode that a mount has created exclusively with a time to live, as in
@@ -70,7 +71,8 @@ pub fn holder(acl: &[Acl]) -> Option<String> {
     Some(percent_encoding::percent_decode_str(encoded).decode_utf8_lossy().into_owned())
 }
 
-/// The [`holder`] of a lock on Apache ZooKeeper, whose real one is the data of [`holder_path`].
+/// The placeholder that [`holder`] returns on Apache ZooKeeper. The real holder is then in the data
+/// of the znode at [`holder_path`].
 pub const HOLDER_ELSEWHERE: &str = "-";
 
 /// Returns the znode that names the holder of the lock with this czxid.
@@ -132,8 +134,9 @@ pub fn keeping(permissions: &[Acl], old: &[Acl], stat: &Stat) -> Vec<Acl> {
     }
 }
 
-/// Returns the metadata of `acl` with the rule of `ruled`. Mounts show an ACL that not everyone may
-/// read as a mode without access for other users, so that mode is stored.
+/// Combines the access rule of `ruled` with the metadata entries of `acl`. If `acl` was private and
+/// stored no mode, mounts showed 0600 or 0700. That mode is then stored, so that it does not
+/// change.
 pub fn with_rule(ruled: &[Acl], acl: &[Acl], is_directory: bool) -> Vec<Acl> {
     let mut fields = Fields::of(acl);
     let is_public = rule::covers(acl, &Acl::open(), Permissions::READ);

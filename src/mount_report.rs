@@ -1,14 +1,16 @@
-//! What a mount tells the fleet about itself, as JSON in [its znode](crate::wire::report). No I/O.
+//! The status that a mount publishes for `znode ensemble mounts`, as JSON in [its
+//! znode](crate::wire::report). No I/O.
 
 use serde::{Deserialize, Serialize};
 
 use crate::wire::report::LENGTH_MAX;
 
-/// All texts are the host's own claims. Later releases may add members.
+/// The status of a mount. Its host supplies all fields, and nothing verifies them. Later releases
+/// may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MountReport {
-    /// The name that the kernel has for its machine.
+    /// The hostname of the mount's machine.
     pub machine: String,
     pub mountpoint: String,
     pub version: String,
@@ -32,7 +34,7 @@ impl MountReport {
         }
     }
 
-    /// An invalid report is itself a problem.
+    /// Decodes a report. Invalid data yields one whose only problem is "invalid report".
     pub fn decode(data: &[u8]) -> MountReport {
         let decoded = serde_json::from_slice(data).ok().filter(|_| data.len() <= LENGTH_MAX);
         decoded.unwrap_or_else(|| MountReport {

@@ -1,6 +1,6 @@
-//! Durable state: the transaction log, snapshots, epochs and the replica's identity, on a disk
-//! behind a trait. Treats transactions and snapshot blocks as bytes, and knows neither tree nor
-//! sessions nor network.
+//! Durable state: the write-ahead log, fuzzy snapshots, epochs and the replica's identity, on a
+//! disk behind a trait. Treats transactions and snapshot blocks as bytes, and knows neither tree
+//! nor sessions nor network.
 //!
 //! Start with [`Storage`], which opens and checks everything at startup, and [`LogThread`], which
 //! makes transactions durable afterwards.

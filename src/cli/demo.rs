@@ -106,7 +106,8 @@ impl Demo {
         Ok(())
     }
 
-    /// An earlier demo may have left something else under that name, which then stays.
+    /// Creates the demo's lock area. If an earlier demo has left something else at that path,
+    /// prints a message and continues.
     async fn create_lock_area(&self) -> Result<(), Failure> {
         let servers = self.servers().parse().map_err(Failure::connecting)?;
         let connected = Client::connect(&servers, ClientOptions::default());

@@ -12,7 +12,7 @@ use znodefs::tls::ClientTls;
 
 use super::output::{printable, shell_word};
 
-/// The certificate with which this process connects. It decides what helps against a refusal.
+/// The TLS identity of this process. It selects the hint in the message for a denied request.
 pub static IDENTITY: OnceLock<ClientTls> = OnceLock::new();
 
 #[derive(Debug)]

@@ -28,7 +28,7 @@ pub(super) struct RequestBatch<T> {
 }
 
 impl<T> ClientRequest<T> {
-    /// Returns whether the request can be repeated safely, even in another session.
+    /// Returns whether the request can be retried safely, even in another session.
     pub(super) fn is_retryable(&self) -> bool {
         use OpCode::*;
         matches!(

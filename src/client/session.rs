@@ -640,7 +640,8 @@ impl<T> ClientSession<T> {
         [deadline, unsent_deadline, self.closing_deadline].into_iter().flatten().min()
     }
 
-    /// A client that keeps sending also pings while it hears nothing: its requests may wait for a disk.
+    /// Returns when the next ping is due. A client that keeps sending requests also pings if it
+    /// receives nothing, since the replies may wait for a slow disk.
     fn ping_at(&self) -> Duration {
         self.last_sent.min(self.last_received.max(self.last_ping)) + self.timeout / 3
     }

@@ -1,4 +1,4 @@
-//! The words of proc_pid_mountinfo(5), which `procfs_core` leaves escaped.
+//! Unescapes the fields of proc_pid_mountinfo(5), which `procfs_core` leaves escaped.
 
 /// The kernel escapes spaces, tabs, newlines and backslashes as three octal digits.
 pub fn unescape(word: &str) -> String {

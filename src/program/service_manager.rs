@@ -13,7 +13,7 @@ use nix::sys::signal::{SigHandler, Signal, signal};
 
 use crate::escape;
 
-/// Returns whether this process belongs to a service.
+/// Returns whether systemd expects notifications from this process (`NOTIFY_SOCKET`).
 pub fn is_present() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
@@ -58,7 +58,7 @@ pub fn alive() {
     notify("WATCHDOG=1\n");
 }
 
-/// Makes systemd act as if that timer had run out, also in a unit without one.
+/// Makes systemd act as if `WatchdogSec=` had expired, even in a unit without that setting.
 pub fn hung() {
     notify("WATCHDOG=trigger\n");
 }

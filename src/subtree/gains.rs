@@ -10,10 +10,12 @@ use crate::{Acl, Permissions};
 /// The permissions that count as access.
 pub const READ_AND_WRITE: Permissions = Permissions(Permissions::READ.0 | Permissions::WRITE.0);
 
-/// Reads as a list, such as "all may read /app/key and 2 more, deploy may write /app".
+/// The access that hosts would gain. It is displayed like "all may read /app/key and 2 more, deploy
+/// may write /app".
 #[derive(Default)]
 pub struct Gains {
-    /// By hosts and verb, the first znode and the number of the others.
+    /// For each set of hosts and kind of access: the first affected znode, and the number of
+    /// further ones.
     found: BTreeMap<(String, &'static str), (String, usize)>,
 }
 

@@ -1,5 +1,6 @@
-//! With roles, the servers close the root, hand rules down, and make a znode private that is created
-//! with the default ACL in a private directory. An archive changes none of that.
+//! Predicts the ACLs that znodes inherit during an import or restore. With `ssl.roles`, the servers
+//! restrict the root, copy access rules to new children, and make a znode private that is created
+//! with the default ACL in a private directory. An archive overrides none of that.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,20 +12,20 @@ use crate::wire::role::{is_default, is_private, rule, with_permissions_of};
 use crate::wire::{Request, Response};
 use crate::{Acl, ErrorCode, metadata, path};
 
-/// What directories hand down after the plan, by their paths without a chroot. Parents must come
-/// before their children.
+/// What children inherit from each directory once the plan is applied, by paths from the real root.
+/// Parents must be added before their children.
 pub(super) struct AclInheritance {
     chroot: Option<String>,
-    /// The existing ones that are private.
+    /// The existing directories that are private.
     closed: HashSet<String>,
-    /// The ACLs of those with a rule.
+    /// The ACLs of the znodes that an access rule covers.
     ruled: HashMap<String, Vec<Acl>>,
-    /// Whether the client can bring a rule back where there is none.
+    /// Whether the client is the superuser, who alone can restore a saved access rule.
     is_superuser: bool,
 }
 
 impl AclInheritance {
-    /// Begins with the ancestors of `top`.
+    /// Reads what `top` inherits from its nearest existing ancestor.
     pub(super) async fn above(
         client: &Client,
         top: &str,
@@ -67,8 +68,9 @@ impl AclInheritance {
         }
     }
 
-    /// Returns the ACL that an existing znode gets in place of `wanted`, and has after the plan if
-    /// it `is_reset`.
+    /// Adjusts the archive's ACL `wanted` for an existing znode, so that the znode keeps its access
+    /// rule or stays private. `is_reset` says whether the plan will write the result, which
+    /// children then inherit.
     pub(super) fn protect(&mut self, znode: &Znode, wanted: &[Acl], is_reset: bool) -> Vec<Acl> {
         let path = absolute(self.chroot.as_deref(), &znode.path);
         let stays_closed = path::parent(&path)
@@ -94,7 +96,7 @@ impl AclInheritance {
         acl
     }
 
-    /// Returns the ACL with which to create a znode, if it is not that of its entry.
+    /// Returns the ACL with which to create a znode, if it differs from the one in the archive.
     pub(super) fn of_new(&mut self, path: &str, entry: &Entry<'_>) -> Option<Vec<Acl>> {
         let path = absolute(self.chroot.as_deref(), path);
         let acl = match path::parent(&path).and_then(|parent| self.ruled.get(parent)) {

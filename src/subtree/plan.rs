@@ -100,7 +100,8 @@ pub struct Plan<'a> {
     pub ephemerals: usize,
     /// The number of ACLs that are equal except for password hashes, which the servers hide.
     pub masked: usize,
-    /// The tops of rules that the archive lacks. They stay, with their ancestors.
+    /// The existing znodes that carry an access rule and are not in the archive. They and their
+    /// ancestors are not deleted.
     pub rules: Vec<String>,
     /// The number of differences that [`Existing::Keep`] leaves.
     pub left: usize,
@@ -114,7 +115,7 @@ pub struct Plan<'a> {
     review: AccessReview,
     /// Whether the user accepts the [objection](Plan::objection).
     pub is_forced: bool,
-    /// The ACLs of new znodes that differ from those of their entries.
+    /// The ACLs of new znodes, where they differ from those in the archive.
     new_acls: HashMap<String, Vec<Acl>>,
     existing: Existing,
     /// The tops of the subtrees that stay as they are.
@@ -255,7 +256,8 @@ impl<'a> Plan<'a> {
         self.review = review;
     }
 
-    /// A rule that returns to an existing directory holds only if the plan reaches all its znodes.
+    /// Records a saved access rule as lost if it is restored onto an existing directory with
+    /// descendants that the plan does not visit. These would keep their old ACLs.
     async fn review_returning_rules(&mut self, client: &Client) -> Result<(), WriteError> {
         for (top, change) in &self.changes {
             let Change::Update { acl: Some(acl), .. } = change else { continue };

@@ -1,14 +1,14 @@
 //! Compares the access that an archive has saved with the rules that its znodes get. No I/O.
 //!
-//! | the saved ACL has | the znode gets | a refusal for |
+//! | the saved ACL has | the znode gets | `--force` is needed for |
 //! |---|---|---|
 //! | a rule | the rule of the same path, as it is today | nothing: an administrator has changed it |
-//! | no rule | the rule of one of the archive's directories | nothing: one has set it for this data |
-//! | another rule | the same | new readers |
+//! | no rule | the rule of one of the archive's directories | nothing: an administrator has set it for this data |
+//! | another rule | the rule of one of the archive's directories | new readers |
 //! | no rule | a rule from above the archive | new readers |
-//! | another rule | the same | new readers or writers |
+//! | another rule | a rule from above the archive | new readers or writers |
 //!
-//! A saved rule that would not return is a reason to refuse too.
+//! A saved rule that would not be restored needs `--force` too.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(super) struct AccessReview {
     refused: Gains,
     /// All new readers.
     readers: Gains,
-    /// The saved rules that would be missing, by the paths at which they belong.
+    /// The saved access rules that would not be restored, by the paths at which they belong.
     lost: BTreeMap<String, Rule>,
 }
 
@@ -81,13 +81,14 @@ impl AccessReview {
 }
 
 impl Placement<'_> {
-    /// Returns the path at which the saved rule should begin, if none would.
+    /// Returns the path at which this entry's saved access rule belongs, if the plan would not
+    /// restore it.
     fn lost_rule(&self) -> Option<String> {
         let old_top = rule::top_of(self.saved)?;
         let new_top = self.ruled.and_then(rule::top_of);
         let begins_here = match self.saved_parent {
             Some(parent) => rule::top_of(parent).is_none_or(|above| above != old_top),
-            // A text does not say whether its first znode was the top of its rule.
+            // An export does not say whether its first znode was the top of its rule.
             None => self.has_children && new_top.is_none(),
         };
         let wanted = match path::is_within(self.path, &old_top) {

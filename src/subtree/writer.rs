@@ -124,8 +124,9 @@ impl<'c> Writer<'c> {
         }
     }
 
-    /// Returns the first of these that the quotas admit: one transaction, deletions last, and
-    /// deletions first. Changes of ACLs precede and follow each.
+    /// Orders the writes in the first way that stays within the quotas: all in one transaction,
+    /// deletions last, or deletions first. In each, ACLs are narrowed before and widened
+    /// afterwards.
     fn order(
         &self,
         writes: &Writes<'_>,

@@ -57,14 +57,17 @@ pub(super) enum Kind<'a> {
     RaiseCounter(i32),
 }
 
-/// The operations of a plan: changes of ACLs, deletions, the others, and ACLs that open znodes.
+/// The operations of a plan, in order: ACL changes, deletions, other writes, and ACL changes that
+/// widen access.
 pub(super) struct Writes<'a> {
     pub all: Vec<Write<'a>>,
     /// Where the deletions are, children first, with the creations that replace a znode.
     pub deletions: Range<usize>,
-    /// Where the ACLs begin that admit new readers, children first.
+    /// The index in `all` of the first ACL change that admits new readers. These are ordered
+    /// children first.
     pub openings: usize,
-    /// Those ACLs with the versions that they replace, until they are added.
+    /// The ACLs that admit new readers, with the expected ACL versions, until they are appended to
+    /// `all`.
     opened: BTreeMap<&'a str, (Cow<'a, [Acl]>, i32)>,
     /// The final ACLs of the znodes that get an entry for this client.
     pub final_acls: BTreeMap<String, Vec<Acl>>,
@@ -293,7 +296,7 @@ fn batches(
     batches
 }
 
-/// READ on all ancestors lets a repetition find what is left to do.
+/// READ on all ancestors lets a retry find what is left to do.
 fn needed_permissions<'a>(plan: &'a Plan<'a>, client: &Client) -> HashMap<&'a str, Permissions> {
     let mut needs = HashMap::<&str, Permissions>::new();
     let mut need = |znode: Option<&'a str>, mut needed: Permissions| {

@@ -5,7 +5,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::jute::{Decoder, Encode, WireError, put_boolean, put_buffer};
 use crate::zxid::{SessionId, Zxid};
 
-/// Stands in place of the password, and has its length.
+/// The password in a connect response that tells the client that it has seen another ensemble's
+/// tree.
 const UNRELATED_TREE: &[u8; 16] = b"znodefs-new-tree";
 
 /// The length of a session password in bytes.

@@ -39,7 +39,7 @@ pub const PATH: &str = "/zookeeper/znodefs-filter";
 /// The path of the request for the events that ZooKeeper lacks.
 pub const ATTRIBUTES_PATH: &str = "/zookeeper/znodefs-filter-attributes";
 
-/// The path of the request that ends a renewal.
+/// The path of the `checkWatches` request that ends the renewal of a filter; see [`renewal_path`].
 pub const RENEWED_PATH: &str = "/zookeeper/znodefs-filter-renewed";
 
 /// The number of directories that one connection may follow.
@@ -163,8 +163,8 @@ pub struct EventDetail {
     pub is_last: bool,
     /// The znode after the whole transaction.
     pub znode: Description,
-    /// Whether the transaction moves values from the znodes that it deletes to those that it creates
-    /// or sets. Only the last event tells, and no replica of version 0.3.
+    /// Whether the transaction is a rename: it moves data from the znodes that it deletes to those
+    /// that it creates or sets. `None` in all but its last event, and from replicas of version 0.3.
     pub is_rename: Option<bool>,
 }
 

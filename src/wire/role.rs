@@ -9,8 +9,8 @@ use crate::{Acl, Permissions};
 /// The ACL scheme whose IDs are the names of roles.
 pub const SCHEME: &str = "role";
 
-/// The first znode of a tree that has begun with roles. A client that has seen only earlier
-/// transactions knows another tree.
+/// The znode that the first transaction of a new tree creates with `ssl.roles`. A client whose last
+/// zxid is below its czxid has seen another ensemble's tree.
 pub const ORIGIN_PATH: &str = "/zookeeper/origin";
 
 /// The znode whose children are [revocations](revocation).

@@ -95,11 +95,14 @@ mutations! {
     ResumeWithoutConfirmation,
     /// A replica keeps a connection whose session has moved.
     KeepMovedSessions,
-    /// A replica keeps its clients although a leader in between may not have logged moves.
+    /// A replica keeps its connections across an epoch whose leader may not have logged session
+    /// moves.
     KeepClientsWithoutLoggedMoves,
-    /// A replica keeps its clients although a snapshot has hidden their events and replies.
+    /// A replica keeps its connections after it has caught up from a snapshot, which skips their
+    /// events and replies.
     KeepClientsAfterSnapshot,
-    /// Clients wait as if the replica had had a quorum until the election began.
+    /// The deadline of clients that wait for a leader counts from the start of the election, not
+    /// from the last contact with a quorum.
     PatienceFromElection,
     /// Sessions whose clients are gone are not closed.
     ExpiredSessionsStay,

@@ -39,7 +39,8 @@ impl LastHeard {
 enum Source {
     /// The tree, which has only the timeout with which the session began.
     Tree,
-    /// A learner, whose connection the client may have given up.
+    /// A learner's report of activity, which may be about a connection that the client has
+    /// abandoned.
     Report,
     /// Its current connection.
     Connection,
@@ -118,8 +119,8 @@ impl SessionTracker {
         }
     }
 
-    /// Like [`touch`](Self::touch), and takes the timeout of a connection that an earlier leader has
-    /// attached. Of several such connections, the one with the longest timeout counts.
+    /// Like [`touch`](Self::touch), and adopts the timeout that a learner reports, if the client
+    /// has not reconnected under this leader. If reports differ, the longest timeout wins.
     pub fn touch_with_timeout(&mut self, session_id: SessionId, timeout_ms: u64, now_ms: u64) {
         match self.sessions.get(&session_id).map(|it| (it.source, it.timeout_ms)) {
             Some((Source::Tree, _)) => {}

@@ -1,4 +1,5 @@
-//! The Zab protocol, with which replicas agree on the order of transactions.
+//! Zab, the consensus protocol (atomic broadcast) with which replicas agree on the order of
+//! transactions.
 //!
 //! [`Zab`] is a state machine that turns events into effects. It has no access to sockets, files,
 //! clocks or global randomness: the driver (or the simulator) executes the effects and reports the

@@ -42,7 +42,7 @@ use waiting::WaitingReport;
 /// Time limit for handing over the leadership at shutdown.
 const HANDOVER_TIMEOUT_MS: u64 = 1_000;
 
-/// The syncs that a member needs to join a new leader.
+/// The number of disk syncs that a member needs to join a new leader.
 const ELECTION_SYNCS: u64 = 2;
 
 /// The number of clients to which a turn sends itself if no requests are outstanding. Otherwise the

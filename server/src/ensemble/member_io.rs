@@ -25,7 +25,7 @@ use crate::replica::snapshot_task::SnapshotTask;
 use crate::shared::SharedState;
 use crate::shared::core_event::{CoreEvent, Lookup, MemberEvent};
 
-/// The time between two looks at a log that lags behind the tree.
+/// How often a finished snapshot checks whether the log has caught up with it.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The addresses `HOST:PORT` of the other members.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-/// The number of pauses that are remembered. Each late timer is one.
+/// The number of process pauses that are remembered. Each timer that fires late counts as one.
 const PAUSES_MAX: usize = 64;
 
 /// Converts between the monotonic clock and the protocol's, in milliseconds.
@@ -16,7 +16,8 @@ pub(super) struct RunningTime {
     /// The monotonic time of the last turn.
     last_turn_ms: u64,
     paused_ms: u64,
-    /// For the last pauses, the protocol's time in the turn after each, and `paused_ms` before it.
+    /// The recent process pauses, newest first: Zab's time right after each, and `paused_ms` before
+    /// it.
     pauses: VecDeque<(u64, u64)>,
 }
 
@@ -48,8 +49,9 @@ impl RunningTime {
         (pause_ms > self.turn_interval_ms).then_some(pause_ms)
     }
 
-    /// Returns the monotonic time of a message that was received at the protocol's time `at_ms`.
-    /// One that was received right after a pause may have waited since before it.
+    /// Converts a message's time of receipt from Zab's clock, which skips process pauses, to
+    /// monotonic time. A message read right after a pause is dated before it, since it may have
+    /// waited in the socket.
     pub(super) fn arrival_ms(&self, at_ms: u64) -> u64 {
         let since = self.pauses.iter().take_while(|(resumed_ms, _)| at_ms <= *resumed_ms);
         at_ms + since.last().map_or(self.paused_ms, |(_, paused_ms)| *paused_ms)

@@ -36,7 +36,7 @@ pub(crate) struct StorageBackend {
     snapshots: SnapshotFiles,
     reader: LogReader,
     epochs: Arc<Mutex<EpochFiles>>,
-    /// A copy, since `epochs` is locked during their syncs.
+    /// A copy of the ID in `epochs`, whose lock is held while the epoch files are synced.
     ensemble_id: EnsembleId,
     stopping: Arc<AtomicBool>,
     snapshot: Option<std::thread::JoinHandle<()>>,
@@ -81,7 +81,8 @@ pub trait Workers: Send + Sync {
     fn start_snapshot(&self, task: SnapshotTask)
     -> io::Result<Option<std::thread::JoinHandle<()>>>;
 
-    /// Starts to save a file for which no write waits; returns its thread, if any.
+    /// Runs `save`, which writes a file that no client request waits for. Returns the thread if it
+    /// runs in the background.
     fn start_saving(
         &self,
         save: Box<dyn FnOnce() + Send>,

@@ -30,7 +30,7 @@ use crate::security::tls::{QuorumTls, verify};
 
 /// Time limit for a connection and its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for a TCP connection. The kernel repeats the request less and less often, so a new
+/// Time limit for a TCP connection. The kernel retransmits the SYN less and less often, so a new
 /// attempt notices earlier that the network is back.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of handshakes in progress; another one replaces the oldest.

@@ -11,7 +11,7 @@ use crate::shared::status::ReplicaRole;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports the line whenever it has changed.
+/// Sends the status line to systemd whenever it changes.
 pub(crate) async fn keep_current(shared: &SharedState) -> Infallible {
     if !service_manager::is_present() {
         return std::future::pending().await;

@@ -101,10 +101,11 @@ pub struct ClientConnection {
     batch: VecDeque<(RequestHeader, Bytes)>,
     /// The monotonic time in milliseconds at which they arrived.
     received_us: u64,
-    /// The monotonic time in milliseconds from which pings overtake the pending requests. They
-    /// overtake the move of a session at once.
+    /// The monotonic time in milliseconds from which pings are answered ahead of pending requests.
+    /// While only a session move is pending, they are answered at once.
     overdue_at_ms: u64,
-    /// The monotonic time in milliseconds of the last reply that has overtaken, or of the start.
+    /// The monotonic time in milliseconds of the last out-of-order ping reply, or else of the
+    /// connection's start.
     kept_alive_at_ms: u64,
     /// The monotonic time in milliseconds until which the next request is delayed, because it is a
     /// superuser login after failed ones.
@@ -406,7 +407,7 @@ impl ClientConnection {
         }
     }
 
-    /// Lets a read wait whose reply needs `bytes`.
+    /// Defers a read until `bytes` of buffer memory are available for its reply.
     fn postpone(&mut self, request: RawRequest, bytes: usize, outbox: &mut Outbox) {
         if is_long_listing(&request, bytes) {
             outbox.push_pending(UnansweredRequest::Local { request, reply_length: bytes });

@@ -32,7 +32,7 @@ const READ_LENGTH_MAX: usize = 128 << 10;
 /// How long a connection that is being closed waits until the client has received its last data.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// The part of that time for which a replica that shuts down keeps running.
+/// How long a replica that shuts down waits for a client to close its end of the connection.
 const LINGER_AT_STOP: Duration = Duration::from_millis(50);
 /// The period in which a client must read some of its data, or its connection is closed.
 const READ_PERIOD: Duration = Duration::from_secs(10);
@@ -218,7 +218,8 @@ impl ConnectionTask {
         Ok(())
     }
 
-    /// Like [`wait`](Self::wait), for a client that is held or has too many pending requests.
+    /// Like [`wait`](Self::wait), for a client that waits for a leader or has too many pending
+    /// requests.
     async fn wait_without_reading(&mut self) -> Result<(), CloseReason> {
         let connection = &self.client.connection;
         if !connection.outbox().is_held() {

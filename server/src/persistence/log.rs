@@ -1,5 +1,6 @@
-//! The transaction log: appends batches, makes them durable, starts new segments and truncates.
-//! Only `thread` owns it; others read through a [`LogReader`].
+//! The write-ahead log of transactions: appends batches, makes each durable with one sync (group
+//! commit), starts new segments and truncates. Only `thread` owns it; others read through a
+//! [`LogReader`].
 //!
 //! After a failed write or sync the log never retries, since the effect is unknown: it rejects
 //! further writes and the process has to exit. A full disk is the exception, because it is detected
@@ -78,8 +79,8 @@ pub struct TxnLog {
     pending_first: Option<Zxid>,
     /// The last transaction, durable or pending.
     last: Zxid,
-    /// Whether segments end only at [`BACKLOG_SEGMENT_FACTOR`] times their length. A new one costs two syncs,
-    /// which a disk with a backlog cannot spare.
+    /// Whether a segment may grow to [`BACKLOG_SEGMENT_FACTOR`] times its usual length. Starting a
+    /// new one costs two syncs, which a disk with a backlog cannot spare.
     is_stretched: bool,
     poisoned: Option<String>,
 }

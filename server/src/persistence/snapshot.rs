@@ -1,6 +1,6 @@
-//! Reads and writes snapshot files, `snapshot.<zxid in hexadecimal>`. A snapshot is written under a
-//! temporary name and renamed when durable. `znodefs_core::tree` defines the contents of the
-//! blocks, and `files` manages the set of a replica's snapshots.
+//! Reads and writes the files of fuzzy snapshots, `snapshot.<zxid in hexadecimal>`. A snapshot is
+//! written under a temporary name and renamed when durable. `znodefs_core::tree` defines the
+//! contents of the blocks, and `files` manages the set of a replica's snapshots.
 //!
 //! The header (`file_header`) has the zxid of the last transaction that is completely contained;
 //! flag 1 marks an installed snapshot, see

@@ -1,10 +1,11 @@
-//! Keeps the clients of a replica while it has no leader (`quorum.holdClients`).
+//! Keeps client connections open while the replica has no leader (`quorum.holdClients`).
 //!
-//! A held connection takes no requests and sends nothing. Its replies and events collect in its
-//! outbox while the replica catches up, and are lost if it is closed. When the replica serves again,
-//! it renews the held sessions and waits for a `sync`. By then it has applied every transaction that
-//! it had asked for, and every [move](super::sessions::moves) or end of these sessions, which closes
-//! their connections. The remaining writes never became transactions, and are sent again.
+//! Such a *held* connection reads no requests and sends nothing. Its replies and events collect in
+//! its outbox while the replica catches up, and are lost if it is closed. When the replica serves
+//! again, it renews the held sessions and waits for a `sync`. By then it has applied every
+//! forwarded write that will ever commit. It has also applied every [move](super::sessions::moves)
+//! or end of these sessions, which closes their connections. The writes that are still pending were
+//! lost with the old leader, and are retried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(super) struct HeldClients {
     clients: BTreeMap<ConnectionId, HeldClient>,
     /// The earliest of their deadlines.
     due_ms: Option<u64>,
-    /// The token of the `sync` that releases them.
+    /// The token of the `sync` with the new leader after which these connections are served again.
     pub confirmation: Option<u64>,
 }
 
@@ -43,10 +44,12 @@ impl HeldClients {
     }
 }
 
-/// Returns until when a client may wait, so that it has time to reach another replica.
+/// Returns when to disconnect a client that waits for a leader, so that it can reach another
+/// replica before its session expires.
 ///
-/// The others may have gone on since `last_contact_ms`. An idle client had then been silent for up
-/// to a third of its timeout, and this replica takes the second third.
+/// A quorum may have continued without this replica since `last_contact_ms`. An idle client had
+/// then used up to a third of its session timeout. The wait takes the second third, and leaves the
+/// last for reconnecting.
 fn hold_deadline_ms(timeout_ms: u64, last_contact_ms: u64, last_heard_ms: u64) -> u64 {
     (last_contact_ms + timeout_ms / 3).min(last_heard_ms + timeout_ms * 2 / 3)
 }
@@ -99,7 +102,8 @@ impl Replica {
         effects.zab.push(zab::Event::Sync { token });
     }
 
-    /// Serves the held clients again, after their confirmation.
+    /// Resumes the connections that were kept open during an election, once the `sync` with the new
+    /// leader has completed.
     pub(super) fn release_held_clients(&mut self, effects: &mut Effects) {
         self.disconnect_overdue_clients();
         self.end_revoked_sessions(effects);
@@ -118,11 +122,12 @@ impl Replica {
         info!(clients, resent, "kept the connections of clients");
     }
 
-    /// Returns whether the client of a held connection still expects its replies there. No move
-    /// shows that it has continued in another session, as it must after a local one.
+    /// Returns whether the client of a held connection still expects its replies there. This checks
+    /// the socket too: a client that has left a local session opens a new one, so the log shows no
+    /// session move.
     fn still_waits(&self, connection: &Connection) -> bool {
         let outbox = connection.outbox();
-        // Without its move, the previous connection of the session may continue too.
+        // If the move was lost, the session's previous connection may be resumed too.
         let has_lost_move = self.role_state.submitted.is_moving(connection.id);
         outbox.is_held() && !outbox.is_abandoned() && !has_lost_move
     }

@@ -290,7 +290,8 @@ pub(crate) fn answer(
     Ok(())
 }
 
-/// Lets the connection's filtered watch follow the directories of a read, if the client asks for it.
+/// Lets the connection's filtered watch subscribe to the directories of a read, if the client asks
+/// for it.
 pub(crate) fn follow(
     tree: &DataTree,
     watches: &mut WatchManager,

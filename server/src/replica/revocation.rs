@@ -1,4 +1,4 @@
-//! Follows the list of revoked keys in the tree (`ssl.roles`), and ends the sessions of such keys.
+//! Tracks the list of revoked keys in the tree (`ssl.roles`), and ends the sessions of such keys.
 //! Closes the connections whose certificates expire.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Revocation {
     pub keys: HashMap<SessionId, Revocable>,
     /// Whether `keys` may contain a revoked one.
     is_due: bool,
-    /// No certificate of a connection expires before the end of this second since 1970.
+    /// A lower bound for the expiry of all connections' certificates, in seconds since 1970.
     next_expiry: i64,
 }
 
@@ -39,8 +39,8 @@ impl Replica {
         self.revocation.keys.insert(session_id, key);
     }
 
-    /// Leaves their sessions open: a client with a renewed certificate connects again, and keeps
-    /// its locks.
+    /// Closes the connections whose certificates have expired. Their sessions stay open, so a
+    /// client with a renewed certificate reconnects and keeps its locks.
     fn close_expired_connections(&mut self) {
         let now = self.now.wall_ms / 1000;
         let Revocation { keys, next_expiry, .. } = &mut self.revocation;

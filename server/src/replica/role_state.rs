@@ -61,9 +61,11 @@ pub(super) struct RoleState {
     pub role: ServingRole,
     /// Whether sessions [move by transactions](super::sessions::moves) under this leader.
     pub logs_moves: bool,
-    /// When the moves to these connections are late, in ascending order.
+    /// For each reconnecting client, when its connect reply stops waiting for the session move to
+    /// commit; in ascending order.
     pub moves_due: VecDeque<(u64, ConnectionId)>,
-    /// Leader: the questions of learners about sessions, until these moves are applied.
+    /// Leader: learners' REVALIDATE requests, each to be answered once the session move with this
+    /// zxid is applied.
     revalidations: VecDeque<(Zxid, Revalidation)>,
     pub submitted: SubmittedRequests,
     /// Leader: the identities of clients connected to learners.
@@ -156,7 +158,8 @@ impl Replica {
         self.next_container_check_ms = now_ms + interval_ms;
     }
 
-    /// Sets whether the leader logs the moves of sessions, until the service ends.
+    /// Sets whether the current leader logs a transaction when a session moves to another
+    /// connection.
     pub(crate) fn set_logs_moves(&mut self, logs_moves: bool) {
         self.role_state.logs_moves = logs_moves;
     }
@@ -182,7 +185,8 @@ impl Replica {
         self.leave_role(effects);
     }
 
-    /// Forgets the leader, and all clients but the held ones.
+    /// Drops the state that depends on the leader, and all connections except those that wait for
+    /// the next one.
     pub(super) fn leave_role(&mut self, effects: &mut Effects) {
         let is_kept = |connection| self.held.contains(connection);
         let role_state = &mut self.role_state;

@@ -109,8 +109,9 @@ impl Replica {
         seen <= self.last_applied() || (!self.is_read_only() && seen <= Zxid::new(self.epoch, 0))
     }
 
-    /// Returns whether a client has seen a transaction from before this tree began, so that it would
-    /// take all its files for deleted. Epochs follow the clock, also those of a new ensemble.
+    /// Returns whether a client's last zxid predates the creation of this tree. The client then
+    /// comes from a lost ensemble, and would take all its files for deleted. The zxids are
+    /// comparable because epochs are derived from the clock.
     fn is_of_other_tree(&self, seen: Zxid) -> bool {
         if seen <= Zxid::ZERO || !self.config.authentication.has_roles() {
             return false;

@@ -1,5 +1,6 @@
-//! Writes a snapshot while the replica continues to serve clients. The tree is locked only to copy
-//! one small block at a time. Production runs the task on a thread, and the simulator step by step.
+//! Writes a fuzzy snapshot while the replica continues to serve clients. The tree is locked only to
+//! copy one small block at a time. Production runs the task on a thread, and the simulator step by
+//! step.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -19,7 +19,7 @@ use crate::shared::core_event::WriteRequest;
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
     pub connection: Arc<Connection>,
-    /// Complete, since the next leader may need it.
+    /// The whole request, since it may have to be retried with the next leader.
     pub request: WriteRequest,
 }
 
@@ -46,23 +46,24 @@ pub(super) struct Move {
     pub stage: MoveStage,
 }
 
-/// What waits for the transaction of a move.
+/// What a reconnecting client has to wait for until its session move is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveStage {
     /// The reply to the connect request.
     Unanswered,
     /// All requests but pings.
     Gated,
-    /// Only writes, which follow it in the log.
+    /// Only writes, which are logged after the move.
     Open,
 }
 
 /// The purpose of a `sync`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SyncFor {
-    /// The request of this connection.
+    /// The client of this connection has sent a `sync` request.
     Request(ConnectionId),
-    /// The reply to the connect request of this connection, before its move is applied.
+    /// Confirms the session of this connection, so that its connect request can be answered before
+    /// the session move commits.
     Move(ConnectionId),
 }
 
@@ -315,8 +316,8 @@ impl SubmittedRequests {
         self.queues.remove(&connection).map_or(0, |queue| queue.requests())
     }
 
-    /// Forgets what the leader knew, and removes the connections that are not kept. Returns the
-    /// number of their pending requests.
+    /// Resets the state that depends on the lost leader, and removes the connections that are not
+    /// kept. Returns the number of requests dropped with them.
     pub(crate) fn leave_leader(&mut self, is_kept: impl Fn(ConnectionId) -> bool) -> usize {
         self.syncs.clear();
         let removed = self.queues.extract_if(|connection, _| !is_kept(*connection));
@@ -337,9 +338,9 @@ impl SubmittedRequests {
         })
     }
 
-    /// Continues a connection after a `sync` of this replica, which also completes the connection's
-    /// own. Returns the writes that still have no transaction, and takes the requests that were
-    /// never sent.
+    /// Resumes a connection's queue after this replica's `sync` with a new leader, which also
+    /// completes a pending `sync` of the client. Returns the writes to retry, and takes the
+    /// requests that were never sent.
     pub(crate) fn continue_after_sync(
         &mut self,
         connection: ConnectionId,

@@ -13,7 +13,8 @@ use znodefs::wire::role::revocation::{Revocable, Revoked, issuer_in};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RevokedKeys {
     all: watch::Sender<Revoked>,
-    /// The lines of the dataDir's file, which a new or restored tree may lack.
+    /// The contents of the file `revoked` in the dataDir. A new or restored tree may lack these
+    /// revocations.
     of_file: Arc<str>,
 }
 

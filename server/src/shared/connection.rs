@@ -161,7 +161,8 @@ pub struct Outbox {
     pub stats: ConnectionStats,
     /// Sent packets that are not included in the replica's counters yet.
     uncounted: SentPackets,
-    /// While the connection is held, the length of the output from before, which may still be sent.
+    /// While the connection waits for a leader: the bytes at the start of the buffer that were
+    /// queued earlier, and may still be sent.
     held_after: Option<usize>,
     /// Whether the connection ends once its pending requests are answered.
     is_finishing: bool,

@@ -1,8 +1,8 @@
-//! The last deletions that a client of an ensemble with roles has heard of. No I/O.
+//! The recent deletions that a client was notified of, with `ssl.roles`. No I/O.
 //!
-//! `install` deletes a file, creates it privately and opens it at the end. A client that sets its
-//! watch again in between would get `NoAuth` and no watch. For this client the znode stays missing
-//! instead, and `NodeCreated` follows when it may read it.
+//! install(1) deletes a file, recreates it with mode 0600, and makes it readable at the end. A
+//! client that sets its watch again in between would get `NoAuth` and no watch. It gets `NoNode`
+//! instead, and `NodeCreated` once it may read the znode.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -26,8 +26,8 @@ impl Deletions {
         self.0.push_back(hash(path));
     }
 
-    /// Turns the refusal of a watch on a deleted znode's successor into `NoNode`. Only until a
-    /// watch is set: a client that asks again learns the truth.
+    /// Turns `NoAuth` into `NoNode` if a client tries to watch a znode that it saw deleted, and
+    /// that was recreated unreadable. Once a watch is set, further requests get `NoAuth`.
     pub(crate) fn hide_recreated<'r>(
         &mut self,
         request: &Request<'r>,

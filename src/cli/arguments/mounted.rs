@@ -7,7 +7,8 @@ use procfs_core::process::MountInfo;
 use znodefs::path;
 use znodefs::program::mount_table::unescape;
 
-/// Returns a message for each of the paths that lies on a mount, and is another znode there.
+/// Returns a "did you mean" message for each path that lies below a mountpoint and differs from the
+/// path of its znode.
 pub fn hints(paths: &[String]) -> Vec<String> {
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);

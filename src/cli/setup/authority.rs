@@ -34,8 +34,9 @@ pub fn validity(now: i64, lifetime: Duration) -> Range<i64> {
     now - BACKDATING..now.saturating_add_unsigned(lifetime.as_secs())
 }
 
-/// Returns the generation with which the hosts of a new authority begin. The revocations of 0.4 name
-/// no authority, but their generations are times in milliseconds: none in a backup bars these hosts.
+/// Returns the certificate generation of a new CA's first hosts: the next second, in milliseconds.
+/// Revocations written by 0.4 name no issuer, but their generations are earlier times, so none in a
+/// restored backup matches these hosts.
 pub fn first_generation(now: i64) -> u64 {
     now.unsigned_abs().saturating_add(1).saturating_mul(1000)
 }
@@ -118,7 +119,7 @@ pub struct Claims<'a> {
     pub name: &'a HostName,
     pub role: Role,
     pub groups: &'a [Group],
-    /// Only a replica gets them.
+    /// Further names for `subjectAltName`. They are used only for a replica.
     pub aliases: &'a [HostName],
     pub generation: u64,
 }
@@ -171,8 +172,9 @@ impl Authority {
         self.certify(&PKey::private_key_from_pem(old.pem.as_bytes())?, old.claims(), validity)
     }
 
-    /// Returns the certificate with which the mounts of a superuser are writers. It is for the same
-    /// key, so that a revocation covers it, and is useless without that key's file.
+    /// Issues a certificate with the role writer for the mounts on a replica or an administrator's
+    /// host, which must not act as the superuser. It certifies the host's own key, so one
+    /// revocation covers both. The result contains no private key.
     pub fn for_mounts(&self, host: &Identity) -> Result<Identity, Failure> {
         let key = PKey::private_key_from_pem(host.pem.as_bytes())?;
         let claims = Claims { role: Role::Writer, ..host.claims() };

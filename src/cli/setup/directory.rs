@@ -110,13 +110,13 @@ impl Directory {
     }
 }
 
-/// Returns the roster, if a file lies in an administrator's directory.
+/// Returns the host list of `znode ensemble init`, if it is in the same directory as `file`.
 pub fn roster_beside(file: &Path) -> Option<Roster> {
     Roster::parse(&fs::read_to_string(file.with_file_name(ROSTER_FILE)).ok()?).ok()
 }
 
-/// Returns the readers and writers that are not revoked, if a certificate is that of an
-/// administrator's directory.
+/// Returns the unrevoked readers and writers from the host list in the same directory as
+/// `certificate`; none if there is no list.
 pub fn clients_beside(certificate: Option<&Path>) -> Vec<String> {
     let hosts = certificate.and_then(roster_beside).into_iter().flat_map(|roster| roster.hosts);
     let clients = hosts.filter(|it| it.revoked_at.is_none() && !it.identity.role.is_superuser());

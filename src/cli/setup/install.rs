@@ -18,7 +18,7 @@ use crate::cli::output::shell_word;
 
 const FOREIGN: &str = "belongs to another ensemble";
 
-/// Returns the refusal of a bundle from before a change of the members.
+/// Returns the error for a bundle whose list of replicas is older than this host's.
 pub fn old_members(etc: &Path) -> Failure {
     Failure::failed(format!(
         "cannot join: the bundle has an older list of replicas than this host (use the newest \
@@ -28,7 +28,8 @@ pub fn old_members(etc: &Path) -> Failure {
     ))
 }
 
-/// A mount cannot return by a take-over, since it has seen transactions that its ensemble lacks.
+/// Returns the instructions for rejoining the real ensemble after a recovery drill. Mounts must be
+/// stopped, not taken over, since they have seen transactions that this ensemble lacks.
 fn way_back(etc: &Path) -> String {
     let etc = shell_word(&etc.to_string_lossy());
     format!(
@@ -87,7 +88,8 @@ pub struct Installation<'a> {
 }
 
 impl Installation<'_> {
-    /// Checks the files below `root`, and changes none. A key that `is_revoked` gives way to any other.
+    /// Checks that the bundle may replace the files below `root`, and changes none. If the
+    /// installed key `is_revoked`, any other key may replace it.
     pub fn check<'a>(
         bundle: &'a Bundle,
         root: &Path,
@@ -198,7 +200,8 @@ impl Installation<'_> {
     }
 
     /// Writes the files. `owner` gets the key and the data. Returns whether running mounts must be
-    /// reloaded: they follow a renewed certificate, but not other servers, roles or groups.
+    /// reloaded: they pick up a renewed certificate by themselves, but not other servers, roles or
+    /// groups.
     pub fn write(&self, owner: Option<&User>) -> Result<bool, Failure> {
         let Bundle { identity, members, client_port, server_id, .. } = self.bundle;
         let old = self.installed.identity.as_ref();
@@ -239,7 +242,8 @@ impl Installation<'_> {
         files::write(&self.replica_file(), &new, PUBLIC, None)
     }
 
-    /// Keeps the entries of earlier bundles: this one may come from an older directory.
+    /// Merges the bundle's revocations into the dataDir's file. Existing entries stay, since the
+    /// bundle may come from an outdated copy of the administrator's directory.
     fn add_revocations(&self, owner: Option<&User>) -> Result<(), Failure> {
         let path = self.data.join(revocation::FILE_NAME);
         let old = files::read(&path)?.unwrap_or_default();

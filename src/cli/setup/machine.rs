@@ -45,7 +45,8 @@ pub fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
     Err(Failure::failed(format!("'systemctl {}' failed: {reason}", arguments.join(" "))))
 }
 
-/// Lets `znode-mount` parse mount options, if it is installed. It then stops at the empty mountpoint.
+/// Validates mount options by running `znode-mount`, if it is installed. The mountpoint is an empty
+/// string, so nothing is mounted.
 pub fn check_mount_options(options: &str) -> Result<(), Failure> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("znode-mount"));
     let program = beside.ok().filter(|path| path.exists()).unwrap_or("znode-mount".into());

@@ -48,7 +48,7 @@ pub struct Roster {
     pub members: Members,
     /// Oldest first. Of those with one name, all but the last are revoked.
     pub hosts: Vec<Host>,
-    /// Grows with each change of `members`. It is at least the time of that, in seconds since 1970.
+    /// Increases with each change of `members`, to at least the current time in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     members_version: Option<i64>,
     /// By subject, the generation below which certificates are revoked.
@@ -105,7 +105,8 @@ impl Roster {
         })
     }
 
-    /// Returns the administrator that the directory acts as: the first one, until it is revoked.
+    /// Returns the first administrator that is not revoked. `znode ensemble` connects with its
+    /// certificate.
     pub fn administrator(&self) -> Result<&Host, Failure> {
         self.admitted().find(|host| host.identity.role == Role::Admin).ok_or_else(|| {
             Failure::failed(
@@ -121,8 +122,9 @@ impl Roster {
         self.generations.get(&name.subject()).map_or(first, |next| first.max(*next))
     }
 
-    /// Revokes all keys of a name. The clock covers those that neither this roster nor the
-    /// ensemble's revocations remember, because both come from older backups.
+    /// Revokes all keys of a host name. The new generation is at least the current time, which also
+    /// covers keys that neither this roster nor the ensemble remembers after both were restored
+    /// from backups.
     pub fn revoke(&mut self, name: &HostName, now: i64) {
         let mut generation = self.generation(name);
         for host in self.hosts.iter_mut().filter(|host| host.identity.name == *name) {

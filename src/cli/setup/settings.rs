@@ -13,10 +13,11 @@ pub const IDENTITY_FILE: &str = "host.pem";
 pub const CLIENT_FILE: &str = "client.conf";
 pub const REPLICA_FILE: &str = "zoo.cfg";
 
-/// A comment, since older versions reject keys that they do not know.
+/// The prefix of the line in `client.conf` with the version of the server list. It is a comment,
+/// since older versions reject unknown keys.
 const MEMBERS_VERSION: &str = "# version of the list of servers: ";
 
-/// The certificate that makes the mounts of a superuser writers.
+/// The certificate with the role writer that mounts use on a replica or an administrator's host.
 pub const MOUNT_CERTIFICATE_FILE: &str = "mount.pem";
 
 pub fn mount(old: Option<&str>, options: &str) -> String {

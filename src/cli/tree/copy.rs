@@ -83,7 +83,8 @@ pub async fn copy(
     Ok(Outcome::Done)
 }
 
-/// Renames the rule of an ACL, if it begins at or below `from`.
+/// Rewrites the path in an ACL's `rule:TOP` entry for a copy to `to`, if `TOP` is at or below
+/// `from`.
 fn with_moved_rule(acl: Vec<Acl>, from: &str, to: &str) -> Vec<Acl> {
     let Some(mut moved) = Rule::of(&acl).filter(|it| path::is_within(&it.top, from)) else {
         return acl;

@@ -86,7 +86,7 @@ impl Import {
     }
 }
 
-/// Fails if a doubt about the znode `path` would change the tree for the worse.
+/// Fails if a suspected typo in the znode `path` would change the tree for the worse.
 fn check(plan: &Plan<'_>, path: &str, typo: &SuspectedTypo) -> Result<(), String> {
     match (typo, plan.changes.get(path)) {
         (SuspectedTypo::Blanks(name), Some(Change::Create(_))) => {

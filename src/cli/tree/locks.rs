@@ -167,7 +167,8 @@ pub async fn read_claims(
     Ok(claims)
 }
 
-/// Returns the lock that an ephemeral znode keeps: its lock directory, or itself.
+/// Returns the path of the lock that an ephemeral znode stands for: the parent if it is a lock
+/// directory's holder, or else the znode itself.
 fn lock_of(znode: &str) -> &str {
     path::parent(znode).filter(|_| path::name(znode) == HOLDER).unwrap_or(znode)
 }

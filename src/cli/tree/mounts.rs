@@ -53,7 +53,8 @@ pub async fn list(client: &Client, expected: Vec<String>) -> Result<Vec<Row>, Er
     Ok(rows)
 }
 
-/// Returns `None` for a znode that only has the name of a report.
+/// Decodes a mount's status report. Returns `None` unless the znode is an ephemeral one of the
+/// session in its name.
 fn row(path: &str, read: (Response, Response)) -> Option<Row> {
     let (Response::Data { data, stat }, Response::Acl { acl, .. }) = read else { return None };
     let report = MountReport::decode(&data.unwrap_or_default());

@@ -42,10 +42,11 @@ pub async fn find(client: &Client, top: &str) -> Result<(Vec<Rule>, Vec<String>)
     Ok((rules, batch.refused.into_keys().collect()))
 }
 
-/// What becomes of a subtree.
+/// The change of an access rule that `znode access` applies to a subtree.
 pub enum RuleChange<'a> {
     Set(&'a Rule),
-    /// The znodes of the rule at this path get the rule above it. Without one, they keep their hosts.
+    /// Removes the rule at this path. Its znodes inherit the rule above or, without one, keep the
+    /// same hosts in a plain ACL.
     Remove(&'a str),
 }
 
@@ -58,7 +59,7 @@ pub struct AclChange {
 }
 
 impl AclChange {
-    /// Adds who gains access that the command has not named, and returns whether any host does.
+    /// Records in `gains` the new access that needs `--force`, and returns whether there is any.
     pub fn opens(&self, gains: &mut Gains) -> bool {
         gains.add(&self.old.path, &self.old.acl, &self.new, self.guarded)
     }
@@ -77,8 +78,8 @@ pub fn differences(changes: &[AclChange]) -> [Gains; 2] {
     [gained, lost]
 }
 
-/// Returns the groups that write by a rule which ends without a successor. Without a rule, the
-/// servers let only hosts with the role writer write.
+/// Returns the groups that lose write access because their rule is removed and none above replaces
+/// it. Without a rule, only hosts with the role writer may write.
 pub fn demoted_groups(changes: &[AclChange]) -> Vec<Hosts> {
     let released = changes.iter().find(|change| !rule::is_ruled(&change.new));
     let writers = released.and_then(|change| Rule::of(&change.old.acl)).map(|rule| rule.writers);
@@ -93,8 +94,8 @@ impl RuleChange<'_> {
         }
     }
 
-    /// Returns what is left to do in an existing subtree, parents first. Leaves out the rules
-    /// further down.
+    /// Returns the ACL changes that an existing subtree still needs, parents first. Skips subtrees
+    /// that have their own rule.
     pub async fn changes(&self, client: &Client) -> Result<Vec<AclChange>, PathError> {
         let top = self.top();
         let ruled = match (self, path::parent(top)) {

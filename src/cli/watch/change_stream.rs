@@ -167,8 +167,9 @@ impl ChangeStream {
         Ok(())
     }
 
-    /// In a subtree, only a comparison finds what was deleted meanwhile. It also reports a known
-    /// znode that was replaced during an outage.
+    /// Returns whether a recursive watch reports the creation of a known znode: it has become
+    /// readable again, or was replaced during an outage. Its subtree must then be compared to find
+    /// missed deletions.
     fn is_reopened(&self, event: &WatchedEvent) -> bool {
         self.is_recursive
             && event.event_type == EventType::NodeCreated

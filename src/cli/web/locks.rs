@@ -126,7 +126,7 @@ impl Candidates {
         };
     }
 
-    /// Returns the claims if they may have changed. Can be repeated after a failure.
+    /// Returns the claims if they may have changed. Can be retried after a failure.
     async fn changed_claims(
         &mut self,
         client: &Client,

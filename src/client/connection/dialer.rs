@@ -23,9 +23,11 @@ use crate::tls::{ClientTls, Transport, errors};
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum of [`Dialer::timeout`].
 const TIMEOUT_MIN: Duration = Duration::from_millis(250);
-/// With fewer addresses, one share of a round is too long for a lock holder to wait.
+/// With fewer addresses than this, an unresponsive one is redialed early. Each address's part of
+/// the timeout would be too long for a lock holder to wait.
 const MANY_ADDRESSES: usize = 3;
-/// With few addresses, the time after which a silent one is tried again.
+/// With fewer than [`MANY_ADDRESSES`], the time after which an unresponsive address is dialed
+/// again.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 // The "reasons" of attempts that have neither failed nor succeeded.

@@ -30,7 +30,7 @@ use crate::{Error, Operations};
 #[doc(hidden)]
 pub use pipelined::FirstListing;
 
-/// The pause before repeating a request after an outage.
+/// The pause before retrying a request after an outage.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Our contender in the queue of a lock. It exists until [`leave`] deletes it or its session ends.

@@ -11,15 +11,15 @@ use openssl::x509::{GeneralNameRef, X509, X509Ref, X509VerifyResult};
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// The number of certificates that [`parse`] remembers.
+/// The number of certificates that [`parse`] caches.
 const CACHED_MAX: usize = 16;
 
 /// The certificates that were used last, with their encodings; the most recent first.
 static CACHE: Mutex<VecDeque<(Vec<u8>, X509)>> = Mutex::new(VecDeque::new());
 
-/// Decodes a certificate. That takes OpenSSL longer than to verify a signature, a handshake needs
-/// the peer's certificate twice, and many peers send the same authority. So recent results are
-/// remembered. They contain no verdict: each handshake makes all checks.
+/// Decodes a certificate, with an LRU cache. Decoding takes OpenSSL longer than verifying a
+/// signature, a handshake needs the peer's certificate twice, and many peers send the same CA.
+/// Validation is not cached: each handshake makes all checks.
 pub(super) fn parse(certificate: &CertificateDer<'_>) -> Result<X509, CertificateError> {
     let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
     let mut recent = cache();

@@ -1,9 +1,9 @@
-//! Accepts ordinary certificates without OpenSSL, whose decoding of one takes longer than the rest
-//! of a handshake. No I/O.
+//! The fast path of certificate validation, with webpki. OpenSSL takes longer to decode a
+//! certificate than the rest of a handshake takes. No I/O.
 //!
-//! Ordinary are those that `znode ensemble` makes: P-256, signed directly by a trusted authority,
-//! and with nothing but the fields and extensions that [`profile`] knows. Nothing is rejected
-//! here. What is not accepted goes to OpenSSL, which decides and gives the reason.
+//! It covers certificates like those of `znode ensemble`: P-256, signed directly by a trusted CA,
+//! and with only the fields and extensions of the [`profile`]. Nothing is rejected here. All others
+//! go to OpenSSL, which decides and gives the reason.
 
 mod profile;
 
@@ -15,7 +15,7 @@ use webpki::ring::ECDSA_P256_SHA256;
 use super::verifier::Side;
 use profile::Profile;
 
-/// A trusted certificate that signs ordinary ones.
+/// A trusted CA certificate that the fast path can use.
 #[derive(Debug)]
 pub(super) struct Authority {
     anchor: TrustAnchor<'static>,
@@ -29,7 +29,8 @@ impl Authority {
         Some(Authority { anchor, key_id: profile.key_id.map(Vec::from) })
     }
 
-    /// Returns whether a certificate is ordinary, signed by this authority, and valid for a side.
+    /// Returns whether a certificate fits the [`profile`], is signed by this CA, and is valid for a
+    /// client or a server, as `side` says.
     pub(super) fn accepts(
         &self,
         certificate: &CertificateDer<'_>,

@@ -29,7 +29,8 @@ pub fn groups_of(certificate: &CertificateDer<'_>) -> Vec<Group> {
     uris(certificate).filter_map(Group::from_uri).take(GROUPS_MAX).collect()
 }
 
-/// Returns what revocations know a certificate by; `None` if it is malformed.
+/// Returns the fields of a certificate that revocations are matched against; `None` if it is
+/// malformed.
 pub fn revocable(certificate: &CertificateDer<'_>) -> Option<Revocable> {
     let generation = uris(certificate).find_map(generation_from_uri).unwrap_or(0);
     let subject = subject_of(certificate).unwrap_or_default();

@@ -193,7 +193,7 @@ impl Transport {
         self.shutdown().await
     }
 
-    /// Repeats a non-blocking write until the socket accepts it.
+    /// Retries a non-blocking write until the socket accepts it.
     fn poll_written<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -238,7 +238,7 @@ impl AsyncRead for Transport {
     }
 }
 
-/// A write that is pending must be repeated with the same data, as for [`Transport::try_write`].
+/// A write that is pending must be retried with the same data, as for [`Transport::try_write`].
 impl AsyncWrite for Transport {
     fn poll_write(
         mut self: Pin<&mut Self>,

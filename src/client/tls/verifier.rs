@@ -1,7 +1,7 @@
 //! Verifies the certificates of servers, clients and replicas against a trust store. OpenSSL
 //! validates the chains, because rustls rejects many that Java accepts: version 1, a trusted
-//! certificate that is itself presented, and several algorithms. [Ordinary](super::fast_path) ones
-//! take a shorter way.
+//! certificate that is itself presented, and several algorithms. Those of `znode ensemble` take a
+//! [fast path](super::fast_path).
 
 use std::ffi::c_int;
 use std::panic::AssertUnwindSafe;
@@ -50,7 +50,7 @@ pub trait Revocations: std::fmt::Debug + Send + Sync {
 struct Trusted {
     encoded: CertificateDer<'static>,
     fast_path: Option<Authority>,
-    /// A program whose peers are ordinary never starts OpenSSL.
+    /// Decoded on demand, so that OpenSSL is never initialized if all peers take the fast path.
     parsed: OnceLock<Option<X509>>,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct LogSink {
 
 enum Destination {
     StandardError,
-    /// Standard error, whose reader takes the priority from the start of each line.
+    /// Standard error connected to journald, which takes the priority from a prefix of each line.
     Journal,
     Syslog,
     File(File, PathBuf),

@@ -1,8 +1,8 @@
 //! A condition on the identity of a znode, an extension of `znoded`. No I/O.
 //!
-//! Versions start again when a name is created anew, so they cannot tell a znode from its successor.
-//! A [`path`] names a znode together with a transaction at which it has existed. It stands in place
-//! of the znode's own path:
+//! Versions start again when a name is created anew, so they cannot tell a znode from a later one
+//! of the same name. A [`path`] names a znode together with a transaction at which it has existed.
+//! It stands in place of the znode's own path:
 //!
 //! - In the `check` of a multi, whose version then is that of the ACL. It needs no permission.
 //! - In `setACL`, which cannot be part of a multi.
@@ -15,10 +15,12 @@ use crate::{ErrorCode, Zxid};
 /// The start of the paths of conditions.
 pub const PREFIX: &str = "/zookeeper/znodefs-same-";
 
-/// The error if the path leads to a later znode, or to none. Neither request has it otherwise.
+/// The error if the znode was deleted or recreated. Neither `check` nor `setACL` returns it
+/// otherwise.
 pub const UNMET: ErrorCode = ErrorCode::NodeExists;
 
-/// Returns the path that stands for the znode that had the path `znode` at a transaction.
+/// Returns the path for a request that must reach `znode` only if it has not been recreated since
+/// the transaction `existed_at`.
 pub fn path(znode: &str, existed_at: Zxid) -> String {
     format!("{PREFIX}{}{}", existed_at.0, znode.trim_end_matches('/'))
 }

@@ -1,16 +1,18 @@
-//! What the children of [`REVOKED_PATH`](super::REVOKED_PATH) bar. No I/O.
+//! The certificate revocation list: the children of [`REVOKED_PATH`](super::REVOKED_PATH). No I/O.
 //!
-//! A child is the ID of a key, or `SUBJECT;GENERATION`. The second kind bars all certificates of a
-//! host with a lower generation, also those whose keys the administrator's directory has forgotten.
-//! A host that is added again gets that generation, so no clock decides which came first.
+//! A child's name is the ID of a key, or `SUBJECT;GENERATION`. The *generation* is a number in each
+//! certificate. The second form revokes all certificates of a host with a lower one, even those
+//! that the administrator has no record of. A host that is added again gets that generation, so no
+//! clock decides which came first.
 //!
-//! Another authority may give the same name to another host, for example after a backup was restored
-//! there. So the data of such a child can name the issuer whose certificates it bars.
+//! Another CA may give the same name to another host, for example after a backup was restored into
+//! its ensemble. So the data of such a child can name the issuer to which it applies.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 
-/// The file in a dataDir with more entries, one on each line. They hold whatever the tree has.
+/// The file in a dataDir with further revocations, one on each line. They apply in addition to
+/// those in the tree.
 pub const FILE_NAME: &str = "revoked";
 
 const URI_PREFIX: &str = "znodefs:generation:";
@@ -41,7 +43,7 @@ pub fn issuer_in(data: &[u8]) -> Option<&str> {
     str::from_utf8(data).ok()?.lines().find_map(|line| line.strip_prefix(ISSUER_PREFIX))
 }
 
-/// What revocations know a certificate by.
+/// The fields of a certificate that revocations are matched against.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocable {
     key_id: String,
@@ -79,7 +81,7 @@ impl fmt::Display for Revocable {
     }
 }
 
-/// A set of entries.
+/// A revocation list: revoked keys, and the lowest valid generation of each revoked subject.
 #[derive(Clone, Debug, Default)]
 pub struct Revoked {
     keys: HashSet<String>,

@@ -1,9 +1,9 @@
-//! Rules, which bind the access to a subtree to groups of hosts (`znode access`). No I/O.
+//! Access rules, which restrict a subtree to groups of hosts (`znode access`). No I/O.
 //!
-//! A rule is an ordinary ACL with a mark that names its top, such as
-//! `group:db:r,group:deploy:cdrw,rule:/db:`. Each znode of the subtree has a copy, so reads, watches
-//! and backups know nothing of rules. The leader hands the copy down, and lets clients change only
-//! the metadata beside it.
+//! A rule is an ordinary ACL with a *mark*: an entry that names the root of the subtree, its *top*.
+//! An example is `group:db:r,group:deploy:cdrw,rule:/db:`. Each znode of the subtree has a copy, so
+//! reads, watches and backups know nothing of rules. The leader copies it to new children, and lets
+//! clients change only the entries that store metadata.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -14,7 +14,8 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use super::{Role, granting};
 use crate::{Acl, Permissions, path};
 
-/// The ACL scheme of marks. It matches no client.
+/// The ACL scheme of the entry `rule:TOP`, which marks an ACL as an access rule. It matches no
+/// client.
 pub const SCHEME: &str = "rule";
 
 /// The ACL scheme whose IDs are the names of groups.
@@ -34,10 +35,12 @@ const GROUP_URI_PREFIX: &str = "znodefs:group:";
 const GROUP_LENGTH_MAX: usize = 64;
 const OVERRIDE_ID: &str = "override";
 
-/// What has a meaning in the text of an ACL.
+/// The characters that are percent-encoded in `rule:TOP`, since they are special in the text form
+/// of an ACL.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b':').add(b'%');
 
-/// Without ADMIN, so that not even a leader that knows no rules lets a writer change the ACL.
+/// The permissions of a rule's writers. They lack ADMIN, so that not even a leader that predates
+/// rules lets them change the ACL.
 const WRITING: Permissions = Permissions(Permissions::ALL.0 & !Permissions::ADMIN.0);
 
 /// The name of a group of hosts.
@@ -178,8 +181,9 @@ fn marking(id: String) -> Acl {
     Acl { permissions: Permissions::default(), scheme: SCHEME.into(), id }
 }
 
-/// Returns the entry with which the superuser sets an ACL whatever rule the znode has. It is not
-/// stored. Without it, the superuser's `chmod`, import and restore keep a rule too.
+/// Returns the entry that the superuser adds to a `setACL` to replace or remove a znode's access
+/// rule. It is not stored. Without it, even the superuser's `chmod`, import and restore keep the
+/// rule.
 pub fn override_entry() -> Acl {
     marking(OVERRIDE_ID.into())
 }
@@ -194,12 +198,12 @@ pub fn is_valid_id(id: &str) -> bool {
     id == OVERRIDE_ID || path::validate(&percent_decode_str(id).decode_utf8_lossy()).is_ok()
 }
 
-/// Returns whether an ACL has the mark of a rule.
+/// Returns whether an ACL belongs to an access rule: it has a `rule:` entry.
 pub fn is_ruled(acl: &[Acl]) -> bool {
     acl.iter().any(|entry| entry.scheme == SCHEME)
 }
 
-/// Returns the top of the rule whose mark an ACL has.
+/// Returns the path in an ACL's `rule:` entry: the root of the subtree that the rule covers.
 pub fn top_of(acl: &[Acl]) -> Option<Cow<'_, str>> {
     let mark = acl.iter().find(|entry| entry.scheme == SCHEME && !is_override(entry))?;
     Some(percent_decode_str(&mark.id).decode_utf8_lossy())
@@ -210,15 +214,15 @@ pub fn is_top(acl: &[Acl], path: &str) -> bool {
     top_of(acl).is_some_and(|top| top == path)
 }
 
-/// Returns the metadata of `acl` with the rule of `ruled`.
+/// Returns the ACL `ruled` with its metadata entries replaced by those of `acl`.
 pub fn applied(ruled: &[Acl], acl: &[Acl]) -> Vec<Acl> {
     let is_metadata = |entry: &&Acl| entry.permissions.0 == 0 && entry.scheme != SCHEME;
     let rule = ruled.iter().filter(|entry| !is_metadata(entry));
     rule.chain(acl.iter().filter(is_metadata)).cloned().collect()
 }
 
-/// Returns the ACL of a znode that has left its rule: the same hosts have access, and those that
-/// write may change that.
+/// Converts the ACL of an access rule to a plain one: drops the `rule:` entry, and gives the
+/// writers ADMIN.
 pub fn released(acl: &[Acl]) -> Vec<Acl> {
     let release = |entry: &Acl| match entry.permissions {
         WRITING => Acl { permissions: Permissions::ALL, ..entry.clone() },
@@ -233,7 +237,8 @@ pub fn covers(acl: &[Acl], other: &[Acl], permission: Permissions) -> bool {
     other.iter().filter(has_it).all(|entry| permissions_of(acl, entry).intersects(permission))
 }
 
-/// Returns what an ACL allows the identity of an entry, by that name or as everyone.
+/// Returns the permissions that `acl` grants to the scheme and ID of `identity`, directly or
+/// through `world`.
 pub fn permissions_of(acl: &[Acl], identity: &Acl) -> Permissions {
     let applies = |entry: &&Acl| {
         entry.scheme == "world" || entry.scheme == identity.scheme && entry.id == identity.id

@@ -164,7 +164,7 @@ impl Zab {
         }
     }
 
-    /// Follows the service of the driver.
+    /// Tracks whether the driver serves clients, and whether it has installed a snapshot.
     fn observe(&mut self, now_ms: u64, effect: &Effect) {
         match effect {
             Effect::StartServing { .. } => (self.serves, self.is_unconfirmed) = (true, true),

@@ -1,5 +1,6 @@
-//! What hosts with a role may store in markers and in the queues of file locks. These lie outside of
-//! the hosts' directories, so no quota counts them. No I/O.
+//! Size limits for markers and for the queues of file locks, which apply to clients with a role
+//! (`ssl.roles`). These znodes lie outside of the hosts' directories, so no quota counts them. No
+//! I/O.
 
 use znodefs_wire::filter::MARKER_PREFIX;
 use znodefs_wire::role::rule::{self, LOCKS_PATH};
@@ -12,10 +13,12 @@ use super::size::SMALL_DATA_MAX;
 use super::{RequestContext, RequestProcessor};
 use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
 
-/// The bytes of each of the name, the data and the ACL of a marker or a contender.
+/// The maximum bytes in the name of a marker or lock contender, and likewise in its data and its
+/// ACL.
 const PART_MAX: u16 = 1024;
 
-/// The name of a queue: a percent-encoded path of the kernel, after a chroot.
+/// The maximum length of a lock queue's name, which is the percent-encoded path of the locked file,
+/// including the chroot.
 const QUEUE_NAME_MAX: usize = 16 << 10;
 
 pub(super) fn is_queue(path: &str) -> bool {
@@ -26,7 +29,8 @@ fn is_bound(context: &RequestContext<'_>) -> bool {
     context.identities.iter().any(|identity| identity.role().is_some()) && !is_superuser(context)
 }
 
-/// Checks the state to which a znode has grown.
+/// Fails with `QuotaExceeded` if a write leaves a marker, lock queue or contender too large, or
+/// creates a marker or contender that is not ephemeral.
 pub(super) fn check(
     context: &RequestContext<'_>,
     path: &str,
@@ -49,8 +53,9 @@ pub(super) fn check(
 }
 
 impl RequestProcessor {
-    /// Returns the kind of a new znode. A queue without a file ends with its contenders. That of a
-    /// file may be persistent, since kazoo creates it only once.
+    /// Returns the kind of a new znode. If a host creates the lock queue of a file that does not
+    /// exist, the queue becomes a container, so that it cannot leak. The queue of an existing file
+    /// may be persistent, since kazoo creates it only once.
     pub(super) fn kind_in_bounds(
         &self,
         context: &RequestContext<'_>,

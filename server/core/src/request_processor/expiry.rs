@@ -21,7 +21,7 @@ fn is_due(kind: OwnerKind, child_counter: i32, idle_ms: u64, never_used_ms_max: 
     }
 }
 
-/// How long the queue of a file lock may wait for its first contender.
+/// The age at which the queue of a file lock is deleted if it has never had a contender.
 const UNUSED_QUEUE_MS_MAX: u64 = 60_000;
 
 fn is_unused_queue(kind: OwnerKind, idle_ms: u64, path: impl FnOnce() -> String) -> bool {
@@ -69,7 +69,7 @@ impl RequestProcessor {
     }
 
     /// Prepares the deletion of an expired znode. Returns `None` without using a zxid if prepared
-    /// changes have renewed it, or if a rule would end with it.
+    /// changes have renewed it, or if it is the top of an access rule, which would be lost.
     pub fn prepare_delete_container(
         &mut self,
         tree: &DataTree,

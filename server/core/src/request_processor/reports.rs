@@ -1,5 +1,6 @@
-//! With roles, every host may keep the [report] of its own session, and no other. The servers put
-//! its certificate's subject into the ACL, so a host cannot report in another's name. No I/O.
+//! Permissions for the znodes in which mounts [report] their status. With `ssl.roles`, each host
+//! may write the report of its own session, and no other. The leader puts the subject of the host's
+//! certificate into the ACL, so a host cannot report in another's name. No I/O.
 
 use std::sync::Arc;
 

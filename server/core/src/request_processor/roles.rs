@@ -11,7 +11,8 @@ use super::{EpochUsedUp, RequestContext, RequestProcessor, SessionOwner};
 use crate::tree::{DataTree, QUOTA_PATH, ZOOKEEPER_PATH};
 use crate::txn::{Identity, Txn, TxnBody, TxnOrigin};
 
-/// Returns whether the role of a client, if it has one, lets it change a znode without a rule.
+/// Returns whether the client's role, if it has one, lets it change a znode that no access rule
+/// covers.
 pub fn role_may_change(identities: &[Identity], path: &str) -> bool {
     match identities.iter().find_map(Identity::role) {
         None => true,

@@ -1,8 +1,8 @@
-//! Enforces rules ([`znodefs_wire::role::rule`]): who may change a znode below one, and which ACL it
-//! gets. No I/O.
+//! Enforces access rules ([`znodefs_wire::role::rule`]): who may change a znode below one, and
+//! which ACL it gets. No I/O.
 //!
-//! The queue of a file lock lies outside of its file's subtree. Its permissions are looked up with
-//! each request, so they follow a changed rule at once.
+//! The queue of a file lock lies outside of its file's subtree. Each request for the queue is
+//! checked against the file's ACL, so a changed rule applies at once.
 
 use std::sync::Arc;
 
@@ -33,18 +33,18 @@ fn is_own_marker(context: &RequestContext<'_>, path: &str) -> bool {
     name.is_some_and(|name| name.starts_with(&format!("{:x}-", context.session_id.0)))
 }
 
-/// Returns whether the queues of all file locks need this znode.
+/// Returns whether `path` is [`LOCKS_PATH`] or one of its ancestors other than the root.
 pub(super) fn is_above_queues(path: &str) -> bool {
     path != "/" && path::is_within(LOCKS_PATH, path)
 }
 
-/// Returns whether an ACL has the mark of a rule that could apply at `path`.
+/// Returns whether an ACL has a `rule:TOP` entry whose `TOP` is `path` or an ancestor.
 fn has_mark_for(acl: &[Acl], path: &str) -> bool {
     rule::top_of(acl).is_some_and(|top| path::is_within(path, &top))
 }
 
-/// Returns the ACL of a znode that has no rule so far. A mark that is copied from elsewhere, or by
-/// another client than the superuser, makes none.
+/// Returns the ACL to store for a znode that no access rule covers. A requested `rule:TOP` entry is
+/// stripped, unless the superuser sends it and `path` is at or below `TOP`.
 fn outside_of_rules(
     context: &RequestContext<'_>,
     path: &str,
@@ -58,15 +58,17 @@ fn outside_of_rules(
     if released.is_empty() { Err(ErrorCode::InvalidAcl) } else { Ok(released.into()) }
 }
 
-/// Returns whether a client wants a new znode to be closed to some of the rule's hosts. A mark asks
-/// for whatever the rule is, and the contenders of locks are read-only as a precaution.
+/// Returns whether the ACL `asked` of a new znode denies access that the rule's ACL `ruled` grants.
+/// An ACL with a `rule:` entry never does: it asks to inherit. For ephemeral znodes only READ is
+/// compared, since lock contenders are created read-only.
 fn is_narrower(asked: &[Acl], ruled: &[Acl], kind: OwnerKind) -> bool {
     let covers = |permission| rule::covers(asked, ruled, permission);
     !(rule::is_ruled(asked)
         || covers(Permissions::READ) && (kind.is_ephemeral() || covers(Permissions::WRITE)))
 }
 
-/// Returns whether an ACL grants what the rule does. Mounts that know no rules add their own host.
+/// Returns whether `asked` grants exactly what the rule's ACL `ruled` does. An extra entry for the
+/// client's own certificate is ignored: mounts that predate rules add one.
 fn keeps_rule(context: &RequestContext<'_>, asked: &[Acl], ruled: &[Acl]) -> bool {
     let grants = |entry: &&Acl| entry.permissions.0 != 0;
     let is_own_host = |entry: &Acl| {
@@ -174,7 +176,7 @@ impl RequestProcessor {
     }
 }
 
-/// Checks that a client may delete a znode, apart from the permissions of its parent.
+/// Fails if a client other than the superuser deletes the top of an access rule.
 pub(super) fn check_deletion(
     context: &RequestContext<'_>,
     path: &str,
@@ -184,7 +186,8 @@ pub(super) fn check_deletion(
     if is_kept { Err(ErrorCode::NoAuth) } else { Ok(()) }
 }
 
-/// Returns the ACL that a znode gets for a client that may set it.
+/// Returns the ACL that an authorized `setACL` stores. Below an access rule only the metadata
+/// entries may change, unless the superuser sends the override entry.
 pub(super) fn changed_acl(
     context: &RequestContext<'_>,
     path: &str,

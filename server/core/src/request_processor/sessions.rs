@@ -108,7 +108,9 @@ impl Sessions {
 }
 
 impl RequestProcessor {
-    /// Prepares a transaction that changes nothing, and tells all replicas about a session.
+    /// Prepares an error transaction with the code `notice`. It leaves the tree unchanged, and
+    /// tells all replicas that a session has moved to another connection, or could not because it
+    /// has expired.
     pub fn prepare_notice(
         &mut self,
         session_id: SessionId,

@@ -1,8 +1,8 @@
 //! Limits the size of the whole tree (`maxTreeBytes`). No I/O.
 //!
-//! The net growth of a transaction counts, so a full tree still takes deletions and replacements.
-//! Locks may pass the limit by a reserve. Each host has a share of that, so that a script which
-//! creates locks without end blocks only its own host. Renames may use half of the reserve for the
+//! The net growth of a transaction counts, so a full tree still accepts deletions and replacements.
+//! Above the limit there is a *reserve* for locks. Each host may use only a fixed *share* of it, so
+//! a script that leaks locks blocks only its own host. Renames may use half of the reserve for the
 //! inode numbers and times that mounts add to the ACLs.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,13 +17,14 @@ use super::rules::is_superuser;
 use crate::tree::{OwnerKind, ZOOKEEPER_PATH};
 use crate::txn::TxnChange;
 
-/// The most bytes of data in a lock or a registration that uses the reserve.
+/// The maximum data length of a lock or registration that is accepted although the tree is full.
 pub(super) const SMALL_DATA_MAX: i32 = 4 << 10;
 
-/// The bytes of the reserve that one host may use.
+/// The bytes of locks that one host may add to a full tree.
 const SHARE: i64 = 256 << 10;
 
-/// The reserve is this fraction of the limit, and has room for at least so many shares.
+/// Locks may exceed `maxTreeBytes` by `maxTreeBytes / RESERVE_DIVISOR`, or by `SHARES_MIN * SHARE`
+/// if that is more.
 const RESERVE_DIVISOR: i64 = 8;
 const SHARES_MIN: i64 = 16;
 
@@ -37,7 +38,8 @@ struct Growth {
     /// The part of `ordinary` that is the metadata of created and deleted znodes.
     of_metadata: i64,
     of_locks: i64,
-    /// Of revocations and quotas, with which the superuser stops a host.
+    /// Growth from the superuser's writes below `/zookeeper`. It is never refused, so that a
+    /// revocation or a quota can stop the host that fills the tree.
     exempt: i64,
 }
 
@@ -46,10 +48,10 @@ pub(super) struct SizeLimit {
     /// 0 for no limit.
     bytes_max: i64,
     request: Growth,
-    /// The growth of each transaction that the tree may still lack, and their sum.
+    /// The growth of each prepared transaction that may not be applied yet, and their sum.
     prepared: VecDeque<(Zxid, i64)>,
     prepared_sum: i64,
-    /// By host, the paths and czxids of the znodes for which this leader has given it the reserve.
+    /// By host, the paths and czxids of the locks that this leader has accepted above the limit.
     borrowed: BTreeMap<String, BTreeMap<String, Zxid>>,
     warned_ms: Option<i64>,
 }
@@ -64,7 +66,8 @@ pub(super) fn written_path(change: &TxnChange) -> Option<&str> {
     }
 }
 
-/// Returns whether a znode is small, and either ends by itself or serves all mounts.
+/// Returns whether a znode may be written to a full tree: it is small, and either not persistent or
+/// at or below `/znodefs`.
 fn may_use_reserve(path: &str, node: &NodeState) -> bool {
     let is_of_mounts = || path::parent(LOCKS_PATH).is_some_and(|top| path::is_within(path, top));
     node.data_length <= SMALL_DATA_MAX && (node.kind != OwnerKind::Persistent || is_of_mounts())
@@ -167,7 +170,8 @@ impl SizeLimit {
         context.tree.size().cast_signed() + self.prepared_sum
     }
 
-    /// Charges the locks that a request writes to its host, unless they exceed its share.
+    /// Charges the locks that a request writes to its host's [`SHARE`]. Returns false if they do
+    /// not fit.
     fn borrow(
         &mut self,
         context: &RequestContext<'_>,

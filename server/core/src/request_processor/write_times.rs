@@ -88,7 +88,7 @@ impl WriteTimes {
         self.moments.get(after).map_or(0, |moment| self.time_ms.saturating_sub(moment.time_ms))
     }
 
-    /// Merges moments with their successors if that reduces ages by less than [`PRECISION`] allows.
+    /// Merges each moment with the next one if that reduces ages by less than [`PRECISION`] allows.
     fn merge(&mut self) {
         let mut kept: Vec<AppliedAt> = Vec::with_capacity(MOMENTS_MAX);
         for (at, moment) in self.moments.iter().enumerate() {

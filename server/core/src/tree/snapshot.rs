@@ -2,10 +2,10 @@
 //! blocks. `restore` decodes them; the server's persistence manages files and checksums. No I/O.
 //!
 //! A snapshot starts with the zxid of the last transaction applied when it was begun, but later
-//! blocks may contain effects of later transactions. Replaying the log from that zxid makes the
-//! tree consistent: it repeats creations and deletions that the cursor missed. If a parent was
-//! deleted and created again while the snapshot was taken, its earlier children are dropped on
-//! restoring, and the log repeats what happened to them.
+//! blocks may contain effects of later transactions. Replaying the write-ahead log from that zxid
+//! makes the tree consistent: it applies creations and deletions that the cursor missed. If a
+//! parent was deleted and created again while the snapshot was taken, its earlier children are
+//! dropped on restoring, and the replay restores what happened to them.
 //!
 //! A znode refers to its parent by number and czxid, because numbers are reused.
 

@@ -169,7 +169,7 @@ pub struct WatchManager {
     summary: WatchSummary,
     trigger: u64,
     filters: Filters,
-    /// Number of watches and followed directories by address, with the long paths of watches
+    /// Number of watches and directory subscriptions by address, with the long paths of watches
     /// counted several times.
     by_address: Vec<usize>,
     per_address_max: usize,

@@ -9,20 +9,22 @@ use super::leader::{Leader, LeaderPhase, LearnerHandler, Next};
 use super::state::ZabState;
 use super::{Role, Zab};
 
-/// How long a sync of an elected leader may take if those of the other voters take no time.
+/// The time limit for a newly elected leader's `fdatasync`, before the allowance for the other
+/// voters' disks is added.
 const CANDIDATE_SYNC_MS: u64 = 500;
 
 /// The most bytes by which the disk of a leader may be behind the commits.
 const LEADER_LAG_MAX: usize = 32 << 20;
 
-/// The same for a learner, which has no successor and returns only with a larger backlog. It also
-/// limits the history that a learner takes at once: its next attempt continues after that.
+/// Like [`LEADER_LAG_MAX`], for a learner. It is higher because leaving helps a learner less: it
+/// returns with a larger backlog. It also limits the history queued during one synchronization; the
+/// next attempt continues from there.
 const LEARNER_LAG_MAX: usize = 128 << 20;
 
 impl Leader {
-    /// Returns how long a sync may take while a quorum of other voters waits only for this leader's
-    /// disk, and could elect one of themselves. The limit grows with the time that they have
-    /// needed, so that one of equally slow replicas wins.
+    /// Returns how long this new leader's `fdatasync` may take before it steps down. `None` unless
+    /// a quorum of other voters waits only for its disk. The limit grows with their own sync times,
+    /// so that one of equally slow replicas still wins.
     fn sync_limit_ms(&self, state: &ZabState) -> Option<u64> {
         let waits = |handler: &&LearnerHandler| match self.phase {
             LeaderPhase::Promising(_) => !self.genesis && self.promises.contains(&handler.sid),

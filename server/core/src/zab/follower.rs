@@ -45,7 +45,8 @@ pub(super) struct Follower {
     pub(super) phase: FollowerPhase,
     /// The leader's epoch, from LEADERINFO.
     pub(super) epoch: Epoch,
-    /// The epoch that the leader continues, if it logs the moves of sessions.
+    /// The leader's `currentEpoch` before its election; see
+    /// [`continuity`](super::state::continuity). `None` if the leader does not log session moves.
     pub(super) predecessor: Option<Epoch>,
     /// The last zxid that the leader reported as committed. Applied after UPTODATE.
     pub(super) committed: Zxid,

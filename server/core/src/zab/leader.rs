@@ -57,7 +57,7 @@ pub(super) struct Leader {
     pub(super) phase: LeaderPhase,
     pub(super) elected_at: u64,
     pub(super) epoch: Epoch,
-    /// The epoch that it continues; see [`continuity`](super::state::continuity).
+    /// Its `currentEpoch` before the election; see [`continuity`](super::state::continuity).
     pub(super) predecessor: Epoch,
     /// Whether this is a new ensemble, in which no voter has data.
     pub(super) genesis: bool,
@@ -114,7 +114,7 @@ pub(super) struct LearnerHandler {
     pub(super) phase: HandlerPhase,
     /// When it was sent LEADERINFO.
     pub(super) asked_at: u64,
-    /// How long its promise took, which shows the speed of its disk.
+    /// The time from LEADERINFO to ACKEPOCH, which shows the speed of the learner's disk.
     pub(super) promise_ms: u64,
     /// Its history, from ACKEPOCH.
     pub(super) current_epoch: Epoch,

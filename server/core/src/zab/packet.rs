@@ -240,9 +240,9 @@ pub enum Packet {
         /// `quorum.peerTimeout`, if it has one; learners that do not know the setting ignore it.
         touched: Vec<(SessionId, i32)>,
     },
-    /// Learner: asks whether a session is open. The leader answers with `valid`. Before UPTODATE, an
-    /// answer about session 0 says that the leader logs the moves of sessions; `timeout_ms` is then
-    /// the epoch that it continues.
+    /// Learner: asks whether a session is open. The leader answers with `valid`. Before UPTODATE,
+    /// an unsolicited answer about session 0 announces that the leader logs session moves;
+    /// `timeout_ms` then carries the leader's previous epoch.
     Revalidate {
         session_id: SessionId,
         timeout_ms: i32,

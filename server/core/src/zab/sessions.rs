@@ -17,16 +17,17 @@ use super::packet::Packet;
 use super::settings::PINGS_PER_TIMEOUT;
 use super::state::ZabState;
 
-/// Marks what a leader announces in the place of a session, such as its `quorum.peerTimeout`.
+/// The session ID in a packet that carries an announcement of the leader, such as its
+/// `quorum.peerTimeout`, and concerns no session.
 pub(super) const NO_SESSION: SessionId = SessionId(0);
 
 /// The number of a learner's ping that answers none. The leader counts from 1.
 const UNSOLICITED_PING: u64 = 0;
 
 impl Zab {
-    /// Lets the sync with this token, which must be the next event, cover only the transactions
-    /// that are committed. No client can have seen others. The driver vouches that no proposal
-    /// concerns the client that asks.
+    /// Lets the `sync` with this token, which must be the next event, complete without waiting for
+    /// uncommitted proposals. No client can have seen those. The caller guarantees that none of
+    /// them is a write of the requesting client or closes its session.
     pub fn vouch_for_sync(&mut self, token: u64) {
         self.state.vouched = Some(token);
     }

@@ -33,7 +33,7 @@ impl Driver {
                 codec::encode_into(&notification, &mut payload)
                     .map_err(|error| FatalError::Encode("a notification", error))?;
                 for peer in to {
-                    // Notifications may be lost; the protocol repeats them.
+                    // Notifications may be lost; the protocol resends them.
                     self.io.notify(peer, &payload);
                 }
                 Ok(())

@@ -1,39 +1,42 @@
-//! Decides when a leader with a slow disk proposes its prepared transactions. No I/O.
+//! Delays the leader's proposals to enlarge group commits on a slow disk, like PostgreSQL's
+//! `commit_delay`. No I/O.
 //!
-//! Writers that wait for their replies fall into two groups: one is being synced while the other
-//! queues, so each write takes two syncs. The leader joins the groups: it proposes nothing during a
-//! sync, and then waits briefly for the writers that it has just answered. If each log waited by
-//! itself, the members would form different groups. Other loads gain nothing, so the leader pauses
-//! if the writers do not return.
+//! Clients that wait for each reply fall into two alternating groups: one is being synced while the
+//! other queues, so each write takes two `fdatasync`s. To merge the groups, the leader proposes
+//! nothing during a sync, and then waits briefly for the next writes of the clients that it has
+//! just answered. A delay in each member's log would form different groups on each. Other workloads
+//! gain nothing, so the delay is suspended if those writes do not arrive.
 
 use std::ops::RangeInclusive;
 
 use znodefs::Zxid;
 
-/// A faster sync ends before a writer could return, and a slower one is a fault. In microseconds.
+/// The durations of `fdatasync`, in microseconds, at which the delay is used. A faster sync ends
+/// before a client could send its next write, and a slower one is a fault.
 const SYNC_US: RangeInclusive<u64> = 1_500..=200_000;
 
-/// The numbers of concurrent writes that are gathered. One program may make two, and with many the
-/// processor needs the time of the sync.
+/// The numbers of concurrent writes at which the delay is used. Two may come from a single program.
+/// With many, the CPU work has to overlap with the sync.
 const WRITES: RangeInclusive<usize> = 3..=64;
 
-/// The number of such syncs in a row after which gathering begins.
+/// The delay starts after this many consecutive syncs within [`SYNC_US`] and [`WRITES`].
 const STEADY_SYNCS: u32 = 4;
 
-/// A wait in vain counts two, and a successful one takes one back. This sum begins a pause.
+/// Score: +2 if a delay times out, -1 if the expected writes arrive. At this score, the delay is
+/// suspended.
 const MISSES_MAX: u32 = 8;
 
-/// The length of that pause in syncs.
+/// The number of syncs for which the delay is suspended after [`MISSES_MAX`].
 const PAUSE_SYNCS: u32 = 128;
 
-/// Times are in microseconds.
+/// The progress of the current group commit. Times are in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 enum Stage {
     #[default]
     Idle,
     /// A group that ends with `last` is being synced. `later` transactions were proposed after it.
     Syncing { last: Zxid, txns: usize, later: usize, since: u64 },
-    /// The next group waits until it has this size.
+    /// The next group is delayed until it has `txns` transactions, or the time is `until`.
     Waiting { txns: usize, until: u64 },
 }
 
@@ -42,10 +45,10 @@ pub(super) struct GroupCommitDelay {
     stage: Stage,
     /// The time that the last group took.
     sync_us: u64,
-    /// The number of suitable syncs in a row.
+    /// The number of consecutive syncs within [`SYNC_US`] and [`WRITES`].
     steady: u32,
     misses: u32,
-    /// The rest of a pause in syncs.
+    /// The number of syncs for which the delay remains suspended.
     pause: u32,
 }
 
@@ -58,8 +61,8 @@ impl GroupCommitDelay {
         }
     }
 
-    /// Returns whether the `prepared` transactions wait, at most until [`GroupCommitDelay::due_us`].
-    /// `synced` is the last one that is on the leader's disk, or on those of a quorum.
+    /// Returns whether to delay the proposal of the `prepared` transactions, at most until
+    /// [`Self::due_us`]. `synced` is the last zxid on the leader's disk, or on those of a quorum.
     pub(super) fn holds(&mut self, now_us: u64, synced: Zxid, prepared: usize) -> bool {
         if let Stage::Syncing { last, txns, later, since } = self.stage
             && last <= synced
@@ -89,7 +92,7 @@ impl GroupCommitDelay {
         now_us < self.due_us() && prepared <= *WRITES.end()
     }
 
-    /// Returns the time from which no transaction waits.
+    /// Returns the time at which the current delay ends; 0 if there is none.
     pub(super) fn due_us(&self) -> u64 {
         match self.stage {
             Stage::Syncing { since, .. } if self.is_active() => since + 2 * self.sync_us,

@@ -1,5 +1,5 @@
-//! Answers the pings of a client whose requests wait for a slow disk, since it would give a silent
-//! connection up. Clients recognize these replies by their xid, in any order.
+//! Answers pings out of order while a client's requests wait for a slow disk. The client would
+//! otherwise time out and reconnect. Clients recognize ping replies by their xid, in any order.
 
 use std::ops::Range;
 
@@ -12,10 +12,10 @@ use crate::shared::connection::{Outbox, Phase};
 /// How long requests must have been pending before pings overtake them.
 pub(super) const PENDING_MS: u64 = 500;
 
-/// A connection with a more recent reply is only busy.
+/// The time without a reply after which a connection counts as stalled rather than busy.
 const SILENT_MS: u64 = 50;
 
-/// The bytes that are read in search of pings while no more requests are taken.
+/// The maximum bytes to read ahead in search of pings while the connection is throttled.
 const LOOKAHEAD_MAX: usize = 16 << 10;
 
 /// The header of a ping.
@@ -39,8 +39,8 @@ impl ClientConnection {
         !outbox.takes_requests() && self.input.len() < LOOKAHEAD_MAX && self.is_stalled(outbox)
     }
 
-    /// Queues the reply to a ping unasked if the client has heard nothing for half the time after
-    /// which it gives up, and returns whether it has. The Java client pings only while it is idle.
+    /// Queues an unsolicited ping reply if a stalled client has received nothing for a third of its
+    /// session timeout, and returns whether it did. The Java client pings only while it is idle.
     pub(in crate::net) fn keep_alive(&mut self) -> bool {
         let mut outbox = self.connection.outbox();
         if !self.is_stalled(&outbox) {
@@ -80,7 +80,7 @@ impl ClientConnection {
     }
 }
 
-/// Moves everything but pings to the front. Returns their number, and the length of the rest.
+/// Compacts `input` by removing its ping frames. Returns the number of pings and the new length.
 fn remove_pings(input: &mut [u8]) -> (usize, usize) {
     let (mut pings, mut kept, mut start) = (0, 0, 0);
     while start < input.len() {

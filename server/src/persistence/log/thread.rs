@@ -1,5 +1,6 @@
-//! The thread that makes transactions durable. It owns the log, and turns everything queued into
-//! one write, one `fdatasync` (group commit) and one event. Treats transactions as bytes.
+//! The thread that makes transactions durable. It owns the write-ahead log, and turns everything
+//! queued into one write, one `fdatasync` (group commit) and one event. Treats transactions as
+//! bytes.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use crate::persistence::snapshot::files::SnapshotFiles;
 /// queue.
 const GROUP_LENGTH_MAX: usize = 8 << 20;
 
-/// The same while no reply waits for this log. A disk with slow syncs catches up only in large groups.
+/// The maximum bytes of a group commit while the log works off a backlog, for which no reply waits.
+/// A disk with slow syncs catches up only in large groups.
 const BACKLOG_GROUP_LENGTH_MAX: usize = 128 << 20;
 
 /// Maximum disk space for replacing an epoch file, in bytes.
@@ -176,7 +178,8 @@ impl LogHandle {
         self.send(LogCommand::Resume);
     }
 
-    /// Sets whether the queue is a backlog, of which only the end matters.
+    /// Sets whether the log is catching up, so that no reply waits for a single append. It then
+    /// uses larger group commits and segments.
     pub(crate) fn set_backlog(&self, is_backlog: bool) {
         self.queue.is_backlog.store(is_backlog, Ordering::Relaxed);
     }

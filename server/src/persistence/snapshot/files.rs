@@ -24,7 +24,8 @@ pub struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     ensemble_id: EnsembleId,
     shared: Arc<Mutex<History>>,
-    /// Changed only under that lock, which is held during syncs. The core thread reads it without.
+    /// Written only under the lock of `shared`. It is atomic so that the core thread can read it
+    /// while a sync holds that lock.
     generation: Arc<AtomicU64>,
 }
 

@@ -1,11 +1,11 @@
-//! The events that standard watches get when an ACL opens or closes a znode (`ssl.roles`).
+//! The events that standard watches get when their client gains or loses read access (`ssl.roles`).
 //!
 //! | the watched znode | event |
 //! |---|---|
-//! | is opened | created: ordinary programs keep a file private until it is complete |
-//! | was deleted while a rule hid it, and its directory is opened | deleted |
-//! | is the contender of a lock, and is closed | changed: the waiter reads it, fails and leaves its queue |
-//! | is any other, and is closed | none, so that the watch outlasts a mistyped rule |
+//! | becomes readable | created: ordinary programs keep a file private until it is complete |
+//! | was deleted while a rule hid it, and its directory becomes readable | deleted |
+//! | is the contender of a lock, and becomes unreadable | changed: the waiter reads it, fails and leaves its queue |
+//! | is any other, and becomes unreadable | none, so that the watch outlasts a mistyped rule |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,11 +29,12 @@ const COUNTER_DIGITS: usize = 10;
 /// An event for one connection.
 type Notice = (WatcherId, EventType, String);
 
-/// The deletions that rules have hidden from connections which watch exactly those znodes.
+/// Deletions that were not reported to the watchers of a znode because an access rule hid it. They
+/// are reported if the access returns.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct HiddenDeletions {
     by_path: BTreeMap<String, Vec<WatcherId>>,
-    /// The number of paths at which those without a watch are dropped.
+    /// The size of `by_path` above which the paths that have no watch any more are pruned.
     sweep_at: usize,
 }
 
@@ -58,7 +59,8 @@ impl HiddenDeletions {
         }
     }
 
-    /// Takes the deletions that the new readers of a directory can tell from its listing.
+    /// Takes the hidden deletions below `directory` for the clients that gain read access to it.
+    /// They could infer these from a listing anyway.
     fn take(
         &mut self,
         tree: &DataTree,
@@ -74,7 +76,7 @@ impl HiddenDeletions {
                     let told = watchers.extract_if(.., |it| is_new_reader(*it));
                     notices.extend(told.map(|it| (it, EventType::NodeDeleted, path.clone())));
                 }
-                // Its successor is reported when that is opened.
+                // The znode was recreated, which is reported when it becomes readable.
                 Some(existing) if existing == path => watchers.retain(|it| !is_new_reader(*it)),
                 _ => {}
             }
@@ -88,7 +90,8 @@ fn is_sequential(path: &str) -> bool {
 }
 
 impl Replica {
-    /// Sends the events for a transaction that is about to be applied.
+    /// Notifies the watchers that gain or lose read access through a `setACL`. Call it before the
+    /// transaction is applied.
     pub(super) fn notify_of_access(
         &mut self,
         tree: &DataTree,

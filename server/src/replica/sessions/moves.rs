@@ -1,14 +1,16 @@
-//! Logs each move of a session to another connection, so that no replica keeps the former one.
+//! Logs a *session move*, a client's reconnection, as a transaction, so that the replica with the
+//! session's former connection closes it.
 //!
 //! A new leader does not know where sessions are connected. Without these transactions, a replica
-//! that [holds](crate::replica::held_clients) a connection could send a write again that its client
-//! has given up, and has found missing through another replica. The transaction is that of a failed
-//! request, which all versions apply.
+//! that [holds](crate::replica::held_clients) a connection across an election could retry a write
+//! after its client has reconnected elsewhere and seen that the write was lost. A move is encoded
+//! as an error transaction, which all versions can apply.
 //!
-//! A client gets its session when the move is applied. If the disks are slow, it gets it as soon as
-//! the leader [confirms](super::syncs) that it is open. Its pings are then answered, and its writes
-//! follow the move in the log. Its reads wait for the move, unless it has said that it has given no
-//! write up. If the move is lost in an election, the connection is closed.
+//! The connect request is answered when the move is applied or, if the disks are slow, as soon as
+//! the leader [confirms](super::syncs) that the session is open. Pings are then answered, and
+//! writes are logged after the move. Reads wait for the move, unless the client has declared that
+//! none of its earlier writes is in doubt. If the move is lost in an election, the connection is
+//! closed.
 
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ use crate::shared::connection::{Connection, ConnectionId, Phase, UnansweredReque
 /// The opcode of the request for a move, and the xid of its transaction. Clients use it for neither.
 pub(in crate::replica) const MOVE: i32 = -16;
 
-/// How long the reply to a connect request waits for the move.
+/// How long the reply to a connect request waits for the session move to commit.
 const MOVE_TIMEOUT_MS: u64 = 200;
 
 /// Returns whether a transaction has moved its session.
@@ -58,7 +60,8 @@ impl Replica {
         self.submit(&database.tree.read(), &request, effects);
     }
 
-    /// Asks the leader to confirm the sessions whose moves are late.
+    /// Sends a `sync` for each session move that has exceeded [`MOVE_TIMEOUT_MS`]. The leader can
+    /// confirm an open session that way without waiting for a disk.
     pub(in crate::replica) fn confirm_late_moves(&mut self, effects: &mut Effects) {
         let (state, now_ms) = (&mut self.role_state, self.now.monotonic_ms);
         while let Some((_, connection)) = state.moves_due.pop_front_if(|(due, _)| *due <= now_ms) {
@@ -70,8 +73,9 @@ impl Replica {
         }
     }
 
-    /// Answers a connect request after that confirmation, which has waited for the end of a session
-    /// that is not open.
+    /// Answers a connect request once the `sync` of [`Self::confirm_late_moves`] has completed. If
+    /// the session was closing, that `sync` has waited for its removal from the tree, and nothing
+    /// is answered here.
     pub(in crate::replica) fn answer_before_move(
         &mut self,
         connection: ConnectionId,
@@ -145,8 +149,8 @@ impl Replica {
         Some(zxid)
     }
 
-    /// Closes the connection from which a transaction moves its session. A connection that waits
-    /// for a move is not that one, but the target of this or a later transaction.
+    /// Closes a session's former connection if `txn` is a session move. A connection whose own move
+    /// is pending stays open: it is the target of this move or of a later one.
     pub(in crate::replica) fn apply_move(&mut self, txn: &Txn) {
         if is_move(txn)
             && self
@@ -162,7 +166,8 @@ impl Replica {
         }
     }
 
-    /// Continues the connection whose move is applied.
+    /// Completes or rejects a client's reconnection when the transaction of its session move is
+    /// applied.
     pub(in crate::replica) fn answer_move(
         &mut self,
         tree: &DataTree,
@@ -194,7 +199,8 @@ impl Replica {
         self.establish(connection, session_id, timeout_ms, read_only, effects);
     }
 
-    /// Leader: lets a connection renew its session, unless a later move has set another timeout.
+    /// Leader: lets activity on a local connection renew its session, unless the session has since
+    /// moved to another replica.
     fn track_unless_moved_on(
         &mut self,
         tree: &DataTree,

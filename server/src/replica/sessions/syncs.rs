@@ -1,4 +1,6 @@
-//! Lets a `sync` prove a session without a disk, so that lock holders outlast slow ones.
+//! Lets a `sync` complete without waiting for a disk. Lock holders confirm their sessions with
+//! `sync`, and so keep their locks while disks are slow. The *token* identifies a `sync` to the
+//! leader.
 //!
 //! A `sync` must cover everything that any client has seen, and that is committed. Of the
 //! proposals, only three kinds concern the client that asks:
@@ -6,7 +8,7 @@
 //! | proposal | how the `sync` waits for it |
 //! |---|---|
 //! | a write on the same connection | replies keep the order of the requests |
-//! | a write on an earlier connection | its token is a serial number |
+//! | a write on an earlier connection | its token is a serial number, so the leader waits for all proposals |
 //! | the end of its session | the leader finds no open session for its token |
 //!
 //! Otherwise its token is the ID of its session, and the leader does not wait for proposals. It
@@ -17,7 +19,8 @@ use znodefs::SessionId;
 use crate::replica::Replica;
 use crate::shared::connection::Connection;
 
-/// Serial numbers stay below this. The ID of a session begins with its replica and the time.
+/// `sync` tokens below this are serial numbers, and the others are session IDs, whose high bits
+/// hold the server ID and a timestamp.
 const SESSION_TOKEN_MIN: u64 = 1 << 48;
 
 /// Returns the token that names a session, unless it could be taken for a serial number.

@@ -1,4 +1,4 @@
-//! Repeats a restore after lost connections and concurrent changes, and says what a failure leaves.
+//! Retries a restore after lost connections and concurrent changes, and says what a failure leaves.
 
 use std::time::Duration;
 

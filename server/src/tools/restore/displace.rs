@@ -10,26 +10,26 @@ use crate::tools::backup::consistent_state;
 use crate::tools::data_dir::location::Location;
 use crate::tools::error::ToolError;
 
-/// The ensembles of a restore.
+/// The ensemble that a backup comes from, and the one that restoring it creates.
 pub(super) struct RestoreLineage {
-    /// The one that the backup is of, and its last transaction there.
+    /// The ensemble that was backed up. `last` is the backup's last transaction.
     pub source: EnsembleId,
     pub last: Zxid,
     /// The one that the restore creates.
     pub target: EnsembleId,
 }
 
-/// What a directory has.
+/// What the target directory of a restore contains already.
 pub(super) enum ExistingData {
     Nothing,
-    /// No tree, or one that owes nothing to the backup.
+    /// Files without a tree, or a tree whose znodes were all created after the backup.
     Unrelated(Location),
     /// The result of the same restore.
     Restored,
 }
 
 impl RestoreLineage {
-    /// Fails if the directory may have a later state of the backup's tree.
+    /// Classifies the data in a directory. Fails if it may be a later state of the backup's tree.
     pub(super) fn existing_data(&self, directory: &Path) -> Result<ExistingData, ToolError> {
         if !directory.exists() || !Location::named(directory)?.data_path().exists() {
             return Ok(ExistingData::Nothing);

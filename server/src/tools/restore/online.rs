@@ -13,7 +13,7 @@ pub(crate) struct RestoreTarget {
     options: ClientOptions,
     /// Whether to reset and delete existing znodes.
     pub replace: bool,
-    /// Whether hosts may gain access.
+    /// Whether to restore even if that gives hosts access that the saved ACLs deny.
     pub force: bool,
 }
 

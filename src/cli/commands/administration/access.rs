@@ -19,7 +19,7 @@ use crate::cli::tree::acl::PathError;
 use crate::cli::tree::ancestry;
 use crate::cli::tree::rules::{self, AclChange, RuleChange};
 
-/// Passes over a subtree in which other clients keep creating znodes.
+/// The maximum number of passes over a subtree in which other clients keep creating znodes.
 const PASSES_MAX: usize = 20;
 
 /// Show or set which hosts may read and write a directory
@@ -146,7 +146,8 @@ impl AccessCommand {
         say(format!("{shown}: {outcome}; znodes changed: {count}"))
     }
 
-    /// Makes the changes, and then those of the znodes that were created meanwhile.
+    /// Writes the ACLs, then scans again for znodes that were created meanwhile, until none is
+    /// left. Returns the number of ACLs set.
     async fn finish(
         &self,
         connector: &Connector<'_>,
@@ -169,7 +170,8 @@ impl AccessCommand {
         Err(Failure::failed(format!("other clients keep changing ACLs; {INCOMPLETE}")))
     }
 
-    /// Lists the private znodes, and fails without `--force` if there is one.
+    /// Lists the private znodes to which hosts would gain access. Fails if there is one, unless
+    /// `--force` is given.
     fn check_force(
         &self,
         connector: &Connector<'_>,
@@ -224,7 +226,8 @@ fn announce(changes: &[AclChange]) {
     }
 }
 
-/// Only the administrator's directory knows the groups of all hosts.
+/// Warns of groups in a rule that have no hosts. That needs the host list of `znode ensemble init`,
+/// so it does nothing without that directory.
 fn warn_of_empty_groups(connector: &Connector<'_>, rule: &Rule) {
     let Some(roster) = connector.options.files.tls_cert.as_deref().and_then(roster_beside) else {
         return;
@@ -284,7 +287,8 @@ async fn check_administrator(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the top of a rule exists. Fails if it could not have one for good.
+/// Returns whether the znode `top` exists. Fails if it cannot carry an access rule, because it is
+/// reserved or ends with a session.
 async fn check_place(client: &Client, top: &str) -> Result<bool, Failure> {
     if rules::is_exempt(top) {
         return Err(Failure::failed(format!("{top} is reserved, and cannot have a rule")));

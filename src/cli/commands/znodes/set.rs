@@ -49,7 +49,7 @@ impl SetCommand {
     pub async fn run(self, client: &Client) -> Result<(), Failure> {
         let data = read_data(self.data.as_ref(), self.file.as_ref(), client.request_length_max())?;
         let mut result = client.set_data(&self.path, data.clone(), self.version).await.map(drop);
-        // Repeat if another client creates or deletes the znode between the two requests.
+        // Retry if another client creates or deletes the znode between the two requests.
         while self.create && failed_with(&result, ErrorCode::NoNode) {
             let mode = CreateMode::Persistent;
             result = client.create(&self.path, data.clone(), Acl::open(), mode).await.map(drop);

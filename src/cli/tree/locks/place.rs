@@ -1,5 +1,6 @@
-//! Checks the znode of a queue before `znode lock` or `znode elect` enters it. A contender would turn a
-//! file into a directory, whose `flock` excludes no other host, and would not wait for a `mkdir` lock.
+//! Checks that `znode lock` or `znode elect` may create contenders below a path. Below a file, a
+//! contender would turn it into a directory, whose `flock` excludes no other host. Below a `mkdir`
+//! lock, it would not wait for that lock's holder.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use znodefs::client::{Client, Error, Operations};
@@ -14,7 +15,7 @@ use crate::cli::tree::{ancestry, if_exists};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Usage {
     File,
-    /// It ends with a holder or after a time.
+    /// An ephemeral znode, a lock directory or a lock with a TTL.
     Lock,
     /// A directory, or what may be an idle queue. kazoo creates its queues with empty data.
     Parent,
@@ -27,7 +28,8 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// Sends its requests at once.
+    /// Reads a znode's ACL and stat, and whether its data is null. The requests are sent before the
+    /// future is polled.
     pub(super) fn read(
         client: &Client,
         path: &str,

@@ -1,4 +1,4 @@
-//! The form of an ordinary certificate. No I/O.
+//! The X.509 profile of the certificates that the fast path accepts. No I/O.
 //!
 //! webpki skips the parts that it does not need, while OpenSSL rejects a certificate for a flaw in
 //! any. So each part must have one of the few encodings that are listed here.
@@ -53,7 +53,7 @@ pub(super) struct Profile<'a> {
 }
 
 impl<'a> Profile<'a> {
-    /// Returns `None` if any part is unusual.
+    /// Parses a certificate. Returns `None` if any part is outside the profile.
     pub(super) fn of(certificate: &'a [u8]) -> Option<Profile<'a>> {
         let [signed, outer_algorithm, signature] = sequence(certificate).ok()?[..] else {
             return None;
@@ -99,7 +99,7 @@ impl<'a> Profile<'a> {
                 self.usage = Some(bits & (0xff << unused));
             }
             (BASIC_CONSTRAINTS, Tag::Sequence, []) => {}
-            // TRUE, and perhaps the length of paths.
+            // cA is TRUE, with an optional pathLenConstraint.
             (BASIC_CONSTRAINTS, Tag::Sequence, [1, 1, 0xff] | [1, 1, 0xff, 2, 1, 0..0x80]) => {
                 self.is_ca = true;
             }
@@ -118,7 +118,8 @@ impl<'a> Profile<'a> {
         self.is_ca && !self.is_specific && self.may(CERTIFICATE_SIGNATURE)
     }
 
-    /// Returns whether it suits a client or server below the authority with this key ID.
+    /// Returns whether this is an end-entity certificate for signatures that the CA with this key
+    /// ID may have issued.
     pub(super) fn is_holder_below(&self, key_id: Option<&[u8]>) -> bool {
         !self.is_ca
             && !self.is_self_issued
@@ -144,7 +145,7 @@ fn parts(field: AnyRef<'_>, tag: Tag) -> Option<Vec<AnyRef<'_>>> {
     elements(contents(field, tag)?).ok().filter(|parts| !parts.is_empty())
 }
 
-/// Returns the one small number that follows `start` in an object identifier.
+/// Returns the last arc of an object identifier that consists of `start` and one arc below 128.
 fn number_below(field: AnyRef<'_>, start: &[u8]) -> Option<u8> {
     match contents(field, Tag::ObjectIdentifier)?.strip_prefix(start)? {
         &[number @ 0..0x80] => Some(number),

@@ -1,4 +1,4 @@
-//! Compares the short way for ordinary certificates with OpenSSL.
+//! Compares the fast path of certificate validation with OpenSSL.
 
 mod altered;
 
@@ -13,7 +13,7 @@ use super::*;
 
 type Change = fn(&mut CertificateParams);
 
-/// Returns whether the short way and whether OpenSSL accept a client's certificate.
+/// Returns whether the fast path and whether OpenSSL accept a client's certificate.
 fn verdicts(of_authority: Change, of_client: Change, has_other_signer: bool) -> [bool; 2] {
     let mut authority = CertificateParams::default();
     authority.distinguished_name.push(DnType::CommonName, "authority");
@@ -30,7 +30,7 @@ fn verdicts(of_authority: Change, of_client: Change, has_other_signer: bool) -> 
     compare(trusted.der(), client.der(), Side::Client)
 }
 
-/// Returns whether the short way and whether OpenSSL accept a certificate.
+/// Returns whether the fast path and whether OpenSSL accept a certificate.
 fn compare(authority: &[u8], holder: &[u8], side: Side) -> [bool; 2] {
     let Some(trusted) = Trusted::of(authority.to_vec().into()) else { return [false; 2] };
     let holder = holder.into();

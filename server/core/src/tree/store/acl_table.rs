@@ -32,7 +32,7 @@ pub(crate) struct AclTable {
     hash_state: FixedState,
     /// The list acquired last: consecutive creations mostly use the same one.
     last: AclId,
-    /// The size of the lists in bytes, once for each user.
+    /// The total size of the ACLs in bytes. A shared one counts once for each reference.
     size: u64,
 }
 

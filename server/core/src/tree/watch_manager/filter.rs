@@ -1,7 +1,7 @@
-//! Filtered watches ([`znodefs_wire::filter`]): which directories a connection follows, and their
-//! limits. [`super::selection`] decides who gets a transaction. No I/O.
+//! Filtered watches ([`znodefs_wire::filter`]): which directories a connection subscribes to with
+//! the bit `FOLLOW`, and their limits. [`super::selection`] decides who gets a transaction. No I/O.
 //!
-//! A connection begins to follow a directory under the same lock of the tree under which it reads
+//! A connection subscribes to a directory under the same lock of the tree under which it reads
 //! or creates it, so no change falls in between.
 
 use hashbrown::HashMap;
@@ -15,17 +15,19 @@ use super::slab::Slab;
 use super::{WatchKind, WatchManager, WatcherId};
 use crate::tree::{DataTree, NodeRef};
 
-/// Stands for all directories while a filter is being renewed. It is not a valid path.
+/// The wildcard directory: a filter that has it reports every change, while its client subscribes
+/// to its directories again. It is not a valid path.
 pub(super) const EVERYTHING: &str = "";
 
-/// The number of directories that all connections may follow, which need about 60 bytes each.
+/// The maximum number of directory subscriptions of all filtered watches. Each needs about 60
+/// bytes.
 const SUBSCRIPTIONS_MAX: usize = 1 << 22;
 
 /// The filtered watch of a connection.
 #[derive(Debug)]
 pub(super) struct Filter {
     pub watcher: WatcherId,
-    /// The watched znode, which is always followed.
+    /// The watched znode, which is always subscribed to.
     pub root: Box<str>,
     subscriptions: usize,
     /// Whether the client has asked for changes of ACLs and of hidden children.
@@ -66,8 +68,8 @@ fn may_be_directory(node: NodeRef<'_>) -> bool {
 }
 
 impl WatchManager {
-    /// Executes a `checkWatches` request if it belongs to filtered watches, and returns whether it
-    /// has succeeded.
+    /// Executes a `checkWatches` request with one of the special paths that control a filtered
+    /// watch. Returns whether it has succeeded, or `None` for any other path.
     pub fn change_filter(&mut self, path: &str, watcher: WatcherId) -> Option<bool> {
         match path {
             ATTRIBUTES_PATH => Some(self.report_attributes(watcher)),
@@ -122,7 +124,7 @@ impl WatchManager {
         true
     }
 
-    /// Returns the number of filtered watches, and of the directories that they follow.
+    /// Returns the number of filtered watches, and of the directories that they subscribe to.
     pub fn filter_counts(&self) -> (usize, usize) {
         (self.filters.by_connection.len(), self.filters.interests.len())
     }
@@ -136,8 +138,8 @@ impl WatchManager {
         self.filter_of(watcher).filter(|filter| *self.filters.all[*filter].root == *root)
     }
 
-    /// Follows the directory of the znode that a request reads, and the znode itself if it may be
-    /// a directory or is listed. A request for descriptions follows all its znodes.
+    /// Subscribes to the directory of the znode that a request reads, and the znode itself if it
+    /// may be a directory or is listed. A request for descriptions subscribes to all its znodes.
     pub fn follow_read(
         &mut self,
         tree: &DataTree,
@@ -162,7 +164,7 @@ impl WatchManager {
         self.check_limits(filter)
     }
 
-    /// Follows the directory of a znode, and perhaps the znode itself.
+    /// Subscribes to the directory of a znode, and perhaps the znode itself.
     pub(super) fn follow(&mut self, filter: u32, znode: &str, follows_itself: bool) {
         let directories = [path::parent(znode), follows_itself.then_some(znode)];
         for directory in directories.into_iter().flatten() {

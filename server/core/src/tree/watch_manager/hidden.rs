@@ -1,4 +1,5 @@
-//! Keeps the one-time watches of connections that do not get an event. No I/O.
+//! Preserves a one-time watch when an ACL hides the event from its client. Triggering the event
+//! would otherwise consume the watch silently. No I/O.
 
 use super::slab::NONE;
 use super::{WatchKind, WatchManager, WatcherId};
@@ -35,7 +36,7 @@ impl WatchManager {
             .map(|watch| self.watchers[watch.watcher].id)
     }
 
-    /// Sets spared watches again.
+    /// Registers the watches that [`spare`](Self::spare) has returned again.
     pub fn restore(&mut self, path: &str, spared: Spared) {
         for (watcher, kind) in spared.0 {
             self.add(path, watcher, kind);

@@ -1,4 +1,4 @@
-//! The index from directories to the filters that follow them. No I/O.
+//! The index from directories to the filters that subscribe to them. No I/O.
 //!
 //! It stores hashes, so a long path costs no more than a short one. A collision only causes
 //! further events, until one of the two directories is deleted; the key is secret and has 64 bits.
@@ -35,17 +35,17 @@ impl Interests {
         self.by_filter.insert((filter, key)) && self.by_directory.insert((key, filter))
     }
 
-    /// Returns whether the interest has existed.
+    /// Unsubscribes a filter from a directory. Returns whether it was subscribed.
     pub(super) fn remove(&mut self, filter: u32, key: Key) -> bool {
         self.by_filter.remove(&(filter, key)) && self.by_directory.remove(&(key, filter))
     }
 
-    /// Returns the filters that follow a directory, in ascending order.
+    /// Returns the filters that subscribe to a directory, in ascending order.
     pub(super) fn subscribers(&self, key: Key) -> impl Iterator<Item = u32> + '_ {
         self.by_directory.range((key, 0)..=(key, u32::MAX)).map(|(_, filter)| *filter)
     }
 
-    /// Returns the directories that a filter follows.
+    /// Returns the directories that a filter subscribes to.
     pub(super) fn of(&self, filter: u32) -> impl Iterator<Item = Key> + '_ {
         self.by_filter.range((filter, Key(0))..=(filter, Key(u64::MAX))).map(|(_, key)| *key)
     }

@@ -1,5 +1,6 @@
-//! Tells a rename from another transaction with the same events, which only a server can: it has the
-//! values that the transaction deletes. No I/O.
+//! Detects whether a multi is a rename: it writes the data of the znodes that it deletes to other
+//! paths. A client cannot tell that from the events, since it may not know the deleted data. No
+//! I/O.
 
 use znodefs_wire::filter::MARKER_PREFIX;
 

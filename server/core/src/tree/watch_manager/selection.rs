@@ -1,8 +1,9 @@
 //! Decides which filtered watches get the events of a transaction. No I/O.
 //!
 //! A connection gets a transaction if it has written it, or if an event concerns a directory that
-//! it follows, an entry of one, or the type of an entry. It gets all events of the transaction, so
-//! that it recognizes renames; one that only deletes counts as one change for each znode.
+//! it subscribes to, an entry of one, or the type of an entry. It gets all events of the
+//! transaction, so that it recognizes renames; one that only deletes counts as one change for each
+//! znode.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -93,7 +94,8 @@ impl<'a> Substitute<'a> {
 }
 
 impl<'a> EncodedEvent<'a> {
-    /// `is_rename` is given for the last event of a change.
+    /// Encodes an event for filtered watches, with a description of its znode. `is_rename` is
+    /// `Some` only for the last event of a change.
     fn described(
         tree: &'a DataTree,
         event: &'a RaisedEvent,
@@ -217,7 +219,7 @@ impl WatchManager {
     }
 
     /// Sends the events of a transaction to the connections with a filtered watch. `writer` is the
-    /// connection that has written it, if it follows the directories of this request.
+    /// connection that has written it, if it subscribes to the directories of this request.
     pub fn finish(
         &mut self,
         tree: &DataTree,
@@ -231,7 +233,7 @@ impl WatchManager {
         let (markers, events): (Vec<_>, Vec<_>) =
             raised.into_iter().partition(RaisedEvent::is_marker);
         let writer = writer.and_then(|writer| self.filter_of(writer));
-        // Setting an ACL follows nothing.
+        // Setting an ACL subscribes to nothing.
         let writer = writer.filter(|_| !sets_acl(&events));
         markers.iter().for_each(|marker| send_plain(marker, |_| false, send));
         let only_deletes = events.iter().all(|event| event.event_type == EventType::NodeDeleted);

@@ -1,10 +1,11 @@
-//! Decides whether a replica may keep its clients while it has no leader.
+//! Decides whether a replica may keep its client connections open across an election.
 //!
-//! It may if its log shows everything that happens to their sessions meanwhile. That needs leaders
-//! that log each move of a session to another connection, which versions up to 0.3 do not. A leader
-//! that does announces it before UPTODATE, with the last epoch that it had adopted before its own.
-//! No leader was established between the two: it would have left its epoch with one of the voters
-//! that promised the new one, and none of these is ahead of the leader.
+//! That is safe if the log shows everything that happens to their sessions meanwhile. So every
+//! leader in that time must log each *session move*, a client's reconnection, which versions up to
+//! 0.3 do not. A leader that does announces it before UPTODATE, along with its *predecessor*: its
+//! `currentEpoch` before the election. A replica that last served in that epoch has missed no
+//! leader: one established in between would have left its epoch with a voter of the new quorum, and
+//! none of these is ahead of the new leader.
 
 use znodefs_wire::Epoch;
 
@@ -15,13 +16,13 @@ use crate::zab::packet::Packet;
 use crate::zab::sessions::NO_SESSION;
 use crate::zab::{Role, Zab};
 
-/// What connects the service of a replica with its previous one.
+/// Tracks whether client connections can survive from one leader to the next.
 #[derive(Debug, Default)]
 pub(in crate::zab) struct Continuity {
     is_enabled: bool,
     /// The epoch in which the replica last served clients, while it may keep them.
     served: Option<Epoch>,
-    /// Whether the last service began without a gap.
+    /// Whether the connections from before the last election may be served under this leader.
     is_unbroken: bool,
     /// When the replica last heard from its leader, or as the leader from a quorum.
     contact_at: u64,
@@ -36,15 +37,16 @@ impl Continuity {
         self.served = predecessor.map(|_| epoch);
     }
 
-    /// Records that the replica misses transactions, or does not serve again soon.
+    /// Rules out keeping the connections: the replica skips transactions, or will not serve again
+    /// soon.
     pub(in crate::zab) fn interrupt(&mut self) {
         self.served = None;
     }
 }
 
 impl Zab {
-    /// Lets the replica keep its clients without a leader. As a leader, the driver must then log the
-    /// moves of sessions.
+    /// Lets the replica keep client connections open during elections. As a leader, the driver must
+    /// then log a transaction whenever a session moves to another connection.
     pub fn enable_keeping_clients(&mut self) {
         self.state.continuity.is_enabled = true;
     }
@@ -69,7 +71,8 @@ impl Zab {
         self.state.continuity.contact_at
     }
 
-    /// Records the last contact of the role that ends.
+    /// Records when the leader or a quorum was last heard, before the replica stops following or
+    /// leading.
     pub(in crate::zab) fn note_last_contact(&mut self) {
         match &self.role {
             Role::Leading(leader) => leader.note_contact(&mut self.state),
@@ -80,16 +83,17 @@ impl Zab {
 }
 
 impl Leader {
-    /// Lets a leader that is a quorum by itself name no earlier epoch: sessions may have moved to it
-    /// without a transaction, while its disk was full.
+    /// Makes a leader that is a quorum by itself announce its own epoch as the previous one, so
+    /// that learners drop their older connections. Sessions may have moved to it without a
+    /// transaction while its disk was full.
     pub(in crate::zab) fn check_predecessor(&mut self, state: &ZabState) {
         if state.quorum.has_quorum(|id| id == state.id) {
             self.predecessor = self.epoch;
         }
     }
 
-    /// Tells a learner that this leader logs moves. The packet is an answer about no session, which
-    /// older versions ignore.
+    /// Tells a learner that this leader logs session moves, and its previous epoch. The packet is a
+    /// REVALIDATE for session 0, which older versions ignore.
     pub(in crate::zab) fn announce_predecessor(
         &self,
         state: &mut ZabState,

@@ -1,12 +1,13 @@
 //! Measures how far the local disk is behind a quorum that commits without it.
 //!
-//! The limits on clients' pending requests bound what is not committed. Only this bounds the rest.
+//! The limits on pending requests bound the memory of uncommitted transactions. Those that are
+//! committed but not yet durable here have no bound but this one.
 
 use std::collections::VecDeque;
 
 use znodefs_wire::Zxid;
 
-/// For how long any number of bytes may wait for the disk.
+/// A lag of up to this duration is tolerated, whatever its size in bytes.
 const BURST_MS: u64 = 2_000;
 
 #[derive(Debug)]
@@ -16,7 +17,7 @@ struct Commit {
     bytes: usize,
 }
 
-/// The commits that were not durable here at the time of the last one.
+/// The commits that were not yet durable on the local disk when the latest commit arrived.
 #[derive(Debug, Default)]
 pub(in crate::zab) struct DiskLag {
     commits: VecDeque<Commit>,

@@ -55,7 +55,7 @@ pub(crate) struct DiskQueue {
     facts: DurableFacts,
     last: DiskTicket,
     done: DiskTicket,
-    /// Each with the bytes that it keeps in memory.
+    /// The incomplete disk operations, each with the bytes that it keeps in memory.
     pending: VecDeque<(DiskTicket, QueuedOperation, usize)>,
     pending_bytes: usize,
 }

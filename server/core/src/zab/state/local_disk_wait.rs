@@ -1,15 +1,15 @@
-//! Decides how long committed transactions wait for the local disk.
+//! Decides how long the delivery of committed transactions waits for the local write-ahead log.
 //!
-//! They are on the disks of a quorum, so safety needs no wait. But the tools and read-only mode
-//! work with the files of one replica, which should contain what its clients have seen. So a
-//! replica runs ahead of its disk only if that is late, and until it has caught up.
+//! They are on the disks of a quorum, so safety needs no wait. But the offline tools and read-only
+//! mode use the files of one replica, which should contain what its clients have seen. So delivery
+//! runs ahead of the local disk only after a timeout, and only until the disk has caught up.
 
 use znodefs_wire::Zxid;
 
 /// The longest time that a committed transaction waits for the local disk.
 const LOCAL_DISK_TIMEOUT_MS: u64 = 200;
 
-/// The wait of a leader or a follower that delivers transactions.
+/// The timer that limits how long delivery waits for the local disk.
 #[derive(Debug, Default)]
 pub(in crate::zab) struct LocalDiskWait {
     /// A committed transaction that is not durable here, and the end of the wait for it.

@@ -1,10 +1,11 @@
-//! Where a time divides the log. Transactions have the times of their leaders' clocks, and no one
-//! can tell which clock was right if these go back. No I/O.
+//! Finds the last transaction at or before a wall-clock time, for `--to TIME`. Timestamps come from
+//! the leaders' clocks. If they run backwards after that point, the answer is ambiguous and an
+//! error is returned. No I/O.
 
 use znodefs::Zxid;
 use znodefs::calendar::format_time;
 
-/// How far the clocks of two leaders may differ without a mistake.
+/// The tolerated clock skew between two leaders.
 const SKEW_MS: i64 = 1_000;
 /// How far the clock of a leader may be ahead of this machine's.
 const AHEAD_MS: i64 = 60_000;
@@ -13,11 +14,11 @@ pub(super) struct TimeCutoff {
     time_ms: i64,
     /// The transaction before `next`.
     last: Zxid,
-    /// The first transaction with a later time, and that time.
+    /// The first transaction whose timestamp is after `time_ms`, with that timestamp.
     next: Option<(Zxid, i64)>,
-    /// The first one after it whose time contradicts it.
+    /// The first transaction after `next` whose timestamp shows that the clock went backwards.
     contradiction: Option<(Zxid, i64)>,
-    /// The last transaction that has no later time.
+    /// The last transaction whose timestamp is at or before `time_ms`.
     last_in_time: Zxid,
 }
 
@@ -46,7 +47,8 @@ impl TimeCutoff {
         self.next.is_some()
     }
 
-    /// Returns the last transaction that had happened by then, or why that is not known.
+    /// Returns the last transaction at or before the requested time, or a message if wrong clocks
+    /// make that ambiguous.
     pub(super) fn last(&self, now_ms: i64) -> Result<Zxid, String> {
         let Some((next, next_ms)) = self.next else { return Ok(self.last) };
         let evidence = match self.contradiction {

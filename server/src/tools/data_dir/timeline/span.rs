@@ -159,7 +159,7 @@ impl Span {
         Ok(first)
     }
 
-    /// Finds the place of a time among the transactions after `after`.
+    /// Scans the transactions after `after` for the last one at or before `time_ms`.
     fn cut(&self, after: Zxid, time_ms: i64) -> Result<TimeCutoff, ToolError> {
         let mut cut = TimeCutoff::new(after, time_ms);
         let read = self.read(after, |txn| {

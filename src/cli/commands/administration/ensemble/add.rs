@@ -126,7 +126,8 @@ impl AddCommand {
         say_join(directory, &self.host)
     }
 
-    /// The old certificate stays valid with its key, so a host can only gain groups.
+    /// Reissues a host's certificate with more groups. It cannot drop one, since the old
+    /// certificate stays valid.
     fn add_groups(&self, directory: &mut Directory) -> Result<(), Failure> {
         let name = &self.host;
         let identity = &mut directory.roster.named(name)?.identity;

@@ -66,7 +66,7 @@ fn parse_mountpoint(text: &str) -> Result<String, &'static str> {
     path.ok_or("expected an absolute path without . and .., such as /mnt/zk")
 }
 
-/// They become a line of an `EnvironmentFile=`, without quotes.
+/// Validates mount options, which are written unquoted into a systemd `EnvironmentFile=`.
 fn parse_options(text: &str) -> Result<String, &'static str> {
     let is_plain = !text.is_empty()
         && text.chars().all(|it| it.is_alphanumeric() || "/-_.:,@+=[]".contains(it));
@@ -271,7 +271,8 @@ impl Service {
     }
 }
 
-/// Reads up to the last line of a bundle. After an error, the bundle is cut off.
+/// Reads through the end line of a bundle, and leaves the rest of the input. A read error yields a
+/// truncated bundle.
 fn first_bundle(input: impl BufRead) -> Vec<u8> {
     let mut input = input.take(INPUT_LENGTH_MAX);
     let mut bytes = Vec::new();

@@ -9,7 +9,8 @@ use crate::cli::failure::{Failure, print_message};
 use crate::cli::setup::directory::Directory;
 use crate::cli::setup::host_name::HostName;
 
-/// By how many seconds certificates of the same lifetime may differ, since each starts after the last.
+/// The seconds by which a renewed certificate's lifetime may exceed the old one's without counting
+/// as extended. Renewals can shift the start slightly.
 const TOLERANCE: i64 = 60;
 
 /// Create bundles with new certificates, which 'join' applies without a restart

@@ -82,8 +82,9 @@ pub async fn revoke(
     say(format!("revoked {name}"))
 }
 
-/// Saves the roster only after the ensemble has its revocations, so that it never lists a host as
-/// revoked that still has access. Returns a member that cannot bar names, if one answers.
+/// Sends the revocations to the ensemble, and only then saves the host list, so that it never shows
+/// a host as revoked that still has access. Returns a reachable member that is too old to revoke by
+/// host name, if any.
 async fn publish(
     directory: &mut Directory,
     given: &Given,

@@ -1,5 +1,5 @@
-//! Asks the replicas what they think of a bundle, before `join` changes a file. Replicas that do not
-//! answer have no objection.
+//! Checks with the running replicas that a bundle is neither revoked nor outdated, before `join`
+//! changes a file. If none answers, the bundle is accepted.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::cli::setup::install::{Installed, old_members, write_for_trial};
 
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// What the replicas say to a certificate. One that has revoked it counts most.
+/// The result of connecting with a certificate. If replicas disagree, the greatest variant wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Unknown,
@@ -23,7 +23,8 @@ enum Verdict {
     Revoked,
 }
 
-/// The replicas' objection to a bundle, and whether they would rather have it than the installed key.
+/// The reason to refuse a bundle, if any, and whether the installed key that it replaces is
+/// revoked.
 #[derive(Default)]
 pub(super) struct Admission {
     pub objection: Option<Failure>,
