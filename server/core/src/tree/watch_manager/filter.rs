@@ -157,16 +157,16 @@ impl WatchManager {
                 matches!(read, Request::GetChildren { .. } | Request::GetChildren2 { .. });
             let is_directory = |node| is_listing || may_be_directory(node);
             match znode_of(named) {
-                Some(znode) => self.follow(filter, znode, true),
-                None => self.follow(filter, named, tree.node(named).is_some_and(is_directory)),
+                Some(znode) => self.subscribe(filter, znode, true),
+                None => self.subscribe(filter, named, tree.node(named).is_some_and(is_directory)),
             }
         }
         self.check_limits(filter)
     }
 
     /// Subscribes to the directory of a znode, and perhaps the znode itself.
-    pub(super) fn follow(&mut self, filter: u32, znode: &str, follows_itself: bool) {
-        let directories = [path::parent(znode), follows_itself.then_some(znode)];
+    pub(super) fn subscribe(&mut self, filter: u32, znode: &str, includes_itself: bool) {
+        let directories = [path::parent(znode), includes_itself.then_some(znode)];
         for directory in directories.into_iter().flatten() {
             if path::is_within(directory, &self.filters.all[filter].root) {
                 self.add_interest(filter, self.filters.interests.key(directory));

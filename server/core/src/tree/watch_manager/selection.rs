@@ -241,15 +241,15 @@ impl WatchManager {
         for change in events.chunks(if only_deletes { 1 } else { events.len() }) {
             unaware.extend(self.send_change(tree, change, writer, send));
         }
-        self.follow_deletions(&events, &unaware);
+        self.unsubscribe_deleted(&events, &unaware);
         let Some(writer) = writer else { return Ok(()) };
         let has_directory =
             |event: &&RaisedEvent| tree.node(path::parent(&event.path).unwrap_or("/")).is_some();
         for event in events.iter().filter(has_directory) {
             let is_directory = |node: NodeRef<'_>| node.data().is_none() && !node.is_ephemeral();
             let is_new = event.event_type == EventType::NodeCreated;
-            let follows_itself = is_new && tree.node(&event.path).is_some_and(is_directory);
-            self.follow(writer, &event.path, follows_itself);
+            let includes_itself = is_new && tree.node(&event.path).is_some_and(is_directory);
+            self.subscribe(writer, &event.path, includes_itself);
         }
         self.check_limits(writer)
     }
@@ -316,7 +316,7 @@ impl WatchManager {
     /// Ends the interests in deleted directories, except for `unaware` filters, whose clients rely
     /// on them still. If the transaction may be a rename, which creates its target first and deletes
     /// its source last, they move to the new paths.
-    fn follow_deletions(&mut self, events: &[RaisedEvent], unaware: &BTreeSet<u32>) {
+    fn unsubscribe_deleted(&mut self, events: &[RaisedEvent], unaware: &BTreeSet<u32>) {
         let is_deletion = |event: &&RaisedEvent| event.event_type == EventType::NodeDeleted;
         let target = events.iter().find(|event| event.event_type == EventType::NodeCreated);
         let rename = events.last().filter(is_deletion).zip(target);
