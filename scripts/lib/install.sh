@@ -13,6 +13,19 @@ run() {
     return $code
 }
 
+# Prints Cargo's target directory, which its environment or configuration may have moved.
+target_directory() {
+    # shellcheck disable=SC2154 # prerequisites.sh sets it
+    (cd "$source_root" && cargo metadata --format-version 1 --no-deps) |
+        sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p' | grep . || fail "cargo metadata names no target directory"
+}
+
+# programs_of PROFILE: prints the directory into which Cargo builds the programs.
+programs_of() {
+    local directory
+    directory=$(target_directory) && echo "$directory/${CARGO_BUILD_TARGET:+$CARGO_BUILD_TARGET/}${1/#dev/debug}"
+}
+
 # build_for_tests TARGET…: builds the three programs with tests or examples. Built apart, they would get other
 # features, and every library would compile once more.
 build_for_tests() { cargo build --workspace --locked --bins "$@"; }

@@ -1,6 +1,9 @@
 # shellcheck shell=bash
 # Sourced by install.sh. Checks the machine, and installs the system's packages. Works with the tools of BusyBox.
 
+# The root of the checkout.
+source_root=$(CDPATH='' cd "${BASH_SOURCE[0]%/*}/../.." && pwd)
+
 say() { printf '%s\n' "$*" >&2; }
 fail() { say "${0##*/}: $*"; exit 1; }
 has() { command -v "$1" >/dev/null; }

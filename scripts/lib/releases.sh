@@ -36,7 +36,7 @@ build_release() {
     fi
     # The dependencies are those that this version has compiled. Cargo keeps the workspace's own crates apart by the
     # path of their wrapper.
-    shared=$(realpath "${CARGO_TARGET_DIR:-target}")
+    shared=$(realpath "$(target_directory)")
     ln -sf /usr/bin/env "$directory/env"
     env --chdir "$directory/sources" CARGO_BUILD_BUILD_DIR="$shared" RUSTC_WORKSPACE_WRAPPER="$directory/env" \
         cargo build --quiet --locked --workspace --profile "$2" --target-dir "$directory" "${options[@]}"
