@@ -30,6 +30,14 @@ programs_of() {
 # features, and every library would compile once more.
 build_for_tests() { cargo build --workspace --locked --bins "$@"; }
 
+# build_programs PROFILE [OPTION…]: builds the programs. With the profile `dev`, scripts/test reuses the whole build.
+build_programs() (
+    cd "$source_root" || exit
+    [ "$1" = dev ] || exec cargo build --locked --bins --profile "$@"
+    # Any example makes Cargo choose the features of tests. They only add code that no program can switch on.
+    RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/unoptimized-tests build_for_tests --example watch "${@:2}"
+)
+
 # test_program NAME: builds a program of end-to-end tests, and prints its path.
 test_program() {
     local built
