@@ -90,17 +90,47 @@ need_linux() {
     [ "$(uname -s)" = Linux ] || fail "znodefs runs only on Linux, and this is $(uname -s): use a virtual machine"
 }
 
-# need_rust [PACKAGE…]: installs a linker, the headers of OpenSSL and these packages, but leaves Rust to the user.
+# rustup_toolchain VERSION: prints the directory with the programs of that Rust, and fetches it unless rustup has it.
+rustup_toolchain() (
+    has rustup || exit
+    find_cargo() { RUSTUP_AUTO_INSTALL=0 rustup which --toolchain "$1" cargo 2>/dev/null; }
+    # In the user's own directory, a first toolchain would become the default.
+    find_cargo "$1" >/dev/null || export RUSTUP_HOME=$source_root/target/tools/rustup
+    if ! find_cargo "$1" >/dev/null; then
+        say "installing with rustup into target/tools: Rust $1"
+        rustup toolchain install "$1" --no-self-update --profile minimal --component clippy,rustfmt >&2 || exit
+    fi
+    dirname "$(find_cargo "$1")"
+)
+
+# conda_toolchain VERSION: the same with micromamba.
+conda_toolchain() {
+    local prefix=$source_root/target/tools/rust-$1
+    has micromamba || return
+    if [ ! -x "$prefix/bin/cargo" ]; then
+        say "installing from conda-forge into target/tools: Rust $1"
+        micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "rust=$1" >&2 || return
+    fi
+    echo "$prefix/bin"
+}
+
+# need_rust [PACKAGE…]: installs a linker, the headers of OpenSSL and these packages. If Rust is missing or too old,
+# puts another one into the PATH of this script.
 need_rust() {
-    local minor_min=95 version minor
+    local minor_min=95 version minor toolchain problem='Rust not found'
+    local wanted=1.$minor_min.0 cargo_programs=${CARGO_HOME:-${HOME:-}/.cargo}/bin
     need_linux
     [[ $(ldd --version 2>&1) != musl* ]] || fail "znodefs needs glibc, and this system has musl: use a container with Debian"
     # Non-login shells may not have rustup's directory in PATH.
-    has cargo || PATH=$PATH:$HOME/.cargo/bin
-    has cargo || fail "cargo not found: install Rust 1.$minor_min or newer with rustup"
-    read -r _ version _ < <(cargo --version) || fail "cargo does not run: install Rust 1.$minor_min or newer with rustup"
+    has cargo || PATH=$PATH:$cargo_programs
+    if read -r _ version _ < <(cargo --version 2>/dev/null); then problem="Rust $version is too old"; fi
     IFS=. read -r _ minor _ <<<"$version"
-    [ "$minor" -ge $minor_min ] || fail "Rust $version is too old: install 1.$minor_min or newer with rustup"
+    if [ "${minor:-0}" -lt $minor_min ]; then
+        toolchain=$(rustup_toolchain $wanted || conda_toolchain $wanted) ||
+            fail "$problem: install 1.$minor_min or newer: curl -sSf https://sh.rustup.rs | sh"
+        # Cargo prefers the subcommands in its own directory, unless PATH gives that a place.
+        PATH=$toolchain:$PATH:$cargo_programs
+    fi
     debian_packages gcc libc6-dev libssl-dev pkg-config "$@"
 }
 
