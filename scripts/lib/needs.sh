@@ -1,6 +1,10 @@
 # shellcheck shell=bash
 # Sourced by scripts/test, after install.sh and releases.sh. Says which tests need which programs, and installs them.
 
+# A filterset for the part of the profile `short` that needs FUSE.
+# shellcheck disable=SC2034 # scripts/test reads it
+short_tests_that_mount='binary(distribution) | binary(inotify) | binary(locks) | binary(system_calls)'
+
 # Prints the test programs that the profile `short` names.
 short_programs() {
     sed -n '/^\[profile.short\]/,/^$/p' .config/nextest.toml | grep -o 'binary([a-z_]*)' | sed 's/binary(//; s/)//' | sort -u
@@ -27,7 +31,7 @@ install_needs() {
     any() { grep -Eq "$1" "$tests"; }
     need() { if any "$1"; then packages+=("${@:2}"); fi; }
 
-    if grep -Evq '^(simulation|tidy)::' "$tests"; then packages+=(fuse3 inotify-tools attr python3); fi
+    if [ -z "$(why_no_mount)" ] && grep -Evq '^(simulation|tidy)::' "$tests"; then packages+=(fuse3 inotify-tools attr python3); fi
     need '^tidy::|::git_' git
     need '^system_calls::local::metadata::' git make rsync
     need 'zookeeper($|:|_[a-z])|to_znoded_and_back|unsupported_ttls|^locks::cut::' zookeeper default-jre-headless

@@ -134,16 +134,25 @@ need_rust() {
     debian_packages gcc libc6-dev libssl-dev pkg-config "$@"
 }
 
-need_fuse() {
+# Prints why this process cannot mount, or nothing if it can.
+why_no_mount() {
     local cap_sys_admin=21 capabilities
-    need_linux
-    [ -e /dev/fuse ] ||
-        fail "/dev/fuse not found: run 'modprobe fuse', or start the container with --device /dev/fuse --cap-add SYS_ADMIN"
-    # Containers and other users may lack access to an existing device.
-    (exec 3<>/dev/fuse) 2>/dev/null ||
-        fail "cannot open /dev/fuse as $(id -un): run as root, or give this user or container access to the device"
     # The bounding set also limits the setuid program fusermount3.
     capabilities=$(sed -n 's/^CapBnd:[[:space:]]*//p' /proc/self/status)
-    ((16#$capabilities >> cap_sys_admin & 1)) ||
-        fail "cannot mount without the capability CAP_SYS_ADMIN: start the container with --cap-add SYS_ADMIN"
+    if [ ! -e /dev/fuse ]; then
+        echo "/dev/fuse not found: run 'modprobe fuse', or start the container with --device /dev/fuse --cap-add SYS_ADMIN"
+    elif ! (exec 3<>/dev/fuse) 2>/dev/null; then
+        echo "cannot open /dev/fuse as $(id -un): run as root, or give this user or container access to the device"
+    elif ! ((16#$capabilities >> cap_sys_admin & 1)); then
+        echo "cannot mount without the capability CAP_SYS_ADMIN: start the container with --cap-add SYS_ADMIN"
+    elif [ $EUID -ne 0 ] && grep -q '^NoNewPrivs:.1' /proc/self/status; then
+        echo "fusermount3 cannot mount under no_new_privs: run as root, or start the container without no-new-privileges"
+    fi
+}
+
+need_fuse() {
+    local reason
+    need_linux
+    reason=$(why_no_mount)
+    [ -z "$reason" ] || fail "$reason"
 }
