@@ -96,6 +96,21 @@ fn the_command_of_a_killed_script_overwrites_no_later_value(server: &mut dyn Ser
     }
 }
 
+#[test]
+fn the_first_lock_of_the_readme_excludes_another_host() {
+    let page = std::fs::read_to_string(source_directory().join("README.md")).unwrap();
+    let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let script = blocks.find(|block| block.starts_with("mkdir ")).expect("a lock");
+    let server = Znoded::start();
+    let holder = server.mount(&[]);
+    holder.sh("mkdir -p mnt/app mnt/run && setfattr -n user.znode.locks -v 1 mnt/run").ok();
+    holder.sh(script).ok();
+    holder.sh("mkdir mnt/run/job").ok();
+    let other = server.mount(&[]);
+    other.sh(script).fails(" exists");
+    assert_eq!(other.sh("cat mnt/app/journal").ok().lines().count(), 1);
+}
+
 /// Subshells share `$$`, and the script outlives them.
 #[test]
 fn the_printed_locks_are_released_and_report_a_failed_command() {
