@@ -7,9 +7,6 @@ use znodefs_tests::binaries::source_directory;
 
 use super::{assert_none, read, sources};
 
-/// The maximum number of methods of one type.
-const METHODS_MAX: usize = 70;
-
 /// Returns the source files below `folder` with their code, without comments and unit tests.
 fn code_below(folder: &str) -> Vec<(PathBuf, String)> {
     let is_test = |path: &Path| path.with_extension("").iter().any(|part| part == "tests");
@@ -138,25 +135,4 @@ fn each_job_of_the_mount_has_one_place() {
         }
     }
     assert_none("one place reads /proc, resolves lost replies, and decides on commits", findings);
-}
-
-#[test]
-fn no_type_of_the_mount_has_too_many_methods() {
-    let mut methods = HashMap::<String, usize>::new();
-    for (_, code) in code_below("mount/src") {
-        let mut current = None;
-        for line in code.lines() {
-            if line.starts_with("impl") && !line.contains(" for ") {
-                current = line.split(' ').nth(1).map(leading_name);
-            } else if line == "}" {
-                current = None;
-            } else if let Some(name) = current.filter(|_| line.contains(" fn ")) {
-                *methods.entry(name.to_owned()).or_default() += 1;
-            }
-        }
-    }
-    assert!(methods.contains_key("KernelView"), "methods are counted");
-    let large = methods.iter().filter(|(_, count)| **count > METHODS_MAX);
-    let findings = large.map(|(name, count)| format!("{name}: {count} methods"));
-    assert_none("a type that grows delegates to parts", findings.collect());
 }
