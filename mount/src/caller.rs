@@ -21,6 +21,8 @@ use nix::unistd::Pid;
 use procfs_core::process::{Stat, Status};
 use procfs_core::{FromBufRead, FromRead};
 
+use crate::formats::{convert, v1};
+
 /// The user, group and thread behind a request of the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Caller {
@@ -241,6 +243,8 @@ pub(crate) fn exists(thread: u32) -> bool {
 fn number_of(text: &str, name: &str, radix: u32) -> Option<u64> {
     u64::from_str_radix(text.lines().find_map(|line| line.strip_prefix(name))?.trim(), radix).ok()
 }
+
+convert!(struct Caller = v1::Caller { uid, gid, thread });
 
 #[cfg(test)]
 mod tests {

@@ -20,11 +20,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use fuser::Errno;
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use znodefs::SessionId;
 
 use crate::caller::processes::Opening;
 use crate::failure::{Result, require};
+use crate::formats::{convert, v1};
 use crate::locks::registry::Fence;
 use commit::times::PendingTimes;
 use fences::Fences;
@@ -160,8 +160,10 @@ impl FileHandle {
 }
 
 /// The lock that was acquired through an open file, and has not been given back.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct LockMark {
     pub fence: Arc<Fence>,
     pub process: u32,
 }
+
+convert!(struct LockMark = v1::LockMark { fence, process });

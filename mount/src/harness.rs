@@ -39,13 +39,11 @@ pub mod replayer {
 
 /// The steps of a take-over that concern the file system.
 pub mod take_over {
-    use bincode::config::standard;
     use znodefs::Zxid;
 
     use super::{Caller, Filesystem, LockRequest, Result};
-    use crate::cache::view::saved::SavedView;
+    use crate::formats::{Decoder, encode};
     use crate::fuse::call::Call;
-    use crate::ops::saved::SavedFilesystem;
 
     pub async fn pause_replay(fs: &Filesystem) -> impl Send + use<> {
         fs.replayer.pause().await
@@ -53,18 +51,15 @@ pub mod take_over {
 
     /// Returns the state if a successor can continue this number of pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
-        let saved = SavedFilesystem::is_possible(fs, calls).then(|| SavedFilesystem::of(fs))?;
-        let saved = (saved, SavedFilesystem::extensions_of(fs));
-        Some(bincode::serde::encode_to_vec(saved, standard()).expect("an encodable state"))
+        fs.can_save(calls).then(|| encode(fs.save()).expect("an encodable state"))
     }
 
     /// Loads a state. `missed_after` is the start of a gap in the events.
     pub fn load(fs: &Filesystem, saved: &[u8], missed_after: Option<Zxid>) {
-        let decoded = bincode::serde::decode_from_slice(saved, standard());
-        let ((saved, additions), _): ((SavedFilesystem, _), _) = decoded.expect("a saved state");
-        saved.load(additions, fs).resume(fs);
+        let (saved, extensions) = Decoder(saved).state().expect("a saved state");
+        fs.load(saved, extensions).resume(fs);
         if let Some(zxid) = missed_after {
-            SavedView::miss(&mut fs.cache.lock(), zxid);
+            fs.cache.lock().miss_events_after(zxid);
         }
     }
 

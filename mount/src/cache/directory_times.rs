@@ -11,6 +11,8 @@ use std::time::Duration;
 use znodefs::{Stat, Zxid};
 
 use super::journal::hash;
+use crate::formats::v1::SavedTimes;
+use crate::formats::{Convert, convert, v1};
 use crate::options::limit::Limit;
 
 const DIRECTORIES_MAX: Limit = Limit::new(1 << 16, 2);
@@ -33,7 +35,7 @@ pub(crate) struct DirectoryTimes {
     samples: Vec<(Zxid, Duration)>,
 }
 
-#[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Default)]
 struct LastChange {
     at: Duration,
     /// Whether `at` is later than the change that `pzxid` and `mtime` describe.
@@ -42,14 +44,6 @@ struct LastChange {
     reported: Option<Zxid>,
     pzxid: Option<Zxid>,
     mtime: i64,
-}
-
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(crate) struct SavedTimes {
-    /// Least recently used first.
-    directories: Vec<(u64, LastChange)>,
-    complete_since: Duration,
-    samples: Vec<(Zxid, Duration)>,
 }
 
 impl DirectoryTimes {
@@ -163,7 +157,8 @@ impl DirectoryTimes {
     pub(crate) fn save(&self) -> SavedTimes {
         let mut by_use: Vec<_> = self.directories.iter().collect();
         by_use.sort_unstable_by_key(|(_, (_, used))| *used);
-        let directories = by_use.into_iter().map(|(key, (last, _))| (*key, *last)).collect();
+        let directories =
+            by_use.into_iter().map(|(key, (last, _))| (*key, last.to_saved())).collect();
         SavedTimes {
             directories,
             complete_since: self.complete_since,
@@ -175,10 +170,12 @@ impl DirectoryTimes {
         self.complete_since = saved.complete_since;
         self.samples = saved.samples;
         for (key, last) in saved.directories {
-            *self.touch(key) = last;
+            *self.touch(key) = LastChange::from_saved(last);
         }
     }
 }
+
+convert!(struct LastChange = v1::LastChange { at, is_pending, reported, pzxid, mtime });
 
 #[cfg(test)]
 mod tests {

@@ -22,6 +22,7 @@ use std::time::Duration;
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
+use crate::formats::{Convert, convert, v1, v3};
 use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use moves::Knowledge;
@@ -38,7 +39,7 @@ pub const ROOT: u64 = 1;
 pub(crate) const NUMBER_MIN: u64 = 1 << 10;
 
 /// The state of an inode's znode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     /// It is not known to be deleted.
     Live,
@@ -49,7 +50,7 @@ pub(crate) enum Presence {
 }
 
 /// What events have shown about the deletion of an inode's znode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deletion {
     /// The first transaction that has deleted its path after a known state of it.
     by: Option<Zxid>,
@@ -71,14 +72,13 @@ impl Dentry<'_> {
 }
 
 /// An inode that the kernel holds.
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Inode {
     pub number: u64,
     /// The inode number of the parent directory, or its own for the root.
     pub parent: u64,
     pub name: Arc<str>,
     /// The part of the znode that it shows.
-    #[serde(rename = "view")]
     pub shape: Shape,
     pub path: Arc<str>,
     /// The last known state of the znode.
@@ -96,15 +96,11 @@ pub(crate) struct Inode {
     pub is_accessed: bool,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
-    #[serde(skip)]
     pub deletion: Deletion,
-    #[serde(skip)]
     openings: retired::Openings,
     /// The last remote rename onto its path.
-    #[serde(skip)]
     replacement: Option<retired::Replacement>,
     /// Whether it keeps a file that a remote rename has certainly replaced.
-    #[serde(skip)]
     pub is_superseded: bool,
     /// Whether a reply has shown its deletion before the replay could remove it by its name.
     is_displaced: bool,
@@ -113,7 +109,6 @@ pub(crate) struct Inode {
     /// The number of lookups that the kernel has not forgotten.
     lookups: u64,
     /// When the kernel has last got its attributes; `None` if that was before a take-over.
-    #[serde(skip)]
     pub(super) shown_at: Option<Duration>,
 }
 
@@ -727,17 +722,18 @@ impl InodeTable {
     }
 
     /// Returns the inodes, each with whether its name leads to it.
-    pub(super) fn save(&self) -> Vec<(Inode, bool)> {
-        self.iter().map(|inode| (inode.clone(), self.is_named(inode))).collect()
+    pub(super) fn save(&self) -> Vec<(v1::Inode, bool)> {
+        self.iter().map(|inode| (inode.to_saved(), self.is_named(inode))).collect()
     }
 
-    pub(super) fn load(mut saved: Vec<(Inode, bool)>) -> InodeTable {
+    pub(super) fn load(mut saved: Vec<(v1::Inode, bool)>) -> InodeTable {
         let mut table = InodeTable::default();
         table.inodes.reserve(saved.len());
         table.paths.reserve(saved.len());
         // The order of the table differs between runs.
         saved.sort_by_cached_key(|(inode, _)| (inode.generation, inode.number));
         for (inode, is_named) in saved {
+            let inode = Inode::from_saved(inode);
             if is_named {
                 table
                     .names
@@ -755,6 +751,17 @@ impl InodeTable {
         table
     }
 }
+
+convert! {
+    struct Inode = v1::Inode {
+        number, parent, name, path, znode, presence, generation, listed, shortest, is_accessed,
+        changed_after, is_displaced, may_go_back, lookups
+    }
+    renamed { shape: view }
+    unsaved { deletion, openings, replacement, is_superseded, shown_at }
+}
+convert!(enum Presence = v1::Presence { Live, Unlinked, Gone });
+convert!(struct Deletion = v3::Deletion { by, is_removal });
 
 #[cfg(test)]
 mod tests;

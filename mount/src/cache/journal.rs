@@ -7,13 +7,14 @@ use std::hash::BuildHasher;
 
 use znodefs::path;
 
+use crate::formats::{convert, v1};
 use crate::options::limit::Limit;
 
 /// The number of changes to remember.
 const LENGTH_MAX: Limit = Limit::new(4096, 6);
 
 /// A point in the order of changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment(u64);
 
 #[derive(Debug)]
@@ -135,6 +136,8 @@ impl Journal {
         Journal { clock: last.0 + 1, ..Journal::default() }
     }
 }
+
+convert!(struct Moment = v1::Moment { 0 });
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@
 use fuser::FileType;
 
 use crate::cache::journal::Moment;
+use crate::formats::{convert, v1};
 use crate::naming;
 use crate::options::limit::Limit;
 use crate::tree::Shape;
@@ -31,7 +32,7 @@ const FIRST_BATCH: Limit = Limit::new(512, 1);
 const BATCH: Limit = Limit::new(1 << 14, 2);
 
 /// A directory entry.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Item {
     pub name: String,
     /// The znode's name; `None` for the directory's own data.
@@ -40,7 +41,7 @@ pub(crate) struct Item {
 }
 
 /// The type of an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
     Unknown,
     /// It was deleted since the names were read.
@@ -50,7 +51,7 @@ pub(crate) enum EntryKind {
 }
 
 /// The names in a directory.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DirectoryListing {
     /// The entries except `.` and `..`.
     pub items: Vec<Item>,
@@ -95,6 +96,10 @@ impl DirectoryListing {
         }
     }
 }
+
+convert!(struct DirectoryListing = v1::DirectoryListing { items, taken });
+convert!(struct Item = v1::Item { name, znode_name, kind });
+convert!(enum EntryKind = v1::EntryKind { Unknown, Gone, Known(shape, number) });
 
 #[cfg(test)]
 mod tests {

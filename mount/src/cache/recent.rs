@@ -9,13 +9,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Moment;
+use crate::formats::v1::SavedRecent;
+use crate::formats::{Convert, Map, convert, v1};
 use crate::options::limit::Limit;
 
 /// The maximum number of entries.
 const ENTRIES_MAX: Limit = Limit::new(1024, 32);
 
 /// What a thread has done with an inode.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Act {
     /// It has looked it up as `NAME@eph` or the like, so the commits of its next open are also
     /// reported as `NAME`. This lasts until that open or a lookup of `NAME`, so that no delay loses
@@ -26,10 +28,6 @@ pub(crate) enum Act {
     LookedUp,
     /// The same for the fstat(2) after an open. Cached attributes may have an equally old ACL.
     Opened,
-    /// Only in the state of a take-over, where earlier releases add it to [`Act::Repeats`].
-    FoundStale,
-    /// Only in the state of a take-over: its request about this inode has got `ESTALE`.
-    Repeats,
     /// It has created something in this directory, so a name that no event has reported counts as
     /// free. If the thread only looks, it misses a znode that the mount may not read, as it would
     /// with any cached absence. Otherwise a wrong guess costs a request.
@@ -43,8 +41,7 @@ pub(crate) enum Act {
 pub(crate) struct Recent(Mutex<HashMap<(u32, Act), Entry>>);
 
 /// The inode, the time, and the moment before the request.
-#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
-#[serde(rename = "RecentEntry")]
+#[derive(Clone, Copy)]
 struct Entry(u64, Duration, Moment);
 
 impl Entry {
@@ -54,10 +51,6 @@ impl Entry {
         (recorded == inode && now.saturating_sub(time) < age_max).then_some(asked)
     }
 }
-
-/// A system call can consist of requests to both processes of a take-over.
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(crate) struct SavedRecent(HashMap<(u32, Act), Entry>);
 
 impl Recent {
     pub(crate) fn record(&self, thread: u32, act: Act, inode: u64, asked: Moment, now: Duration) {
@@ -90,21 +83,40 @@ impl Recent {
 
     /// The format also has the `refusals` that the kernel is about to repeat: thread, inode and time.
     pub(crate) fn save(&self, refusals: Vec<(u32, u64, Duration)>, asked: Moment) -> SavedRecent {
-        let mut entries = self.0.lock().clone();
-        for (thread, inode, time) in refusals {
-            entries.insert((thread, Act::Repeats), Entry(inode, time, asked));
+        let mut saved = Vec::new();
+        for ((thread, act), entry) in &*self.0.lock() {
+            let found = SAVED_ACTS.iter().find(|(working, _)| working == act);
+            saved.extend(found.map(|(_, act)| ((*thread, *act), entry.to_saved())));
         }
-        SavedRecent(entries)
+        for (thread, inode, time) in refusals {
+            saved.push(((thread, v1::Act::Repeats), Entry(inode, time, asked).to_saved()));
+        }
+        SavedRecent(Map(saved))
     }
 
     /// Returns the refusals.
-    pub(crate) fn load(&self, SavedRecent(mut entries): SavedRecent) -> Vec<(u32, u64, Duration)> {
-        let refusals = entries.extract_if(|(_, act), _| *act == Act::Repeats);
-        let refusals = refusals.map(|((thread, _), it)| (thread, it.0, it.1)).collect();
-        *self.0.lock() = entries;
+    pub(crate) fn load(&self, SavedRecent(Map(saved)): SavedRecent) -> Vec<(u32, u64, Duration)> {
+        let mut refusals = Vec::new();
+        for ((thread, act), entry) in saved {
+            if act == v1::Act::Repeats {
+                refusals.push((thread, entry.0, entry.1));
+            } else if let Some((act, _)) = SAVED_ACTS.iter().find(|(_, saved)| *saved == act) {
+                self.0.lock().insert((thread, *act), Entry::from_saved(entry));
+            }
+        }
         refusals
     }
 }
+
+const SAVED_ACTS: [(Act, v1::Act); 5] = [
+    (Act::FoundBySuffix, v1::Act::FoundBySuffix),
+    (Act::LookedUp, v1::Act::LookedUp),
+    (Act::Opened, v1::Act::Opened),
+    (Act::CreatedIn, v1::Act::CreatedIn),
+    (Act::CreatedDirectory, v1::Act::CreatedDirectory),
+];
+
+convert!(struct Entry = v1::RecentEntry { 0, 1, 2 });
 
 #[cfg(test)]
 mod tests {

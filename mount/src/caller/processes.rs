@@ -8,6 +8,7 @@ use fuser::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::Caller;
+use crate::formats::{convert, v1};
 use crate::kernel::Waiting;
 
 /// The resolution of [`ProcessId::started`].
@@ -116,3 +117,6 @@ pub(crate) async fn inspect<T: Default + Send + 'static>(
     // It fails only when the runtime ends.
     tokio::task::spawn_blocking(move || ask(&*processes)).await.unwrap_or_default()
 }
+
+convert!(struct Opening = v1::Opening { inode, thread, time });
+convert!(struct ProcessId = v1::ProcessId { pid, started });

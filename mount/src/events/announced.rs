@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use znodefs::{Stat, Zxid, path};
 
+use crate::formats::{convert, v1};
 use crate::options::limit::Limit;
 use crate::tree::Shape;
 use survey::Survey;
@@ -21,7 +22,7 @@ pub(crate) use survey::Ticket;
 pub(crate) const KINDS_MAX: Limit = Limit::new(1 << 12, 2);
 
 /// The reported type of a znode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum AnnouncedKind {
     #[default]
     Unknown,
@@ -42,7 +43,7 @@ impl AnnouncedKind {
 }
 
 /// A znode as programs know it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Child {
     /// The transaction that created it, or 0.
     pub czxid: Zxid,
@@ -82,24 +83,21 @@ impl Child {
     }
 }
 
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 struct AnnouncedDirectory {
     children: BTreeMap<Box<str>, Child>,
     /// Whether all children are known.
     is_complete: bool,
     /// Whether the directory was deleted since. Another one at its path has other children.
     is_outdated: bool,
-    /// Only a part of the take-over's format.
-    attempts: u32,
     /// Whether the last entry that was created in one step was a file.
     gets_files: bool,
     first_listing: FirstListing,
-    #[serde(skip)]
     survey: Survey,
 }
 
 /// The first time that a program lists a directory, with when that began or ended.
-#[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum FirstListing {
     #[default]
     NotYet,
@@ -114,16 +112,13 @@ const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 const WATCHING_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The state reported to local programs.
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Announced {
     directories: BTreeMap<Arc<str>, AnnouncedDirectory>,
     names: usize,
-    /// The limit of `names` in an earlier release that takes the mount back.
-    names_max: usize,
     /// Directories to be listed.
     unsurveyed: VecDeque<Arc<str>>,
     /// The number of surveys that were begun.
-    #[serde(skip)]
     surveys: u64,
     /// After missed changes: the transaction up to which all changes were reported.
     reported_up_to: Option<Zxid>,
@@ -154,7 +149,6 @@ impl Default for Announced {
         Announced {
             directories: BTreeMap::new(),
             names: 0,
-            names_max: 1 << 18,
             unsurveyed: VecDeque::new(),
             surveys: 0,
             reported_up_to: None,
@@ -423,6 +417,24 @@ impl Announced {
         self.names
     }
 }
+
+convert! {
+    struct Announced = v1::Announced {
+        directories, names, unsurveyed, reported_up_to, misses, may_be_restored, due, seen
+    }
+    unsaved { surveys }
+    obsolete { names_max: 1 << 18 }
+}
+convert! {
+    struct AnnouncedDirectory = v1::AnnouncedDirectory {
+        children, is_complete, is_outdated, gets_files, first_listing
+    }
+    unsaved { survey }
+    obsolete { attempts: 0 }
+}
+convert!(struct Child = v1::Child { czxid, mzxid, kind, has_data });
+convert!(enum AnnouncedKind = v1::AnnouncedKind { Unknown, File, Directory });
+convert!(enum FirstListing = v1::FirstListing { NotYet, Open(at), Closed(at) });
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,9 @@ use znodefs::Zxid;
 use znodefs::wire::request::CreateRequest;
 use znodefs::wire::{CreateMode, EventType, Request};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+use crate::formats::{convert, v1};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ZnodeChangeKind {
     Created,
     Deleted,
@@ -233,6 +235,8 @@ fn add_effects(request: &Request<'_>, effects: &mut Vec<ExpectedChange>) {
         _ => {}
     }
 }
+
+convert!(enum ZnodeChangeKind = v1::ZnodeChangeKind { Created, Deleted, Changed });
 
 #[cfg(test)]
 mod tests {

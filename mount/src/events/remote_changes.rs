@@ -9,6 +9,7 @@ use znodefs::{Zxid, path};
 
 use super::echo::ZnodeChangeKind;
 use super::rename_detector::Rename;
+use crate::formats::{convert, v1};
 use crate::tree::Shape;
 
 /// The maximum number of changes to remember. Beyond that, everything is compared with the servers.
@@ -32,7 +33,7 @@ impl Default for Limits {
 }
 
 /// Consecutive changes of a znode, of which only the first and last state matter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PendingChange {
     /// Whether the znode existed before: the first creation or deletion was a deletion.
     pub was_there: bool,
@@ -44,7 +45,6 @@ pub(crate) struct PendingChange {
     pub zxid: Option<Zxid>,
     /// The type of a znode that this mount has created, if its name must be reported because the
     /// program has requested another one.
-    #[serde(rename = "announced")]
     pub suffixed: Option<Shape>,
     /// If a comparison found the change, the transaction up to which everything was reported. The
     /// difference to the reported state matters then.
@@ -54,7 +54,6 @@ pub(crate) struct PendingChange {
     /// The number of previous attempts.
     pub attempts: u32,
     /// Whether it is only a local commit, for which the kernel reports the close itself.
-    #[serde(skip)]
     pub omits_close: bool,
 }
 
@@ -138,7 +137,7 @@ pub(crate) enum LocalChange {
     Removed,
 }
 
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 struct ChangeQueue {
     numbers: VecDeque<u64>,
     /// The last number of the batch that is being replayed.
@@ -146,21 +145,19 @@ struct ChangeQueue {
 }
 
 /// The queued changes of a znode.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 struct History {
     numbers: VecDeque<u64>,
     replayed: Option<Zxid>,
     /// The changes below this number precede a local change of the name, of which this is the last.
     overtaken_below: u64,
-    #[serde(skip)]
     overtaken_by: LocalChange,
     /// No later change is merged into those below this number, since a local call came in between.
-    #[serde(skip)]
     merges_from: u64,
 }
 
 /// All changes to replay. They stay here until they are finished.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RemoteChanges {
     changes: BTreeMap<u64, (Arc<str>, PendingChange)>,
     directories: HashMap<Arc<str>, ChangeQueue>,
@@ -168,15 +165,12 @@ pub(crate) struct RemoteChanges {
     /// By the number of their last change.
     renames: BTreeMap<u64, Rename>,
     /// The last local change of their targets, whose own changes are finished first.
-    #[serde(skip)]
     overtaken_targets: HashMap<u64, LocalChange>,
     /// For each local call that is about to give a znode its inode, the next number at its start.
-    #[serde(skip)]
     arrivals: Vec<u64>,
     /// Directories with changes that are not being replayed.
     ready: VecDeque<Arc<str>>,
     next_number: u64,
-    #[serde(skip)]
     pub limits: Limits,
 }
 
@@ -515,6 +509,27 @@ impl RemoteChanges {
         taken.sort_unstable();
         taken.iter().for_each(|directory| self.done(directory));
     }
+}
+
+convert! {
+    struct RemoteChanges = v1::RemoteChanges {
+        changes, directories, znodes, renames, ready, next_number
+    }
+    unsaved { overtaken_targets, arrivals, limits }
+}
+convert! {
+    struct PendingChange = v1::PendingChange {
+        was_there, last, is_changed, zxid, compared, after, attempts
+    }
+    renamed { suffixed: announced }
+    unsaved { omits_close }
+}
+convert!(struct ChangeQueue = v1::ChangeQueue { numbers, taken });
+convert! {
+    struct History = v1::History {
+        numbers, replayed, overtaken_below
+    }
+    unsaved { overtaken_by, merges_from }
 }
 
 #[cfg(test)]

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use znodefs::{Zxid, path};
 
 use super::echo::{ZnodeChange, ZnodeChangeKind};
+use crate::formats::{convert, v1};
 
 /// A remote rename.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rename {
     pub from: Arc<str>,
     pub to: Arc<str>,
@@ -41,7 +42,7 @@ pub(crate) enum Detected {
     Mistake,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// At most a replaced target was deleted.
     #[default]
@@ -56,17 +57,14 @@ pub(crate) enum Stage {
 }
 
 /// Follows the events of the latest transaction.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
-#[serde(rename = "Renames")]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RenameDetector {
     zxid: Zxid,
     stage: Stage,
     target: String,
     first: u64,
     /// `None` in a transaction whose first events a predecessor has seen.
-    #[serde(skip)]
     names: Option<Names>,
-    #[serde(skip)]
     deletion: Option<u64>,
 }
 
@@ -142,6 +140,15 @@ impl RenameDetector {
         finding
     }
 }
+
+convert!(struct Rename = v1::Rename { from, to, zxid, keeps_target, first });
+convert! {
+    struct RenameDetector = v1::Renames {
+        zxid, stage, target, first
+    }
+    unsaved { names, deletion }
+}
+convert!(enum Stage = v1::Stage { Start, Target { is_kept, below }, Complete, Other });
 
 #[cfg(test)]
 mod tests {

@@ -1,8 +1,10 @@
 //! The uncommitted changes of an open file: writes, truncations and appends, which can be applied
 //! to any value of the znode. No I/O.
 
+use crate::formats::{convert, v1};
+
 /// Changes to a value, recorded independently of it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
     /// The maximum length to keep of the value; `None` keeps all.
     keep: Option<usize>,
@@ -14,7 +16,7 @@ pub(crate) struct Changes {
     appended: Vec<u8>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Extent {
     start: usize,
     bytes: Vec<u8>,
@@ -185,6 +187,9 @@ impl Changes {
         whole.then(|| std::mem::take(&mut extent.bytes))
     }
 }
+
+convert!(struct Changes = v1::Changes { keep, length_min, extents, appended });
+convert!(struct Extent = v1::Extent { start, bytes });
 
 #[cfg(test)]
 mod tests {

@@ -7,15 +7,16 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use znodefs::SessionId;
 
 use super::{FileHandle, OpenFiles};
 use crate::caller::Caller;
+use crate::formats::v5::SavedClose;
+use crate::formats::{Convert, convert, v5};
 use crate::locks::table::LockKey;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Close {
     pub handle: u64,
     /// The arguments of a `FLUSH`; `None` for a `RELEASE`.
@@ -56,20 +57,6 @@ pub(crate) struct CloseQueue {
 pub(crate) struct QueuedClose<'a> {
     queue: &'a CloseQueue,
     ticket: Ticket,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedClose {
-    close: Close,
-    has_returned: bool,
-}
-
-impl SavedClose {
-    /// Returns a `FLUSH` that has had its reply, so that the kernel does not send it again.
-    pub(crate) fn answered_flush(&self) -> Option<(Caller, LockKey, u64)> {
-        let (caller, key) = self.close.flush.filter(|_| self.has_returned)?;
-        Some((caller, key, self.close.handle))
-    }
 }
 
 impl CloseQueue {
@@ -134,16 +121,24 @@ impl CloseQueue {
         })
     }
 
+    /// Returns each `FLUSH` that has had its reply, so that the kernel does not send it again.
+    pub(crate) fn answered_flushes(&self) -> Vec<((Caller, LockKey), u64)> {
+        let state = self.state.lock();
+        let answered = state.entries.iter().filter(|it| it.has_returned);
+        answered.filter_map(|it| Some((it.close.flush?, it.close.handle))).collect()
+    }
+
     pub(crate) fn save(&self) -> Vec<SavedClose> {
-        let save = |it: &Entry| SavedClose { close: it.close, has_returned: it.has_returned };
+        let save =
+            |it: &Entry| SavedClose { close: it.close.to_saved(), has_returned: it.has_returned };
         self.state.lock().entries.iter().map(save).collect()
     }
 
-    pub(crate) fn load(&self, saved: &[SavedClose], files: &OpenFiles) {
+    pub(crate) fn load(&self, saved: Vec<SavedClose>, files: &OpenFiles) {
         for SavedClose { close, has_returned } in saved {
             let Some(file) = files.get(close.handle) else { continue };
-            let queued = self.push(*close, file);
-            queued.with(|it| (it.has_returned, it.is_kept) = (*has_returned, true));
+            let queued = self.push(Close::from_saved(close), file);
+            queued.with(|it| (it.has_returned, it.is_kept) = (has_returned, true));
             queued.suspend();
         }
     }
@@ -199,3 +194,5 @@ impl Drop for QueuedClose<'_> {
         self.queue.advanced.notify_waiters();
     }
 }
+
+convert!(struct Close = v5::Close { handle, flush });

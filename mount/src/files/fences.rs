@@ -4,7 +4,6 @@
 use std::sync::{Arc, Weak};
 
 use fuser::Errno;
-use serde::{Deserialize, Serialize};
 use znodefs::client::Operations;
 
 use super::FileHandle;
@@ -12,25 +11,25 @@ use super::commit::Committer;
 use super::policy::Trigger;
 use crate::caller::processes::{Opening, Processes, TICK, inspect};
 use crate::failure::Result;
+use crate::formats::{convert, v1};
 use crate::locks::registry::{Fence, Lock, LockId};
 use crate::locks::table::LockKey;
 use crate::tree::outage::{POLL_PAUSE, has_quorum};
 
 /// The fences of the locks to which the pending changes of an open file belong.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Fences {
     pub all: Vec<Arc<Fence>>,
     /// `None` if no holder has changed the file: a truncation then only depends on the locks.
     writer: Option<Writer>,
     /// With `-o hard`, the [unfenced](crate::locks::unfenced) locks of its last writer. They only
     /// bind a queued close. A `FLUSH` cannot look for them: `/proc` waits for a caller in execve(2).
-    #[serde(skip)]
     pub unfenced: Vec<Arc<Fence>>,
 }
 
 /// A thread holds the same locks until the registry's generation changes, it closes a file, or its
 /// ID is used again. The mount only sees the first, so it also asks again after a tick.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Writer {
     thread: u32,
     generation: u64,
@@ -234,3 +233,6 @@ impl Committer {
         files.into_iter().filter(is_under).collect()
     }
 }
+
+convert!(struct Fences = v1::Fences { all, writer } unsaved { unfenced });
+convert!(struct Writer = v1::Writer { thread, generation, tick });

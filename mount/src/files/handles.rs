@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::formats::v1::SavedHandles;
+
 pub(crate) struct Handles<T>(Mutex<Tables<T>>);
 
 struct Tables<T> {
@@ -12,9 +14,6 @@ struct Tables<T> {
     by_handle: BTreeMap<u64, (u64, Arc<T>)>,
     by_inode: HashMap<u64, Vec<Arc<T>>>,
 }
-
-/// The last handle, and the saved form of what is open after its handle and inode, oldest first.
-pub(crate) type SavedHandles<S> = (u64, Vec<(u64, u64, S)>);
 
 impl<T> Default for Handles<T> {
     fn default() -> Handles<T> {

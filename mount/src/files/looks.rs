@@ -1,13 +1,12 @@
 //! The kernel reports a local write at once, but its data is visible only after the commit. A
 //! watcher that looks in between finds the old value, so the commit must repeat the event.
 
-use serde::{Deserialize, Serialize};
-
 use super::FileHandle;
 use crate::caller::Caller;
+use crate::formats::{convert, v2};
 
 /// The last event of the kernel after which a program has found a file without its changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EarlyLook {
     /// None since the last change, whose event makes watchers look again.
     #[default]
@@ -47,3 +46,5 @@ impl FileHandle {
         if state.is_changed() { state.look } else { std::mem::take(&mut state.look) }
     }
 }
+
+convert!(enum EarlyLook = v2::EarlyLook { None, AfterModify, MaybeAfterClose });

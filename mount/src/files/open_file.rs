@@ -6,16 +6,16 @@ pub(crate) mod stream;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::changes::Changes;
 use super::closes::Usage;
 use super::looks::EarlyLook;
+use crate::formats::{convert, v1};
 use crate::tree::Content;
 use stream::Stream;
 
 /// How a file was opened.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OpenMode {
     pub read: bool,
     pub write: bool,
@@ -47,7 +47,7 @@ impl OpenMode {
 }
 
 /// A value of the znode with its version.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Value {
     /// The data. Null counts as empty.
     pub data: Bytes,
@@ -121,7 +121,7 @@ impl Commit {
 pub(crate) struct TooLarge;
 
 /// How much of its value a program has read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Progress {
     #[default]
     Nothing,
@@ -130,7 +130,7 @@ pub(crate) enum Progress {
 }
 
 /// Where reads and writes take place.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum Position {
     /// At the kernel's offset.
     #[default]
@@ -142,7 +142,7 @@ pub(crate) enum Position {
 }
 
 /// How the file came to be open.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Origin {
     #[default]
     Existing,
@@ -152,7 +152,7 @@ pub(crate) enum Origin {
     Temporary,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct OpenFile {
     mode: OpenMode,
     /// The process that opened it for writing, or the thread that opened it for reading; 0 if
@@ -177,19 +177,12 @@ pub(crate) struct OpenFile {
     /// Whether this open created or emptied the file, and this mount has not changed a part of it
     /// since. A commit that writes from the start then replaces the value.
     starts_empty: bool,
-    /// Unused, but a part of the format of a take-over.
-    is_replaced: bool,
     /// Whether a new value has turned out too large, so that no part of it may be committed.
-    #[serde(skip)]
     pub is_abandoned: bool,
     /// When its process may have learnt the length of a value that it has not read yet.
-    #[serde(skip)]
     pub promised_at: Option<Duration>,
-    #[serde(skip)]
     pub stream: Stream,
-    #[serde(skip)]
     pub(super) look: EarlyLook,
-    #[serde(skip)]
     pub(super) usage: Usage,
 }
 
@@ -658,6 +651,24 @@ pub(crate) fn slice(content: &Bytes, offset: usize, length: usize) -> Bytes {
     let start = offset.min(content.len());
     content.slice(start..start.saturating_add(length).min(content.len()))
 }
+
+convert! {
+    struct OpenFile = v1::OpenFile {
+        mode, opener, origin, position, value, progress, take_anew, detached, next_content, changes,
+        committing, is_new, starts_empty
+    }
+    unsaved { is_abandoned, promised_at, stream, look, usage }
+    obsolete { is_replaced: false }
+}
+convert! {
+    struct OpenMode = v1::OpenMode {
+        read, write, append, synchronous, write_through, truncate
+    }
+}
+convert!(enum Origin = v1::Origin { Existing, Privileged, Temporary });
+convert!(enum Position = v1::Position { Kernel, Name(rest), Cursor(offset) });
+convert!(struct Value = v1::Value { data, version });
+convert!(enum Progress = v1::Progress { Nothing, Part, All });
 
 #[cfg(test)]
 mod tests;

@@ -5,83 +5,55 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use znodefs::{SessionId, Zxid};
+use znodefs::Zxid;
 
+use super::FileHandle;
 use super::closes::Usage;
 use super::commit::Committer;
-use super::commit::times::PendingTimes;
-use super::fences::Fences;
-use super::handles::SavedHandles;
-use super::looks::EarlyLook;
-use super::open_file::OpenFile;
-use super::open_file::stream::Stream;
-use super::{FileHandle, LockMark};
-use crate::caller::processes::Opening;
+use crate::formats::Convert;
+use crate::formats::v1::{self, SavedFile, SavedHandles};
+use crate::formats::v2::FileAdditions;
 use crate::locks::registry::{Fence, Registry};
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedFile {
-    opening: Opening,
-    state: OpenFile,
-    changed: u64,
-    emptied: u64,
-    owner: Option<SessionId>,
-    lock: Option<LockMark>,
-    fences: Fences,
-    times: Option<PendingTimes>,
-    has_other_name: bool,
-}
-
-impl SavedFile {
-    pub(crate) fn of(file: &FileHandle) -> SavedFile {
-        let state = file.state().clone();
+impl FileHandle {
+    pub(crate) fn save(&self) -> SavedFile {
+        let state = self.state().to_saved();
         SavedFile {
-            opening: file.opening,
+            opening: self.opening.to_saved(),
             state,
-            changed: file.changed.load(Relaxed),
-            emptied: file.emptied.load(Relaxed),
-            owner: file.owner,
-            lock: file.lock_mark().clone(),
-            fences: file.fences().clone(),
-            times: file.times(),
-            has_other_name: file.has_other_name.load(Relaxed),
+            changed: self.changed.load(Relaxed),
+            emptied: self.emptied.load(Relaxed),
+            owner: self.owner,
+            lock: self.lock_mark().to_saved(),
+            fences: self.fences().to_saved(),
+            times: self.times().to_saved(),
+            has_other_name: self.has_other_name.load(Relaxed),
         }
     }
 
     fn load(inode: u64, saved: SavedFile) -> FileHandle {
         FileHandle {
             inode,
-            opening: saved.opening,
-            state: Mutex::new(saved.state),
+            opening: Convert::from_saved(saved.opening),
+            state: Mutex::new(Convert::from_saved(saved.state)),
             committing: Default::default(),
             changed: saved.changed.into(),
             emptied: saved.emptied.into(),
             owner: saved.owner,
-            lock: Mutex::new(saved.lock),
-            fences: Mutex::new(saved.fences),
-            times: Mutex::new(saved.times),
+            lock: Mutex::new(Convert::from_saved(saved.lock)),
+            fences: Mutex::new(Convert::from_saved(saved.fences)),
+            times: Mutex::new(Convert::from_saved(saved.times)),
             is_limit_logged: false.into(),
             logged_loss: Mutex::default(),
             has_other_name: saved.has_other_name.into(),
         }
     }
-}
 
-/// The state of an open file that format 1 lacks.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct FileAdditions {
-    stream: Stream,
-    look: EarlyLook,
-    is_abandoned: bool,
-}
-
-impl FileAdditions {
-    pub(crate) fn of(file: &FileHandle) -> FileAdditions {
-        let state = file.state();
+    pub(crate) fn save_additions(&self) -> FileAdditions {
+        let state = self.state();
         FileAdditions {
-            stream: state.stream.clone(),
-            look: state.look,
+            stream: state.stream.to_saved(),
+            look: state.look.to_saved(),
             is_abandoned: state.is_abandoned,
         }
     }
@@ -97,8 +69,8 @@ impl Committer {
         for (handle, _, added) in saved {
             let Some(file) = self.files.get(handle) else { continue };
             let mut state = file.state();
-            state.stream = added.stream;
-            state.look = added.look;
+            state.stream = Convert::from_saved(added.stream);
+            state.look = Convert::from_saved(added.look);
             state.is_abandoned = added.is_abandoned;
         }
     }
@@ -122,19 +94,19 @@ impl Committer {
 
     pub(crate) fn load_unfenced(
         &self,
-        (_, saved): SavedHandles<Vec<Arc<Fence>>>,
+        (_, saved): SavedHandles<Vec<v1::Fence>>,
         registry: &Registry,
     ) {
         let share = |it: &Arc<Fence>| registry.get(it.id).map_or(it, |lock| &lock.fence).clone();
         for (handle, _, fences) in saved {
             let Some(file) = self.files.get(handle) else { continue };
-            file.fences().unfenced = fences.iter().map(share).collect();
+            file.fences().unfenced = Vec::from_saved(fences).iter().map(share).collect();
         }
     }
 
     /// Loads the open files of a predecessor, which has had these locks.
     pub(crate) fn load_files(&self, saved: SavedHandles<SavedFile>, registry: &Registry) {
-        self.files.load(saved, SavedFile::load);
+        self.files.load(saved, FileHandle::load);
         // Each reference to a fence was saved as a copy. Share them again, so that a loss raises all.
         let key = |fence: &Fence| (fence.id, fence.is_raised(fence.session.unwrap_or_default()));
         let shared = registry.all().map(|lock| (key(&lock.fence), lock.fence.clone()));

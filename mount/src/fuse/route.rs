@@ -18,7 +18,7 @@ use crate::cache::ROOT;
 use crate::cache::view::sweeps::Sweeper;
 use crate::caller::{Caller, warn_invisible};
 use crate::failure::{Failure, Result};
-use crate::files::close_queue::{QueuedClose, SavedClose};
+use crate::files::close_queue::QueuedClose;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
@@ -140,8 +140,7 @@ impl Router {
 
     /// Continues the closes that a predecessor has answered and not finished.
     pub(crate) fn resume_flushes(self: &Arc<Self>, fs: &Arc<Filesystem>) {
-        let closes = fs.committer.closes.save();
-        for (caller, key, handle) in closes.iter().filter_map(SavedClose::answered_flush) {
+        for ((caller, key), handle) in fs.committer.closes.answered_flushes() {
             tokio::spawn(self.admit(fs, caller, key.inode, Call::Flush(key, handle), Reply::Sent));
         }
     }

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use znodefs::client::{Client, Delivery, Error, FilterNews, Reply, SessionState};
 use znodefs::recipe::EventHub;
 use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
@@ -14,6 +13,7 @@ use znodefs::{SessionId, Zxid};
 
 use crate::cache::view::{ViewInput, attributes};
 use crate::events::echo::EchoFilter;
+use crate::formats::{convert, v1};
 use crate::ops::{Filesystem, lifetimes};
 use crate::tree::stale::Stale;
 use crate::tree::{PendingReply, Service};
@@ -179,7 +179,7 @@ pub struct EventStream {
 }
 
 /// The last transaction that events have reported, with their number. Markers do not count.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EventPosition {
     zxid: Zxid,
     count: u32,
@@ -365,3 +365,5 @@ impl Drop for Unanswered {
         }
     }
 }
+
+convert!(struct EventPosition = v1::EventPosition { zxid, count });

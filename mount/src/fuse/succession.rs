@@ -6,33 +6,24 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
-use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use super::call::Call;
 pub(crate) use super::gate::ClosedGate;
 use super::reply::Reply;
 use super::{FuseSession, Served};
-use crate::files::handles::SavedHandles;
+use crate::formats::Extensions;
+use crate::formats::v1::SavedMount;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
-use crate::ops::saved::{Extensions, Inheritance, SavedFilesystem};
+use crate::ops::saved::Inheritance;
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
 use crate::tree::outage::has_quorum;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedMount {
-    /// The time of the mount's monotonic clock.
-    now: Duration,
-    filesystem: SavedFilesystem,
-    status_files: SavedHandles<Bytes>,
-}
 
 impl SavedMount {
     /// Returns a clock that continues the predecessor's.
@@ -66,16 +57,14 @@ impl Served {
 
     /// Returns whether the only pending calls are those that a successor can continue.
     pub(crate) fn is_quiet(&self) -> bool {
-        SavedFilesystem::is_possible(&self.filesystem, self.router.pending())
+        self.filesystem.can_save(self.router.pending())
     }
 
     /// Returns whether the mount would be quiet without the calls that wait for a server.
     pub(crate) fn only_waits(&self) -> bool {
         let waiting = self.router.waiters.count();
         let others = self.router.pending().saturating_sub(waiting);
-        waiting > 0
-            && !has_quorum(&self.filesystem.tree)
-            && SavedFilesystem::is_possible(&self.filesystem, others)
+        waiting > 0 && !has_quorum(&self.filesystem.tree) && self.filesystem.can_save(others)
     }
 
     /// Gives all pending calls back to the kernel, for whichever process reads next. The gate must be
@@ -93,12 +82,9 @@ impl Served {
     /// Replay must be paused, the gate closed and the tree quiet. No task may run from now on,
     /// unless the result is discarded.
     pub(crate) fn save(&self) -> (SavedMount, Extensions) {
-        let mount = SavedMount {
-            now: self.filesystem.tree.now(),
-            filesystem: SavedFilesystem::of(&self.filesystem),
-            status_files: self.router.status.open.save(Bytes::clone),
-        };
-        (mount, SavedFilesystem::extensions_of(&self.filesystem))
+        let (filesystem, extensions) = self.filesystem.save();
+        let status_files = self.router.status.open.save(Bytes::clone);
+        (SavedMount { now: self.filesystem.tree.now(), filesystem, status_files }, extensions)
     }
 }
 
@@ -121,7 +107,7 @@ impl Successor {
         let served = Served::new(filesystem, device, helper);
         let session = continue_session(&served, &options)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
-        let inheritance = saved.filesystem.load(extensions, &served.filesystem);
+        let inheritance = served.filesystem.load(saved.filesystem, extensions);
         Ok(Successor { served, session, options, inheritance })
     }
 

@@ -6,15 +6,14 @@ mod file;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::caller::processes::{ProcessId, Processes};
+use crate::formats::{convert, v1};
 pub(crate) use file::LockedFile;
 
 /// How long a new lock may take to pass from `$(sudo mkdir …)` to its script.
 pub(crate) const PASSING: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Holder {
     /// The first of these processes that runs: `mkdir` exits, and leaves its lock to the script.
     Nearest(Vec<ProcessId>),
@@ -135,5 +134,11 @@ impl Holder {
                 Finding { distance: distance(holder), settled: Some(settled) }
             }
         }
+    }
+}
+
+convert! {
+    enum Holder = v1::Holder {
+        Nearest(processes), File(file), Owner(file, process), Orphan(file, process)
     }
 }

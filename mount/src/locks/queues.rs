@@ -21,6 +21,7 @@ use super::table::{LockKey, LockPlan, LockTable, Range, Unlocked};
 use crate::caller::Caller;
 use crate::caller::signals::interrupted;
 use crate::failure::{Failure, Result, require};
+use crate::formats::{convert, v1};
 use crate::naming::{OWN_ZNODE, percent_encode};
 use crate::tree::Tree;
 use succession::{Succession, Waiter};
@@ -398,6 +399,8 @@ impl PendingLock {
         waiting.await.map_err(|error| self.queues.refusal(&self.queue, error))
     }
 }
+
+convert!(struct LockRequest = v1::LockRequest { key, handle, range, mode, process, waiting });
 
 #[cfg(test)]
 mod tests {

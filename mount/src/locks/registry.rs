@@ -2,12 +2,13 @@
 //! life. A lost lock stays here: first to fence its holder until that gives it back, and then so that
 //! a late cleanup spares the next holder. No I/O.
 
+mod saved;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use znodefs::path::is_within;
 use znodefs::{SessionId, Stat, Zxid};
@@ -25,12 +26,12 @@ const UNFENCED_MAX: usize = 10_000;
 /// The maximum number of such locks at one path.
 const OF_PATH_MAX: usize = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct LockId(pub u64);
 
 /// Stops the writes that were made under a lock, and is raised when that lock is lost. Open files
 /// share it, since their buffers can outlast the lock.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 pub(crate) struct Fence {
     pub id: LockId,
     /// The session with which the lock ends; `None` for a TTL.
@@ -48,7 +49,7 @@ impl Fence {
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Lock {
     /// The znode, or the locked file.
     pub path: String,
@@ -63,14 +64,14 @@ pub(crate) struct Lock {
     pub is_leaving: bool,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) enum LockKind {
     /// With the range that an unlock must cover to give it back.
     File(LockKey, Range),
     Znode(LockZnode),
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct LockZnode {
     /// The path before a counter was appended or the znode was renamed.
     pub requested: String,
@@ -82,9 +83,6 @@ pub(crate) struct LockZnode {
     /// False for a file like `member@pid=N` or `quiet@ttl=1h` that was created without `O_EXCL`.
     pub excludes: bool,
 }
-
-/// The path, holder, start, handles and kind of a lock in a [`FenceStore`].
-pub(crate) type StoredLock = (String, Holder, Duration, Vec<u64>, LockKind);
 
 impl Lock {
     pub(crate) fn id(&self) -> LockId {
@@ -131,7 +129,7 @@ pub(crate) trait FenceStore: Send {
     fn put(&mut self, id: LockId, lock: Option<&Lock>);
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default)]
 pub(crate) struct Registry {
     /// Increases whenever a fenced lock is taken, lost or given back. IDs are taken from it.
     generation: u64,
@@ -142,12 +140,9 @@ pub(crate) struct Registry {
     /// The locks whose holders must not write after a loss.
     fenced: BTreeSet<LockId>,
     /// The fenced locks that have no PID, each with the process whose end lifts the fence.
-    #[serde(skip)]
     takers: BTreeMap<LockId, ProcessId>,
     /// Dropping one of these stops the task that waits for the process of its lock.
-    #[serde(skip)]
     tasks: BTreeMap<LockId, oneshot::Sender<()>>,
-    #[serde(skip)]
     pub store: Option<Box<dyn FenceStore>>,
 }
 
@@ -243,17 +238,6 @@ impl Registry {
         }
     }
 
-    /// Finds the takers again in a [copy](Registry::copy).
-    pub(crate) fn recover_takers(&mut self) {
-        let taker = |lock: &Lock| match &lock.holder {
-            Holder::Nearest(all) if lock.znode()?.process.is_none() => {
-                Some((lock.id(), *all.last()?))
-            }
-            _ => None,
-        };
-        self.takers = self.fenced().filter_map(taker).collect();
-    }
-
     /// Returns a lock for another mount process. No format stores the taker, so it ends the lineage.
     fn exported(&self, id: LockId) -> Lock {
         let mut lock = self.locks[&id].clone();
@@ -283,28 +267,6 @@ impl Registry {
     /// Returns the znodes whose deletion must be noticed.
     pub(crate) fn held_paths(&self) -> impl Iterator<Item = &str> {
         self.all().filter(|it| it.znode().is_some() && !it.is_lost()).map(|it| &*it.path)
-    }
-
-    /// Adds a lock that an earlier mount process has stored, and so has lost.
-    pub(crate) fn restore(&mut self, id: LockId, (path, holder, since, _, kind): StoredLock) {
-        self.generation = self.generation.max(id.0);
-        let holder = holder.after_restart();
-        let fence = Arc::new(Fence { id, session: None, is_raised: true.into() });
-        let handles = Vec::new();
-        self.insert(Lock { path, holder, since, handles, kind, fence, is_leaving: false }, true);
-    }
-
-    /// Returns the locks without their tasks and their store.
-    pub(crate) fn copy(&self) -> Registry {
-        Registry {
-            locks: self.locks.keys().map(|id| (*id, self.exported(*id))).collect(),
-            takers: BTreeMap::new(),
-            tasks: BTreeMap::new(),
-            by_path: self.by_path.clone(),
-            fenced: self.fenced.clone(),
-            store: None,
-            ..*self
-        }
     }
 
     fn insert(&mut self, lock: Lock, is_fenced: bool) {

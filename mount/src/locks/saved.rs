@@ -2,19 +2,12 @@
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::Locks;
-use crate::locks::queues::succession::{SavedQueues, Waiter};
+use crate::formats::Convert;
+use crate::formats::v1::{self, SavedLocks};
+use crate::locks::queues::succession::Waiter;
 use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedLocks {
-    pub registry: Registry,
-    queues: SavedQueues,
-    deletions: Vec<OwnZnode>,
-}
 
 impl Locks {
     /// Delays take-overs until the result is dropped.
@@ -46,25 +39,24 @@ impl Locks {
     }
 
     pub(crate) fn save(&self) -> SavedLocks {
-        let registry = self.registry().copy();
-        SavedLocks { registry, queues: self.queues.save(), deletions: self.deletions() }
+        let registry = self.registry().to_saved();
+        SavedLocks { registry, queues: self.queues.save(), deletions: self.deletions().to_saved() }
     }
 
-    /// Moves the locks out of a saved state.
-    pub(crate) fn load_registry(&self, saved: &mut SavedLocks) {
-        saved.registry.recover_takers();
-        *self.registry.lock() = std::mem::take(&mut saved.registry);
+    pub(crate) fn load_registry(&self, registry: Registry) {
+        *self.registry.lock() = registry;
     }
 
     /// Continues the work of a predecessor, and returns the calls to make again.
     pub(crate) fn resume(
         self: &Arc<Self>,
-        saved: SavedLocks,
+        queues: v1::SavedQueues,
+        deletions: Vec<v1::OwnZnode>,
         lists_ephemerals: bool,
     ) -> Vec<Waiter> {
-        let waiters = self.queues.resume(saved.queues, lists_ephemerals);
-        for znode in saved.deletions {
-            tokio::spawn(self.delete(znode));
+        let waiters = self.queues.resume(queues, lists_ephemerals);
+        for znode in deletions {
+            tokio::spawn(self.delete(OwnZnode::from_saved(znode)));
         }
         self.review_all();
         waiters

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use znodefs::recipe::{LockMode, LockTicket};
 
+use crate::formats::{convert, v1};
+
 /// An owner's lock on a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LockKey {
@@ -45,7 +47,7 @@ pub(crate) enum Unlocked {
     Weaken(LockTicket),
 }
 
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 struct Owner {
     ranges: Ranges,
     held: Option<LockTicket>,
@@ -54,7 +56,7 @@ struct Owner {
 }
 
 /// The locks of all owners.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LockTable {
     owners: BTreeMap<LockKey, Owner>,
 }
@@ -165,7 +167,7 @@ impl LockTable {
 }
 
 /// An owner's locked ranges, sorted and not adjacent.
-#[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default)]
 struct Ranges(Vec<(u64, u64, LockMode)>);
 
 impl Ranges {
@@ -200,6 +202,11 @@ impl Ranges {
         }
     }
 }
+
+convert!(struct LockTable = v1::LockTable { owners });
+convert!(struct LockKey = v1::LockKey { inode, owner });
+convert!(struct Owner = v1::Owner { ranges, held, process });
+convert!(struct Ranges = v1::Ranges { 0 });
 
 #[cfg(test)]
 mod tests {

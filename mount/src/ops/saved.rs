@@ -1,73 +1,20 @@
 //! The state of a [`Filesystem`] that a successor takes over. Each part saves and loads its own.
 
-use std::sync::Arc;
-
 use fuser::Errno;
-use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
 
-use super::directories::saved::SavedDirectory;
 use super::{Filesystem, lock_znode, locking};
-use crate::cache::inode_table::Numbers;
-use crate::cache::inode_table::retired::{self, SavedReplacement};
-use crate::cache::recent::SavedRecent;
-use crate::cache::view::replaced;
-use crate::cache::view::saved::{SavedMoves, SavedView};
-use crate::files::close_queue::SavedClose;
-use crate::files::handles::SavedHandles;
-use crate::files::saved::{FileAdditions, SavedFile};
+use crate::files::FileHandle;
+use crate::formats::v1::{SavedFilesystem, SavedLocks};
+use crate::formats::{Convert, Extensions, v1, v2, v5};
 use crate::locks::holder::Holder;
 use crate::locks::queues::succession::Waiter;
-use crate::locks::registry::{Fence, LockKind};
-use crate::locks::saved::SavedLocks;
-use crate::tree::saved::SavedTree;
-
-/// The state of format 1, whose encoding is fixed. It must be usable without the [`Extensions`].
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedFilesystem {
-    tree: SavedTree,
-    view: SavedView,
-    recent: SavedRecent,
-    files: SavedHandles<SavedFile>,
-    directories: SavedHandles<SavedDirectory>,
-    locks: SavedLocks,
-}
-
-/// The state that format 2 appends. The default stands for a predecessor with format 1.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Additions {
-    files: SavedHandles<FileAdditions>,
-}
-
-/// The state that format 4 appends.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Format4 {
-    /// The numbers of forgotten inodes, by those that the tree would give them.
-    numbers: Vec<(u64, u64)>,
-    /// The directories that an ACL hides, each with the transaction after which that began.
-    closed: Vec<(String, Zxid)>,
-    replacements: Vec<SavedReplacement>,
-}
-
-/// The state that format 5 appends.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Format5 {
-    closes: Vec<SavedClose>,
-    /// The handles of redirections, each with its last writer.
-    redirections: Vec<(u64, Option<u32>)>,
-    /// The last path that each thread has missed.
-    misses: Vec<(u32, String)>,
-    /// The unfenced locks under which each open file was written.
-    unfenced: SavedHandles<Vec<Arc<Fence>>>,
-}
-
-/// What formats 2 to 5 append.
-pub(crate) type Extensions = (Additions, SavedMoves, Format4, Format5);
+use crate::locks::registry::{LockKind, Registry};
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
 pub(crate) struct Inheritance {
-    locks: SavedLocks,
+    queues: v1::SavedQueues,
+    deletions: Vec<v1::OwnZnode>,
 }
 
 impl Inheritance {
@@ -75,7 +22,7 @@ impl Inheritance {
     /// be made again.
     pub(crate) fn resume(self, fs: &Filesystem) -> Vec<Waiter> {
         let locks: Vec<_> = fs.locks.registry().all().cloned().collect();
-        let waiters = fs.locks.resume(self.locks, fs.cache.kernel().is_some());
+        let waiters = fs.locks.resume(self.queues, self.deletions, fs.cache.kernel().is_some());
         let is_read_only =
             |handle: &u64| fs.files.get(*handle).is_some_and(|it| !it.state().mode().write);
         for lock in locks {
@@ -105,71 +52,55 @@ impl Inheritance {
     }
 }
 
-impl SavedFilesystem {
+impl Filesystem {
     /// Returns whether a successor can continue all tasks and this number of pending calls.
-    pub(crate) fn is_possible(fs: &Filesystem, calls: usize) -> bool {
-        fs.locks.is_quiet(calls) && SavedView::is_possible(&fs.cache.lock())
+    pub(crate) fn can_save(&self, calls: usize) -> bool {
+        self.locks.is_quiet(calls) && self.cache.lock().can_save()
     }
 
-    /// The file system must be at rest: no task runs, no replay is under way, and the only pending
+    /// The file system must be quiesced: no task runs, no replay is under way, and the only pending
     /// calls wait for locks.
-    pub(crate) fn of(fs: &Filesystem) -> SavedFilesystem {
-        let view = SavedView::of(&fs.cache.lock());
-        SavedFilesystem {
-            tree: SavedTree::of(&fs.tree),
+    pub(crate) fn save(&self) -> (SavedFilesystem, Extensions) {
+        let (view, v3, v4) = self.cache.lock().save();
+        let saved = SavedFilesystem {
+            tree: self.tree.save(),
             view,
-            recent: fs.recent.save(fs.repetitions.save(fs.tree.now()), fs.cache.moment()),
-            files: fs.files.save(SavedFile::of),
-            directories: fs.listings.save(),
-            locks: fs.locks.save(),
-        }
-    }
-
-    pub(crate) fn extensions_of(fs: &Filesystem) -> Extensions {
-        let additions = Additions { files: fs.files.save(FileAdditions::of) };
-        let format_5 = Format5 {
-            closes: fs.committer.closes.save(),
-            redirections: fs.committer.save_redirections(),
-            misses: fs.misses.save(),
-            unfenced: fs.files.save(|file| file.fences().unfenced.clone()),
+            recent: self.recent.save(self.repetitions.save(self.tree.now()), self.cache.moment()),
+            files: self.files.save(FileHandle::save),
+            directories: self.listings.save(),
+            locks: self.locks.save(),
         };
-        let mut view = fs.cache.lock();
-        (
-            additions,
-            SavedMoves::of(&view),
-            Format4 {
-                numbers: Numbers(view.inodes()).save(),
-                closed: view.closed_directories().save(),
-                replacements: retired::save(view.inodes()),
-            },
-            format_5,
-        )
+        let v2 = v2::Additions { files: self.files.save(FileHandle::save_additions) };
+        let v5 = v5::Format5 {
+            closes: self.committer.closes.save(),
+            redirections: self.committer.save_redirections(),
+            misses: self.misses.save(),
+            unfenced: self.files.save(|file| file.fences().unfenced.to_saved()),
+        };
+        (saved, Extensions { v2, v3, v4, v5 })
     }
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
-    pub(crate) fn load(mut self, extensions: Extensions, fs: &Filesystem) -> Inheritance {
-        let (Additions { files }, moves, Format4 { numbers, closed, replacements }, format_5) =
-            extensions;
-        self.tree.load(&fs.tree);
-        self.view.load(moves, numbers, &mut fs.cache.lock());
-        replaced::load(&mut fs.cache.lock(), replacements);
-        for (directory, after) in closed {
-            fs.cache.lock().closed_directories().close_with_entries(&directory, after);
+    pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> Inheritance {
+        let Extensions { v2, v3, v4, v5 } = extensions;
+        let SavedLocks { registry, queues, deletions } = saved.locks;
+        let registry = Registry::from_saved(registry);
+        self.tree.load(saved.tree);
+        self.cache.lock().load(saved.view, v3, v4);
+        if self.tree.behavior().fresh {
+            // The predecessor may have let the kernel cache dentries.
+            self.cache.lock().caches().expire_directories();
         }
-        if fs.tree.behavior().fresh {
-            // The predecessor may have let the kernel cache names.
-            fs.cache.lock().caches().expire_directories();
-        }
-        fs.repetitions.load(fs.recent.load(self.recent));
-        fs.committer.load_files(self.files, &self.locks.registry);
-        fs.committer.load_additions(files);
-        fs.committer.load_redirections(format_5.redirections);
-        format_5.misses.into_iter().for_each(|(thread, path)| fs.misses.record(thread, path));
-        fs.committer.closes.load(&format_5.closes, &fs.files);
-        fs.committer.load_unfenced(format_5.unfenced, &self.locks.registry);
-        fs.locks.load_registry(&mut self.locks);
-        fs.listings.load(self.directories);
-        Inheritance { locks: self.locks }
+        self.repetitions.load(self.recent.load(saved.recent));
+        self.committer.load_files(saved.files, &registry);
+        self.committer.load_additions(v2.files);
+        self.committer.load_redirections(v5.redirections);
+        v5.misses.into_iter().for_each(|(thread, path)| self.misses.record(thread, path));
+        self.committer.closes.load(v5.closes, &self.files);
+        self.committer.load_unfenced(v5.unfenced, &registry);
+        self.locks.load_registry(registry);
+        self.listings.load(saved.directories);
+        Inheritance { queues, deletions }
     }
 }

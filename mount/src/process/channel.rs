@@ -21,6 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 
 use crate::caller::namespaces::abstract_sockets;
+use crate::formats::{Decoder, encode};
 use crate::process::kernel_mount::receive_descriptor;
 
 /// Returns the start of the socket's name for the file system with this device number.
@@ -80,8 +81,7 @@ impl Channel {
     }
 
     pub(super) fn send(&self, message: impl Serialize) -> io::Result<()> {
-        let bytes = bincode::serde::encode_to_vec(message, bincode::config::standard());
-        self.send_bytes(&bytes.map_err(io::Error::other)?).map_err(explain)
+        self.send_bytes(&encode(message)?).map_err(explain)
     }
 
     fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
@@ -95,27 +95,10 @@ impl Channel {
 
     /// Receives a message, and ignores what a later release has appended to it.
     pub(super) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
-        Ok(decode(&self.receive_bytes()?)?.0)
+        Decoder(&self.receive_bytes()?).required()
     }
 
-    /// Receives a message and four extensions, which earlier releases do not send.
-    pub(super) fn receive_extended<T, E, F, G, H>(&self) -> io::Result<(T, (E, F, G, H))>
-    where
-        T: DeserializeOwned,
-        E: DeserializeOwned + Default,
-        F: DeserializeOwned + Default,
-        G: DeserializeOwned + Default,
-        H: DeserializeOwned + Default,
-    {
-        let bytes = self.receive_bytes()?;
-        let (message, rest) = decode(&bytes)?;
-        let (first, rest) = decode_extension(rest)?;
-        let (second, rest) = decode_extension(rest)?;
-        let (third, rest) = decode_extension(rest)?;
-        Ok((message, (first, second, third, decode_extension(rest)?.0)))
-    }
-
-    fn receive_bytes(&self) -> io::Result<Vec<u8>> {
+    pub(super) fn receive_bytes(&self) -> io::Result<Vec<u8>> {
         let mut length = [0; 8];
         (&self.0).read_exact(&mut length).map_err(explain)?;
         let length = u64::from_le_bytes(length);
@@ -138,18 +121,6 @@ impl Channel {
         let device = receive_descriptor(&self.0).map_err(explain)?;
         device.map(File::from).ok_or_else(|| explain(io::ErrorKind::UnexpectedEof.into()))
     }
-}
-
-/// Returns the first value, and the bytes after it.
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
-    let config = bincode::config::standard().with_limit::<{ isize::MAX as usize }>();
-    let (value, length) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|error| io::Error::other(format!("malformed message: {error}")))?;
-    Ok((value, &bytes[length..]))
-}
-
-fn decode_extension<T: DeserializeOwned + Default>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
-    if bytes.is_empty() { Ok((T::default(), bytes)) } else { decode(bytes) }
 }
 
 /// Returns whether a call has failed because the other process has closed the connection.

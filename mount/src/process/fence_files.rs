@@ -7,8 +7,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use crate::formats::Convert;
+use crate::formats::v1::{self, StoredLock};
 use crate::locks::Locks;
-use crate::locks::registry::{FenceStore, Lock, LockId, StoredLock};
+use crate::locks::registry::{FenceStore, Lock, LockId};
 use crate::system::{receive, send};
 
 /// The first number in each file.
@@ -118,8 +120,9 @@ impl FenceDirectory {
     fn write(&self, id: LockId, lock: &Lock) -> io::Result<()> {
         self.prepare()?;
         let new = self.path.join(format!("{}new", self.prefix));
-        let Lock { path, holder, since, handles, kind, .. } = lock;
-        send(&mut File::create(&new)?, (FORMAT, (path, holder, since, handles, kind)))?;
+        let v1::Lock { path, holder, since, handles, kind, .. } = lock.to_saved();
+        let stored: StoredLock = (path, holder, since, handles, kind);
+        send(&mut File::create(&new)?, (FORMAT, stored))?;
         fs::rename(new, self.file(id))
     }
 

@@ -21,39 +21,13 @@ pub(super) mod successor;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use znodefs::client::ConnectString;
 
-use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
-use znodefs::client::{ConnectString, SessionTicket};
-
-use super::cli::Access;
 use super::plan::MountPlan;
 use crate::caller::namespaces::pid_namespace;
-use crate::fuse::session::EventPosition;
-use crate::fuse::succession::SavedMount;
-
-/// The format that a successor must know. Later formats append [`Extensions`] to the [`Handover`].
-/// An earlier release ignores them, so it can take the mount back in a rollback.
-///
-/// [`Extensions`]: crate::ops::saved::Extensions
-const VERSION: u32 = 1;
-
-/// What a successor must know before it disturbs the mount.
-#[derive(Clone, Serialize, Deserialize)]
-struct Offer {
-    fixed: Fixed,
-    servers: Vec<(String, u16)>,
-    /// Whether the mount is connected to a server with a quorum.
-    is_connected: bool,
-    last_zxid: Zxid,
-    /// Whether the servers support persistent watches.
-    has_watches: bool,
-}
-
-/// The identities of a mount, as in ACL entries. Format 2 appends them to the [`Offer`].
-#[derive(Default, Serialize, Deserialize)]
-struct Identities(BTreeSet<(String, String)>);
+use crate::formats::v1::{Access, Fixed, Handover, Offer};
+use crate::formats::v2::Identities;
+use crate::formats::{Convert, VERSION};
 
 impl Identities {
     fn of(plan: &MountPlan) -> Identities {
@@ -74,31 +48,12 @@ impl Offer {
     }
 }
 
-/// The state of a mount at rest.
-#[derive(Serialize, Deserialize)]
-struct Handover {
-    ticket: SessionTicket,
-    /// The end of the events that the predecessor has received.
-    position: EventPosition,
-    mount: SavedMount,
-}
-
-/// The settings that the kernel or the tree fixes for the life of a mount.
-#[derive(Clone, Serialize, Deserialize)]
-struct Fixed {
-    chroot: Option<String>,
-    access: Access,
-    no_exec: bool,
-    subtype: String,
-    pid_namespace: Option<u64>,
-}
-
 impl Fixed {
     fn of(plan: &MountPlan, servers: &ConnectString) -> Fixed {
         let options = &plan.invocation.options;
         Fixed {
             chroot: servers.chroot.clone(),
-            access: options.access,
+            access: options.access.to_saved(),
             no_exec: options.no_exec,
             subtype: options.subtype().into(),
             pid_namespace: pid_namespace(),

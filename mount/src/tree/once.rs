@@ -24,6 +24,7 @@ use super::catch_up::set_caught_up;
 use super::change::{next_version, unknown_outcome};
 use super::{Target, Tree};
 use crate::failure::{Failure, Result, Unless};
+use crate::formats::{convert, v1};
 use crate::naming::MARKER_PREFIX;
 
 /// The first line of markers, from which `znoded history` learns who has made a change.
@@ -35,7 +36,7 @@ static HOST: LazyLock<Bytes> = LazyLock::new(|| {
 /// How long to wait before asking again for a marker that the servers have refused.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Clone)]
 struct Marker {
     session: SessionId,
     path: String,
@@ -55,7 +56,7 @@ impl Marker {
 #[derive(Default)]
 pub(super) struct Markers(pub(super) Mutex<Idle>);
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default)]
 pub(super) struct Idle {
     markers: Vec<Marker>,
     created: u64,
@@ -309,3 +310,6 @@ fn with_path<'a>(operation: &Request<'a>, new: &'a str) -> Request<'a> {
     }
     operation
 }
+
+convert!(struct Idle = v1::Idle { markers, created, refused });
+convert!(struct Marker = v1::Marker { session, path, czxid, version });

@@ -12,11 +12,12 @@ use znodefs::{SessionId, Stat, Zxid, path};
 use super::lock_directory::may_be_lock_directory;
 use super::{Target, Tree};
 use crate::failure::{Failure, Result, Unless};
+use crate::formats::{convert, v1};
 
 /// The time between attempts during an outage.
 const PAUSE: Duration = Duration::from_millis(100);
 
-#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[derive(Clone)]
 pub(crate) struct OwnZnode {
     pub path: String,
     pub session: Option<SessionId>,
@@ -92,3 +93,5 @@ async fn delete_without_access(tree: &Tree, znode: &str, czxid: Option<Zxid>) ->
     let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
     tree.remove_with(&[target.expired()], deletions).await
 }
+
+convert!(struct OwnZnode = v1::OwnZnode { path, session, czxid });

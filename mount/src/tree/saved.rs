@@ -1,27 +1,19 @@
 //! What a successor takes over of a [`Tree`]: the markers of the session, and the memory of
 //! `-o stale`, which cannot be read again during an outage.
 
-use serde::{Deserialize, Serialize};
-
 use super::Tree;
-use super::once::Idle;
-use super::stale::SavedStale;
+use crate::formats::Convert;
+use crate::formats::v1::SavedTree;
 
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedTree {
-    markers: Idle,
-    stale: Option<SavedStale>,
-}
-
-impl SavedTree {
-    pub(crate) fn of(tree: &Tree) -> SavedTree {
-        let markers = tree.shared.markers.0.lock().clone();
-        SavedTree { markers, stale: tree.stale().map(|stale| stale.save()) }
+impl Tree {
+    pub(crate) fn save(&self) -> SavedTree {
+        let markers = self.shared.markers.0.lock().to_saved();
+        SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }
     }
 
-    pub(crate) fn load(self, tree: &Tree) {
-        *tree.shared.markers.0.lock() = self.markers;
-        if let Some((stale, saved)) = tree.stale().zip(self.stale) {
+    pub(crate) fn load(&self, saved: SavedTree) {
+        *self.shared.markers.0.lock() = Convert::from_saved(saved.markers);
+        if let Some((stale, saved)) = self.stale().zip(saved.stale) {
             stale.load(saved);
         }
     }

@@ -18,12 +18,12 @@ use znodefs::wire::{Request, Response};
 use znodefs::{ErrorCode, OpCode};
 
 use super::{PendingReply, Service, Tree};
+use crate::formats::v1::SavedStale;
+use crate::formats::{Convert, convert, v1};
 use crate::kernel::Timer;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
 use downloads::Downloads;
-#[cfg(test)]
-pub(crate) use last_known::Found;
 use last_known::LastKnown;
 pub(crate) use last_known::Read;
 
@@ -31,7 +31,7 @@ pub(crate) use last_known::Read;
 const WINDOW: Limit = Limit::new(128, 1);
 
 /// The server in use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     Quorum,
     ReadOnly,
@@ -52,13 +52,6 @@ struct Knowledge {
     known: LastKnown,
     link: Link,
     /// When the link was last [`Link::Quorum`], by both clocks.
-    lost: (Duration, SystemTime),
-}
-
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(super) struct SavedStale {
-    known: last_known::SavedEntries,
-    link: Link,
     lost: (Duration, SystemTime),
 }
 
@@ -233,13 +226,13 @@ impl Stale {
 
     pub(super) fn save(&self) -> SavedStale {
         let state = self.state.lock();
-        SavedStale { known: state.known.save(), link: state.link, lost: state.lost }
+        SavedStale { known: state.known.save(), link: state.link.to_saved(), lost: state.lost }
     }
 
     pub(super) fn load(&self, saved: SavedStale) {
         let mut state = self.state.lock();
         state.known.load(saved.known);
-        state.link = saved.link;
+        state.link = Link::from_saved(saved.link);
         state.lost = saved.lost;
     }
 }
@@ -323,3 +316,5 @@ impl Tree {
         }
     }
 }
+
+convert!(enum Link = v1::Link { Quorum, ReadOnly, None });

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use fuser::FileType;
 use znodefs::{Acl, SessionId, Stat, Zxid};
 
+use crate::formats::{convert, v1};
 use crate::metadata::{Created, Metadata};
 
 /// A znode's data with its stat.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     /// `None` is null.
     pub data: Option<Bytes>,
@@ -30,7 +31,7 @@ pub(crate) fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>)
 }
 
 /// The last known state of a znode.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Znode {
     pub stat: Stat,
     pub acl: Arc<[Acl]>,
@@ -88,8 +89,7 @@ impl Znode {
 }
 
 /// The part of a znode that an inode shows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
-#[serde(rename = "InodeView")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Shape {
     /// The data, as a regular file.
     File,
@@ -128,3 +128,7 @@ impl Shape {
         matches!(self, Shape::File | Shape::Directory | Shape::Link)
     }
 }
+
+convert!(enum Shape = v1::InodeView { File, Directory, AsDirectory, Data, Link });
+convert!(struct Znode = v1::Znode { stat, acl, null_data });
+convert!(struct Content = v1::Content { data, stat });

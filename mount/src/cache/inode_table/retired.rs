@@ -9,10 +9,10 @@
 //! A *retired* inode has lost its name and keeps the old file, like a removed one. But the kernel
 //! still counts its link, so it does not end its watches, and they get the events of the new file.
 
-use serde::{Deserialize, Serialize};
 use znodefs::{Stat, Zxid};
 
 use super::{Inode, InodeTable, Presence};
+use crate::formats::v4::SavedReplacement;
 
 /// A transaction that has put another file at a path.
 #[derive(Clone, Copy, Debug)]
@@ -178,16 +178,6 @@ pub(in crate::cache) fn set_stat(table: &mut InodeTable, path: &str, stat: Stat)
             inode.znode.stat = stat;
         }
     }
-}
-
-/// An inode whose file a rename has replaced, as a successor takes it over.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedReplacement {
-    inode: u64,
-    zxid: Zxid,
-    keeps_znode: bool,
-    is_retired: bool,
-    is_superseded: bool,
 }
 
 pub(crate) fn save(table: &InodeTable) -> Vec<SavedReplacement> {

@@ -6,9 +6,10 @@ use super::{Effects, KernelView};
 use crate::cache::Inode;
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
-use crate::cache::inode_table::retired::{self, Replacement, SavedReplacement};
+use crate::cache::inode_table::retired::{self, Replacement};
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
+use crate::formats::v4::SavedReplacement;
 use crate::tree::{Shape, Znode};
 
 /// The parts of the view that keep a replaced file for the programs that have it open.

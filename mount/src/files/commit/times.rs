@@ -10,11 +10,12 @@ use crate::cache::Outcome;
 use crate::failure::Result;
 use crate::files::FileHandle;
 use crate::files::open_file::Commit;
+use crate::formats::{convert, v1};
 use crate::metadata::{Metadata, Times};
 use crate::tree::{Content, Target, Znode, next_version};
 
 /// In nanoseconds since 1970.
-#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingTimes {
     /// `None` after a later change.
     pub modified: Option<i128>,
@@ -89,3 +90,5 @@ impl Committer {
         None
     }
 }
+
+convert!(struct PendingTimes = v1::PendingTimes { modified, accessed });

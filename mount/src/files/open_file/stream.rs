@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::{Commit, OpenFile, OpenMode, TooLarge};
+use crate::formats::{convert, v2};
 
 /// How long written bytes wait for more, so that quick writes remain one change.
 const DELAY: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ const BLOCK_LENGTH_MIN: usize = 1024;
 /// and values that a library writes in blocks, are not.
 const LOCKED_LENGTH_LIMIT: usize = 4096;
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
     /// Whether the file was opened with `O_APPEND`. make(1) sets that flag later, also after `>`.
     is_log: bool,
@@ -53,7 +53,7 @@ impl Stream {
 }
 
 /// An append whose outcome is unknown. Its bytes are still the first of the pending ones.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Doubt {
     pub sent: Bytes,
     /// The version and length of the value before it.
@@ -184,6 +184,13 @@ fn is_block(bytes: &[u8]) -> bool {
     bytes.len() >= BLOCK_LENGTH_MIN
         && (bytes.len().is_multiple_of(BLOCK_LENGTH_MIN) || bytes.contains(&b'\n'))
 }
+
+convert! {
+    struct Stream = v2::Stream {
+        is_log, since, line_since, is_block, is_interim, has_failed, doubt, is_unmarked, is_logged
+    }
+}
+convert!(struct Doubt = v2::Doubt { sent, version, start });
 
 #[cfg(test)]
 mod tests {

@@ -2,12 +2,11 @@
 
 use std::cmp::Reverse;
 
-use serde::{Deserialize, Serialize};
-
 use crate::caller::processes::{Opening, ProcessId, Processes, TICK};
+use crate::formats::{convert, v1};
 
 /// An open file through which a lock was taken, or may be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LockedFile {
     pub device: Option<u64>,
     pub opening: Opening,
@@ -62,3 +61,5 @@ impl LockedFile {
         })
     }
 }
+
+convert!(struct LockedFile = v1::LockedFile { device, opening, locking });

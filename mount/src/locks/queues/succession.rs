@@ -7,7 +7,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use znodefs::client::{Error, Operations};
 use znodefs::recipe::LockTicket;
@@ -16,6 +15,8 @@ use znodefs::{SessionId, path};
 
 use super::{LockRequest, Queues};
 use crate::caller::Caller;
+use crate::formats::v1::SavedQueues;
+use crate::formats::{Convert, convert, v1};
 use crate::locks::table::LockTable;
 use crate::naming::OWN_ZNODE;
 
@@ -23,19 +24,12 @@ use crate::naming::OWN_ZNODE;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A call that asks for a lock.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiter {
     /// The ID of the kernel's request.
     pub id: u64,
     pub caller: Caller,
     pub request: LockRequest,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedQueues {
-    session: SessionId,
-    table: LockTable,
-    waiting: Vec<(Waiter, Option<LockTicket>)>,
 }
 
 #[derive(Default)]
@@ -98,8 +92,9 @@ impl Queues {
     }
 
     pub(crate) fn save(&self) -> SavedQueues {
-        let table = self.table().clone();
-        let waiting = self.shared.succession.waiting.lock().values().cloned().collect();
+        let table = self.table().to_saved();
+        let waiting =
+            self.shared.succession.waiting.lock().values().map(Convert::to_saved).collect();
         SavedQueues { session: self.tree.session_id(), table, waiting }
     }
 
@@ -107,8 +102,9 @@ impl Queues {
     /// tells whether the servers can list those of a session.
     pub(crate) fn resume(&self, saved: SavedQueues, lists_ephemerals: bool) -> Vec<Waiter> {
         let succession = &self.shared.succession;
-        let held = saved.table.all_held();
-        *self.table() = saved.table;
+        let table = LockTable::from_saved(saved.table);
+        let held = table.all_held();
+        *self.table() = table;
         let places = saved.waiting.iter().filter_map(|(it, own)| Some((it.id, own.clone()?)));
         *succession.inherited.lock() = places.clone().collect();
         let mut kept: HashSet<_> = places.map(|(_, own)| own.contender).collect();
@@ -123,7 +119,7 @@ impl Queues {
             let queues = self.clone();
             tokio::spawn(async move { queues.remove_leftovers(true).await });
         }
-        saved.waiting.into_iter().map(|(waiter, _)| waiter).collect()
+        saved.waiting.into_iter().map(|(waiter, _)| Waiter::from_saved(waiter)).collect()
     }
 
     /// Deletes the contenders that a predecessor has left, once. It must precede each new contender,
@@ -159,3 +155,5 @@ impl Queues {
         Ok(())
     }
 }
+
+convert!(struct Waiter = v1::Waiter { id, caller, request });

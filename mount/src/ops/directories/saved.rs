@@ -1,35 +1,25 @@
 //! The open directories as a successor takes them over. Their offsets refer to their listings.
 
-use serde::{Deserialize, Serialize};
-
 use super::{Listings, OpenDirectory};
-use crate::cache::Moment;
-use crate::cache::listing::DirectoryListing;
-use crate::files::handles::SavedHandles;
-
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SavedDirectory {
-    listing: Option<DirectoryListing>,
-    is_kept: bool,
-    given: Option<Moment>,
-}
+use crate::formats::Convert;
+use crate::formats::v1::{SavedDirectory, SavedHandles};
 
 impl Listings {
     /// No read may be pending.
     pub(crate) fn save(&self) -> SavedHandles<SavedDirectory> {
         self.open.save(|open| SavedDirectory {
-            listing: open.listing.try_lock().ok().and_then(|listing| listing.clone()),
+            listing: open.listing.try_lock().ok().and_then(|listing| listing.to_saved()),
             is_kept: open.is_kept,
-            given: *open.given.lock(),
+            given: open.given.lock().to_saved(),
         })
     }
 
     pub(crate) fn load(&self, saved: SavedHandles<SavedDirectory>) {
         self.open.load(saved, |inode, SavedDirectory { listing, is_kept, given }| OpenDirectory {
             inode,
-            listing: listing.into(),
+            listing: tokio::sync::Mutex::new(Convert::from_saved(listing)),
             is_kept,
-            given: given.into(),
+            given: parking_lot::Mutex::new(Convert::from_saved(given)),
         });
     }
 }

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use znodefs::client::{Client, ConnectString, Operations, SessionState};
 
 use super::{Fixed, Handover, Identities, Offer, VERSION};
+use crate::formats::Convert;
 use crate::fuse::Served;
 use crate::fuse::session::{EventPosition, EventStream};
 use crate::process::channel::{self, Channel};
@@ -216,7 +217,7 @@ fn transfer(channel: &Channel, mount: &Incumbent) -> io::Result<()> {
     limit_next()?;
     let ticket = mount.client.ticket();
     let reported = mount.events.as_ref().map(|events| events.position()).unwrap_or_default();
-    let position = reported.max(EventPosition::end_of(ticket.last_zxid()));
+    let position = reported.max(EventPosition::end_of(ticket.last_zxid())).to_saved();
     channel.send(Ok::<_, String>(()))?;
     channel.send_device(mount.served.device())?;
     let (mount, additions) = mount.served.save();

@@ -14,13 +14,12 @@ use super::gap::{Backlog, Gap, Recording};
 use super::predecessor::Incumbent;
 use super::scout::{Scout, other_ensemble};
 use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
-use crate::cache::view::saved::SavedView;
 use crate::caller::mounts::MountEntry;
+use crate::formats::{Convert, Decoder, Extensions};
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
 use crate::fuse::succession::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
-use crate::ops::saved::Extensions;
 use crate::process::channel::{Channel, is_closed, is_late};
 use crate::process::cli::Invocation;
 use crate::process::fence_files::FenceFiles;
@@ -121,9 +120,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
             "its state has version {version}, and this release reads version {VERSION} (upgrade \
              one release at a time)"
         );
-        Ok(channel
-            .receive_extended()
-            .map(|(offer, (identities, (), (), ()))| (offer, identities))?)
+        Ok(Decoder(&channel.receive_bytes()?).offer()?)
     };
     let mut started = Instant::now();
     while started.elapsed() < SEARCH_LIMIT {
@@ -150,7 +147,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
 /// Waits until the predecessor has come to rest. Returns its FUSE device and its state.
 fn read_state(channel: &Channel) -> Result<(File, (Handover, Extensions))> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
-    Ok((channel.receive_device()?, channel.receive_extended()?))
+    Ok((channel.receive_device()?, Decoder(&channel.receive_bytes()?).state()?))
 }
 
 /// Filters the watch once a server answers. It then misses changes until it follows every directory.
@@ -160,7 +157,7 @@ async fn filter_later(client: Client, filesystem: Arc<Filesystem>) {
         match client.filter_watch().await {
             Ok(true) => {
                 follow_again(&filesystem);
-                return SavedView::miss(&mut filesystem.cache.lock(), reported_up_to);
+                return filesystem.cache.lock().miss_events_after(reported_up_to);
             }
             Err(error) if error.is_outage() => sleep(RETRY_PAUSE).await,
             _ => return,
@@ -193,6 +190,7 @@ impl Attempt<'_> {
         channel.send(rest_limit)?;
         let (channel, (device, handover)) = receive(channel, read_state).await?;
         let (Handover { mut ticket, position, mount }, extensions) = handover;
+        let position = Convert::from_saved(position);
         self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
 
         let events = Arc::new(EventStream::default());
@@ -234,7 +232,7 @@ impl Attempt<'_> {
             FenceFiles::of(mountpoint).take_over(&filesystem.locks, options.mount.fence);
             let Some(events) = &events else { return backlog.release(None) };
             if gap.is_none() {
-                SavedView::miss(&mut filesystem.cache.lock(), ticket.last_zxid());
+                filesystem.cache.lock().miss_events_after(ticket.last_zxid());
             }
             events.attach(&filesystem);
             backlog.release(gap);

@@ -19,9 +19,11 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{EventType, Request, Response, WatchedEvent};
 use znodefs::{ErrorCode, Permissions, Zxid, path};
 
+use crate::formats::Convert;
+use crate::formats::v1::SavedEntries;
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
-pub(crate) use znode::Found;
+use znode::Found;
 pub(super) use znode::stat_of;
 use znode::{Entry, Parts};
 
@@ -86,10 +88,6 @@ pub(super) struct LastKnown {
     identities: ProvedIdentities,
     is_connected: bool,
 }
-
-/// Least recently used first.
-#[derive(serde::Serialize, serde::Deserialize)]
-pub(super) struct SavedEntries(Vec<(Arc<str>, Entry)>);
 
 impl LastKnown {
     pub(super) fn new(size_max: usize, identities: ProvedIdentities) -> LastKnown {
@@ -364,13 +362,13 @@ impl LastKnown {
 
     pub(super) fn save(&self) -> SavedEntries {
         let entries = self.entries.iter().rev();
-        SavedEntries(entries.map(|(znode, entry)| (znode.clone(), entry.clone())).collect())
+        SavedEntries(entries.map(|(znode, entry)| (znode.clone(), entry.to_saved())).collect())
     }
 
     pub(super) fn load(&mut self, saved: SavedEntries) {
         for (znode, saved) in saved.0 {
             self.add(&znode, Parts::default());
-            self.update(&znode, |entry| *entry = saved);
+            self.update(&znode, |entry| *entry = Entry::from_saved(saved));
         }
     }
 }

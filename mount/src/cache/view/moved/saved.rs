@@ -1,54 +1,44 @@
 //! The renames that are under way when a successor takes over.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-use znodefs::Zxid;
-
 use super::{Doubt, move_inodes};
 use crate::cache::inode_table::Deletion;
 use crate::cache::{Dentry, Inode, KernelView};
+use crate::formats::v3::SavedMoves;
+use crate::formats::{Convert, Map};
 
-/// What events have proved about renames and deletions. Format 3 appends it.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct SavedMoves {
-    deletions: Vec<(u64, Deletion)>,
-    unexpired: Vec<(u64, u64)>,
-    unfollowed: Vec<(String, Zxid)>,
-    departures: VecDeque<(u64, Duration)>,
-    verdicts: BTreeMap<Zxid, bool>,
-    unproven: BTreeMap<u64, bool>,
-}
-
-impl SavedMoves {
-    pub(crate) fn of(view: &KernelView) -> SavedMoves {
-        let deleted = view.inodes.iter().filter(|inode| inode.deletion != Deletion::default());
+impl KernelView {
+    pub(in crate::cache) fn save_renames(&self) -> SavedMoves {
+        let deleted = self.inodes.iter().filter(|inode| inode.deletion != Deletion::default());
         SavedMoves {
-            deletions: deleted.map(|inode| (inode.number, inode.deletion)).collect(),
-            unexpired: view.moves.unexpired.iter().copied().collect(),
-            unfollowed: view.moves.unfollowed.clone(),
-            departures: view.moves.departures.clone(),
-            verdicts: view.moves.verdicts.clone(),
-            unproven: view.moves.unproven.iter().map(|(file, it)| (*file, it.was_empty)).collect(),
+            deletions: deleted.map(|inode| (inode.number, inode.deletion.to_saved())).collect(),
+            unexpired: self.moves.unexpired.iter().copied().collect(),
+            unfollowed: self.moves.unfollowed.clone(),
+            departures: self.moves.departures.to_saved(),
+            verdicts: self.moves.verdicts.to_saved(),
+            unproven: Map(self
+                .moves
+                .unproven
+                .iter()
+                .map(|(file, it)| (*file, it.was_empty))
+                .collect()),
         }
     }
 
     /// Completes a view that has its inodes, its queue and the names to expire.
-    pub(in crate::cache) fn load(self, view: &mut KernelView) {
-        view.inodes.load_deletions(self.deletions);
+    pub(in crate::cache) fn load_renames(&mut self, saved: SavedMoves) {
+        self.inodes.load_deletions(Convert::from_saved(saved.deletions));
         let unexpired =
-            self.unexpired.into_iter().filter(|(_, left)| view.effects.expiring.has(*left));
-        view.moves.unexpired = unexpired.collect();
-        view.moves.unfollowed = self.unfollowed;
-        view.moves.departures = self.departures;
-        view.moves.verdicts = self.verdicts;
+            saved.unexpired.into_iter().filter(|(_, left)| self.effects.expiring.has(*left));
+        self.moves.unexpired = unexpired.collect();
+        self.moves.unfollowed = saved.unfollowed;
+        self.moves.departures = Convert::from_saved(saved.departures);
+        self.moves.verdicts = Convert::from_saved(saved.verdicts);
         // A rename leaves its zxid in the stat, and a file has no children that would change it.
         let doubt = |(file, was_empty)| {
-            Some((file, Doubt { since: view.inodes.get(file)?.znode.stat.pzxid, was_empty }))
+            Some((file, Doubt { since: self.inodes.get(file)?.znode.stat.pzxid, was_empty }))
         };
-        view.moves.unproven = self.unproven.into_iter().filter_map(doubt).collect();
-        resume_queued(view);
+        self.moves.unproven = saved.unproven.0.into_iter().filter_map(doubt).collect();
+        resume_queued(self);
     }
 }
 

@@ -8,6 +8,7 @@ use znodefs::wire::Response;
 use znodefs::{Acl, ErrorCode, SessionId, Stat, Zxid};
 
 use super::Read;
+use crate::formats::{convert, v1};
 use crate::tree::count_child;
 
 /// The memory for an entry, and for each name or ACL entry in it, in addition to their bytes.
@@ -29,7 +30,7 @@ pub(in super::super) fn stat_of(response: &Response) -> Option<&Stat> {
 }
 
 /// A choice among the parts of a znode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parts {
     pub acl: bool,
     pub data: bool,
@@ -54,7 +55,7 @@ impl Parts {
     }
 }
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default)]
 pub(crate) enum Found {
     #[default]
     Unknown,
@@ -64,7 +65,7 @@ pub(crate) enum Found {
     Present(Box<Present>),
 }
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default)]
 pub(crate) struct Present {
     stat: Stat,
     acl: Option<Vec<Acl>>,
@@ -82,7 +83,7 @@ impl Present {
     }
 }
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default)]
 struct Names {
     names: BTreeSet<Box<str>>,
     cost: usize,
@@ -98,7 +99,7 @@ impl Names {
     }
 }
 
-#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Default)]
 pub(super) struct Entry {
     /// The parts that programs have read.
     pub wanted: Parts,
@@ -227,3 +228,9 @@ impl Entry {
         }))
     }
 }
+
+convert!(struct Entry = v1::Entry { wanted, found, is_confirmed });
+convert!(struct Parts = v1::Parts { acl, data, children });
+convert!(enum Found = v1::Found { Unknown, Absent, Denied, Present(znode) });
+convert!(struct Present = v1::Present { stat, acl, data, children });
+convert!(struct Names = v1::Names { names, cost });
