@@ -1,6 +1,6 @@
 //! Checks that the indexes of the inode table agree, for the simulator.
 
-use super::InodeTable;
+use super::{Inode, InodeTable, Presence};
 
 impl InodeTable {
     /// Describes the first contradiction.
@@ -24,10 +24,25 @@ impl InodeTable {
         if self.paths.len() != self.sorted_paths.len() {
             return Some("a sorted path has no inode".into());
         }
+        if let Some(inode) = self.iter().find(|inode| !self.has_legal_state(inode)) {
+            return Some(format!("illegal state: {inode:?}"));
+        }
         let count =
             |path: &str, number| self.at_path(path).filter(|it| it.number == number).count();
         let lost = self.iter().find(|it| it.is_live() && count(&it.path, it.number) != 1)?;
         Some(format!("its path does not lead to {lost:?} once"))
+    }
+
+    fn has_legal_state(&self, inode: &Inode) -> bool {
+        let is_retired = self.retired.contains(&inode.number);
+        let fits_presence = match inode.presence {
+            Presence::Live => !inode.is_superseded && !inode.is_displaced,
+            Presence::Unlinked => !inode.is_superseded && !inode.is_displaced && !is_retired,
+            Presence::Gone => !(inode.is_displaced && is_retired),
+        };
+        fits_presence
+            && (inode.replacement.is_some() || !is_retired && !inode.is_superseded)
+            && (inode.is_live() && !is_retired || !self.is_named(inode))
     }
 
     pub(crate) fn lookups(&self, number: u64) -> u64 {
