@@ -35,10 +35,10 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use crate::kernel::{Timer, Waiting};
 use crate::options::Behavior;
-pub(crate) use acl_table::holder_names;
+use acl_table::holder_names;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
-use change::oversize::{Oversize, send_within_limit};
+use change::oversize::Oversize;
 pub(crate) use target::Target;
 pub(crate) use znode::{Content, Shape, Znode, count_child};
 
@@ -212,13 +212,13 @@ impl Tree {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
         let service = &self.service;
         let send = || match self.is_absolute {
-            true => send_within_limit(self, request, "", || service.submit_absolute(request)),
+            true => self.send_within_limit(request, "", || service.submit_absolute(request)),
             false if self.is_followed => {
-                send_within_limit(self, request, service.chroot(), || service.submit(request))
+                self.send_within_limit(request, service.chroot(), || service.submit(request))
             }
             false => service.submit_unfollowed(request),
         };
-        outage::counted(request, acl_table::with_pins(self, request, send))
+        outage::counted(request, self.with_pins(request, send))
     }
 
     /// Sends a request with paths from the real root that makes these changes.
@@ -229,12 +229,12 @@ impl Tree {
     fn submit_as(&self, absolute: &Request<'_>, relative: &Request<'_>) -> PendingReply {
         self.shared.requests_sent.fetch_add(1, Ordering::Relaxed);
         let send = || {
-            send_within_limit(self, absolute, "", || match self.is_absolute {
+            self.send_within_limit(absolute, "", || match self.is_absolute {
                 true => self.service.submit_absolute(absolute),
                 false => self.service.submit_as(absolute, relative),
             })
         };
-        outage::counted(absolute, acl_table::with_pins(self, absolute, send))
+        outage::counted(absolute, self.with_pins(absolute, send))
     }
 
     /// Returns the session, or 0 between its expiry and the next one.

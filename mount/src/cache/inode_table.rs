@@ -27,7 +27,7 @@ use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use moves::Knowledge;
 use numbers::derive_number;
-pub(crate) use numbers::{Numbers, number_to_store};
+pub(crate) use numbers::number_to_store;
 
 /// Each change hashes its path a dozen times.
 type FastMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
@@ -386,7 +386,7 @@ impl InodeTable {
     /// Records that the znodes at and below a path were deleted no later than a transaction.
     pub(crate) fn displace_within(&mut self, path: &str, zxid: Zxid) {
         self.displace_older(self.within(path), zxid);
-        retired::displace(self, path, zxid);
+        self.displace_retired(path, zxid);
     }
 
     /// Like [`InodeTable::displace_within`], except for the inodes that a replay removes by name.
@@ -400,7 +400,7 @@ impl InodeTable {
         let mut numbers = self.within(path);
         numbers.retain(|number| !self.get(*number).is_some_and(is_reachable));
         self.displace_older(numbers, zxid);
-        retired::displace(self, path, zxid);
+        self.displace_retired(path, zxid);
     }
 
     fn displace_older(&mut self, numbers: Vec<u64>, zxid: Zxid) {
@@ -477,7 +477,7 @@ impl InodeTable {
         znode: Znode,
     ) -> &Inode {
         let Dentry { parent, name } = dentry;
-        let mut number = Numbers(self).of(dentry, shape, &znode);
+        let mut number = self.number_of(dentry, shape, &znode);
         if !self.inodes.contains_key(&number) {
             match self.find(parent, name) {
                 Some(same) if same.czxid() == znode.stat.czxid => self.vanish(same.number, true),
@@ -511,7 +511,7 @@ impl InodeTable {
     /// Returns a new inode for a znode that no longer exists, and counts its lookup. Neither its
     /// name nor its path leads to it, so it displaces no successor.
     pub(crate) fn add_placeholder(&mut self, dentry: Dentry, shape: Shape, path: &str) -> &Inode {
-        let number = Numbers(self).free(derive_number(dentry, shape, Zxid(-1)));
+        let number = self.free_number(derive_number(dentry, shape, Zxid(-1)));
         self.insert_gone(Inode::new(number, dentry, shape, path.into(), Znode::default()))
     }
 
@@ -540,7 +540,7 @@ impl InodeTable {
     fn remove_unused(&mut self, number: u64) -> Option<Inode> {
         self.get(number)
             .filter(|inode| inode.lookups == 0 && !inode.is_root())
-            .filter(|inode| !retired::is_any_in(self, inode))?;
+            .filter(|inode| !self.has_retired_in(inode))?;
         if self.names.contains_key(&number) || self.former.keys().any(|(it, _)| *it == number) {
             return None;
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use znodefs::client::Operations;
 use znodefs::{Stat, path};
 
-use super::view::aliases::limit_retired;
 use super::{Cache, Turn};
 use crate::cache::view::absence::Proof;
 use crate::failure::Result;
@@ -109,7 +108,7 @@ impl Reader {
         {
             let mut view = self.cache.lock();
             view.replacements().replace(znode, replacement);
-            limit_retired(&mut view, znode);
+            view.limit_retired(znode);
         }
     }
 

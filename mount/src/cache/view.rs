@@ -184,7 +184,7 @@ impl KernelView {
                 let after = event.zxid.map_or(answered, |zxid| Zxid(zxid.0 - 1));
                 let change =
                     ZnodeChange { path: event.path.clone(), kind, zxid: event.zxid, after };
-                moved::end_transaction(self, change.zxid);
+                self.end_transaction(change.zxid);
                 self.event_arrived(&change);
                 self.invalidate(&change);
                 // The kernel already knows local changes.
@@ -201,7 +201,7 @@ impl KernelView {
         }
         // All events of a transaction precede the next reply.
         if matches!(event, ViewInput::Answered { .. }) || self.described.is_whole() {
-            moved::end_transaction(self, None);
+            self.end_transaction(None);
         }
     }
 
@@ -244,7 +244,7 @@ impl KernelView {
             self.announcer.changed_here(&decided.change, self.inodes.shown_shape(znode));
             self.caches().invalidate_other_names(&decided.change);
             if *kind == ZnodeChangeKind::Changed {
-                aliases::relay(self, znode, aliases::Relayed::Write);
+                self.relay(znode, aliases::Relayed::Write);
             }
         } else if decided.was_uncertain {
             self.caches().invalidate_names(&decided.change);
@@ -252,10 +252,7 @@ impl KernelView {
         // Programs know their own changes.
         let mut has_room = true;
         let mut is_due = !decided.is_own;
-        if !decided.is_own
-            && !moved::completes_rename(self, &decided.change)
-            && self.concerns(znode)
-        {
+        if !decided.is_own && !self.completes_rename(&decided.change) && self.concerns(znode) {
             has_room = self.announcer.changes.queue_event(znode, *kind, *zxid, *after);
         }
         if *kind == ZnodeChangeKind::Created
@@ -291,7 +288,7 @@ impl KernelView {
     }
 
     fn session_changed(&mut self, state: SessionState, answered: Zxid) {
-        moved::end_transaction(self, None);
+        self.end_transaction(None);
         self.directory_times.missed(self.answers.now);
         self.forgotten.clear();
         self.announcer.session_changed(state, answered);

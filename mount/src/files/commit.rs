@@ -26,8 +26,7 @@ use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
 use crate::cache::inode_table::retired;
-use crate::cache::view::aliases::{Relayed, relay};
-use crate::cache::view::moved::move_late_inodes;
+use crate::cache::view::aliases::Relayed;
 use crate::cache::{Arrival, Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless};
@@ -274,7 +273,7 @@ impl Committer {
                     // The task of a rename may not have seen its earlier reply yet.
                     drop(self.renaming.write().await);
                     let mut view = self.cache.lock();
-                    move_late_inodes(&mut view, &inode.path);
+                    view.move_late_inodes(&inode.path);
                     let is_same = |now: &Inode| now.is_in_place_of(&inode) && now.is_live();
                     if view.inodes().get(file.inode).is_none_or(is_same) {
                         view.record(Outcome::Found(file.inode, None));
@@ -335,7 +334,7 @@ impl Committer {
         if stage != CommitKind::Interim {
             self.remove_marks(file).await;
             if let Ok(inode) = self.cache.live_inode(file.inode) {
-                relay(&mut self.cache.lock(), &inode.path, Relayed::Close);
+                self.cache.lock().relay(&inode.path, Relayed::Close);
             }
         }
         let is_closed = match look {
@@ -353,7 +352,7 @@ impl Committer {
     fn has_other_name(&self, file: &FileHandle) -> bool {
         let view = self.cache.lock();
         file.has_other_name.load(Ordering::Relaxed)
-            || retired::contains(view.inodes(), file.inode)
+            || view.inodes().is_retired(file.inode)
             || view.inodes().get(file.inode).is_some_and(|it| view.transit().is_misreported(it))
     }
 

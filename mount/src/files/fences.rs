@@ -14,7 +14,7 @@ use crate::failure::Result;
 use crate::formats::{convert, v1};
 use crate::locks::registry::{Fence, Lock, LockId};
 use crate::locks::table::LockKey;
-use crate::tree::outage::{POLL_PAUSE, has_quorum};
+use crate::tree::outage::POLL_PAUSE;
 
 /// The fences of the locks to which the pending changes of an open file belong.
 #[derive(Clone, Debug, Default)]
@@ -161,7 +161,7 @@ impl Committer {
         let ticket = self.closes.ticket();
         let is_ready = || {
             !self.closes.blocks_change(ticket)
-                && (has_quorum(&self.tree) || !self.has_uncommitted_under(&fence))
+                && (self.tree.has_quorum() || !self.has_uncommitted_under(&fence))
         };
         loop {
             self.wait_until(is_ready).await;

@@ -14,7 +14,6 @@ use super::open_file::stream::Due;
 use super::policy::{Blame, Trigger};
 use crate::failure::Failure;
 use crate::locks::registry::Lock;
-use crate::tree::outage::has_quorum;
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -52,7 +51,7 @@ impl Committer {
     }
 
     fn is_served(&self) -> bool {
-        has_quorum(&self.tree) && !self.closes.has_kept()
+        self.tree.has_quorum() && !self.closes.has_kept()
     }
 
     fn tick(self: &Arc<Self>) {

@@ -4,7 +4,6 @@
 use std::sync::atomic::Ordering;
 
 use super::{Served, problems};
-use crate::tree::outage::has_quorum;
 
 pub(crate) struct Condition {
     pub is_early: bool,
@@ -28,7 +27,7 @@ impl Served {
         }
         Condition {
             is_early: self.is_early(),
-            has_quorum: has_quorum(&fs.tree),
+            has_quorum: fs.tree.has_quorum(),
             is_stale: fs.tree.is_stale(),
             has_all_events: self.helper.as_ref().is_some_and(|helper| helper.defect().is_none()),
             problems,

@@ -221,7 +221,7 @@ impl<'a> PendingCall<'a> {
     }
 
     fn is_outage(&self) -> bool {
-        self.router.waiters.is_early() || !outage::has_quorum(&self.fs.tree)
+        self.router.waiters.is_early() || !self.fs.tree.has_quorum()
     }
 
     /// Returns whether [`INIT`] is about to enter a directory in which the kernel would queue it

@@ -217,11 +217,11 @@ impl EventStream {
             }
             Delivery::Event(event) if event.event_type == ACL_CHANGED => {
                 let zxid = event.zxid.unwrap_or(answered);
-                return attributes::acl_changed(&mut filesystem.cache.lock(), &event.path, zxid);
+                return filesystem.cache.lock().acl_changed(&event.path, zxid);
             }
             Delivery::Event(event) if event.event_type == HIDDEN_CHILD => {
                 let view = &mut filesystem.cache.lock();
-                return attributes::hidden_child_changed(view, &event.path, event.zxid);
+                return view.hidden_child_changed(&event.path, event.zxid);
             }
             Delivery::Event(event) => {
                 self.position.lock().advance(event.zxid.unwrap_or_default());
@@ -259,7 +259,7 @@ impl EventStream {
         match news {
             FilterNews::Detail(detail) => {
                 let state = filesystem.tree.described(&detail.znode).flatten();
-                attributes::expect_detail(&mut filesystem.cache.lock(), detail, state);
+                filesystem.cache.lock().expect_detail(detail, state);
             }
             FilterNews::IsFiltered(false) => filesystem.cache.filter_ended(),
             FilterNews::Overflowed => filesystem.cache.lock().sweeper().hurry(),
@@ -335,7 +335,7 @@ pub(crate) fn follow_again(filesystem: &Filesystem) {
     let mut znodes = filesystem.cache.lock().announced().directories();
     znodes.extend(filesystem.locks.registry().held_paths().map(Arc::from));
     drop(filesystem.tree.follow(&znodes));
-    attributes::want_attribute_events(&mut filesystem.cache.lock());
+    filesystem.cache.lock().want_attribute_events();
 }
 
 fn watch_reached(filesystem: &Filesystem, zxid: Zxid) {

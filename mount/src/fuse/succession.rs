@@ -23,7 +23,6 @@ use crate::ops::Filesystem;
 use crate::ops::saved::Inheritance;
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
-use crate::tree::outage::has_quorum;
 
 impl SavedMount {
     /// Returns a clock that continues the predecessor's.
@@ -64,7 +63,7 @@ impl Served {
     pub(crate) fn only_waits(&self) -> bool {
         let waiting = self.router.waiters.count();
         let others = self.router.pending().saturating_sub(waiting);
-        waiting > 0 && !has_quorum(&self.filesystem.tree) && self.filesystem.can_save(others)
+        waiting > 0 && !self.filesystem.tree.has_quorum() && self.filesystem.can_save(others)
     }
 
     /// Gives all pending calls back to the kernel, for whichever process reads next. The gate must be

@@ -15,7 +15,6 @@ use crate::cache::Inode;
 use crate::cache::view::{attributes, sweeps};
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
-use crate::tree::filter::{begin_renewal, end_renewal};
 
 /// The least time between two sweeps, and the time between two looks at the kernel's progress.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -103,7 +102,7 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
     if !has_overflowed && Renewal(wanted, fs.tree.requests_sent()) == *last {
         return None;
     }
-    begin_renewal(&fs.tree).await.ok()?;
+    fs.tree.begin_filter_renewal().await.ok()?;
     let mut followed = Directories::new();
     let follow = |followed: &mut Directories, wanted: Directories| {
         let new: Vec<_> = wanted.difference(followed).cloned().collect();
@@ -119,11 +118,11 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
         let view = &mut fs.cache.lock();
         drop(follow(&mut followed, view.sweeper().held_directories()));
         view.sweeper().trim(Some(&followed));
-        end_renewal(&fs.tree)
+        fs.tree.end_filter_renewal()
     };
     fs.prefetcher.filter_renewed();
     if ended.await.is_ok() && has_overflowed {
-        attributes::want_attribute_events(&mut fs.cache.lock());
+        fs.cache.lock().want_attribute_events();
     }
     Some(followed)
 }
@@ -144,7 +143,7 @@ pub(super) async fn prune(fs: &Filesystem) {
     let mut cursor = None;
     let mut has_more = can_prune;
     while has_more {
-        let inodes = sweeps::prunable(&mut fs.cache.lock(), &mut cursor);
+        let inodes = fs.cache.lock().prunable(&mut cursor);
         has_more = kernel.prune(inodes).await && cursor.is_some();
     }
     // The kernel sends its forgets as requests.

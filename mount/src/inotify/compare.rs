@@ -21,7 +21,6 @@ use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};
 use crate::options::limit::Limit;
-use crate::tree::filter::{follow_and_probe, probe_all};
 
 /// The number of directories to list concurrently.
 const DIRECTORIES_AT_ONCE: Limit = Limit::new(8, 1);
@@ -91,7 +90,7 @@ impl Replayer {
         reported_up_to: Zxid,
     ) -> Result<()> {
         let paths: Vec<&str> = directories.iter().map(|directory| &**directory).collect();
-        let stats = follow_and_probe(&self.followed, &paths).await?;
+        let stats = self.followed.follow_and_probe(&paths).await?;
         // A deleted directory is reported by its parent.
         let existing: Vec<_> =
             paths.iter().zip(stats).filter_map(|(path, stat)| Some((*path, stat?))).collect();
@@ -185,7 +184,7 @@ impl Replayer {
     ) -> Result<()> {
         for window in children.chunks(COMPARED_AT_ONCE.get()) {
             let paths: Vec<_> = window.iter().map(|(znode, _)| znode.as_str()).collect();
-            let stats = probe_all(&self.tree, &paths).await?;
+            let stats = self.tree.probe_all(&paths).await?;
             for ((znode, is_complete), stat) in window.iter().zip(stats) {
                 let reported = self.cache.lock().announced().child(znode);
                 // The replay of an older change will alter what was reported.
@@ -216,7 +215,7 @@ impl Replayer {
     /// Lists the children of a directory that the kernel holds, so that later deletions can be
     /// detected with their types. After an outage it is repeated.
     pub(crate) async fn survey(&self, directory: &str) {
-        let Some(ticket) = replays::begin_survey(&mut self.cache.lock(), directory) else { return };
+        let Some(ticket) = self.cache.lock().begin_survey(directory) else { return };
         let names = match self.names_to_remember(directory).await {
             Ok(names) => names,
             Err(failure) => {
@@ -225,7 +224,7 @@ impl Replayer {
                 return self.cache.lock().advance(failed);
             }
         };
-        let is_current = replays::surveyed(&mut self.cache.lock(), directory, ticket, &names);
+        let is_current = self.cache.lock().surveyed(directory, ticket, &names);
         if is_current
             && names.len() <= KINDS_MAX.get()
             && let Ok(children) = self.classify(directory, names).await
@@ -250,7 +249,7 @@ impl Replayer {
                 let Some(znode) = znode else { continue };
                 if znode.acl.is_empty() {
                     let as_of = self.tree.service().last_zxid();
-                    attributes::found_unreadable(&mut self.cache.lock(), path, as_of);
+                    self.cache.lock().found_unreadable(path, as_of);
                 }
                 let kind = match znode.is_ambiguous() {
                     true => AnnouncedKind::Unknown,
@@ -267,7 +266,7 @@ impl Replayer {
     pub(super) async fn find_concealed(&self, directory: &str) {
         if let Ok((names, stat)) = self.tree.get_children(directory, false).await {
             let view = &mut self.cache.lock();
-            attributes::queue_hidden_deletions(view, directory, &names, stat.pzxid);
+            view.queue_hidden_deletions(directory, &names, stat.pzxid);
         }
     }
 }

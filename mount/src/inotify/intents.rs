@@ -239,7 +239,7 @@ impl Intents {
             (Some(Intent::Placeholder { .. }), _) => {}
             // After a local change of the name, the kernel would move the entry that it has cached.
             (Some(Intent::Inode(_)), _) if !view.changes().is_overtaken(&rename.from) => {
-                moved::arrive(view, &rename, (to.parent != OUTSIDE).then_some(to))
+                view.arrive(&rename, (to.parent != OUTSIDE).then_some(to))
             }
             (Some(Intent::Vanish(meant)), Some(number)) if meant.inode == Some(number) => {
                 view.advance(ReplayProgress::LeftBehind(&rename.from, rename.zxid));

@@ -8,7 +8,7 @@ use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Course, State, Step, Target, decide};
 use crate::cache::inode_table::{InodeTable, retired};
-use crate::cache::view::aliases::{Relayed, aliases};
+use crate::cache::view::aliases::Relayed;
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::{Announced, AnnouncedKind};
 use crate::events::remote_changes::LocalChange;
@@ -139,7 +139,7 @@ pub(super) fn attributes(view: &KernelView, znode: &str, now: &Znode) -> Vec<Rep
     let places = places(view, znode).into_iter().chain((znode == "/").then(root));
     let intent = Intent::Modify { shape: now.shape(None), path: znode.into(), znode: now.clone() };
     let named = places.map(|place| place.step(ReplayAction::Touch, intent.clone()));
-    named.chain(aliases(view, znode).map(|alias| relay(alias, Relayed::Attributes))).collect()
+    named.chain(view.aliases(znode).map(|alias| relay(alias, Relayed::Attributes))).collect()
 }
 
 /// Returns the steps for a znode's own name and for `NAME@dir`.
@@ -335,7 +335,7 @@ pub(super) fn refresh(
     let is_replaced = |it: &&Inode| {
         it.is_accessed && it.is_replaced_since(rename.zxid) && Some(it.number) != source
     };
-    retired::linked_at(inodes, &rename.to).filter(is_replaced).map(modify_unnamed).collect()
+    inodes.linked_at(&rename.to).filter(is_replaced).map(modify_unnamed).collect()
 }
 
 /// Returns the step that reports a new value to the watchers of a file, but not of its directory.
@@ -372,7 +372,7 @@ pub(super) fn modify_aliases(view: &KernelView, case: &Case<'_>) -> Vec<ReplaySt
         case.remote.was_there && case.remote.zxid.is_some_and(|it| alias.is_replaced_since(it))
     };
     let is_due = |alias: &&Inode| !alias.shape.is_directory() && (is_set || is_replaced(alias));
-    let steps = aliases(view, case.znode).filter(is_due).map(modify_unnamed).collect();
+    let steps = view.aliases(case.znode).filter(is_due).map(modify_unnamed).collect();
     as_reported(view.announced(), case, steps)
 }
 

@@ -18,9 +18,7 @@ use super::case::Case;
 use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
-use crate::cache::view::aliases::take_relay;
 use crate::cache::view::attributes;
-use crate::cache::view::attributes::take_unannounced;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView, ReplayProgress};
 use crate::events::announcer::Replayed;
@@ -94,7 +92,7 @@ impl Replayer {
     /// Replays changes until it is dropped. The cache must have a kernel.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
-        attributes::want_attribute_events(&mut self.cache.lock());
+        self.cache.lock().want_attribute_events();
         let pruning = lingering::prune(&**kernel, &self.cache, &self.tree);
         tokio::join!(biased; self.start_tasks(kernel), pruning);
     }
@@ -187,7 +185,7 @@ impl Replayer {
     async fn relay(&self, kernel: &dyn Kernel) {
         loop {
             let _replaying = self.replaying.read().await;
-            let Some((alias, change)) = take_relay(&mut self.cache.lock()) else { return };
+            let Some((alias, change)) = self.cache.lock().take_relay() else { return };
             self.execute_patiently(kernel, &plan::relay(&alias, change)).await;
         }
     }
@@ -409,7 +407,7 @@ impl Replayer {
 
     /// Raises `IN_ATTRIB` if another client has changed the ACL of a znode that still exists.
     async fn replay_attributes(&self, kernel: &dyn Kernel, znode: &str, now: Option<&Znode>) {
-        let is_due = take_unannounced(&mut self.cache.lock(), znode);
+        let is_due = self.cache.lock().take_unannounced(znode);
         let Some(now) = now.filter(|_| is_due) else { return };
         let steps = plan::attributes(&self.cache.lock(), znode, now);
         for step in &steps {

@@ -17,8 +17,8 @@ use crate::failure::{Failure, Result};
 use crate::locks::warnings::Topic;
 use crate::metadata::Metadata;
 use crate::naming::HOLDER;
+use crate::tree::Znode;
 use crate::tree::lock_directory::may_be_lock_directory;
-use crate::tree::{Znode, holder_names};
 pub(super) use pid_file::{note_removed, note_value, note_write};
 pub(super) use renames::{
     adapt_lifetime, may_move_directory, note_locked, note_renamed, set_ordinary,
@@ -88,7 +88,7 @@ async fn refusal(fs: &Filesystem, topic: Topic, lock: (String, Znode), remedy: &
     if !fs.locks.is_due(topic, &path) {
         return Errno::EPERM.into();
     }
-    let holder = Box::pin(holder_names::read(&fs.tree, &znode)).await;
+    let holder = Box::pin(fs.tree.holder_name(&znode)).await;
     let holder = znodefs::escape::foreign(holder.as_deref().unwrap_or("a process"));
     let reason = format!("{holder} holds this lock on another mount ({remedy})");
     Failure::explained(Errno::EPERM, &path, reason)

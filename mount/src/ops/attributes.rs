@@ -11,7 +11,7 @@ use super::files::{self, commit};
 use super::lookup::refresh::{in_place, refresh};
 use super::moved::is_by_path;
 use super::{Filesystem, area, lookup, privacy};
-use crate::cache::view::aliases::{Relayed, relay};
+use crate::cache::view::aliases::Relayed;
 use crate::cache::{Inode, Outcome, Presence};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
@@ -167,7 +167,7 @@ async fn touch(fs: &Filesystem, caller: Caller, meant: &Inode) -> Result<()> {
     };
     // A concurrent change has the same effect.
     if let Some(touched) = touched? {
-        relay(&mut fs.cache.lock(), &inode.path, Relayed::Attributes);
+        fs.cache.lock().relay(&inode.path, Relayed::Attributes);
         files.iter().for_each(|file| file.state().moved(stat.version, touched.stat.version));
         fs.cache.lock().record(Outcome::Shown(number, &touched));
     }

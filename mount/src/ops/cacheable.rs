@@ -146,7 +146,7 @@ pub(crate) async fn stat(
 /// request, the kernel only passes the reply to the caller (`fuse_change_attributes`).
 fn show_replacement(fs: &Filesystem, old: FileAttr) -> FileAttr {
     let number = old.ino.0;
-    if !retired::keeps_old_file(&fs.cache.inodes(), number) {
+    if !fs.cache.inodes().keeps_old_file(number) {
         return old;
     }
     // `Cache::forget` may omit it. The kernel has the inode, so it does not fail.

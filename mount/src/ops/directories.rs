@@ -9,7 +9,6 @@ use fuser::{Errno, FileType};
 use parking_lot::Mutex;
 use znodefs::{ErrorCode, path};
 
-use crate::cache::inode_table::Numbers;
 use crate::cache::listing::{DirectoryEntry, DirectoryListing, EntryKind, Item};
 use crate::cache::prefetch::Prefetcher;
 use crate::cache::reader::{Reader, Reading};
@@ -225,8 +224,7 @@ impl Listings {
                 children.push(item);
             } else {
                 let dentry = Dentry::new(directory.number, &item.name);
-                let number =
-                    Numbers(&self.cache.inodes()).of(dentry, Shape::Data, &directory.znode);
+                let number = self.cache.inodes().number_of(dentry, Shape::Data, &directory.znode);
                 item.kind = EntryKind::Known(Shape::Data, number);
             }
         }

@@ -17,7 +17,6 @@ use crate::locks::Locks;
 use crate::locks::holder::Holder;
 use crate::locks::registry::{Lock, LockId, LockKind, LockZnode};
 use crate::naming::suffix::Suffix;
-use crate::tree::holder_names;
 
 /// A znode that was just created.
 pub(super) struct NewZnode {
@@ -97,7 +96,7 @@ pub(super) async fn register(fs: &Filesystem, thread: u32, new: NewZnode, handle
     };
     if let Some((lock, name)) = named {
         let is_held = |path: &str| fs.locks.registry().at(path).any(|lock| !lock.is_lost());
-        holder_names::publish(&fs.tree, lock, &name, is_held);
+        fs.tree.publish_holder_name(lock, &name, is_held);
     }
     if let Some(ended) = ended {
         end_with(fs, fence.id, ended);

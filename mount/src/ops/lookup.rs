@@ -327,7 +327,7 @@ pub(crate) fn entry(fs: &Filesystem, view: &mut KernelView, inode: &Inode) -> Lo
     let ctime =
         natural_time(&stat, is_directory) + Duration::from_micros((stat.aversion as u32).into());
     let plain = with_size(fs.access.attributes(inode.number, kind, perm), size);
-    let nlink = (inode.is_live() || retired::contains(view.inodes(), inode.number)).into();
+    let nlink = (inode.is_live() || view.inodes().is_retired(inode.number)).into();
     let attributes =
         FileAttr { perm, nlink, uid, gid, mtime, atime, ctime, crtime: ctime, ..plain };
     LookupReply { attributes, generation: inode.generation, as_of: None }

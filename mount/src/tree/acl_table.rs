@@ -61,35 +61,52 @@ impl Pins {
     }
 }
 
-/// Calls `send` for a request, after requesting the pins that it needs. That takes no round trip.
-pub(super) fn with_pins(
-    tree: &Tree,
-    request: &Request<'_>,
-    send: impl FnOnce() -> PendingReply,
-) -> PendingReply {
-    if !tree.service.is_apache() {
-        return send();
-    }
-    let session = tree.live_session();
-    let new = acls_of(request).filter(|acl| tree.shared.pins.add(session, acl));
-    let pins: Vec<_> = new.map(|acl| (acl.to_vec(), pin(tree, session, acl))).collect();
-    let (reply, shared) = (send(), tree.shared.clone());
-    if pins.is_empty() {
-        return reply;
-    }
-    Box::pin(async move {
-        for (acl, pinned) in pins {
-            let Err(error) = pinned.await else { continue };
-            match error.code() {
-                Some(NodeExists | InvalidAcl) => {}
-                None | Some(NotReadOnly | ThrottledOp) => {
-                    shared.pins.requested.lock().1.remove(&acl);
-                }
-                Some(_) => shared.pins.warn(&acl, &error.to_string()),
-            }
+impl Tree {
+    /// Calls `send` for a request, after requesting the pins that it needs. That takes no round trip.
+    pub(super) fn with_pins(
+        &self,
+        request: &Request<'_>,
+        send: impl FnOnce() -> PendingReply,
+    ) -> PendingReply {
+        if !self.service.is_apache() {
+            return send();
         }
-        reply.await
-    })
+        let session = self.live_session();
+        let new = acls_of(request).filter(|acl| self.shared.pins.add(session, acl));
+        let pins: Vec<_> = new.map(|acl| (acl.to_vec(), self.pin_acl(session, acl))).collect();
+        let (reply, shared) = (send(), self.shared.clone());
+        if pins.is_empty() {
+            return reply;
+        }
+        Box::pin(async move {
+            for (acl, pinned) in pins {
+                let Err(error) = pinned.await else { continue };
+                match error.code() {
+                    Some(NodeExists | InvalidAcl) => {}
+                    None | Some(NotReadOnly | ThrottledOp) => {
+                        shared.pins.requested.lock().1.remove(&acl);
+                    }
+                    Some(_) => shared.pins.warn(&acl, &error.to_string()),
+                }
+            }
+            reply.await
+        })
+    }
+
+    /// A pin is persistent, or each start of a mount would make the ACL new again. But the scheme `auth`
+    /// means another ACL in each session.
+    fn pin_acl(&self, session: SessionId, acl: &[Acl]) -> PendingReply {
+        let text: String = acl.iter().map(|entry| format!("{entry},")).collect();
+        let hash = crc32c::crc32c(text.as_bytes());
+        let (path, mode) = match acl.iter().any(|entry| entry.scheme == "auth") {
+            true => {
+                (format!("{MARKER_PREFIX}{:x}-acl-{hash:08x}", session.0), CreateMode::Ephemeral)
+            }
+            false => (format!("{MARKER_PREFIX}acl-{hash:08x}"), CreateMode::Persistent),
+        };
+        let create = CreateRequest::new(&path, Some(Vec::new().into()), acl.to_vec(), mode, 0);
+        self.service.submit_absolute(&Request::Create(create))
+    }
 }
 
 fn acls_of<'a>(request: &'a Request<'a>) -> impl Iterator<Item = &'a [Acl]> {
@@ -101,17 +118,4 @@ fn acls_of<'a>(request: &'a Request<'a>) -> impl Iterator<Item = &'a [Acl]> {
         Request::Create(CreateRequest { acl, .. }) | Request::SetAcl { acl, .. } => Some(&acl[..]),
         _ => None,
     })
-}
-
-/// A pin is persistent, or each start of a mount would make the ACL new again. But the scheme `auth`
-/// means another ACL in each session.
-fn pin(tree: &Tree, session: SessionId, acl: &[Acl]) -> PendingReply {
-    let text: String = acl.iter().map(|entry| format!("{entry},")).collect();
-    let hash = crc32c::crc32c(text.as_bytes());
-    let (path, mode) = match acl.iter().any(|entry| entry.scheme == "auth") {
-        true => (format!("{MARKER_PREFIX}{:x}-acl-{hash:08x}", session.0), CreateMode::Ephemeral),
-        false => (format!("{MARKER_PREFIX}acl-{hash:08x}"), CreateMode::Persistent),
-    };
-    let create = CreateRequest::new(&path, Some(Vec::new().into()), acl.to_vec(), mode, 0);
-    tree.service.submit_absolute(&Request::Create(create))
 }

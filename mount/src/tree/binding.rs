@@ -11,7 +11,6 @@ use znodefs::wire::condition;
 use znodefs::{ErrorCode, SessionId};
 
 use super::barriers::Barrier;
-use super::target::{compare, has_conditions, pause_conditions, take_turn};
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
@@ -116,13 +115,13 @@ impl Assumptions<'_> {
             let mut all = self.tree.check_binding().await?;
             all.retain(|lock| !self.deleted.contains(lock));
             all.extend(self.targets.iter().cloned());
-            if self.has_room && has_conditions(self.tree) {
+            if self.has_room && self.tree.has_conditions() {
                 return Ok(all);
             }
             if self.turn.is_none() {
-                self.turn = Some(take_turn(self.tree, self.targets.clone()).await);
+                self.turn = Some(self.tree.take_turn(self.targets.clone()).await);
             }
-            match compare(self.tree, &all).await? {
+            match self.tree.compare_targets(&all).await? {
                 Some((target, code)) => self.condition_failed(target, code)?,
                 // The events of that comparison may have changed the binding.
                 None => return self.tree.check_binding().await.map(|_| Vec::new()),
@@ -133,7 +132,7 @@ impl Assumptions<'_> {
     /// Processes the error of a condition. Fails unless another attempt may succeed.
     pub(super) fn condition_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
         match code {
-            ErrorCode::NoNode => pause_conditions(self.tree),
+            ErrorCode::NoNode => self.tree.pause_conditions(),
             condition::UNMET if self.targets.contains(target) => return Err(target.missing()),
             condition::UNMET => {
                 self.deleted.push(target.clone());

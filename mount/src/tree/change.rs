@@ -23,39 +23,6 @@ use super::{Content, Target, Tree};
 use crate::failure::{Failure, Result, Unless, require};
 use crate::naming::COUNTER_LENGTH;
 
-/// Sends a change without a marker until its outcome is known. After each lost reply, `check` returns
-/// the result if the change was made. Also returns whether a reply was lost.
-pub(super) async fn resolve<T, S, C>(
-    tree: &Tree,
-    targets: &[Target],
-    send: impl Fn() -> S,
-    check: impl Fn() -> C,
-) -> (Result<T>, bool)
-where
-    S: Future<Output = Result<T, Error>>,
-    C: Future<Output = Result<Option<T>>>,
-{
-    let mut assumptions = Assumptions::new(tree, targets);
-    assumptions.has_room = false;
-    let mut was_lost = false;
-    loop {
-        if let Err(error) = assumptions.prepare().await {
-            return (Err(error), was_lost);
-        }
-        match send().await {
-            Err(Error::ConnectionLoss { .. }) => was_lost = true,
-            result => return (result.map_err(Failure::from), was_lost),
-        }
-        loop {
-            match check().await.transpose() {
-                Some(Err(Failure::Server(Error::ConnectionLoss { .. }))) => {}
-                Some(result) => return (result, true),
-                None => break,
-            }
-        }
-    }
-}
-
 pub(super) fn unknown_outcome(path: &str) -> Failure {
     Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")
 }
@@ -141,7 +108,7 @@ impl Tree {
             }
         };
         let (created, was_lost) =
-            resolve(self, from_ref(directory), || self.create_znode(new.clone()), check).await;
+            self.resolve(from_ref(directory), || self.create_znode(new.clone()), check).await;
         match created.as_ref().map_err(Failure::code) {
             Err(Some(NodeExists)) if was_lost && mode.is_ephemeral() => find_own().await,
             // The tree shows neither the creator of a znode nor whether it has a TTL or is a
@@ -227,7 +194,7 @@ impl Tree {
                 all => self.multi(all.to_vec()).await.map(drop),
             }
         };
-        resolve(self, targets, send, check).await.0
+        self.resolve(targets, send, check).await.0
     }
 
     /// Sets data whatever the znode contains.
@@ -285,7 +252,7 @@ impl Tree {
             let stat = async { self.find_set(target, data, version, applied?).await };
             return (stat.await, false);
         }
-        resolve(self, targets, || self.set_data(path, data.clone(), version), || ready(Ok(None)))
+        self.resolve(targets, || self.set_data(path, data.clone(), version), || ready(Ok(None)))
             .await
     }
 
@@ -371,7 +338,7 @@ impl Tree {
             Some(applied) => applied.map(|applied| {
                 new_stats(operations, &applied.records, applied.created(false).czxid)
             }),
-            None => resolve(self, targets, send, check).await.0,
+            None => self.resolve(targets, send, check).await.0,
         };
         match result {
             Err(failure)
@@ -381,6 +348,39 @@ impl Tree {
             }
             Err(Failure::Server(Error::RequestTooLarge { .. })) => Err(Errno::EXDEV.into()),
             result => result.map(Some),
+        }
+    }
+
+    /// Sends a change without a marker until its outcome is known. After each lost reply, `check` returns
+    /// the result if the change was made. Also returns whether a reply was lost.
+    pub(super) async fn resolve<T, S, C>(
+        &self,
+        targets: &[Target],
+        send: impl Fn() -> S,
+        check: impl Fn() -> C,
+    ) -> (Result<T>, bool)
+    where
+        S: Future<Output = Result<T, Error>>,
+        C: Future<Output = Result<Option<T>>>,
+    {
+        let mut assumptions = Assumptions::new(self, targets);
+        assumptions.has_room = false;
+        let mut was_lost = false;
+        loop {
+            if let Err(error) = assumptions.prepare().await {
+                return (Err(error), was_lost);
+            }
+            match send().await {
+                Err(Error::ConnectionLoss { .. }) => was_lost = true,
+                result => return (result.map_err(Failure::from), was_lost),
+            }
+            loop {
+                match check().await.transpose() {
+                    Some(Err(Failure::Server(Error::ConnectionLoss { .. }))) => {}
+                    Some(result) => return (result, true),
+                    None => break,
+                }
+            }
         }
     }
 }

@@ -24,7 +24,7 @@ impl Tree {
     /// Returns the same operations for reads whose results are not cached. `-o stale` keeps those
     /// that it may answer, so they stay followed.
     pub(crate) fn unfollowed(&self) -> Tree {
-        Tree { is_followed: is_remembered(self), ..self.clone() }
+        Tree { is_followed: self.is_remembered(), ..self.clone() }
     }
 
     /// Makes the connection follow these znodes and their directories, whatever they are and
@@ -33,7 +33,7 @@ impl Tree {
         &self,
         znodes: &[P],
     ) -> impl Future<Output = ()> + Send + use<P> {
-        let sent = ask_about(self, znodes, |request| self.submit_for(request, &[]));
+        let sent = self.ask_about(znodes, |request| self.submit_for(request, &[]));
         async move {
             for (_, reply) in sent {
                 // The next connection follows all directories that the kernel holds by then.
@@ -48,7 +48,7 @@ impl Tree {
         // Markers and the statistics of quotas change without events.
         let is_possible =
             self.service.is_filtered() && !path::is_within(&self.absolute("/"), "/zookeeper");
-        is_possible.then(|| change_filter(self, ATTRIBUTES_PATH))
+        is_possible.then(|| self.change_filter(ATTRIBUTES_PATH))
     }
 
     /// Returns the children that may have changed after a transaction, if the server tells. The
@@ -59,7 +59,7 @@ impl Tree {
         since: Zxid,
     ) -> impl Future<Output = Option<BTreeSet<String>>> + use<> {
         let path = changes_path(&self.absolute(directory), since);
-        let is_possible = self.service.is_filtered() && !is_remembered(self);
+        let is_possible = self.service.is_filtered() && !self.is_remembered();
         let reply = is_possible.then(|| self.at_real_root().get_children(&path, false));
         async {
             let (names, stat) = reply?.await.ok()?;
@@ -79,58 +79,88 @@ impl Tree {
             _ => None,
         }
     }
-}
 
-/// Makes the watch follow nothing, but report everything until [`end_renewal`]. That also
-/// restores a filter that has overflowed. The reply is an error if the server cannot do it.
-pub(crate) fn begin_renewal(tree: &Tree) -> PendingReply {
-    change_filter(tree, &renewal_path(&tree.absolute("/")))
-}
-
-/// Limits the watch to what it has followed since [`begin_renewal`].
-pub(crate) fn end_renewal(tree: &Tree) -> PendingReply {
-    change_filter(tree, RENEWED_PATH)
-}
-
-fn change_filter(tree: &Tree, path: &str) -> PendingReply {
-    let request = Request::CheckWatches { path, watcher_type: WatcherType::Any.code() };
-    tree.at_real_root().submit(&request)
-}
-
-fn is_remembered(tree: &Tree) -> bool {
-    tree.accepts_stale && tree.stale.is_some()
-}
-
-/// Sends the requests for descriptions, and returns each with its number of znodes.
-fn ask_about(
-    tree: &Tree,
-    znodes: &[impl AsRef<str>],
-    send: impl Fn(&Request<'_>) -> PendingReply,
-) -> Vec<(usize, PendingReply)> {
-    if !tree.service.is_filtered() {
-        return Vec::new();
+    /// Makes the watch follow nothing, but report everything until [`Tree::end_renewal`]. That also
+    /// restores a filter that has overflowed. The reply is an error if the server cannot do it.
+    pub(crate) fn begin_filter_renewal(&self) -> PendingReply {
+        self.change_filter(&renewal_path(&self.absolute("/")))
     }
-    let paths: Vec<_> =
-        znodes.iter().map(|znode| request_path(&tree.absolute(znode.as_ref()))).collect();
-    let mut length = 0;
-    let batches = paths.split_inclusive(|path| {
-        length += path.len();
-        let is_full = length >= PATHS_LENGTH_MAX.get();
-        length = if is_full { 0 } else { length };
-        is_full
-    });
-    let ask = |batch: &[String]| {
-        let reads = batch.iter().map(|path| Request::GetData { path, watch: false });
-        (batch.len(), send(&Request::MultiRead(reads.collect())))
-    };
-    batches.map(ask).collect()
-}
 
-/// Returns what the server tells about many znodes in few requests, without following them.
-pub(super) async fn describe(tree: &Tree, znodes: &[&str]) -> Result<Vec<Description>> {
-    let root = tree.at_real_root();
-    let asked = if is_remembered(tree) { &[] } else { znodes };
-    receive(ask_about(tree, asked, |request| root.submit(request)), znodes.len()).await
+    /// Limits the watch to what it has followed since [`Tree::begin_renewal`].
+    pub(crate) fn end_filter_renewal(&self) -> PendingReply {
+        self.change_filter(RENEWED_PATH)
+    }
+
+    fn change_filter(&self, path: &str) -> PendingReply {
+        let request = Request::CheckWatches { path, watcher_type: WatcherType::Any.code() };
+        self.at_real_root().submit(&request)
+    }
+
+    fn is_remembered(&self) -> bool {
+        self.accepts_stale && self.stale.is_some()
+    }
+
+    /// Sends the requests for descriptions, and returns each with its number of znodes.
+    fn ask_about(
+        &self,
+        znodes: &[impl AsRef<str>],
+        send: impl Fn(&Request<'_>) -> PendingReply,
+    ) -> Vec<(usize, PendingReply)> {
+        if !self.service.is_filtered() {
+            return Vec::new();
+        }
+        let paths: Vec<_> =
+            znodes.iter().map(|znode| request_path(&self.absolute(znode.as_ref()))).collect();
+        let mut length = 0;
+        let batches = paths.split_inclusive(|path| {
+            length += path.len();
+            let is_full = length >= PATHS_LENGTH_MAX.get();
+            length = if is_full { 0 } else { length };
+            is_full
+        });
+        let ask = |batch: &[String]| {
+            let reads = batch.iter().map(|path| Request::GetData { path, watch: false });
+            (batch.len(), send(&Request::MultiRead(reads.collect())))
+        };
+        batches.map(ask).collect()
+    }
+
+    /// Returns what the server tells about many znodes in few requests, without following them.
+    pub(super) async fn describe(&self, znodes: &[&str]) -> Result<Vec<Description>> {
+        let root = self.at_real_root();
+        let asked = if self.is_remembered() { &[] } else { znodes };
+        receive(self.ask_about(asked, |request| root.submit(request)), znodes.len()).await
+    }
+
+    /// Like [`Tree::probe`] for many znodes.
+    pub(crate) async fn probe_all(&self, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
+        self.stats_of(znodes, self.describe(znodes).await?).await
+    }
+
+    /// Like [`Tree::follow`] and [`Tree::probe_all`], with the same requests.
+    pub(crate) async fn follow_and_probe(&self, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
+        let sent = self.ask_about(znodes, |request| self.submit_for(request, &[]));
+        self.stats_of(znodes, receive(sent, znodes.len()).await?).await
+    }
+
+    /// Probes the znodes whose descriptions were withheld.
+    async fn stats_of(
+        &self,
+        znodes: &[&str],
+        described: Vec<Description>,
+    ) -> Result<Vec<Option<Stat>>> {
+        let ask = |(znode, description): (&&str, &Description)| {
+            self.described(description).ok_or_else(|| self.probe(znode))
+        };
+        let mut stats = Vec::with_capacity(znodes.len());
+        for answer in znodes.iter().zip(&described).map(ask).collect::<Vec<_>>() {
+            stats.push(match answer {
+                Ok(znode) => znode.map(|znode| znode.stat),
+                Err(probe) => probe.await?,
+            });
+        }
+        Ok(stats)
+    }
 }
 
 /// Returns `total` descriptions. Those that the replies lack count as withheld.
@@ -148,36 +178,6 @@ async fn receive(sent: Vec<(usize, PendingReply)>, total: usize) -> Result<Vec<D
     }
     described.resize(total, Description::Withheld);
     Ok(described)
-}
-
-/// Like [`Tree::probe`] for many znodes.
-pub(crate) async fn probe_all(tree: &Tree, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
-    stats_of(tree, znodes, describe(tree, znodes).await?).await
-}
-
-/// Like [`Tree::follow`] and [`probe_all`], with the same requests.
-pub(crate) async fn follow_and_probe(tree: &Tree, znodes: &[&str]) -> Result<Vec<Option<Stat>>> {
-    let sent = ask_about(tree, znodes, |request| tree.submit_for(request, &[]));
-    stats_of(tree, znodes, receive(sent, znodes.len()).await?).await
-}
-
-/// Probes the znodes whose descriptions were withheld.
-async fn stats_of(
-    tree: &Tree,
-    znodes: &[&str],
-    described: Vec<Description>,
-) -> Result<Vec<Option<Stat>>> {
-    let ask = |(znode, description): (&&str, &Description)| {
-        tree.described(description).ok_or_else(|| tree.probe(znode))
-    };
-    let mut stats = Vec::with_capacity(znodes.len());
-    for answer in znodes.iter().zip(&described).map(ask).collect::<Vec<_>>() {
-        stats.push(match answer {
-            Ok(znode) => znode.map(|znode| znode.stat),
-            Err(probe) => probe.await?,
-        });
-    }
-    Ok(stats)
 }
 
 /// A request that is sent again may reach a server that takes its paths for those of znodes.

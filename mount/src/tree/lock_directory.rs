@@ -11,7 +11,7 @@ use znodefs::wire::Request;
 use znodefs::wire::request::CreateRequest;
 use znodefs::{Acl, CreateMode, Stat, Zxid, path};
 
-use super::change::{is_unknown_outcome, resolve};
+use super::change::is_unknown_outcome;
 use super::{Target, Tree, Znode};
 use crate::failure::{Result, Unless};
 use crate::metadata::Metadata;
@@ -60,7 +60,7 @@ impl Tree {
                 }
                 Err(failure) if !is_unknown_outcome(&failure) => return Err(failure),
                 Err(_) if check().await?.is_some() => {}
-                _ => resolve(self, from_ref(parent), send, check).await.0?,
+                _ => self.resolve(from_ref(parent), send, check).await.0?,
             }
             Result::<Stat>::Ok(self.stat(path, false).await?)
         };

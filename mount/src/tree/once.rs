@@ -98,17 +98,17 @@ impl Tree {
     ) -> Result<Option<Applied>> {
         let mut assumptions = Assumptions::new(self, targets);
         loop {
-            let Some(marker) = take_marker(self).await? else { return Ok(None) };
+            let Some(marker) = self.take_marker().await? else { return Ok(None) };
             let mut was_lost = false;
             let sent =
-                send_until_answered(self, &marker, operations, &mut assumptions, &mut was_lost);
+                self.send_until_answered(&marker, operations, &mut assumptions, &mut was_lost);
             let result = match sent.await {
                 Ok(result) => result,
                 Err(failure) if was_lost && failure.may_be_applied() => return Err(failure),
                 Err(failure) => {
                     // The change itself may be why its assumptions no longer hold.
-                    if was_lost && let Some(stat) = find_applied(self, &marker, operations).await? {
-                        return Ok(Some(reuse_marker(self, marker, stat, Vec::new())));
+                    if was_lost && let Some(stat) = self.find_applied(&marker, operations).await? {
+                        return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
                     }
                     self.shared.markers.0.lock().markers.push(marker);
                     return Err(failure);
@@ -119,7 +119,7 @@ impl Tree {
                     let Some((Response::Stat(stat), records)) = records.split_first() else {
                         return Err(Errno::EIO.into());
                     };
-                    return Ok(Some(reuse_marker(self, marker, *stat, records.to_vec())));
+                    return Ok(Some(self.reuse_marker(marker, *stat, records.to_vec())));
                 }
                 Err(error) => error,
             };
@@ -129,8 +129,8 @@ impl Tree {
                 _ if was_lost => return Err(error.into()),
                 _ => false,
             };
-            if is_in_doubt && let Some(stat) = find_applied(self, &marker, operations).await? {
-                return Ok(Some(reuse_marker(self, marker, stat, Vec::new())));
+            if is_in_doubt && let Some(stat) = self.find_applied(&marker, operations).await? {
+                return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
             }
             let Error::MultiFailed { index: 0, code, .. } = error else {
                 self.shared.markers.0.lock().markers.push(marker);
@@ -141,7 +141,7 @@ impl Tree {
                 drop(self.at_real_root().delete(&marker.path, None));
             }
             if marker.version == 0 && !matches!(code, NoNode | BadVersion) {
-                refuse_markers(self, marker.session, &code);
+                self.refuse_markers(marker.session, &code);
                 return Ok(None);
             }
         }
@@ -150,142 +150,147 @@ impl Tree {
     pub(crate) fn is_marker_change(&self, event: &WatchedEvent) -> bool {
         event.path.starts_with(MARKER_PREFIX) && self.service.chroot().is_empty()
     }
-}
 
-/// Keeps a marker for the next change, unless another client has replaced it.
-fn reuse_marker(tree: &Tree, marker: Marker, stat: Stat, records: Vec<Response>) -> Applied {
-    let applied = Applied { marker: Stat { ephemeral_owner: marker.session, ..stat }, records };
-    if stat.czxid == marker.czxid {
-        let marker = Marker { version: next_version(marker.version), ..marker };
-        tree.shared.markers.0.lock().markers.push(marker);
-    }
-    applied
-}
-
-/// Returns the marker's stat if an attempt without a reply was applied. Fails if another client
-/// has destroyed the evidence.
-async fn find_applied(
-    tree: &Tree,
-    marker: &Marker,
-    operations: &[Request<'_>],
-) -> Result<Option<Stat>> {
-    let root = tree.at_real_root();
-    let synced = root.sync(&marker.path);
-    let found = root.get_data(&marker.path, false).await.unless(NoNode).unless(NoAuth)?;
-    synced.await.unless(NoNode)?;
-    match found.flatten().filter(|(_, stat)| stat.czxid == marker.czxid) {
-        Some((_, stat)) if stat.version == marker.version => Ok(None),
-        Some((data, stat)) if stat.version == next_version(marker.version) => {
-            Ok((data == marker.next_data()).then_some(stat))
+    /// Keeps a marker for the next change, unless another client has replaced it.
+    fn reuse_marker(&self, marker: Marker, stat: Stat, records: Vec<Response>) -> Applied {
+        let applied = Applied { marker: Stat { ephemeral_owner: marker.session, ..stat }, records };
+        if stat.czxid == marker.czxid {
+            let marker = Marker { version: next_version(marker.version), ..marker };
+            self.shared.markers.0.lock().markers.push(marker);
         }
-        _ if marker.session != tree.live_session() => Err(Error::SessionExpired.into()),
-        _ => {
-            tracing::warn!(
-                marker = %marker.path,
-                "another client has deleted or changed a marker (withhold the permission to \
-                 delete in /zookeeper)"
+        applied
+    }
+
+    /// Returns the marker's stat if an attempt without a reply was applied. Fails if another client
+    /// has destroyed the evidence.
+    async fn find_applied(
+        &self,
+        marker: &Marker,
+        operations: &[Request<'_>],
+    ) -> Result<Option<Stat>> {
+        let root = self.at_real_root();
+        let synced = root.sync(&marker.path);
+        let found = root.get_data(&marker.path, false).await.unless(NoNode).unless(NoAuth)?;
+        synced.await.unless(NoNode)?;
+        match found.flatten().filter(|(_, stat)| stat.czxid == marker.czxid) {
+            Some((_, stat)) if stat.version == marker.version => Ok(None),
+            Some((data, stat)) if stat.version == next_version(marker.version) => {
+                Ok((data == marker.next_data()).then_some(stat))
+            }
+            _ if marker.session != self.live_session() => Err(Error::SessionExpired.into()),
+            _ => {
+                tracing::warn!(
+                    marker = %marker.path,
+                    "another client has deleted or changed a marker (withhold the permission to \
+                     delete in /zookeeper)"
+                );
+                Err(unknown_outcome(operations.first().and_then(Request::path).unwrap_or("/")))
+            }
+        }
+    }
+
+    /// Returns the servers' answer to a change. Fails if its assumptions do not hold.
+    async fn send_until_answered(
+        &self,
+        marker: &Marker,
+        operations: &[Request<'_>],
+        assumptions: &mut Assumptions<'_>,
+        was_lost: &mut bool,
+    ) -> Result<Result<Vec<Response>, Error>> {
+        loop {
+            let targets = assumptions.prepare().await?;
+            match self.send_marked(marker, &targets, operations).await {
+                Err(Error::ConnectionLoss { .. }) => *was_lost = true,
+                Err(Error::MultiFailed { index, code, .. })
+                    if (1..=targets.len()).contains(&index) =>
+                {
+                    // The marker has passed, so no earlier attempt was applied.
+                    *was_lost = false;
+                    assumptions.condition_failed(&targets[index - 1], code)?;
+                }
+                Err(Error::RequestTooLarge { limit, .. })
+                    if !targets.is_empty() && limit >= self.service.request_length_max() =>
+                {
+                    assumptions.has_room = false;
+                }
+                result => return Ok(result),
+            }
+        }
+    }
+
+    /// Returns the records of the marker and the operations, with paths from the real root.
+    async fn send_marked(
+        &self,
+        marker: &Marker,
+        targets: &[Target],
+        operations: &[Request<'_>],
+    ) -> Result<Vec<Response>, Error> {
+        let paths = operations.iter().map(|one| self.absolute(one.path().unwrap_or_default()));
+        let paths: Vec<String> = paths.collect();
+        let conditions: Vec<_> = targets.iter().filter_map(Target::condition).collect();
+        let Marker { path, version, .. } = marker;
+        let mut all = vec![Request::SetData { path, data: marker.next_data(), version: *version }];
+        all.extend(
+            conditions.iter().map(|(path, version)| Request::Check { path, version: *version }),
+        );
+        all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
+        let request = Request::Multi(all);
+        let reply = self.submit_for(&request, operations);
+        super::binding::wake_next_request();
+        let response = reply.await?.response;
+        set_caught_up();
+        let mut records = multi_records(&request, response)?.into_iter();
+        Ok(records.next().into_iter().chain(records.skip(conditions.len())).collect())
+    }
+
+    async fn take_marker(&self) -> Result<Option<Marker>> {
+        let root = self.at_real_root();
+        let mut is_private = self.has_identity;
+        loop {
+            self.check_binding().await?;
+            let session = self.session_id();
+            let live = self.live_session();
+            let path = {
+                let mut idle = self.shared.markers.0.lock();
+                idle.markers.retain(|marker| marker.session == live);
+                let is_refused =
+                    |(refused, at)| refused == session && self.now() < at + REFUSAL_PAUSE;
+                if idle.refused.is_some_and(is_refused) || !idle.markers.is_empty() {
+                    return Ok(idle.markers.pop());
+                }
+                idle.created += 1;
+                format!("{MARKER_PREFIX}{:x}-{}", session.0, idle.created)
+            };
+            let request = CreateRequest::new(
+                &path,
+                Some(HOST.clone()),
+                marker_acl(is_private),
+                CreateMode::Ephemeral,
+                0,
             );
-            Err(unknown_outcome(operations.first().and_then(Request::path).unwrap_or("/")))
+            let error = match root.create_znode(request).await {
+                Ok((path, Stat { ephemeral_owner: session, czxid, .. })) => {
+                    return Ok(Some(Marker { session, path, czxid, version: 0 }));
+                }
+                Err(error) => error,
+            };
+            match (error.code(), &error) {
+                (Some(NodeExists), _) | (_, Error::ConnectionLoss { .. }) => {}
+                // The servers have not asked for the certificate.
+                (Some(InvalidAcl), _) if is_private => is_private = false,
+                (None | Some(NotReadOnly | ThrottledOp), _) => return Err(Failure::from(error)),
+                (Some(_), _) => self.refuse_markers(session, &error),
+            }
         }
     }
-}
 
-/// Returns the servers' answer to a change. Fails if its assumptions do not hold.
-async fn send_until_answered(
-    tree: &Tree,
-    marker: &Marker,
-    operations: &[Request<'_>],
-    assumptions: &mut Assumptions<'_>,
-    was_lost: &mut bool,
-) -> Result<Result<Vec<Response>, Error>> {
-    loop {
-        let targets = assumptions.prepare().await?;
-        match send_marked(tree, marker, &targets, operations).await {
-            Err(Error::ConnectionLoss { .. }) => *was_lost = true,
-            Err(Error::MultiFailed { index, code, .. }) if (1..=targets.len()).contains(&index) => {
-                // The marker has passed, so no earlier attempt was applied.
-                *was_lost = false;
-                assumptions.condition_failed(&targets[index - 1], code)?;
-            }
-            Err(Error::RequestTooLarge { limit, .. })
-                if !targets.is_empty() && limit >= tree.service.request_length_max() =>
-            {
-                assumptions.has_room = false;
-            }
-            result => return Ok(result),
-        }
-    }
-}
-
-/// Returns the records of the marker and the operations, with paths from the real root.
-async fn send_marked(
-    tree: &Tree,
-    marker: &Marker,
-    targets: &[Target],
-    operations: &[Request<'_>],
-) -> Result<Vec<Response>, Error> {
-    let paths = operations.iter().map(|one| tree.absolute(one.path().unwrap_or_default()));
-    let paths: Vec<String> = paths.collect();
-    let conditions: Vec<_> = targets.iter().filter_map(Target::condition).collect();
-    let Marker { path, version, .. } = marker;
-    let mut all = vec![Request::SetData { path, data: marker.next_data(), version: *version }];
-    all.extend(conditions.iter().map(|(path, version)| Request::Check { path, version: *version }));
-    all.extend(operations.iter().zip(&paths).map(|(one, path)| with_path(one, path)));
-    let request = Request::Multi(all);
-    let reply = tree.submit_for(&request, operations);
-    super::binding::wake_next_request();
-    let response = reply.await?.response;
-    set_caught_up();
-    let mut records = multi_records(&request, response)?.into_iter();
-    Ok(records.next().into_iter().chain(records.skip(conditions.len())).collect())
-}
-
-async fn take_marker(tree: &Tree) -> Result<Option<Marker>> {
-    let root = tree.at_real_root();
-    let mut is_private = tree.has_identity;
-    loop {
-        tree.check_binding().await?;
-        let session = tree.session_id();
-        let live = tree.live_session();
-        let path = {
-            let mut idle = tree.shared.markers.0.lock();
-            idle.markers.retain(|marker| marker.session == live);
-            let is_refused = |(refused, at)| refused == session && tree.now() < at + REFUSAL_PAUSE;
-            if idle.refused.is_some_and(is_refused) || !idle.markers.is_empty() {
-                return Ok(idle.markers.pop());
-            }
-            idle.created += 1;
-            format!("{MARKER_PREFIX}{:x}-{}", session.0, idle.created)
-        };
-        let request = CreateRequest::new(
-            &path,
-            Some(HOST.clone()),
-            marker_acl(is_private),
-            CreateMode::Ephemeral,
-            0,
-        );
-        let error = match root.create_znode(request).await {
-            Ok((path, Stat { ephemeral_owner: session, czxid, .. })) => {
-                return Ok(Some(Marker { session, path, czxid, version: 0 }));
-            }
-            Err(error) => error,
-        };
-        match (error.code(), &error) {
-            (Some(NodeExists), _) | (_, Error::ConnectionLoss { .. }) => {}
-            // The servers have not asked for the certificate.
-            (Some(InvalidAcl), _) if is_private => is_private = false,
-            (None | Some(NotReadOnly | ThrottledOp), _) => return Err(Failure::from(error)),
-            (Some(_), _) => refuse_markers(tree, session, &error),
-        }
-    }
-}
-
-fn refuse_markers(tree: &Tree, session: SessionId, reason: &dyn std::fmt::Display) {
-    if tree.shared.markers.0.lock().refused.replace((session, tree.now())).is_none() {
-        tracing::warn!(
-            "cannot use markers: {reason}; after a lost reply a change may fail with \
+    fn refuse_markers(&self, session: SessionId, reason: &dyn std::fmt::Display) {
+        if self.shared.markers.0.lock().refused.replace((session, self.now())).is_none() {
+            tracing::warn!(
+                "cannot use markers: {reason}; after a lost reply a change may fail with \
              ETIMEDOUT or be repeated (let this mount create znodes in /zookeeper)"
-        );
+            );
+        }
     }
 }
 

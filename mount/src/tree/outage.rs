@@ -81,10 +81,6 @@ impl Outage {
     }
 }
 
-pub(crate) fn has_quorum(tree: &Tree) -> bool {
-    tree.is_connected() && !tree.service.is_read_only()
-}
-
 impl Tree {
     /// Returns the servers' answer or, after a timeout, the last known one.
     pub(crate) async fn or_known<T>(
@@ -115,6 +111,10 @@ impl Tree {
             }
             answer => answer,
         }
+    }
+
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.is_connected() && !self.service.is_read_only()
     }
 }
 

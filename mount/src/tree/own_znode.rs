@@ -60,7 +60,7 @@ impl Tree {
         let attempt = || async {
             match with_access().await.unless(NoAuth)? {
                 Some(()) => Ok(()),
-                None => Box::pin(delete_without_access(&tree, &path, znode.czxid)).await,
+                None => Box::pin(tree.delete_without_access(&path, znode.czxid)).await,
             }
         };
         // It is deleted together with its session.
@@ -79,19 +79,19 @@ impl Tree {
             }
         }
     }
-}
 
-/// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
-/// A lock directory is free without them.
-async fn delete_without_access(tree: &Tree, znode: &str, czxid: Option<Zxid>) -> Result<()> {
-    let own = tree.ephemerals(znode).await?;
-    let own = own.iter().filter(|own| path::is_within(own, znode));
-    let deletions: Vec<_> = own.map(|path| Request::Delete { path, version: -1 }).collect();
-    if deletions.is_empty() {
-        return Ok(());
+    /// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
+    /// A lock directory is free without them.
+    async fn delete_without_access(&self, znode: &str, czxid: Option<Zxid>) -> Result<()> {
+        let own = self.ephemerals(znode).await?;
+        let own = own.iter().filter(|own| path::is_within(own, znode));
+        let deletions: Vec<_> = own.map(|path| Request::Delete { path, version: -1 }).collect();
+        if deletions.is_empty() {
+            return Ok(());
+        }
+        let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
+        self.remove_with(&[target.expired()], deletions).await
     }
-    let target = czxid.map_or_else(|| Target::unique(znode), |it| Target::at(znode, it));
-    tree.remove_with(&[target.expired()], deletions).await
 }
 
 convert!(struct OwnZnode = v1::OwnZnode { path, session, czxid });

@@ -112,7 +112,7 @@ impl Tree {
     /// Like [`Tree::fetch`] for many znodes, without following them. One that the mount may not
     /// read has no ACL.
     pub(crate) async fn classify(&self, paths: &[&str]) -> Result<Vec<Option<Znode>>> {
-        let described = super::filter::describe(self, paths).await?;
+        let described = self.describe(paths).await?;
         let described: Vec<_> = described.iter().map(|it| self.described(it)).collect();
         let withheld = paths.iter().zip(&described).filter(|(_, described)| described.is_none());
         let withheld: Vec<_> = withheld.map(|(path, _)| *path).collect();

@@ -216,7 +216,7 @@ impl Stale {
             }
             let is_old = link == Link::ReadOnly || this.state.lock().link == Link::ReadOnly;
             match reply {
-                Ok(reply) if is_old && is_of_holder(&direct, &path, &reply.response).await? => {
+                Ok(reply) if is_old && direct.is_of_holder(&path, &reply.response).await? => {
                     Err(this.refusal(operation, &path))
                 }
                 reply => reply,
@@ -235,12 +235,6 @@ impl Stale {
         state.link = Link::from_saved(saved.link);
         state.lost = saved.lost;
     }
-}
-
-/// Returns whether a znode exists only while its holder is alive.
-async fn is_of_holder(tree: &Tree, path: &str, response: &Response) -> Result<bool, Error> {
-    let Some(stat) = last_known::stat_of(response) else { return Ok(false) };
-    Ok(stat.ephemeral_owner.0 != 0 || is_lock_directory(tree, path, stat, None).await?)
 }
 
 impl Tree {
@@ -314,6 +308,12 @@ impl Tree {
                 },
             }
         }
+    }
+
+    /// Returns whether a znode exists only while its holder is alive.
+    async fn is_of_holder(&self, path: &str, response: &Response) -> Result<bool, Error> {
+        let Some(stat) = last_known::stat_of(response) else { return Ok(false) };
+        Ok(stat.ephemeral_owner.0 != 0 || is_lock_directory(self, path, stat, None).await?)
     }
 }
 

@@ -56,7 +56,7 @@ impl Target {
         Target { aversion: Some(stat.aversion), ..Target::new(path, stat) }
     }
 
-    /// Marks it as a znode whose process or open file has ended, for [`take_turn`].
+    /// Marks it as a znode whose process or open file has ended, for [`Tree::take_turn`].
     pub(super) fn expired(self) -> Target {
         Target { has_expired: true, ..self }
     }
@@ -85,51 +85,56 @@ impl Target {
 #[derive(Default)]
 pub(super) struct Refusal(Mutex<Option<Duration>>);
 
-/// Returns whether the leader is expected to check conditions.
-pub(super) fn has_conditions(tree: &Tree) -> bool {
-    tree.shared.refusal.0.lock().is_none_or(|at| tree.now() >= at + REFUSAL_PAUSE)
-}
-
-pub(super) fn pause_conditions(tree: &Tree) {
-    *tree.shared.refusal.0.lock() = Some(tree.now());
-}
-
-/// Keeps the mount from deleting an expired lock between the comparison and the reply of its own
-/// change of that lock, and the reverse. The later one would hit the lock of the next holder. The
-/// targets have paths from the real root.
-pub(super) async fn take_turn(tree: &Tree, targets: Vec<Target>) -> Barrier {
-    fn ends(lock: &Target, other: &Target) -> bool {
-        lock.has_expired && is_within(&other.path, &lock.path)
+impl Tree {
+    /// Returns whether the leader is expected to check conditions.
+    pub(super) fn has_conditions(&self) -> bool {
+        self.shared.refusal.0.lock().is_none_or(|at| self.now() >= at + REFUSAL_PAUSE)
     }
-    tree.shared.compared.take_turn(targets, |one, other| ends(one, other) || ends(other, one)).await
-}
 
-/// Compares targets, with paths from the real root, with the present tree. Returns the first
-/// that differs, with the error that its condition would have.
-pub(super) async fn compare<'a>(
-    tree: &Tree,
-    targets: &'a [Target],
-) -> Result<Option<(&'a Target, ErrorCode)>> {
-    let targets: Vec<_> = targets.iter().filter(|it| it.existed_at.is_some()).collect();
-    if targets.is_empty() {
-        return Ok(None);
+    pub(super) fn pause_conditions(&self) {
+        *self.shared.refusal.0.lock() = Some(self.now());
     }
-    let root = tree.at_real_root();
-    let caught_up = tree.catch_up();
-    let found: Vec<_> = targets.iter().map(|it| root.exists(&it.path, false)).collect();
-    caught_up.await?;
-    for (target, found) in targets.into_iter().zip(found) {
-        // ZooKeeper 3.9 does not show the stat of a znode that the mount may not read.
-        let Some(found) = found.await.unless(NoAuth)? else { continue };
-        match found.filter(|found| target.is(found)) {
-            None => return Ok(Some((target, condition::UNMET))),
-            Some(found) if target.aversion.is_some_and(|it| it != found.aversion) => {
-                return Ok(Some((target, BadVersion)));
-            }
-            Some(_) => {}
+
+    /// Keeps the mount from deleting an expired lock between the comparison and the reply of its own
+    /// change of that lock, and the reverse. The later one would hit the lock of the next holder. The
+    /// targets have paths from the real root.
+    pub(super) async fn take_turn(&self, targets: Vec<Target>) -> Barrier {
+        fn ends(lock: &Target, other: &Target) -> bool {
+            lock.has_expired && is_within(&other.path, &lock.path)
         }
+        self.shared
+            .compared
+            .take_turn(targets, |one, other| ends(one, other) || ends(other, one))
+            .await
     }
-    Ok(None)
+
+    /// Compares targets, with paths from the real root, with the present tree. Returns the first
+    /// that differs, with the error that its condition would have.
+    pub(super) async fn compare_targets<'a>(
+        &self,
+        targets: &'a [Target],
+    ) -> Result<Option<(&'a Target, ErrorCode)>> {
+        let targets: Vec<_> = targets.iter().filter(|it| it.existed_at.is_some()).collect();
+        if targets.is_empty() {
+            return Ok(None);
+        }
+        let root = self.at_real_root();
+        let caught_up = self.catch_up();
+        let found: Vec<_> = targets.iter().map(|it| root.exists(&it.path, false)).collect();
+        caught_up.await?;
+        for (target, found) in targets.into_iter().zip(found) {
+            // ZooKeeper 3.9 does not show the stat of a znode that the mount may not read.
+            let Some(found) = found.await.unless(NoAuth)? else { continue };
+            match found.filter(|found| target.is(found)) {
+                None => return Ok(Some((target, condition::UNMET))),
+                Some(found) if target.aversion.is_some_and(|it| it != found.aversion) => {
+                    return Ok(Some((target, BadVersion)));
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl Target {
@@ -140,7 +145,7 @@ impl Target {
 
     /// Returns whether a change of it would pass its condition now.
     pub(crate) async fn is_current(&self, tree: &Tree) -> Result<bool> {
-        Ok(compare(tree, &[self.absolute(tree)]).await?.is_none())
+        Ok(tree.compare_targets(&[self.absolute(tree)]).await?.is_none())
     }
 
     /// Sets its ACL, on condition of its version if one is given.
@@ -150,13 +155,13 @@ impl Target {
         acl: &[Acl],
         aversion: Option<i32>,
     ) -> Result<Stat> {
-        if has_conditions(tree) && self.existed_at.is_some() {
+        if tree.has_conditions() && self.existed_at.is_some() {
             match self.send_acl(tree, acl, aversion).await {
-                Err(failure) if failure.code() == Some(NoNode) => pause_conditions(tree),
+                Err(failure) if failure.code() == Some(NoNode) => tree.pause_conditions(),
                 result => return result.unless(condition::UNMET)?.ok_or_else(|| self.missing()),
             }
         }
-        let _turn = take_turn(tree, vec![self.absolute(tree)]).await;
+        let _turn = tree.take_turn(vec![self.absolute(tree)]).await;
         if !self.is_current(tree).await? {
             return Err(self.missing());
         }
@@ -173,7 +178,7 @@ impl Target {
         let set =
             |path| Request::SetAcl { path, acl: acl.to_vec(), version: aversion.unwrap_or(-1) };
         let absolute = self.absolute(tree);
-        let condition = absolute.condition().filter(|_| has_conditions(tree));
+        let condition = absolute.condition().filter(|_| tree.has_conditions());
         let path = condition.as_ref().map_or(&*absolute.path, |(path, _)| path);
         let reply = tree.submit_as(&set(path), &set(&self.path));
         async move {

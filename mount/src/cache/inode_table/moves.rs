@@ -151,7 +151,7 @@ impl InodeTable {
         let fits = |it: &&Inode| it.was_renamed() && it.shape == shape && it.is(found);
         self.at_path(path)
             .filter(fits)
-            .find(|it| !self.is_named(it) && !retired::contains(self, it.number))
+            .find(|it| !self.is_named(it) && !self.is_retired(it.number))
             .map(|it| it.number)
     }
 

@@ -47,63 +47,65 @@ impl Remembered {
     }
 }
 
-/// Chooses the numbers for a table.
-#[derive(Clone, Copy)]
-pub(crate) struct Numbers<'a>(pub &'a InodeTable);
-
-impl Numbers<'_> {
+impl InodeTable {
     /// Returns the number of the inode with this name and znode, or else a free one for it.
-    pub(crate) fn of(self, dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
-        match self.0.find(dentry.parent, dentry.name) {
+    pub(crate) fn number_of(&self, dentry: Dentry, shape: Shape, znode: &Znode) -> u64 {
+        match self.find(dentry.parent, dentry.name) {
             Some(held) if held.shape == shape && held.czxid() == znode.stat.czxid => held.number,
             _ => {
                 let shared = shared_number(dentry, shape, znode);
-                self.free(self.0.remembered.0.peek(&shared).copied().unwrap_or(shared))
+                self.free_number(self.remembered.0.peek(&shared).copied().unwrap_or(shared))
             }
         }
     }
 
     /// Returns the number that a lookup would give, which may be that of a renamed inode.
-    pub(crate) fn listed(self, dentry: Dentry, shape: Shape, path: &str, znode: &Znode) -> u64 {
-        match self.of(dentry, shape, znode) {
-            held if self.0.inodes.contains_key(&held) => held,
-            free => self.0.departed(path, shape, &znode.stat).unwrap_or(free),
-        }
-    }
-
-    /// Like [`Numbers::listed`], for a listing that a program gets. The kernel may forget a renamed
-    /// inode before a lookup has given it its name.
-    pub(in crate::cache) fn show(
-        table: &mut InodeTable,
+    pub(crate) fn listed_number(
+        &self,
         dentry: Dentry,
         shape: Shape,
         path: &str,
         znode: &Znode,
     ) -> u64 {
-        let number = Numbers(table).listed(dentry, shape, path, znode);
-        if table.get(number).is_some_and(|inode| !table.is_named(inode)) {
-            table.remembered.0.put(shared_number(dentry, shape, znode), number);
+        match self.number_of(dentry, shape, znode) {
+            held if self.inodes.contains_key(&held) => held,
+            free => self.departed(path, shape, &znode.stat).unwrap_or(free),
+        }
+    }
+
+    /// Like [`Self::listed_number`], for a listing that a program gets. The kernel may forget a renamed
+    /// inode before a lookup has given it its name.
+    pub(in crate::cache) fn show_number(
+        &mut self,
+        dentry: Dentry,
+        shape: Shape,
+        path: &str,
+        znode: &Znode,
+    ) -> u64 {
+        let number = self.listed_number(dentry, shape, path, znode);
+        if self.get(number).is_some_and(|inode| !self.is_named(inode)) {
+            self.remembered.0.put(shared_number(dentry, shape, znode), number);
         }
         number
     }
 
     /// Returns the first free number from `wanted`.
-    pub(super) fn free(self, wanted: u64) -> u64 {
+    pub(super) fn free_number(&self, wanted: u64) -> u64 {
         let mut number = wanted;
-        while self.0.inodes.contains_key(&number) {
+        while self.inodes.contains_key(&number) {
             number = number.wrapping_add(1).max(NUMBER_MIN);
         }
         number
     }
 
     /// Returns the remembered numbers, oldest first.
-    pub(crate) fn save(self) -> Vec<(u64, u64)> {
-        self.0.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
+    pub(crate) fn save_numbers(&self) -> Vec<(u64, u64)> {
+        self.remembered.0.iter().rev().map(|(shared, number)| (*shared, *number)).collect()
     }
 
-    pub(in crate::cache) fn load(table: &mut InodeTable, saved: Vec<(u64, u64)>) {
+    pub(in crate::cache) fn load_numbers(&mut self, saved: Vec<(u64, u64)>) {
         for (shared, number) in saved {
-            table.remembered.0.put(shared, number);
+            self.remembered.0.put(shared, number);
         }
     }
 }

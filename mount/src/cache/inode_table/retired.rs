@@ -53,147 +53,140 @@ impl Inode {
     }
 }
 
-/// Counts an open file that has found the state of a transaction.
-pub(in crate::cache) fn count_open(
-    table: &mut InodeTable,
-    number: u64,
-    found: Zxid,
-    is_write_only: bool,
-) {
-    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
-    openings.all += 1;
-    openings.write_only += u32::from(is_write_only);
-    openings.newest = openings.newest.max(found);
-}
-
-pub(in crate::cache) fn count_close(table: &mut InodeTable, number: u64, is_write_only: bool) {
-    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
-    openings.all = openings.all.saturating_sub(1);
-    openings.write_only = openings.write_only.saturating_sub(is_write_only.into());
-}
-
-pub(in crate::cache) fn count_pending(table: &mut InodeTable, number: u64, change: i32) {
-    let Some(Inode { openings, .. }) = table.inodes.get_mut(&number) else { return };
-    openings.pending = openings.pending.saturating_add_signed(change);
-}
-
-/// Lets a retired inode show its znode again if no program needs the old file, and returns whether it
-/// does. A bind mount of the file still leads to it, and must not depend on whether a program was
-/// reading at the moment of a rename.
-pub(in crate::cache) fn revive(table: &mut InodeTable, number: u64) -> bool {
-    let Some(inode) = table.inodes.get_mut(&number) else { return false };
-    let returns = inode.openings.all + inode.openings.pending == 0
-        && inode.presence == Presence::Gone
-        && inode.replacement.is_some_and(|last| last.keeps_znode)
-        && table.retired.contains(&number);
-    if returns {
-        inode.presence = Presence::Live;
-        inode.is_superseded = false;
+impl InodeTable {
+    /// Counts an open file that has found the state of a transaction.
+    pub(in crate::cache) fn count_open(&mut self, number: u64, found: Zxid, is_write_only: bool) {
+        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
+        openings.all += 1;
+        openings.write_only += u32::from(is_write_only);
+        openings.newest = openings.newest.max(found);
     }
-    returns
-}
 
-/// Applies a replacement to the files at a path, and returns those that it has retired.
-pub(in crate::cache) fn replace(
-    table: &mut InodeTable,
-    path: &str,
-    replacement: Replacement,
-) -> Vec<Inode> {
-    let mut retired = Vec::new();
-    for number in table.paths.get(path).cloned().unwrap_or_default() {
-        let Some(inode) = table.inodes.get_mut(&number) else { continue };
-        if !inode.is_live() {
-            if let Some(last) = &mut inode.replacement {
-                last.zxid = replacement.zxid;
-                last.keeps_znode &= replacement.keeps_znode;
+    pub(in crate::cache) fn count_close(&mut self, number: u64, is_write_only: bool) {
+        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
+        openings.all = openings.all.saturating_sub(1);
+        openings.write_only = openings.write_only.saturating_sub(is_write_only.into());
+    }
+
+    pub(in crate::cache) fn count_pending_open(&mut self, number: u64, change: i32) {
+        let Some(Inode { openings, .. }) = self.inodes.get_mut(&number) else { return };
+        openings.pending = openings.pending.saturating_add_signed(change);
+    }
+
+    /// Lets a retired inode show its znode again if no program needs the old file, and returns whether it
+    /// does. A bind mount of the file still leads to it, and must not depend on whether a program was
+    /// reading at the moment of a rename.
+    pub(in crate::cache) fn revive(&mut self, number: u64) -> bool {
+        let Some(inode) = self.inodes.get_mut(&number) else { return false };
+        let returns = inode.openings.all + inode.openings.pending == 0
+            && inode.presence == Presence::Gone
+            && inode.replacement.is_some_and(|last| last.keeps_znode)
+            && self.retired.contains(&number);
+        if returns {
+            inode.presence = Presence::Live;
+            inode.is_superseded = false;
+        }
+        returns
+    }
+
+    /// Applies a replacement to the files at a path, and returns those that it has retired.
+    pub(in crate::cache) fn replace(&mut self, path: &str, replacement: Replacement) -> Vec<Inode> {
+        let mut retired = Vec::new();
+        for number in self.paths.get(path).cloned().unwrap_or_default() {
+            let Some(inode) = self.inodes.get_mut(&number) else { continue };
+            if !inode.is_live() {
+                if let Some(last) = &mut inode.replacement {
+                    last.zxid = replacement.zxid;
+                    last.keeps_znode &= replacement.keeps_znode;
+                }
+            } else if !inode.shape.is_directory()
+                && inode.czxid() < replacement.zxid
+                && !inode.was_deleted_before(replacement.zxid)
+            {
+                inode.replacement = Some(replacement);
+                if inode.is_retired_by(replacement) {
+                    inode.is_superseded = replacement.is_proven;
+                    retired.push(inode.clone());
+                    self.detach(number, Presence::Gone);
+                    self.retired.insert(number);
+                }
             }
-        } else if !inode.shape.is_directory()
-            && inode.czxid() < replacement.zxid
-            && !inode.was_deleted_before(replacement.zxid)
-        {
-            inode.replacement = Some(replacement);
-            if inode.is_retired_by(replacement) {
-                inode.is_superseded = replacement.is_proven;
-                retired.push(inode.clone());
-                table.detach(number, Presence::Gone);
-                table.retired.insert(number);
+        }
+        retired
+    }
+
+    /// Takes the name from a replaced file that is not open.
+    pub(in crate::cache) fn retire_unopened(&mut self, number: u64) {
+        self.detach(number, Presence::Live);
+        self.retired.insert(number);
+    }
+
+    pub(crate) fn is_retired(&self, number: u64) -> bool {
+        self.retired.contains(&number)
+    }
+
+    /// Returns whether an inode is retired and does not show the new file.
+    pub(crate) fn keeps_old_file(&self, number: u64) -> bool {
+        self.is_retired(number) && self.get(number).is_some_and(|inode| !inode.is_live())
+    }
+
+    /// Returns the inodes at a path whose watches have not ended.
+    pub(crate) fn linked_at(&self, path: &str) -> impl Iterator<Item = &Inode> {
+        let inodes = self.paths.get(path).into_iter().flatten().filter_map(|it| self.get(*it));
+        inodes.filter(|inode| inode.is_live() || self.is_retired(inode.number))
+    }
+
+    /// Returns whether a directory must stay followed for the watchers of a retired file.
+    pub(super) fn has_retired_in(&self, directory: &Inode) -> bool {
+        let mut retired = self.retired.iter().filter_map(|number| self.get(*number));
+        directory.shape.is_directory() && retired.any(|inode| inode.parent == directory.number)
+    }
+
+    /// Returns the retired inodes at and below a path that keep an old file.
+    pub(crate) fn retired_within(&self, path: &str) -> impl Iterator<Item = &Inode> {
+        let linked = self.paths_within(path).flat_map(|path| self.linked_at(path));
+        linked.filter(|inode| !inode.is_live())
+    }
+
+    /// Takes the link from an inode, even from a retired one.
+    pub(in crate::cache) fn dismiss(&mut self, number: u64) {
+        self.detach(number, Presence::Gone);
+        self.retired.remove(&number);
+    }
+
+    /// Ends the retired inodes at and below a path whose successors a transaction has deleted.
+    pub(super) fn displace_retired(&mut self, path: &str, zxid: Zxid) {
+        let ended = self.retired_within(path).filter(|inode| !inode.is_replaced_since(zxid));
+        for number in ended.map(|inode| inode.number).collect::<Vec<_>>() {
+            self.dismiss(number);
+            self.displace(number);
+        }
+    }
+
+    /// Gives the inodes at a path the znode that a local exchange has created in place of theirs.
+    pub(in crate::cache) fn set_stat(&mut self, path: &str, stat: Stat) {
+        for number in self.paths.get(path).into_iter().flatten() {
+            if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
+                inode.znode.stat = stat;
             }
         }
     }
-    retired
-}
 
-/// Takes the name from a replaced file that is not open.
-pub(in crate::cache) fn take_name(table: &mut InodeTable, number: u64) {
-    table.detach(number, Presence::Live);
-    table.retired.insert(number);
-}
-
-pub(crate) fn contains(table: &InodeTable, number: u64) -> bool {
-    table.retired.contains(&number)
-}
-
-/// Returns whether an inode is retired and does not show the new file.
-pub(crate) fn keeps_old_file(table: &InodeTable, number: u64) -> bool {
-    contains(table, number) && table.get(number).is_some_and(|inode| !inode.is_live())
-}
-
-/// Returns the inodes at a path whose watches have not ended.
-pub(crate) fn linked_at<'a>(table: &'a InodeTable, path: &str) -> impl Iterator<Item = &'a Inode> {
-    let inodes = table.paths.get(path).into_iter().flatten().filter_map(|it| table.get(*it));
-    inodes.filter(|inode| inode.is_live() || contains(table, inode.number))
-}
-
-/// Returns whether a directory must stay followed for the watchers of a retired file.
-pub(super) fn is_any_in(table: &InodeTable, directory: &Inode) -> bool {
-    let mut retired = table.retired.iter().filter_map(|number| table.get(*number));
-    directory.shape.is_directory() && retired.any(|inode| inode.parent == directory.number)
-}
-
-/// Returns the retired inodes at and below a path that keep an old file.
-pub(crate) fn within<'a>(table: &'a InodeTable, path: &str) -> impl Iterator<Item = &'a Inode> {
-    let linked = table.paths_within(path).flat_map(|path| linked_at(table, path));
-    linked.filter(|inode| !inode.is_live())
-}
-
-/// Takes the link from an inode, even from a retired one.
-pub(in crate::cache) fn dismiss(table: &mut InodeTable, number: u64) {
-    table.detach(number, Presence::Gone);
-    table.retired.remove(&number);
-}
-
-/// Ends the retired inodes at and below a path whose successors a transaction has deleted.
-pub(super) fn displace(table: &mut InodeTable, path: &str, zxid: Zxid) {
-    let ended = within(table, path).filter(|inode| !inode.is_replaced_since(zxid));
-    for number in ended.map(|inode| inode.number).collect::<Vec<_>>() {
-        dismiss(table, number);
-        table.displace(number);
+    pub(crate) fn save_replacements(&self) -> Vec<SavedReplacement> {
+        let save = |&Inode { number: inode, replacement, is_superseded, .. }: &Inode| {
+            let Replacement { zxid, keeps_znode, .. } = replacement?;
+            let is_retired = self.is_retired(inode);
+            Some(SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
+        };
+        self.iter().filter_map(save).collect()
     }
-}
 
-/// Gives the inodes at a path the znode that a local exchange has created in place of theirs.
-pub(in crate::cache) fn set_stat(table: &mut InodeTable, path: &str, stat: Stat) {
-    for number in table.paths.get(path).into_iter().flatten() {
-        if let Some(inode) = table.inodes.get_mut(number).filter(|inode| inode.is_live()) {
-            inode.znode.stat = stat;
+    pub(in crate::cache) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
+        for SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded } in saved {
+            let Some(inode) = self.inodes.get_mut(&inode) else { continue };
+            inode.replacement = Some(Replacement { zxid, keeps_znode, is_proven: is_superseded });
+            inode.is_superseded = is_superseded;
+            self.retired.extend(is_retired.then_some(inode.number));
         }
-    }
-}
-
-pub(crate) fn save(table: &InodeTable) -> Vec<SavedReplacement> {
-    let save = |&Inode { number: inode, replacement, is_superseded, .. }: &Inode| {
-        let Replacement { zxid, keeps_znode, .. } = replacement?;
-        let is_retired = contains(table, inode);
-        Some(SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
-    };
-    table.iter().filter_map(save).collect()
-}
-
-pub(in crate::cache) fn load(table: &mut InodeTable, saved: Vec<SavedReplacement>) {
-    for SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded } in saved {
-        let Some(inode) = table.inodes.get_mut(&inode) else { continue };
-        inode.replacement = Some(Replacement { zxid, keeps_znode, is_proven: is_superseded });
-        inode.is_superseded = is_superseded;
-        table.retired.extend(is_retired.then_some(inode.number));
     }
 }

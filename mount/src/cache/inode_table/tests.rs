@@ -196,7 +196,7 @@ fn exchanged_files_keep_their_inodes_under_each_others_names() {
 fn views_of_one_znode_are_different_inodes() {
     let mut table = InodeTable::new();
     let shapes = [Shape::File, Shape::Directory, Shape::AsDirectory, Shape::Data];
-    let numbers = shapes.map(|shape| Numbers(&table).of(Dentry::new(ROOT, "a"), shape, &znode(5)));
+    let numbers = shapes.map(|shape| table.number_of(Dentry::new(ROOT, "a"), shape, &znode(5)));
     for (index, number) in numbers.iter().enumerate() {
         assert!(!numbers[..index].contains(number));
     }

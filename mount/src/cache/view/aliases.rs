@@ -27,67 +27,70 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    /// Returns whether the caller must start a task, which calls [`take_relay`] until the end.
+    /// Returns whether the caller must start a task, which calls [`KernelView::take_relay`] until the end.
     pub(super) fn needs_task(&mut self) -> bool {
         !self.queue.is_empty() && !std::mem::replace(&mut self.has_task, true)
     }
 }
 
-/// Returns the aliases of the znode at a path that programs may watch.
-pub(crate) fn aliases<'a>(view: &'a KernelView, znode: &str) -> impl Iterator<Item = &'a Inode> {
-    let is_alias = |inode: &&Inode| match view.inodes.is_named(inode) {
-        true => has_suffix(&inode.name),
-        false if retired::contains(&view.inodes, inode.number) => true,
-        false => inode.shape.is_leaf() && view.transit().is_nameless(inode),
-    };
-    retired::linked_at(&view.inodes, znode).filter(|inode| inode.is_accessed).filter(is_alias)
-}
-
-/// Queues a change for the aliases of a znode.
-pub(crate) fn relay(view: &mut KernelView, znode: &str, change: Relayed) {
-    let is_concerned = |inode: &&Inode| match change {
-        Relayed::Write | Relayed::Close => !inode.shape.is_directory(),
-        Relayed::Move => inode.is_live(),
-        Relayed::Attributes | Relayed::Removal => true,
-    };
-    let numbers: Vec<_> = aliases(view, znode).filter(is_concerned).map(|it| it.number).collect();
-    numbers.into_iter().for_each(|number| relay_to(view, number, change));
-}
-
-/// Ends the watches of a znode's replaced files, as a disk would, except for the oldest and the newest.
-/// A reloader that adds its watch again after each event keeps one more inode with each rename.
-pub(crate) fn limit_retired(view: &mut KernelView, znode: &str) {
-    const KEPT_AT_EACH_END: usize = 2;
-    let numbers = aliases(view, znode).map(|inode| inode.number);
-    let all: Vec<_> = numbers.filter(|it| retired::contains(&view.inodes, *it)).collect();
-    for number in all.into_iter().skip(KEPT_AT_EACH_END).rev().skip(KEPT_AT_EACH_END) {
-        relay_to(view, number, Relayed::Removal);
+impl KernelView {
+    /// Returns the aliases of the znode at a path that programs may watch.
+    pub(crate) fn aliases(&self, znode: &str) -> impl Iterator<Item = &Inode> {
+        let is_alias = |inode: &&Inode| match self.inodes.is_named(inode) {
+            true => has_suffix(&inode.name),
+            false if self.inodes.is_retired(inode.number) => true,
+            false => inode.shape.is_leaf() && self.transit().is_nameless(inode),
+        };
+        self.inodes.linked_at(znode).filter(|inode| inode.is_accessed).filter(is_alias)
     }
-}
 
-/// Queues a local rename, before the inodes follow it. Those that keep an old file cannot.
-pub(super) fn relay_rename(view: &mut KernelView, from: &str) {
-    relay(view, from, Relayed::Move);
-    let left: Vec<_> = retired::within(&view.inodes, from).map(|inode| inode.number).collect();
-    left.into_iter().for_each(|number| relay_to(view, number, Relayed::Removal));
-}
-
-pub(super) fn relay_to(view: &mut KernelView, number: u64, change: Relayed) {
-    if change == Relayed::Removal {
-        retired::dismiss(&mut view.inodes, number);
+    /// Queues a change for the aliases of a znode.
+    pub(crate) fn relay(&mut self, znode: &str, change: Relayed) {
+        let is_concerned = |inode: &&Inode| match change {
+            Relayed::Write | Relayed::Close => !inode.shape.is_directory(),
+            Relayed::Move => inode.is_live(),
+            Relayed::Attributes | Relayed::Removal => true,
+        };
+        let numbers: Vec<_> =
+            self.aliases(znode).filter(is_concerned).map(|it| it.number).collect();
+        numbers.into_iter().for_each(|number| self.relay_to(number, change));
     }
-    if view.is_announcing {
-        view.relays.queue.retain(|earlier| *earlier != (number, change));
-        view.relays.queue.push_back((number, change));
-        view.effects.wake();
-    }
-}
 
-/// Returns the next change of an alias that the kernel still holds. `None` ends the task.
-pub(crate) fn take_relay(view: &mut KernelView) -> Option<(Inode, Relayed)> {
-    let KernelView { relays, inodes, .. } = view;
-    let next = std::iter::from_fn(|| relays.queue.pop_front())
-        .find_map(|(number, change)| Some((inodes.get(number)?.clone(), change)));
-    relays.has_task = next.is_some();
-    next
+    /// Ends the watches of a znode's replaced files, as a disk would, except for the oldest and the newest.
+    /// A reloader that adds its watch again after each event keeps one more inode with each rename.
+    pub(crate) fn limit_retired(&mut self, znode: &str) {
+        const KEPT_AT_EACH_END: usize = 2;
+        let numbers = self.aliases(znode).map(|inode| inode.number);
+        let all: Vec<_> = numbers.filter(|it| self.inodes.is_retired(*it)).collect();
+        for number in all.into_iter().skip(KEPT_AT_EACH_END).rev().skip(KEPT_AT_EACH_END) {
+            self.relay_to(number, Relayed::Removal);
+        }
+    }
+
+    /// Queues a local rename, before the inodes follow it. Those that keep an old file cannot.
+    pub(super) fn relay_rename(&mut self, from: &str) {
+        self.relay(from, Relayed::Move);
+        let left: Vec<_> = self.inodes.retired_within(from).map(|inode| inode.number).collect();
+        left.into_iter().for_each(|number| self.relay_to(number, Relayed::Removal));
+    }
+
+    pub(super) fn relay_to(&mut self, number: u64, change: Relayed) {
+        if change == Relayed::Removal {
+            self.inodes.dismiss(number);
+        }
+        if self.is_announcing {
+            self.relays.queue.retain(|earlier| *earlier != (number, change));
+            self.relays.queue.push_back((number, change));
+            self.effects.wake();
+        }
+    }
+
+    /// Returns the next change of an alias that the kernel still holds. `None` ends the task.
+    pub(crate) fn take_relay(&mut self) -> Option<(Inode, Relayed)> {
+        let KernelView { relays, inodes, .. } = self;
+        let next = std::iter::from_fn(|| relays.queue.pop_front())
+            .find_map(|(number, change)| Some((inodes.get(number)?.clone(), change)));
+        relays.has_task = next.is_some();
+        next
+    }
 }

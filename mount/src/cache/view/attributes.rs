@@ -103,146 +103,150 @@ impl AttributeEvents {
     }
 }
 
-/// Records the rest of the event that a filtered watch reports next, and the state that it describes.
-pub(crate) fn expect_detail(view: &mut KernelView, detail: &EventDetail, state: Option<Znode>) {
-    view.described.expect(detail);
-    view.attributes.described = state;
-}
+impl KernelView {
+    /// Records the rest of the event that a filtered watch reports next, and the state that it describes.
+    pub(crate) fn expect_detail(&mut self, detail: &EventDetail, state: Option<Znode>) {
+        self.described.expect(detail);
+        self.attributes.described = state;
+    }
 
-/// Returns whether the caller must raise `IN_ATTRIB` for a znode.
-pub(crate) fn take_unannounced(view: &mut KernelView, znode: &str) -> bool {
-    view.attributes.unannounced.remove(znode)
-}
+    /// Returns whether the caller must raise `IN_ATTRIB` for a znode.
+    pub(crate) fn take_unannounced(&mut self, znode: &str) -> bool {
+        self.attributes.unannounced.remove(znode)
+    }
 
-/// Schedules the request for events about attributes.
-pub(crate) fn want_attribute_events(view: &mut KernelView) {
-    view.attributes.is_wanted = true;
-    view.effects.wake();
-}
+    /// Schedules the request for events about attributes.
+    pub(crate) fn want_attribute_events(&mut self) {
+        self.attributes.is_wanted = true;
+        self.effects.wake();
+    }
 
-/// Processes the event for a changed ACL.
-pub(crate) fn acl_changed(view: &mut KernelView, znode: &str, zxid: Zxid) {
-    let change = ZnodeChange {
-        path: znode.into(),
-        kind: ZnodeChangeKind::Changed,
-        zxid: Some(zxid),
-        after: Zxid(zxid.0.saturating_sub(1)),
-    };
-    view.event_arrived(&change);
-    announce_acl(view, &change);
-    if let Some(state) = &view.attributes.described {
-        view.inodes.acl_reported(znode, state);
-        view.answers.journal.acl_set(znode);
-        view.attributes.mirror_change(&change, &mut view.answers);
-        view.closed_directories().open(znode, zxid);
-    } else {
-        view.closed_directories().close(znode, change.after);
-        view.answers.journal.deleted(znode);
-        view.answers.values.outdate(znode);
-        view.answers.mirror.forget(znode);
-    }
-    for inode in view.inodes.at_path(znode) {
-        view.effects.forget_attributes(inode.number);
-    }
-}
-
-/// Queues `IN_ATTRIB` if another client has changed something that programs see, and the changes
-/// that the former ACL has hidden: `install`, `cp -a` and users of `mktemp` set the mode last.
-fn announce_acl(view: &mut KernelView, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
-    let is_own = view.attributes.own.iter().any(|(_, own)| own == znode);
-    let held = view.inodes.at_path(znode).next();
-    // An inode that has followed a rename still has the ACL of its former name.
-    let known = held.filter(|it| it.knowledge() == Knowledge::Described).map(|it| &it.znode);
-    let before = view.answers.mirror.entry(znode).map(|entry| &entry.znode).or(known);
-    let is_visible = match &view.attributes.described {
-        // `touch` sets the same ACL again.
-        Some(now) => before.is_none_or(|it| it.acl == now.acl || shown(&it.acl) != shown(&now.acl)),
-        // The replay of a hidden znode needs its last state.
-        None => held.is_some(),
-    };
-    let described = view.attributes.described.as_ref().map(|state| state.stat);
-    let missed = described
-        .map(|now| view.attributes.hidden_changes(&view.announcer, znode, &now))
-        .unwrap_or_default();
-    if !view.is_announcing || !view.concerns(znode) {
-        return;
-    }
-    if described.is_none() && view.announced().child(znode).is_some() {
-        view.attributes.conceal(znode, Concealed { since: *after, was_readable: true });
-    }
-    if is_own {
-        return;
-    }
-    if let Some(&kind) = missed.last() {
-        view.caches().invalidate_names(&ZnodeChange {
-            path: znode.clone(),
-            kind,
-            zxid: *zxid,
-            after: *after,
-        });
-    }
-    let changes = &mut view.announcer.changes;
-    let is_queued = match missed {
-        [] if !is_visible => return,
-        [] => changes.queue_type_change(znode, *after),
-        kinds => kinds.iter().all(|kind| changes.queue_event(znode, *kind, *zxid, *after)),
-    };
-    if is_queued {
-        view.attributes.unannounced.insert(znode.as_str().into());
-    } else {
-        view.announcer.miss(*after);
-    }
-    view.effects.wake();
-}
-
-/// Records that a survey has found a znode that the mount may not read.
-pub(crate) fn found_unreadable(view: &mut KernelView, znode: &str, as_of: Zxid) {
-    if view.announced().child(znode).is_some() {
-        view.attributes.conceal(znode, Concealed { since: as_of, was_readable: false });
-    }
-}
-
-/// Queues the deletion of the hidden znodes that a listing lacks. `changed` is the last
-/// transaction that has changed it.
-pub(crate) fn queue_hidden_deletions(
-    view: &mut KernelView,
-    directory: &str,
-    names: &[String],
-    changed: Zxid,
-) {
-    let Some(concealed) = view.attributes.concealed.get_mut(directory) else { return };
-    let names: HashSet<_> = names.iter().map(String::as_str).collect();
-    let is_gone = |name: &str, since| since < changed && !names.contains(name);
-    let gone: Vec<_> = concealed.extract_if(.., |name, it| is_gone(name, it.since)).collect();
-    for (name, Concealed { since, .. }) in gone {
-        let (path, kind) = (path::join(directory, &name), ZnodeChangeKind::Deleted);
-        if view.announced().child(&path).is_none() {
-            continue;
+    /// Processes the event for a changed ACL.
+    pub(crate) fn acl_changed(&mut self, znode: &str, zxid: Zxid) {
+        let change = ZnodeChange {
+            path: znode.into(),
+            kind: ZnodeChangeKind::Changed,
+            zxid: Some(zxid),
+            after: Zxid(zxid.0.saturating_sub(1)),
+        };
+        self.event_arrived(&change);
+        self.announce_acl(&change);
+        if let Some(state) = &self.attributes.described {
+            self.inodes.acl_reported(znode, state);
+            self.answers.journal.acl_set(znode);
+            self.attributes.mirror_change(&change, &mut self.answers);
+            self.closed_directories().open(znode, zxid);
+        } else {
+            self.closed_directories().close(znode, change.after);
+            self.answers.journal.deleted(znode);
+            self.answers.values.outdate(znode);
+            self.answers.mirror.forget(znode);
         }
-        let change = ZnodeChange { path, kind, zxid: Some(changed), after: since };
-        view.caches().invalidate_names(&change);
-        if !view.announcer.changes.queue_event(&change.path, kind, change.zxid, change.after) {
-            view.announcer.miss(change.after);
+        for inode in self.inodes.at_path(znode) {
+            self.effects.forget_attributes(inode.number);
         }
-        view.effects.wake();
     }
-}
 
-/// Processes the event for the creation or deletion of a child that the mount may not read.
-pub(crate) fn hidden_child_changed(view: &mut KernelView, directory: &str, zxid: Option<Zxid>) {
-    let concealed = view.attributes.concealed.get(directory);
-    if concealed.is_some_and(|names| names.values().any(|it| it.was_readable)) {
-        view.attributes.doubtful.insert(directory.into());
-        view.effects.wake();
+    /// Queues `IN_ATTRIB` if another client has changed something that programs see, and the changes
+    /// that the former ACL has hidden: `install`, `cp -a` and users of `mktemp` set the mode last.
+    fn announce_acl(&mut self, ZnodeChange { path: znode, zxid, after, .. }: &ZnodeChange) {
+        let is_own = self.attributes.own.iter().any(|(_, own)| own == znode);
+        let held = self.inodes.at_path(znode).next();
+        // An inode that has followed a rename still has the ACL of its former name.
+        let known = held.filter(|it| it.knowledge() == Knowledge::Described).map(|it| &it.znode);
+        let before = self.answers.mirror.entry(znode).map(|entry| &entry.znode).or(known);
+        let is_visible = match &self.attributes.described {
+            // `touch` sets the same ACL again.
+            Some(now) => {
+                before.is_none_or(|it| it.acl == now.acl || shown(&it.acl) != shown(&now.acl))
+            }
+            // The replay of a hidden znode needs its last state.
+            None => held.is_some(),
+        };
+        let described = self.attributes.described.as_ref().map(|state| state.stat);
+        let missed = described
+            .map(|now| self.attributes.hidden_changes(&self.announcer, znode, &now))
+            .unwrap_or_default();
+        if !self.is_announcing || !self.concerns(znode) {
+            return;
+        }
+        if described.is_none() && self.announced().child(znode).is_some() {
+            self.attributes.conceal(znode, Concealed { since: *after, was_readable: true });
+        }
+        if is_own {
+            return;
+        }
+        if let Some(&kind) = missed.last() {
+            self.caches().invalidate_names(&ZnodeChange {
+                path: znode.clone(),
+                kind,
+                zxid: *zxid,
+                after: *after,
+            });
+        }
+        let changes = &mut self.announcer.changes;
+        let is_queued = match missed {
+            [] if !is_visible => return,
+            [] => changes.queue_type_change(znode, *after),
+            kinds => kinds.iter().all(|kind| changes.queue_event(znode, *kind, *zxid, *after)),
+        };
+        if is_queued {
+            self.attributes.unannounced.insert(znode.as_str().into());
+        } else {
+            self.announcer.miss(*after);
+        }
+        self.effects.wake();
     }
-    // It may be the target of a rename.
-    view.last_written = zxid;
-    view.attributes.hidden.extend(zxid);
-    if view.attributes.hidden.len() > HIDDEN_MAX.get() {
-        view.attributes.hidden.pop_first();
+
+    /// Records that a survey has found a znode that the mount may not read.
+    pub(crate) fn found_unreadable(&mut self, znode: &str, as_of: Zxid) {
+        if self.announced().child(znode).is_some() {
+            self.attributes.conceal(znode, Concealed { since: as_of, was_readable: false });
+        }
     }
-    view.answers.mirror.outdate(directory);
-    view.caches().forget_attributes(directory);
+
+    /// Queues the deletion of the hidden znodes that a listing lacks. `changed` is the last
+    /// transaction that has changed it.
+    pub(crate) fn queue_hidden_deletions(
+        &mut self,
+        directory: &str,
+        names: &[String],
+        changed: Zxid,
+    ) {
+        let Some(concealed) = self.attributes.concealed.get_mut(directory) else { return };
+        let names: HashSet<_> = names.iter().map(String::as_str).collect();
+        let is_gone = |name: &str, since| since < changed && !names.contains(name);
+        let gone: Vec<_> = concealed.extract_if(.., |name, it| is_gone(name, it.since)).collect();
+        for (name, Concealed { since, .. }) in gone {
+            let (path, kind) = (path::join(directory, &name), ZnodeChangeKind::Deleted);
+            if self.announced().child(&path).is_none() {
+                continue;
+            }
+            let change = ZnodeChange { path, kind, zxid: Some(changed), after: since };
+            self.caches().invalidate_names(&change);
+            if !self.announcer.changes.queue_event(&change.path, kind, change.zxid, change.after) {
+                self.announcer.miss(change.after);
+            }
+            self.effects.wake();
+        }
+    }
+
+    /// Processes the event for the creation or deletion of a child that the mount may not read.
+    pub(crate) fn hidden_child_changed(&mut self, directory: &str, zxid: Option<Zxid>) {
+        let concealed = self.attributes.concealed.get(directory);
+        if concealed.is_some_and(|names| names.values().any(|it| it.was_readable)) {
+            self.attributes.doubtful.insert(directory.into());
+            self.effects.wake();
+        }
+        // It may be the target of a rename.
+        self.last_written = zxid;
+        self.attributes.hidden.extend(zxid);
+        if self.attributes.hidden.len() > HIDDEN_MAX.get() {
+            self.attributes.hidden.pop_first();
+        }
+        self.answers.mirror.outdate(directory);
+        self.caches().forget_attributes(directory);
+    }
 }
 
 /// Returns the parts of an ACL that programs see, without the marks that mounts leave for each other.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use znodefs::{Acl, Stat, Zxid};
 
 use super::KernelView;
-use super::aliases::{Relayed, relay, relay_rename};
+use super::aliases::Relayed;
 use crate::cache::inode_table::retired;
 use crate::cache::{Dentry, Inode, Moment};
 use crate::tree::{Content, Shape, Znode};
@@ -57,11 +57,11 @@ impl KernelView {
             Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
             Outcome::Deleted(asked, path) => {
                 answers.keep_deleted(asked, path);
-                relay(self, path, Relayed::Removal);
+                self.relay(path, Relayed::Removal);
             }
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
             Outcome::AclReplaced(path, acl) => inodes.set_acl(path, acl),
-            Outcome::Recreated(path, stat) => retired::set_stat(inodes, path, stat),
+            Outcome::Recreated(path, stat) => inodes.set_stat(path, stat),
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
@@ -109,7 +109,7 @@ impl KernelView {
             self.inodes.update(inode.number, Some(znode));
         }
         self.caches().forget_attributes(&inode.path);
-        relay(self, &inode.path, Relayed::Attributes);
+        self.relay(&inode.path, Relayed::Attributes);
     }
 
     /// Records a local removal, and returns the inode that has lost its name.
@@ -130,9 +130,9 @@ impl KernelView {
         if kept.is_some() && !created.contains_key(to_path) {
             self.drop_source(from, to, false);
         }
-        relay(self, to_path, Relayed::Removal);
+        self.relay(to_path, Relayed::Removal);
         if let Some(source) = self.inodes.find(from.parent, from.name).map(|it| it.path.clone()) {
-            relay_rename(self, &source);
+            self.relay_rename(&source);
         }
         let replaced = self.inodes.rename(from, to, to_path, created, kept);
         self.moved_to(to_path);

@@ -74,8 +74,8 @@ impl KernelView {
             _ => self.answers.journal.written(&change.path),
         }
         self.answers.values.outdate(&*change.path);
-        mark_removed(self, change);
-        if change.kind == ZnodeChangeKind::Deleted && replaced::is_special(self, &change.path) {
+        self.mark_removed(change);
+        if change.kind == ZnodeChangeKind::Deleted && self.is_special(&change.path) {
             self.moves.special_deletion = change.zxid;
         }
         self.attributes.mirror_change(change, &mut self.answers);
@@ -116,6 +116,19 @@ impl KernelView {
         if self.is_announcing {
             self.announcer.set_unnoticed(znode, zxid, !is_closed);
             self.effects.wake();
+        }
+    }
+
+    /// Marks the inodes of a znode whose deletion is not part of a rename. After a gap in the events,
+    /// or another deletion, they may be those of a predecessor.
+    fn mark_removed(&mut self, change: &ZnodeChange) {
+        if change.kind != ZnodeChangeKind::Deleted {
+            self.last_written = change.zxid;
+        } else if change.zxid > self.last_written
+            && self.announced().missed_of(&change.path).is_none()
+            && self.changes().deletions(&change.path).next().is_none()
+        {
+            self.inodes.removed(&change.path);
         }
     }
 }
@@ -238,19 +251,6 @@ impl Caches<'_> {
             }
         }
         self.effects.expire(names);
-    }
-}
-
-/// Marks the inodes of a znode whose deletion is not part of a rename. After a gap in the events,
-/// or another deletion, they may be those of a predecessor.
-fn mark_removed(view: &mut KernelView, change: &ZnodeChange) {
-    if change.kind != ZnodeChangeKind::Deleted {
-        view.last_written = change.zxid;
-    } else if change.zxid > view.last_written
-        && view.announced().missed_of(&change.path).is_none()
-        && view.changes().deletions(&change.path).next().is_none()
-    {
-        view.inodes.removed(&change.path);
     }
 }
 

@@ -2,7 +2,7 @@
 //! can have inotify watches, so only their changes are replayed and need to be reported at all.
 
 use super::KernelView;
-use crate::cache::inode_table::{Dentry, Inode, Numbers};
+use crate::cache::inode_table::{Dentry, Inode};
 use crate::events::announced::{Announced, AnnouncedKind, Child};
 use crate::tree::{Shape, Znode};
 
@@ -71,7 +71,7 @@ impl KernelView {
         path: &str,
         znode: &Znode,
     ) -> u64 {
-        Numbers::show(&mut self.inodes, dentry, shape, path, znode)
+        self.inodes.show_number(dentry, shape, path, znode)
     }
 
     /// Records that a program can reach an inode, and therefore the directories above it.

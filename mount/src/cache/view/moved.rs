@@ -12,8 +12,7 @@ use znodefs::wire::filter::Description;
 use znodefs::{Stat, Zxid, path};
 
 use super::KernelView;
-use super::aliases::limit_retired;
-use super::aliases::{Relayed, relay_to};
+use super::aliases::Relayed;
 use crate::cache::inode_table::{InodeTable, Knowledge, retired};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
@@ -100,212 +99,225 @@ impl KernelView {
         let KernelView { moves, inodes, answers, announcer, .. } = self;
         Transit { moves, inodes, answers, announcer }
     }
-}
 
-/// Returns whether a change may be a part of a rename, as opposed to the bookkeeping of mounts.
-pub(crate) fn may_rename(view: &KernelView, znode: &str) -> bool {
-    !(view.options.is_whole_tree && znode.split('/').nth(1) == Some(OWN_ZNODE))
-}
-
-/// Processes a remote change. Returns whether it was queued as the end of a rename.
-pub(super) fn completes_rename(view: &mut KernelView, change: &ZnodeChange) -> bool {
-    end_transaction(view, change.zxid);
-    if !may_rename(view, &change.path) {
-        return false;
+    /// Returns whether a change may be a part of a rename, as opposed to the bookkeeping of mounts.
+    pub(crate) fn may_rename(&self, znode: &str) -> bool {
+        !(self.options.is_whole_tree && znode.split('/').nth(1) == Some(OWN_ZNODE))
     }
-    match view.renames.step(change, view.announcer.changes.next_number()) {
-        Detected::Nothing => false,
-        Detected::OntoData(directory, zxid) => {
-            if view.moves.verdicts.get(&zxid) == Some(&true) {
-                let is_proven = view.announced().missed_of(&directory).is_none();
-                let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
-                view.replacements().replace(&directory, replacement);
-                limit_retired(view, &directory);
+
+    /// Processes a remote change. Returns whether it was queued as the end of a rename.
+    pub(super) fn completes_rename(&mut self, change: &ZnodeChange) -> bool {
+        self.end_transaction(change.zxid);
+        if !self.may_rename(&change.path) {
+            return false;
+        }
+        match self.renames.step(change, self.announcer.changes.next_number()) {
+            Detected::Nothing => false,
+            Detected::OntoData(directory, zxid) => {
+                if self.moves.verdicts.get(&zxid) == Some(&true) {
+                    let is_proven = self.announced().missed_of(&directory).is_none();
+                    let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
+                    self.replacements().replace(&directory, replacement);
+                    self.limit_retired(&directory);
+                }
+                false
             }
-            false
-        }
-        Detected::Mistake => {
-            view.moves.detected = None;
-            view.announcer.changes.cancel_rename(change.zxid);
-            false
-        }
-        Detected::Rename(rename) if is_disproved(view, &rename) => false,
-        Detected::Rename(mut rename) => {
-            let is_of_files = view.moves.special_deletion < Some(rename.zxid);
-            let deletion = view.renames.deletion_of_target().filter(|_| is_of_files);
-            rename.first = deletion.unwrap_or(rename.first);
-            view.moves.replaces = rename.keeps_target || deletion.is_some();
-            let is_held = !view.inodes.within(&rename.from).is_empty();
-            if !(is_held || view.concerns(&rename.from) || view.concerns(&rename.to)) {
-                return false;
+            Detected::Mistake => {
+                self.moves.detected = None;
+                self.announcer.changes.cancel_rename(change.zxid);
+                false
             }
-            // Only a replayed rename takes working directories along.
-            let is_needed = view.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
-            let queue = &mut view.announcer.changes;
-            let is_queued =
-                (is_needed || queue.is_exact()) && queue.queue_rename(&rename, change.after);
-            view.moves.detected = Some(rename);
-            is_queued
+            Detected::Rename(rename) if self.is_disproved(&rename) => false,
+            Detected::Rename(mut rename) => {
+                let is_of_files = self.moves.special_deletion < Some(rename.zxid);
+                let deletion = self.renames.deletion_of_target().filter(|_| is_of_files);
+                rename.first = deletion.unwrap_or(rename.first);
+                self.moves.replaces = rename.keeps_target || deletion.is_some();
+                let is_held = !self.inodes.within(&rename.from).is_empty();
+                if !(is_held || self.concerns(&rename.from) || self.concerns(&rename.to)) {
+                    return false;
+                }
+                // Only a replayed rename takes working directories along.
+                let is_needed = self.inodes.at_path(&rename.from).any(Inode::is_accessed_directory);
+                let queue = &mut self.announcer.changes;
+                let is_queued =
+                    (is_needed || queue.is_exact()) && queue.queue_rename(&rename, change.after);
+                self.moves.detected = Some(rename);
+                is_queued
+            }
         }
     }
-}
 
-/// Returns whether a transaction only has the operations of a rename.
-fn is_disproved(view: &KernelView, rename: &Rename) -> bool {
-    if let Some(is_rename) = view.moves.verdicts.get(&rename.zxid) {
-        return !is_rename;
-    }
-    // A watch of the whole tree without a filter would have reported the marker of a mount.
-    if view.options.is_whole_tree && !view.described.is_filtered() {
-        return true;
-    }
-    let differs = |inode: &Inode| {
-        let described = rename.new_path(&inode.path).and_then(|path| view.described.get(&path));
-        let Some(Description::Present { is_null, .. }) = described else { return false };
-        inode.shape.is_leaf() && *is_null
-            || inode.shape == Shape::Directory && inode.znode.null_data == Some(true) && !is_null
-    };
-    view.inodes.within(&rename.from).into_iter().filter_map(|it| view.inodes.get(it)).any(differs)
-}
-
-/// Moves the inodes at a path that late answers have added after the event of their rename.
-pub(crate) fn move_late_inodes(view: &mut KernelView, znode: &str) {
-    let queued = view.changes().renames().filter(|rename| path::is_within(znode, &rename.from));
-    for rename in queued.cloned().collect::<Vec<_>>() {
-        move_inodes(view, &rename);
-    }
-}
-
-/// Follows the detected rename, unless the `next` event belongs to its transaction.
-pub(super) fn end_transaction(view: &mut KernelView, next: Option<Zxid>) {
-    if let Some(rename) = view.moves.detected.take_if(|rename| Some(rename.zxid) != next) {
-        if view.moves.replaces {
-            let is_proven = view.moves.verdicts.contains_key(&rename.zxid)
-                && view.announced().missed_of(&rename.to).is_none();
-            view.replacements().replace_target(&rename, is_proven);
-            limit_retired(view, &rename.to);
+    /// Returns whether a transaction only has the operations of a rename.
+    fn is_disproved(&self, rename: &Rename) -> bool {
+        if let Some(is_rename) = self.moves.verdicts.get(&rename.zxid) {
+            return !is_rename;
         }
-        move_inodes(view, &rename);
-        if view.changes().renames().next_back() != Some(&rename) {
-            view.moves.forget_move(&rename, &mut view.inodes);
+        // A watch of the whole tree without a filter would have reported the marker of a mount.
+        if self.options.is_whole_tree && !self.described.is_filtered() {
+            return true;
+        }
+        let differs = |inode: &Inode| {
+            let described = rename.new_path(&inode.path).and_then(|path| self.described.get(&path));
+            let Some(Description::Present { is_null, .. }) = described else { return false };
+            inode.shape.is_leaf() && *is_null
+                || inode.shape == Shape::Directory
+                    && inode.znode.null_data == Some(true)
+                    && !is_null
+        };
+        self.inodes
+            .within(&rename.from)
+            .into_iter()
+            .filter_map(|it| self.inodes.get(it))
+            .any(differs)
+    }
+
+    /// Follows the detected rename, unless the `next` event belongs to its transaction.
+    pub(super) fn end_transaction(&mut self, next: Option<Zxid>) {
+        if let Some(rename) = self.moves.detected.take_if(|rename| Some(rename.zxid) != next) {
+            if self.moves.replaces {
+                let is_proven = self.moves.verdicts.contains_key(&rename.zxid)
+                    && self.announced().missed_of(&rename.to).is_none();
+                self.replacements().replace_target(&rename, is_proven);
+                self.limit_retired(&rename.to);
+            }
+            self.move_inodes(&rename);
+            if self.changes().renames().next_back() != Some(&rename) {
+                self.moves.forget_move(&rename, &mut self.inodes);
+            }
         }
     }
-}
 
-/// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
-/// calls it again for those that late answers have added.
-pub(crate) fn move_inodes(view: &mut KernelView, rename: &Rename) {
-    let held = view.inodes.within(&rename.from).into_iter();
-    let held = held.filter_map(|number| view.inodes.get(number));
-    let mut moved: Vec<_> =
-        held.filter(|it| view.transit().is_moved_by(it, rename)).cloned().collect();
-    // An inode that only the helper has seen would keep its number from the target.
-    let is_shown = !rename.keeps_target && view.is_in_accessed_directory(&rename.to);
-    if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
-        return;
-    }
-    // The helper renames the first one.
-    moved.sort_by_key(|inode| retired::contains(&view.inodes, inode.number));
-    for inode in &moved {
-        if inode.path == rename.from && has_suffix(&inode.name) {
-            relay_to(view, inode.number, Relayed::Move);
-        } else if inode.path == rename.from && inode.shape.is_name() {
-            depart(view, inode, rename);
-        }
-        if inode.shape.is_leaf() && !view.moves.verdicts.contains_key(&rename.zxid) {
-            let doubt = Doubt { since: rename.zxid, was_empty: inode.length() == 0 };
-            view.moves.unproven.entry(inode.number).or_insert(doubt);
-        }
-        view.inodes.move_along(inode.number, rename);
-        view.effects.forget_state(inode);
-    }
-    if moved.iter().any(|inode| inode.shape.is_directory()) {
-        view.moves.of_directories.insert(rename.zxid, rename.clone());
-        view.moved_to(&rename.to);
-    }
-    let files = moved.iter().filter(|inode| inode.is_accessed && inode.shape.is_leaf());
-    for file in files.filter_map(|file| rename.new_path(&file.path)) {
-        if !view.is_in_accessed_directory(&file) {
-            view.moves.unfollowed.push((file, rename.zxid));
-            view.effects.wake();
+    /// Moves the inodes at a path that late answers have added after the event of their rename.
+    pub(crate) fn move_late_inodes(&mut self, znode: &str) {
+        let queued = self.changes().renames().filter(|rename| path::is_within(znode, &rename.from));
+        for rename in queued.cloned().collect::<Vec<_>>() {
+            self.move_inodes(&rename);
         }
     }
-}
 
-fn depart(view: &mut KernelView, inode: &Inode, rename: &Rename) {
-    view.moves.sources.entry(rename.zxid).or_insert(inode.number);
-    if inode.is_accessed && view.inodes.is_named(inode) && view.effects.expiring.has(inode.parent) {
-        view.moves.unexpired.insert((inode.number, inode.parent));
+    /// Moves the inodes at and below the source of a rename, if programs may hold any. The replay
+    /// calls it again for those that late answers have added.
+    pub(crate) fn move_inodes(&mut self, rename: &Rename) {
+        let held = self.inodes.within(&rename.from).into_iter();
+        let held = held.filter_map(|number| self.inodes.get(number));
+        let mut moved: Vec<_> =
+            held.filter(|it| self.transit().is_moved_by(it, rename)).cloned().collect();
+        // An inode that only the helper has seen would keep its number from the target.
+        let is_shown = !rename.keeps_target && self.is_in_accessed_directory(&rename.to);
+        if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
+            return;
+        }
+        // The helper renames the first one.
+        moved.sort_by_key(|inode| self.inodes.is_retired(inode.number));
+        for inode in &moved {
+            if inode.path == rename.from && has_suffix(&inode.name) {
+                self.relay_to(inode.number, Relayed::Move);
+            } else if inode.path == rename.from && inode.shape.is_name() {
+                self.depart(inode, rename);
+            }
+            if inode.shape.is_leaf() && !self.moves.verdicts.contains_key(&rename.zxid) {
+                let doubt = Doubt { since: rename.zxid, was_empty: inode.length() == 0 };
+                self.moves.unproven.entry(inode.number).or_insert(doubt);
+            }
+            self.inodes.move_along(inode.number, rename);
+            self.effects.forget_state(inode);
+        }
+        if moved.iter().any(|inode| inode.shape.is_directory()) {
+            self.moves.of_directories.insert(rename.zxid, rename.clone());
+            self.moved_to(&rename.to);
+        }
+        let files = moved.iter().filter(|inode| inode.is_accessed && inode.shape.is_leaf());
+        for file in files.filter_map(|file| rename.new_path(&file.path)) {
+            if !self.is_in_accessed_directory(&file) {
+                self.moves.unfollowed.push((file, rename.zxid));
+                self.effects.wake();
+            }
+        }
     }
-    if inode.is_accessed {
-        view.moves.expect_late_requests(inode.number, view.answers.now);
-    }
-    view.inodes.depart(inode.number);
-    if inode.shape.is_leaf() {
-        *view.moves.unrepeated.entry(inode.number).or_default() += 1;
-    }
-}
 
-/// Queues what has happened to a moved file before a filtered watch followed its directory.
-pub(crate) fn queue_changes_since_move(
-    view: &mut KernelView,
-    file: &str,
-    moved: Zxid,
-    found: Option<Stat>,
-    as_of: Zxid,
-) {
-    let kind = match found.filter(|found| found.czxid <= moved) {
-        Some(found) if found.mzxid == moved => return,
-        Some(_) => ZnodeChangeKind::Changed,
-        None => ZnodeChangeKind::Deleted,
-    };
-    let is_reported = view.changes().deletions(file).any(|it| it > Some(moved));
-    if !is_reported {
-        view.caches().forget_attributes(file);
-        // A file that was deleted unseen seems to have followed the next rename of its directory.
-        let zxid = as_of.max(Zxid(moved.0.saturating_add(1)));
-        view.announcer.changes.queue_event(file, kind, Some(zxid), moved);
-        view.effects.wake();
+    fn depart(&mut self, inode: &Inode, rename: &Rename) {
+        self.moves.sources.entry(rename.zxid).or_insert(inode.number);
+        if inode.is_accessed
+            && self.inodes.is_named(inode)
+            && self.effects.expiring.has(inode.parent)
+        {
+            self.moves.unexpired.insert((inode.number, inode.parent));
+        }
+        if inode.is_accessed {
+            self.moves.expect_late_requests(inode.number, self.answers.now);
+        }
+        self.inodes.depart(inode.number);
+        if inode.shape.is_leaf() {
+            *self.moves.unrepeated.entry(inode.number).or_default() += 1;
+        }
     }
-}
 
-/// Records that the helper gives the source of a rename its new name, if that has a place.
-pub(crate) fn arrive(view: &mut KernelView, rename: &Rename, to: Option<Dentry>) {
-    let Some(inode) = view.transit().source_of(rename).filter(|it| it.is_live()).cloned() else {
-        return;
-    };
-    let Some(to) = to else { return view.inodes.drop_former_name(inode.number) };
-    view.moves.unrepeated.entry(inode.number).and_modify(|count| *count = count.saturating_sub(1));
-    let mut sources = view.moves.sources.range(rename.zxid..).skip(1);
-    if sources.any(|(_, source)| *source == inode.number) {
-        view.inodes.pass(inode.number, to);
-    } else if view.inodes.find(to.parent, to.name).is_none()
-        && inode.knowledge() != Knowledge::SetByRename
-        && view.inodes.get(to.parent).map(|it| &*it.path) == path::parent(&inode.path)
-        && path::name(&inode.path) == path::name(&rename.to)
-    {
-        view.inodes.arrive(inode.number, to);
-    } else {
-        view.inodes.drop_former_name(inode.number);
+    /// Queues what has happened to a moved file before a filtered watch followed its directory.
+    pub(crate) fn queue_changes_since_move(
+        &mut self,
+        file: &str,
+        moved: Zxid,
+        found: Option<Stat>,
+        as_of: Zxid,
+    ) {
+        let kind = match found.filter(|found| found.czxid <= moved) {
+            Some(found) if found.mzxid == moved => return,
+            Some(_) => ZnodeChangeKind::Changed,
+            None => ZnodeChangeKind::Deleted,
+        };
+        let is_reported = self.changes().deletions(file).any(|it| it > Some(moved));
+        if !is_reported {
+            self.caches().forget_attributes(file);
+            // A file that was deleted unseen seems to have followed the next rename of its directory.
+            let zxid = as_of.max(Zxid(moved.0.saturating_add(1)));
+            self.announcer.changes.queue_event(file, kind, Some(zxid), moved);
+            self.effects.wake();
+        }
     }
-    view.accessed(to.parent);
-}
 
-/// Records that a rename was replayed, and ends the inodes that have not followed it.
-pub(crate) fn finish_rename(view: &mut KernelView, rename: &Rename) {
-    let has_directories = view.moves.of_directories.contains_key(&rename.zxid);
-    view.moves.forget_move(rename, &mut view.inodes);
-    view.inodes.displace_within(&rename.from, rename.zxid);
-    view.announcer.announced.release_within(&rename.from);
-    view.moved_to(&rename.from);
-    if has_directories {
-        view.moved_to(&rename.to);
-        // The inodes of late answers have missed these.
-        for znode in view.changes().within(&rename.to) {
-            let path = znode.to_string();
-            let kind = ZnodeChangeKind::Created;
-            let change = ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO };
-            view.caches().invalidate_names(&change);
+    /// Records that the helper gives the source of a rename its new name, if that has a place.
+    pub(crate) fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
+        let Some(inode) = self.transit().source_of(rename).filter(|it| it.is_live()).cloned()
+        else {
+            return;
+        };
+        let Some(to) = to else { return self.inodes.drop_former_name(inode.number) };
+        self.moves
+            .unrepeated
+            .entry(inode.number)
+            .and_modify(|count| *count = count.saturating_sub(1));
+        let mut sources = self.moves.sources.range(rename.zxid..).skip(1);
+        if sources.any(|(_, source)| *source == inode.number) {
+            self.inodes.pass(inode.number, to);
+        } else if self.inodes.find(to.parent, to.name).is_none()
+            && inode.knowledge() != Knowledge::SetByRename
+            && self.inodes.get(to.parent).map(|it| &*it.path) == path::parent(&inode.path)
+            && path::name(&inode.path) == path::name(&rename.to)
+        {
+            self.inodes.arrive(inode.number, to);
+        } else {
+            self.inodes.drop_former_name(inode.number);
+        }
+        self.accessed(to.parent);
+    }
+
+    /// Records that a rename was replayed, and ends the inodes that have not followed it.
+    pub(crate) fn finish_rename(&mut self, rename: &Rename) {
+        let has_directories = self.moves.of_directories.contains_key(&rename.zxid);
+        self.moves.forget_move(rename, &mut self.inodes);
+        self.inodes.displace_within(&rename.from, rename.zxid);
+        self.announcer.announced.release_within(&rename.from);
+        self.moved_to(&rename.from);
+        if has_directories {
+            self.moved_to(&rename.to);
+            // The inodes of late answers have missed these.
+            for znode in self.changes().within(&rename.to) {
+                let path = znode.to_string();
+                let kind = ZnodeChangeKind::Created;
+                let change = ZnodeChange { path, kind, zxid: None, after: Zxid::ZERO };
+                self.caches().invalidate_names(&change);
+            }
         }
     }
 }

@@ -24,28 +24,54 @@ impl KernelView {
         let KernelView { inodes, answers, effects, .. } = self;
         Replacements { inodes, answers, effects }
     }
+
+    /// Returns whether a znode is known to be a directory, a link or ephemeral. The watchers of these
+    /// learn of their deletion, even if it is a part of a rename.
+    pub(super) fn is_special(&self, znode: &str) -> bool {
+        let is_special =
+            |shape, it: &Znode| shape != Shape::File || it.stat.ephemeral_owner != SessionId(0);
+        let mirrored = self.answers.mirror.entry(znode).map(|entry| &entry.znode);
+        match mirrored {
+            _ if self.inodes.at_path(znode).any(|it| is_special(it.shape, &it.znode)) => true,
+            Some(known) => is_special(known.shape(None), known),
+            None => {
+                self.announced().child(znode).is_some_and(|it| it.kind == AnnouncedKind::Directory)
+            }
+        }
+    }
+
+    /// Completes a view that was taken over, before its open files are counted.
+    pub(crate) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
+        // A mount of 0.4 saves none, but may owe events to the watchers of replaced files.
+        for rename in self.announcer.changes.renames().filter(|rename| rename.keeps_target) {
+            let replacement =
+                Replacement { zxid: rename.zxid, keeps_znode: true, is_proven: false };
+            self.inodes.replace(&rename.to, replacement);
+        }
+        self.inodes.load_replacements(saved);
+    }
 }
 
 impl Replacements<'_> {
     /// Counts an open file that has found the state of a transaction.
     pub(crate) fn file_opened(&mut self, number: u64, found: Zxid, is_write_only: bool) {
-        retired::count_open(self.inodes, number, found, is_write_only);
+        self.inodes.count_open(number, found, is_write_only);
     }
 
     /// Records that a closed file has nothing left to commit.
     pub(crate) fn file_closed(&mut self, number: u64, is_write_only: bool) {
-        retired::count_close(self.inodes, number, is_write_only);
+        self.inodes.count_close(number, is_write_only);
         self.revive(number);
     }
 
     /// Counts the beginning (1) or the end (-1) of an open, which must find a retired inode unchanged.
     pub(crate) fn count_pending_open(&mut self, number: u64, change: i32) {
-        retired::count_pending(self.inodes, number, change);
+        self.inodes.count_pending_open(number, change);
         self.revive(number);
     }
 
     fn revive(&mut self, number: u64) {
-        if retired::revive(self.inodes, number) {
+        if self.inodes.revive(number) {
             self.answers.removed.remove(&number);
             self.effects.forget_attributes(number);
         }
@@ -53,7 +79,7 @@ impl Replacements<'_> {
 
     /// Leaves the old file to the programs that have it open, and frees its name for the new one.
     pub(crate) fn replace(&mut self, znode: &str, replacement: Replacement) {
-        for inode in retired::replace(self.inodes, znode, replacement) {
+        for inode in self.inodes.replace(znode, replacement) {
             let last = self.answers.values.peek(znode);
             let old =
                 last.filter(|it| inode.is(&it.stat) && it.stat.mzxid < replacement.zxid).cloned();
@@ -78,7 +104,7 @@ impl Replacements<'_> {
         let kept =
             self.inodes.at_path(&rename.to).filter(|_| is_known).find(has_kept_name).cloned();
         if let Some(inode) = kept {
-            retired::take_name(self.inodes, inode.number);
+            self.inodes.retire_unopened(inode.number);
             self.effects.expire_name_of(&inode);
         }
     }
@@ -91,27 +117,4 @@ impl Replacements<'_> {
         };
         self.inodes.at_path(znode).any(is_retired).then_some(replacement)
     }
-}
-
-/// Returns whether a znode is known to be a directory, a link or ephemeral. The watchers of these
-/// learn of their deletion, even if it is a part of a rename.
-pub(super) fn is_special(view: &KernelView, znode: &str) -> bool {
-    let is_special =
-        |shape, it: &Znode| shape != Shape::File || it.stat.ephemeral_owner != SessionId(0);
-    let mirrored = view.answers.mirror.entry(znode).map(|entry| &entry.znode);
-    match mirrored {
-        _ if view.inodes.at_path(znode).any(|it| is_special(it.shape, &it.znode)) => true,
-        Some(known) => is_special(known.shape(None), known),
-        None => view.announced().child(znode).is_some_and(|it| it.kind == AnnouncedKind::Directory),
-    }
-}
-
-/// Completes a view that was taken over, before its open files are counted.
-pub(crate) fn load(view: &mut KernelView, saved: Vec<SavedReplacement>) {
-    // A mount of 0.4 saves none, but may owe events to the watchers of replaced files.
-    for rename in view.announcer.changes.renames().filter(|rename| rename.keeps_target) {
-        let replacement = Replacement { zxid: rename.zxid, keeps_znode: true, is_proven: false };
-        retired::replace(&mut view.inodes, &rename.to, replacement);
-    }
-    retired::load(&mut view.inodes, saved);
 }

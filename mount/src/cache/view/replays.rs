@@ -79,21 +79,16 @@ impl KernelView {
     pub(crate) fn take_displaced(&mut self, znode: &str) -> Vec<(u64, Shape)> {
         self.inodes.take_displaced(znode)
     }
-}
 
-/// Returns the ticket for a listing, unless the kernel has forgotten the directory.
-pub(crate) fn begin_survey(view: &mut KernelView, directory: &str) -> Option<Ticket> {
-    view.announcer.announced.begin_survey(directory)
-}
+    /// Returns the ticket for a listing, unless the kernel has forgotten the directory.
+    pub(crate) fn begin_survey(&mut self, directory: &str) -> Option<Ticket> {
+        self.announcer.announced.begin_survey(directory)
+    }
 
-/// Records the names that a survey has found. Returns false if they are outdated.
-pub(crate) fn surveyed(
-    view: &mut KernelView,
-    path: &str,
-    ticket: Ticket,
-    names: &[String],
-) -> bool {
-    let is_current = view.announcer.announced.listed(path, ticket, names);
-    view.sweeper().check();
-    is_current
+    /// Records the names that a survey has found. Returns false if they are outdated.
+    pub(crate) fn surveyed(&mut self, path: &str, ticket: Ticket, names: &[String]) -> bool {
+        let is_current = self.announcer.announced.listed(path, ticket, names);
+        self.sweeper().check();
+        is_current
+    }
 }

@@ -4,7 +4,7 @@
 use znodefs::Zxid;
 
 use super::{KernelView, StatusWatch, replaced};
-use crate::cache::inode_table::{Inode, InodeTable, Numbers, retired};
+use crate::cache::inode_table::{Inode, InodeTable, retired};
 use crate::cache::journal::{Journal, Moment};
 use crate::events::announcer::Announcer;
 use crate::formats::{Convert, v1, v3, v4};
@@ -33,9 +33,9 @@ impl KernelView {
             is_caching: self.answers.is_caching,
         };
         let v4 = v4::Format4 {
-            numbers: Numbers(&self.inodes).save(),
+            numbers: self.inodes.save_numbers(),
             closed: self.closed_directories().save(),
-            replacements: retired::save(&self.inodes),
+            replacements: self.inodes.save_replacements(),
         };
         (v1, self.save_renames(), v4)
     }
@@ -43,7 +43,7 @@ impl KernelView {
     /// Fills a new view, which must have its kernel.
     pub(crate) fn load(&mut self, v1: v1::SavedView, v3: v3::SavedMoves, v4: v4::Format4) {
         self.inodes = InodeTable::load(v1.inodes);
-        Numbers::load(&mut self.inodes, v4.numbers);
+        self.inodes.load_numbers(v4.numbers);
         self.unreachable = self.inodes.missing_directories();
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
         self.forgotten = v1.forgotten.into_iter().map(Inode::from_saved).map(by_name).collect();
@@ -64,7 +64,7 @@ impl KernelView {
         let is_caching = std::mem::replace(&mut self.answers.is_caching, v1.is_caching);
         self.caches().invalidate_all();
         self.answers.is_caching = is_caching;
-        replaced::load(self, v4.replacements);
+        self.load_replacements(v4.replacements);
         for (directory, after) in v4.closed {
             self.closed_directories().close_with_entries(&directory, after);
         }

@@ -56,6 +56,17 @@ impl KernelView {
         let KernelView { sweeps, inodes, answers, announcer, described, effects, .. } = self;
         Sweeper { sweeps, inodes, answers, announcer, described, effects }
     }
+
+    /// Returns the next inodes to prune; see [`InodeTable::slice`].
+    pub(crate) fn prunable(&mut self, cursor: &mut Option<Arc<str>>) -> Vec<u64> {
+        let mut inodes = self.inodes.slice(cursor, self.sweeps.budget.slice());
+        // A forgotten directory remains if its last entry has left it by a rename.
+        for number in &inodes {
+            self.forget(*number, 0, true);
+        }
+        inodes.retain(|number| !self.inodes.get(*number).is_none_or(Inode::is_root));
+        inodes
+    }
 }
 
 impl Sweeper<'_> {
@@ -233,15 +244,4 @@ impl Sweeper<'_> {
     });
         unlisted.chain(heavy).collect()
     }
-}
-
-/// Returns the next inodes to prune; see [`InodeTable::slice`].
-pub(crate) fn prunable(view: &mut KernelView, cursor: &mut Option<Arc<str>>) -> Vec<u64> {
-    let mut inodes = view.inodes.slice(cursor, view.sweeps.budget.slice());
-    // A forgotten directory remains if its last entry has left it by a rename.
-    for number in &inodes {
-        view.forget(*number, 0, true);
-    }
-    inodes.retain(|number| !view.inodes.get(*number).is_none_or(Inode::is_root));
-    inodes
 }

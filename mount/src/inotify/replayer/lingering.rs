@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 fn lingers(inodes: &InodeTable, number: u64) -> bool {
     inodes.get(number).is_some_and(|inode| !inode.is_live() && !inode.shape.is_directory())
-        && !retired::contains(inodes, number)
+        && !inodes.is_retired(number)
 }
 
 /// Prunes removed files until it is dropped.

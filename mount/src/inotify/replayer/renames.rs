@@ -59,7 +59,7 @@ impl Replayer {
         number: u64,
         source: Case<'_>,
     ) -> bool {
-        moved::move_inodes(&mut self.cache.lock(), rename);
+        self.cache.lock().move_inodes(rename);
         let is_held = self.cache.lock().transit().source_of(rename).is_some();
         let directory = path::parent(&rename.to).filter(|_| is_held).unwrap_or("/");
         let Ok(_pins) = self.reveal(kernel, directory).await else { return false };
@@ -88,7 +88,7 @@ impl Replayer {
         if steps.contains(&Step::Remove) && !self.replay_one(kernel, &source).await {
             return false;
         }
-        moved::finish_rename(&mut self.cache.lock(), rename);
+        self.cache.lock().finish_rename(rename);
         self.remove_displaced_within(kernel, &rename.from).await;
         target.remote.last = steps.contains(&Step::Create).then_some(ZnodeChangeKind::Created);
         if steps.contains(&Step::Refresh) {
@@ -192,13 +192,7 @@ impl Replayer {
         if service.is_filtered()
             && let Ok(found) = self.followed.probe(file).await
         {
-            moved::queue_changes_since_move(
-                &mut self.cache.lock(),
-                file,
-                moved,
-                found,
-                service.last_zxid(),
-            );
+            self.cache.lock().queue_changes_since_move(file, moved, found, service.last_zxid());
         }
     }
 }

@@ -12,7 +12,6 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::locks::table::LockKey;
 use crate::ops::Filesystem;
-use crate::tree::outage::has_quorum;
 
 /// Queues a close, unless nothing depends on its order.
 pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> {
@@ -23,7 +22,7 @@ pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> 
         forget_ended_locks(fs, &file);
     }
     let must_follow = |lock: &Lock| {
-        !has_quorum(&fs.tree)
+        !fs.tree.has_quorum()
             || committer.closes.has_kept()
             || committer.has_uncommitted_under(&lock.fence)
     };

@@ -4,7 +4,6 @@ use znodefs::ErrorCode::NoAuth;
 
 use super::update_inode;
 use crate::cache::Inode;
-use crate::cache::view::moved::move_late_inodes;
 use crate::failure::{Failure, Result, Unless};
 use crate::ops::Filesystem;
 
@@ -24,7 +23,7 @@ pub(crate) async fn refresh(fs: &Filesystem, copy: &Inode) -> Result<Inode> {
         found
     };
     if let Some(found) = found.unless(NoAuth)? {
-        move_late_inodes(&mut fs.cache.lock(), &copy.path);
+        fs.cache.lock().move_late_inodes(&copy.path);
         update_inode(fs, copy, found).await;
     }
     // The caller may have lost a lock meanwhile.

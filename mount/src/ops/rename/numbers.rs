@@ -6,7 +6,7 @@ use znodefs::{Acl, path};
 
 use super::Name;
 use crate::cache::Dentry;
-use crate::cache::inode_table::{InodeTable, Numbers, number_to_store};
+use crate::cache::inode_table::{InodeTable, number_to_store};
 use crate::metadata::Metadata;
 use crate::naming;
 use crate::tree::Znode;
@@ -31,7 +31,7 @@ pub(super) fn carry(inodes: &InodeTable, [from, to]: [&Name; 2], sources: &mut [
         if !acl.is_empty() {
             *acl = Metadata { inode, ..Metadata::of(acl) }.stored_in(acl);
         }
-        let number = Numbers(inodes).listed(places[0], shape, path, &znode);
+        let number = inodes.listed_number(places[0], shape, path, &znode);
         directories.insert(path.as_str(), number);
     }
 }

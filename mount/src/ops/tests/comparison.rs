@@ -7,7 +7,6 @@ use znodefs::wire::filter::{Description, EventDetail};
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
-use crate::cache::view::moved::queue_changes_since_move;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::view::{ViewInput, attributes};
 use crate::events::announced::{AnnouncedKind, Child};
@@ -522,7 +521,7 @@ async fn only_with_stale_a_described_change_is_confirmed_before_its_replay() {
         mount.inode("/file").await;
         mount.tree.delete("/file");
         let detail = EventDetail::new(true, Description::Absent);
-        crate::cache::view::attributes::expect_detail(&mut filesystem.cache.lock(), &detail, None);
+        filesystem.cache.lock().expect_detail(&detail, None);
         change_elsewhere(&mount, filesystem, "/file", EventType::NodeDeleted);
         mount.tree.take_log();
         let reported = replay(filesystem, &next_batch(filesystem).unwrap()).await;
@@ -638,7 +637,7 @@ async fn a_write_to_a_moved_file_before_its_directory_was_followed_is_reported()
     let moved = mount.tree.last_zxid();
     mount.tree.set("/d/file", "2");
     let (found, as_of) = (mount.tree.stat("/d/file"), mount.tree.last_zxid());
-    queue_changes_since_move(&mut filesystem.cache.lock(), "/d/file", moved, found, as_of);
+    filesystem.cache.lock().queue_changes_since_move("/d/file", moved, found, as_of);
     assert_eq!(replay_all(&filesystem).await, [("file".into(), ReplayAction::Modify)]);
 }
 
@@ -651,10 +650,10 @@ async fn changes_of_a_hidden_file_that_the_queue_cannot_take_ask_for_a_compariso
         let after = Zxid(before.0 + 1);
         filesystem.cache.announcer().changes.limits.all = 0;
         if is_deleted {
-            attributes::found_unreadable(&mut view(), "/d/file", before);
-            attributes::queue_hidden_deletions(&mut view(), "/d", &[], after);
+            view().found_unreadable("/d/file", before);
+            view().queue_hidden_deletions("/d", &[], after);
         } else {
-            attributes::acl_changed(&mut view(), "/d/file", after);
+            view().acl_changed("/d/file", after);
         }
         assert_eq!(view().announced().missed().map(|it| it.reported_up_to), Some(before));
     }

@@ -84,7 +84,7 @@ impl Scout {
         let mut followed = BTreeMap::new();
         let counts = |event: &WatchedEvent| {
             !filesystem.tree.is_marker_change(event)
-                && moved::may_rename(&filesystem.cache.lock(), &event.path)
+                && filesystem.cache.lock().may_rename(&event.path)
         };
         for _ in 0..FOLLOW_ROUNDS_MAX {
             let end = last_zxid(resumed).await?;

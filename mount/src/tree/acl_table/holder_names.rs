@@ -15,37 +15,39 @@ use crate::tree::{Tree, Znode};
 #[derive(Default)]
 pub(in crate::tree) struct Named(Mutex<Vec<(String, Zxid)>>);
 
-/// Names the holder of a new lock, and deletes the names for paths that are not held.
-pub(crate) fn publish(
-    tree: &Tree,
-    lock: (String, Zxid),
-    name: &str,
-    is_held: impl Fn(&str) -> bool,
-) {
-    let root = tree.at_real_root();
-    let (path, acl) = (holder_path(lock.1), vec![Acl::world(Permissions::READ)]);
-    let data = Some(name.to_owned().into());
-    drop(root.submit(&Request::Create(CreateRequest::new(
-        &path,
-        data,
-        acl,
-        CreateMode::Ephemeral,
-        0,
-    ))));
-    let mut named = tree.shared.named.0.lock();
-    for (_, czxid) in named.extract_if(.., |(path, _)| *path == lock.0 || !is_held(path)) {
-        drop(root.delete(&holder_path(czxid), None));
+impl Tree {
+    /// Names the holder of a new lock, and deletes the names for paths that are not held.
+    pub(crate) fn publish_holder_name(
+        &self,
+        lock: (String, Zxid),
+        name: &str,
+        is_held: impl Fn(&str) -> bool,
+    ) {
+        let root = self.at_real_root();
+        let (path, acl) = (holder_path(lock.1), vec![Acl::world(Permissions::READ)]);
+        let data = Some(name.to_owned().into());
+        drop(root.submit(&Request::Create(CreateRequest::new(
+            &path,
+            data,
+            acl,
+            CreateMode::Ephemeral,
+            0,
+        ))));
+        let mut named = self.shared.named.0.lock();
+        for (_, czxid) in named.extract_if(.., |(path, _)| *path == lock.0 || !is_held(path)) {
+            drop(root.delete(&holder_path(czxid), None));
+        }
+        named.push(lock);
     }
-    named.push(lock);
-}
 
-/// Returns `HOST:PID:PROGRAM` of the holder of a lock, on any server.
-pub(crate) async fn read(tree: &Tree, lock: &Znode) -> Option<String> {
-    let stored = holder(&lock.acl)?;
-    if stored != HOLDER_ELSEWHERE {
-        return Some(stored);
+    /// Returns `HOST:PID:PROGRAM` of the holder of a lock, on any server.
+    pub(crate) async fn holder_name(&self, lock: &Znode) -> Option<String> {
+        let stored = holder(&lock.acl)?;
+        if stored != HOLDER_ELSEWHERE {
+            return Some(stored);
+        }
+        let (data, _) =
+            self.at_real_root().get_data(&holder_path(lock.stat.czxid), false).await.ok()?;
+        Some(String::from_utf8_lossy(&data?).into_owned())
     }
-    let (data, _) =
-        tree.at_real_root().get_data(&holder_path(lock.stat.czxid), false).await.ok()?;
-    Some(String::from_utf8_lossy(&data?).into_owned())
 }

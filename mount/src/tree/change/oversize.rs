@@ -35,81 +35,84 @@ pub(in crate::tree) struct Oversize {
     trying: tokio::sync::Mutex<()>,
 }
 
-/// Sends a request with `send`. Its reply is [`Error::RequestTooLarge`] instead of a lost
-/// connection if its length is the cause. `chroot` is added to each of its paths.
-pub(in crate::tree) fn send_within_limit(
-    tree: &Tree,
-    request: &Request<'_>,
-    chroot: &str,
-    send: impl FnOnce() -> PendingReply,
-) -> PendingReply {
-    let paths = match request {
-        Request::Multi(operations) => operations.len(),
-        Request::Create(_) | Request::SetData { .. } | Request::SetAcl { .. } => 1,
-        _ => return send(),
-    };
-    let length = length_of(request) + paths * chroot.len();
-    if length <= LENGTH_MIN {
-        return send();
+impl Tree {
+    fn is_rejected(&self, length: usize) -> bool {
+        let rejected = *self.shared.oversize.rejected.lock();
+        rejected.is_some_and(|(shortest, at)| {
+            length >= shortest && self.now() < at + REJECTION_VALIDITY
+        })
     }
-    let operation = request.op_code();
-    let path = match request {
-        Request::Multi(operations) => operations.last().and_then(Request::path),
-        request => request.path(),
-    };
-    let path = path.unwrap_or_default().to_string();
-    if is_rejected(tree, length) {
-        return Box::pin(ready(Err(too_large(operation, path, length))));
-    }
-    let tree = tree.clone();
-    let pending = send();
-    Box::pin(async move {
-        match pending.await {
-            Err(Error::ConnectionLoss { .. }) if is_too_long(&tree, &path, length).await => {
-                Err(too_large(operation, path, length))
+
+    /// Tries a request of the same length that changes nothing.
+    async fn is_too_long(&self, path: &str, length: usize) -> bool {
+        let _turn = self.shared.oversize.trying.lock().await;
+        if self.is_rejected(length) {
+            return true;
+        }
+        // No marker has this name.
+        let trial = |length| Request::SetData {
+            path: MARKER_PREFIX,
+            data: Some(vec![0; length].into()),
+            version: i32::MAX,
+        };
+        let trial = trial(length - length_of(&trial(0)));
+        for _ in 0..TRIALS {
+            let short = self.service.submit_absolute(&Request::Exists { path: "/", watch: false });
+            if short.await.is_err_and(|error| error.code().is_none()) {
+                return false;
             }
-            reply => reply,
+            let reply = self.service.submit_absolute(&trial).await;
+            if !matches!(reply, Err(Error::ConnectionLoss { .. })) {
+                return false;
+            }
         }
-    })
-}
-
-fn is_rejected(tree: &Tree, length: usize) -> bool {
-    let rejected = *tree.shared.oversize.rejected.lock();
-    rejected
-        .is_some_and(|(shortest, at)| length >= shortest && tree.now() < at + REJECTION_VALIDITY)
-}
-
-/// Tries a request of the same length that changes nothing.
-async fn is_too_long(tree: &Tree, path: &str, length: usize) -> bool {
-    let _turn = tree.shared.oversize.trying.lock().await;
-    if is_rejected(tree, length) {
-        return true;
+        tracing::warn!(
+            %path,
+            length,
+            "request too large: the servers close the connection (mount with \
+             -o jute_maxbuffer=BYTES to match their jute.maxbuffer, or raise that)"
+        );
+        *self.shared.oversize.rejected.lock() = Some((length, self.now()));
+        true
     }
-    // No marker has this name.
-    let trial = |length| Request::SetData {
-        path: MARKER_PREFIX,
-        data: Some(vec![0; length].into()),
-        version: i32::MAX,
-    };
-    let trial = trial(length - length_of(&trial(0)));
-    for _ in 0..TRIALS {
-        let short = tree.service.submit_absolute(&Request::Exists { path: "/", watch: false });
-        if short.await.is_err_and(|error| error.code().is_none()) {
-            return false;
+
+    /// Sends a request with `send`. Its reply is [`Error::RequestTooLarge`] instead of a lost
+    /// connection if its length is the cause. `chroot` is added to each of its paths.
+    pub(in crate::tree) fn send_within_limit(
+        &self,
+        request: &Request<'_>,
+        chroot: &str,
+        send: impl FnOnce() -> PendingReply,
+    ) -> PendingReply {
+        let paths = match request {
+            Request::Multi(operations) => operations.len(),
+            Request::Create(_) | Request::SetData { .. } | Request::SetAcl { .. } => 1,
+            _ => return send(),
+        };
+        let length = length_of(request) + paths * chroot.len();
+        if length <= LENGTH_MIN {
+            return send();
         }
-        let reply = tree.service.submit_absolute(&trial).await;
-        if !matches!(reply, Err(Error::ConnectionLoss { .. })) {
-            return false;
+        let operation = request.op_code();
+        let path = match request {
+            Request::Multi(operations) => operations.last().and_then(Request::path),
+            request => request.path(),
+        };
+        let path = path.unwrap_or_default().to_string();
+        if self.is_rejected(length) {
+            return Box::pin(ready(Err(too_large(operation, path, length))));
         }
+        let tree = self.clone();
+        let pending = send();
+        Box::pin(async move {
+            match pending.await {
+                Err(Error::ConnectionLoss { .. }) if tree.is_too_long(&path, length).await => {
+                    Err(too_large(operation, path, length))
+                }
+                reply => reply,
+            }
+        })
     }
-    tracing::warn!(
-        %path,
-        length,
-        "request too large: the servers close the connection (mount with \
-         -o jute_maxbuffer=BYTES to match their jute.maxbuffer, or raise that)"
-    );
-    *tree.shared.oversize.rejected.lock() = Some((length, tree.now()));
-    true
 }
 
 fn length_of(request: &Request<'_>) -> usize {

@@ -1,6 +1,6 @@
 //! The renames that are under way when a successor takes over.
 
-use super::{Doubt, move_inodes};
+use super::Doubt;
 use crate::cache::inode_table::Deletion;
 use crate::cache::{Dentry, Inode, KernelView};
 use crate::formats::v3::SavedMoves;
@@ -38,23 +38,23 @@ impl KernelView {
             Some((file, Doubt { since: self.inodes.get(file)?.znode.stat.pzxid, was_empty }))
         };
         self.moves.unproven = saved.unproven.0.into_iter().filter_map(doubt).collect();
-        resume_queued(self);
+        self.resume_queued_renames();
     }
-}
 
-/// Continues the renames that the predecessor has queued, whether or not it has followed them.
-fn resume_queued(view: &mut KernelView) {
-    for rename in view.changes().renames().cloned().collect::<Vec<_>>() {
-        let is_source =
-            |it: &&Inode| it.was_renamed() && it.shape.is_name() && it.czxid() == rename.zxid;
-        let Some(inode) = view.inodes.at_path(&rename.to).find(is_source).cloned() else {
-            move_inodes(view, &rename);
-            continue;
-        };
-        view.moves.sources.insert(rename.zxid, inode.number);
-        view.inodes.pass(inode.number, Dentry::new(inode.parent, &inode.name));
-        if inode.shape.is_directory() {
-            view.moves.of_directories.insert(rename.zxid, rename);
+    /// Continues the renames that the predecessor has queued, whether or not it has followed them.
+    fn resume_queued_renames(&mut self) {
+        for rename in self.changes().renames().cloned().collect::<Vec<_>>() {
+            let is_source =
+                |it: &&Inode| it.was_renamed() && it.shape.is_name() && it.czxid() == rename.zxid;
+            let Some(inode) = self.inodes.at_path(&rename.to).find(is_source).cloned() else {
+                self.move_inodes(&rename);
+                continue;
+            };
+            self.moves.sources.insert(rename.zxid, inode.number);
+            self.inodes.pass(inode.number, Dentry::new(inode.parent, &inode.name));
+            if inode.shape.is_directory() {
+                self.moves.of_directories.insert(rename.zxid, rename);
+            }
         }
     }
 }
