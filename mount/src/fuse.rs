@@ -10,10 +10,10 @@ pub(crate) mod call;
 pub(crate) mod condition;
 mod early;
 mod gate;
+mod hard_mount;
 pub(crate) mod interruption;
 mod notify;
 mod page_leases;
-mod patience;
 pub(crate) mod problems;
 pub(crate) mod replay;
 mod reply;
@@ -36,7 +36,7 @@ use znodefs::client::Operations;
 
 use crate::inotify::supervisor::{EventsDefect, ReplayHelper};
 use crate::naming::MARKER_PREFIX;
-use crate::ops::locking::kept;
+use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, files};
 use crate::options::MountOptions;
 use crate::tree::Service;
@@ -164,7 +164,7 @@ impl Served {
             is_disconnected.store(true, Ordering::Release);
             tasks.iter().for_each(JoinHandle::abort);
             // Commits changes from the last closes before the process may exit.
-            runtime.block_on(kept::settle(&filesystem));
+            runtime.block_on(hard::settle(&filesystem));
             finished.send_replace(true);
         })?;
         Ok(())
@@ -209,7 +209,7 @@ impl Served {
 
     /// Waits for the commits of closed files.
     pub(crate) async fn settle(&self) {
-        kept::settle(&self.filesystem).await;
+        hard::settle(&self.filesystem).await;
     }
 
     /// Waits until the tree is unmounted and no longer in use.

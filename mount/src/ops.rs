@@ -8,12 +8,12 @@ pub(crate) mod attributes;
 pub(crate) mod cacheable;
 pub(crate) mod create;
 pub(crate) mod directories;
+pub(crate) mod estale;
 pub(crate) mod files;
 pub(crate) mod lifetimes;
 mod lock_znode;
 pub(crate) mod locking;
 pub(crate) mod lookup;
-pub(crate) mod moved;
 mod privacy;
 pub(crate) mod remove;
 pub(crate) mod rename;
@@ -46,8 +46,8 @@ use crate::tree::{Service, Tree};
 use access::Access;
 use cacheable::mkdir_race::Misses;
 use directories::Listings;
+use estale::retries::Repetitions;
 use locking::pitfalls::OpenedDirectories;
-use moved::repetitions::Repetitions;
 
 /// A tree as a file system.
 pub struct Filesystem {

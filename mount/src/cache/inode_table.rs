@@ -10,7 +10,7 @@
 
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
-mod moves;
+mod former_names;
 mod numbers;
 pub(crate) mod retired;
 
@@ -25,7 +25,7 @@ use crate::cache::journal::Moment;
 use crate::formats::{Convert, convert, v1, v3};
 use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
-pub(crate) use moves::Knowledge;
+pub(crate) use former_names::Knowledge;
 use numbers::derive_number;
 pub(crate) use numbers::number_to_store;
 
@@ -234,7 +234,7 @@ pub(crate) struct InodeTable {
     paths: FastMap<Arc<str>, Vec<u64>>,
     /// The same paths in order, to find those below a directory.
     sorted_paths: BTreeSet<Arc<str>>,
-    /// By directory and name, the inodes whose [`moves`] from there are still to be replayed.
+    /// By directory and name, the inodes whose [`former_names`] from there are still to be replayed.
     former: FastMap<(u64, Arc<str>), u64>,
     /// The inodes that are [`retired`].
     retired: BTreeSet<u64>,
@@ -578,7 +578,7 @@ impl InodeTable {
             Some(znode)
                 if inode.was_renamed()
                     && !inode.may_go_back
-                    && moves::last_zxid(&znode.stat) < inode.existed_at() => {}
+                    && former_names::last_zxid(&znode.stat) < inode.existed_at() => {}
             _ => self.displace(number),
         }
     }

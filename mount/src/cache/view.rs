@@ -16,7 +16,7 @@ pub(super) mod calls;
 pub(super) mod effects;
 pub(crate) mod invalidation;
 mod lookups;
-pub(crate) mod moved;
+pub(crate) mod renames;
 pub(crate) mod replaced;
 pub(crate) mod replays;
 pub(crate) mod saved;
@@ -87,7 +87,7 @@ pub(crate) struct KernelView {
     pub(super) announcer: Announcer,
     echoes: EchoFilter,
     renames: RenameDetector,
-    moves: moved::Moves,
+    moves: renames::Moves,
     described: Described,
     attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
@@ -131,7 +131,7 @@ impl KernelView {
             announcer: Announcer::default(),
             echoes: EchoFilter::default(),
             renames: RenameDetector::default(),
-            moves: moved::Moves::default(),
+            moves: renames::Moves::default(),
             described: Described::new(),
             attributes: Default::default(),
             directory_times: DirectoryTimes::new(),

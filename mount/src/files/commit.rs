@@ -4,7 +4,7 @@ mod interim;
 mod logs;
 mod losses;
 mod marks;
-mod moved;
+mod rebase;
 pub(crate) mod times;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +25,6 @@ use super::open_file::{Commit, Value};
 use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
-use crate::cache::inode_table::retired;
 use crate::cache::view::aliases::Relayed;
 use crate::cache::{Arrival, Cache, Inode, Moment, Outcome, Presence};
 use crate::caller::is_thread_of;

@@ -12,10 +12,10 @@ use crate::locks::table::{LockKey, Range};
 use crate::metadata::AttributeChange;
 use crate::ops::cacheable::LookupOutcome;
 use crate::ops::directories::ListingValidity;
+use crate::ops::estale::Request;
 use crate::ops::files::Opened;
 use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
-use crate::ops::moved::Request;
 use crate::ops::rename::RenameKind;
 
 /// Adds an entry to a reply, and returns whether that is full.

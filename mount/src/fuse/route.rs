@@ -9,8 +9,8 @@ use znodefs::client::Operations;
 
 use super::call::{Answer, Call, Space};
 use super::gate::Gate;
+use super::hard_mount::{PendingCall, Waiters};
 use super::interruption::{ProcSignals, Signals};
-use super::patience::{PendingCall, Waiters};
 use super::reply::Reply;
 use super::status::{self, Status};
 use super::{page_leases, replay};
@@ -23,7 +23,8 @@ use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome, Validity};
-use crate::ops::moved::Arrival;
+use crate::ops::estale::Arrival;
+use crate::ops::files::close;
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
 };
@@ -337,7 +338,7 @@ async fn answer_from_tree(
             files::write(fs, caller, &file(handle)?, *offset, data, *append).await.map(done)
         }
         Call::Allocate => Err(Errno::EOPNOTSUPP.into()),
-        Call::Flush(key, handle) => locking::flush(fs, caller, *key, *handle).await.map(done),
+        Call::Flush(key, handle) => close::flush(fs, caller, *key, *handle).await.map(done),
         Call::Fsync(handle) => files::fsync(fs, *handle).await.map(done),
         Call::Release(handle) => {
             release(fs, *handle).await;
@@ -374,8 +375,8 @@ async fn answer_from_tree(
 }
 
 async fn release(fs: &Filesystem, handle: u64) {
-    if let Some(closing) = locking::release(fs, handle) {
-        Box::pin(locking::finish_release(fs, closing)).await;
+    if let Some(closing) = close::release(fs, handle) {
+        Box::pin(close::finish_release(fs, closing)).await;
     }
 }
 

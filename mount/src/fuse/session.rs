@@ -11,7 +11,7 @@ use znodefs::wire::filter::{ACL_CHANGED, HIDDEN_CHILD};
 use znodefs::wire::{MultiResult, Request, Response};
 use znodefs::{SessionId, Zxid};
 
-use crate::cache::view::{ViewInput, attributes};
+use crate::cache::view::ViewInput;
 use crate::events::echo::EchoFilter;
 use crate::formats::{convert, v1};
 use crate::ops::{Filesystem, lifetimes};

@@ -12,7 +12,6 @@ use znodefs::client::Operations;
 use znodefs::wire::filter::FOLLOWED_MAX;
 
 use crate::cache::Inode;
-use crate::cache::view::{attributes, sweeps};
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
 

@@ -15,7 +15,8 @@ use super::{
 };
 use crate::cache::{Moment, view::ViewInput};
 use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
-use crate::ops::{cacheable, files, locking, lookup};
+use crate::ops::files::close;
+use crate::ops::{cacheable, files, lookup};
 
 pub enum ReadNow {
     Data(Bytes),
@@ -75,13 +76,13 @@ impl Filesystem {
         { errno(self.committer.commit_named(Trigger::Fsync { has_written: true }, file).await) }
     pub fn flush_now(&self, caller: Caller, handle: u64) -> Option<Arc<FileHandle>>
         { self.files.get(handle).filter(|file| now(self.committer.close_of(caller, file)).is_none_or(|close| close.decide(file).is_some())) }
-    pub fn close(&self, handle: u64) -> Option<locking::Closing> { locking::release(self, handle) }
-    pub async fn finish_close(&self, closing: locking::Closing)
-        { locking::finish_release(self, closing).await }
+    pub fn close(&self, handle: u64) -> Option<close::Closing> { close::release(self, handle) }
+    pub async fn finish_close(&self, closing: close::Closing)
+        { close::finish_release(self, closing).await }
     pub fn locks_closed(&self, key: LockKey) -> Option<LockTicket>
         { drop(self.committer.end_file_lock(key)); self.locks.queues.table().unlock_all(key) }
     pub async fn end_locks(&self, inode: u64, process: u32, held: impl IntoIterator<Item = LockTicket>)
-        { locking::end_locks(self, inode, process, held).await }
+        { close::end_locks(self, inode, process, held).await }
 }
 
 #[rustfmt::skip]

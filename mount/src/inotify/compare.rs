@@ -16,7 +16,6 @@ use znodefs::client::Operations;
 use znodefs::{Stat, Zxid, path};
 
 use super::replayer::Replayer;
-use crate::cache::view::{attributes, replays};
 use crate::cache::{KernelView, ReplayProgress};
 use crate::events::announced::{AnnouncedKind, Child, KINDS_MAX};
 use crate::failure::{Result, Unless, require};

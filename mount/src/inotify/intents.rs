@@ -8,7 +8,6 @@ use fuser::{Errno, FileType};
 use znodefs::Zxid;
 
 use crate::cache::inode_table::InodeTable;
-use crate::cache::view::moved;
 use crate::cache::{Dentry, Inode, KernelView, Outcome, ROOT, ReplayProgress};
 use crate::events::remote_changes::{LocalChange, RemoteChanges};
 use crate::events::rename_detector::Rename;

@@ -7,7 +7,7 @@ use znodefs::{Zxid, path};
 use super::case::Case;
 use super::intents::{Intent, OUTSIDE, OUTSIDE_NAME, ReplayStep, Vanishing};
 use super::policy::{Course, State, Step, Target, decide};
-use crate::cache::inode_table::{InodeTable, retired};
+use crate::cache::inode_table::InodeTable;
 use crate::cache::view::aliases::Relayed;
 use crate::cache::{Dentry, Inode, KernelView, ROOT};
 use crate::events::announced::{Announced, AnnouncedKind};

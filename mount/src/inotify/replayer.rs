@@ -1,7 +1,7 @@
 //! The task that replays remote changes: requests the current state of changed znodes, sends
 //! commands to the helper, and retries failed ones. Request handlers never wait for it.
 
-mod lingering;
+mod prune_unlinked;
 mod renames;
 
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use super::case::Case;
 use super::intents::{Intent, Intents, OUTSIDE, ReplayStep};
 use super::plan;
 use crate::cache::reader::Reader;
-use crate::cache::view::attributes;
 use crate::cache::view::tasks::{Task, TaskCapacity};
 use crate::cache::{Cache, KernelView, ReplayProgress};
 use crate::events::announcer::Replayed;
@@ -93,7 +92,7 @@ impl Replayer {
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(kernel) = self.cache.kernel() else { return };
         self.cache.lock().want_attribute_events();
-        let pruning = lingering::prune(&**kernel, &self.cache, &self.tree);
+        let pruning = prune_unlinked::prune(&**kernel, &self.cache, &self.tree);
         tokio::join!(biased; self.start_tasks(kernel), pruning);
     }
 

@@ -7,9 +7,9 @@ use znodefs::{Acl, Permissions};
 
 use super::access::want;
 use super::create::current_acl;
+use super::estale::is_by_path;
 use super::files::{self, commit};
 use super::lookup::refresh::{in_place, refresh};
-use super::moved::is_by_path;
 use super::{Filesystem, area, lookup, privacy};
 use crate::cache::view::aliases::Relayed;
 use crate::cache::{Inode, Outcome, Presence};

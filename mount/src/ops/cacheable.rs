@@ -13,7 +13,6 @@ use super::files::{self, Opened};
 use super::lifetimes::path_of;
 use super::lookup::{self, LookupReply, seen_by};
 use super::{Filesystem, create};
-use crate::cache::inode_table::retired;
 use crate::cache::recent::Act;
 use crate::cache::{Inode, KernelView, Moment, Outcome};
 use crate::caller::Caller;

@@ -1,5 +1,6 @@
 //! Open files: `OPEN`, `READ`, `WRITE` and `FSYNC`. Requests are answered from memory if possible.
 
+pub(crate) mod close;
 pub(crate) mod unread;
 
 use std::sync::Arc;

@@ -1,17 +1,16 @@
-//! File locks and closes: `SETLK`, `GETLK`, `FLUSH` and `RELEASE`. Writes are committed before a
-//! lock is released, and reads after acquiring it return new data.
+//! File locks: `SETLK` and `GETLK`. Writes are committed before a lock is released, and
+//! reads after acquiring it return new data.
 
-pub(crate) mod kept;
 pub(crate) mod pitfalls;
 
 use std::sync::Arc;
 
 use fuser::Errno;
-use znodefs::recipe::{LockMode, LockTicket};
+use znodefs::recipe::LockMode;
 
 use super::Filesystem;
-use super::files::{self, commit};
-use crate::cache::Outcome;
+use super::files::close::hard;
+use super::files::commit;
 use crate::caller::Caller;
 use crate::caller::processes::{ProcessId, inspect};
 use crate::failure::{Result, require};
@@ -22,7 +21,6 @@ use crate::locks::queues::succession::Waiter;
 use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::registry::{Fence, Lock, LockKind};
 use crate::locks::table::{LockKey, Range};
-use crate::tree::barriers::Barrier;
 
 /// `SETLK`. `id` is that of the kernel's request.
 pub(crate) async fn lock(
@@ -93,7 +91,7 @@ async fn owning_process(fs: &Filesystem, Caller { thread, .. }: Caller) -> Optio
     .await
 }
 
-fn fence_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Fence>> {
+pub(super) fn fence_of(fs: &Filesystem, key: LockKey) -> Option<Arc<Fence>> {
     fs.locks.registry().of_file_lock(key).map(|lock| lock.fence.clone())
 }
 
@@ -164,7 +162,7 @@ pub(crate) async fn unlock(
     let Some(fence) = fence_of(fs, key) else { return Ok(()) };
     let path = fs.cache.inode(key.inode)?.path;
     let file = fs.files.get(handle);
-    kept::commit_before_unlock(fs, key).await?;
+    hard::commit_before_unlock(fs, key).await?;
     let has_data = file.as_ref().is_some_and(|file| file.state().has_data());
     let committed = commit(fs, Trigger::Unlock, caller.thread, key.inode, file.as_deref()).await;
     if fs.committer.commit_under(&fence).await.is_err() {
@@ -188,102 +186,4 @@ pub(crate) async fn unlock(
 pub(crate) async fn obstacle(fs: &Filesystem, request: LockRequest) -> Result<Option<Obstacle>> {
     let path = fs.cache.inode(request.key.inode)?.path;
     fs.locks.queues.obstacle(&path, request.key, request.mode).await
-}
-
-/// `FLUSH`: a process has closed a descriptor. That ends its fcntl(2) locks of the file, for which
-/// the kernel sends no unlock.
-pub(crate) async fn flush(
-    fs: &Filesystem,
-    caller: Caller,
-    key: LockKey,
-    handle: u64,
-) -> Result<()> {
-    kept::commit_before_unlock(fs, key).await?;
-    let held = fs.locks.queues.table().unlock_all(key);
-    let ending = fs.committer.end_file_lock(key);
-    let mut committed = Ok(());
-    if let Some(file) = fs.files.get(handle) {
-        let close = fs.committer.close_of(caller, &file).await;
-        committed = fs.committer.commit(close, vec![file.clone()]).await;
-        file.closing();
-        // Other processes may only have inherited the descriptor.
-        let is_abandoned = file.state().is_abandoned;
-        if is_abandoned && caller.belongs_to(file.opening.thread) {
-            committed = Err(Errno::EFBIG.into());
-        }
-    }
-    ending.await;
-    end_locks(fs, key.inode, caller.thread, held).await;
-    committed
-}
-
-/// Releases the locks of a thread or process that have ended with a close.
-pub(crate) async fn end_locks(
-    fs: &Filesystem,
-    inode: u64,
-    thread: u32,
-    held: impl IntoIterator<Item = LockTicket>,
-) {
-    for held in held {
-        // Errors are the writer's.
-        let _ = commit(fs, Trigger::LockClosed, thread, inode, None).await;
-        fs.locks.queues.release(held).await;
-    }
-}
-
-/// The work that remains after the last descriptor of a file was closed.
-pub struct Closing {
-    file: Arc<FileHandle>,
-    /// The locks that have ended with it, which may include its znode.
-    ended: Vec<Lock>,
-    barrier: Option<Barrier>,
-    held: Vec<LockTicket>,
-}
-
-/// `RELEASE`. Call it before processing the kernel's next request, so that a later open waits for
-/// the commit. Returns `None` if there is nothing to do.
-pub(crate) fn release(fs: &Filesystem, handle: u64) -> Option<Closing> {
-    let file = fs.files.remove(handle)?;
-    let ended = fs.locks.registry().closed(handle);
-    // The kernel sends no unlock for the locks of an open file.
-    let unlock = |lock: &Lock| match lock.kind {
-        LockKind::File(key, _) => fs.locks.queues.table().unlock_all(key),
-        LockKind::Znode(_) => None,
-    };
-    let held: Vec<_> = ended.iter().filter_map(unlock).collect();
-    let is_doomed = ended.iter().any(|lock| lock.znode().is_some());
-    if is_doomed {
-        *file.fences() = Default::default();
-    }
-    // The commit of a killed process may still be pending.
-    let changes = is_doomed || file.has_uncommitted();
-    let changes = changes || file.state().is_unfinished() || file.state().stream.is_interim;
-    let barrier = changes.then(|| fs.barriers.raise(file.inode));
-    let is_due = changes || !ended.is_empty();
-    if !is_due {
-        files::closed(fs, &file);
-    }
-    is_due.then_some(Closing { file, ended, barrier, held })
-}
-
-pub(crate) async fn finish_release(fs: &Filesystem, closing: Closing) {
-    let Closing { file, ended, barrier, held } = closing;
-    for lock in &ended {
-        fs.committer.end_lock(lock).await;
-    }
-    if let Some(znode) = ended.iter().find_map(Lock::own_znode) {
-        // A commit of the timer must not reach the znode of the next holder.
-        drop(file.committing.lock().await);
-        fs.tree.delete_own(znode).await;
-        fs.cache.lock().record(Outcome::Found(file.inode, None));
-    } else if let Err(error) = fs.committer.commit_named(Trigger::Release, &file).await
-        && file.state().is_changed()
-    {
-        fs.committer.report_loss(&file, error);
-    }
-    fs.committer.finish_empty(&file).await;
-    files::closed(fs, &file);
-    drop(barrier);
-    let process = file.lock_mark().as_ref().map_or(0, |mark| mark.process);
-    end_locks(fs, file.inode, process, held).await;
 }

@@ -13,7 +13,6 @@ use znodefs::{ErrorCode, SessionId, path};
 use super::access::{Ownership, want};
 use super::lifetimes::{find_stand_in, fits, holds};
 use super::{Filesystem, area};
-use crate::cache::inode_table::retired;
 use crate::cache::recent::Act;
 use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, KernelView, Moment, Outcome};

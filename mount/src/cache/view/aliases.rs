@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 
 use super::KernelView;
 use crate::cache::Inode;
-use crate::cache::inode_table::retired;
 use crate::naming::has_suffix;
 
 /// What the watchers of an alias are to learn.

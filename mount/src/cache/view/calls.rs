@@ -8,7 +8,6 @@ use znodefs::{Acl, Stat, Zxid};
 
 use super::KernelView;
 use super::aliases::Relayed;
-use crate::cache::inode_table::retired;
 use crate::cache::{Dentry, Inode, Moment};
 use crate::tree::{Content, Shape, Znode};
 

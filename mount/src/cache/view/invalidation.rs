@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use znodefs::{SessionId, Zxid, path};
 
-use super::{Effects, KernelView, replaced};
+use super::{Effects, KernelView};
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
 use crate::cache::mirror::ACL_VALIDITY;

@@ -3,8 +3,8 @@
 
 use znodefs::Zxid;
 
-use super::{KernelView, StatusWatch, replaced};
-use crate::cache::inode_table::{Inode, InodeTable, retired};
+use super::{KernelView, StatusWatch};
+use crate::cache::inode_table::{Inode, InodeTable};
 use crate::cache::journal::{Journal, Moment};
 use crate::events::announcer::Announcer;
 use crate::formats::{Convert, v1, v3, v4};

@@ -6,7 +6,6 @@ use znodefs::subtree::ancestry;
 use znodefs::{ErrorCode, Zxid, path};
 
 use super::{ATTEMPTS_MAX, RETRY_PAUSE, Replayer};
-use crate::cache::view::moved;
 use crate::cache::{Inode, Outcome, ReplayProgress};
 use crate::events::echo::ZnodeChangeKind;
 use crate::events::remote_changes::PendingChange;

@@ -7,8 +7,8 @@ use znodefs::wire::filter::{Description, EventDetail};
 use znodefs::wire::{EventType, KeeperState, WatchedEvent};
 
 use super::*;
+use crate::cache::view::ViewInput;
 use crate::cache::view::tasks::{Task, TaskCapacity};
-use crate::cache::view::{ViewInput, attributes};
 use crate::events::announced::{AnnouncedKind, Child};
 use crate::events::remote_changes::ReplayBatch;
 use crate::tree::Service;

@@ -13,7 +13,6 @@ use znodefs::wire::{AddWatchMode, Request, WatchedEvent};
 
 use super::Offer;
 use super::gap::Recording;
-use crate::cache::view::moved;
 use crate::ops::Filesystem;
 use crate::process::plan::MountPlan;
 use crate::process::session;

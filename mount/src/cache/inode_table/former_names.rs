@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use znodefs::{Stat, Zxid};
 
-use super::{Deletion, Dentry, Inode, InodeTable, retired};
+use super::{Deletion, Dentry, Inode, InodeTable};
 use crate::events::rename_detector::Rename;
 use crate::tree::Shape;
 

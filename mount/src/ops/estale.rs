@@ -7,7 +7,7 @@
 //! [`policy`] decides which requests are refused. This file gathers its inputs and acts on it.
 
 mod policy;
-pub(super) mod repetitions;
+pub(super) mod retries;
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -24,14 +24,14 @@ use super::files::{self, Opened};
 use super::lookup::refresh::{NO_INODE, refresh_all};
 use super::lookup::{self, LookupReply, following};
 use crate::cache::Outcome;
-use crate::cache::view::moved::LATE_REQUEST;
+use crate::cache::view::renames::LATE_REQUEST;
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, require};
 use crate::tree::Content;
 pub(crate) use policy::Request;
 use policy::{Name, Refuse};
-use repetitions::{Purpose, Reached, Repetition};
+use retries::{Purpose, Reached, Repetition};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
 const ATTEMPTS_MAX: usize = 100;

@@ -21,7 +21,7 @@ use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::ops::access::want;
-use crate::ops::locking::kept;
+use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, lookup};
 use crate::tree::outage::{self, POLL_PAUSE};
 
@@ -169,10 +169,10 @@ impl<'a> PendingCall<'a> {
         };
         let resumed = fs.committer.closes.resume(close);
         let flush = close.flush.filter(|_| resumed.is_none());
-        let Some(queued) = resumed.or_else(|| kept::enqueue(fs, close)) else { return false };
+        let Some(queued) = resumed.or_else(|| hard::enqueue(fs, close)) else { return false };
         let waits = self.is_outage() || queued.is_blocked();
         if let Some((_, key)) = flush.filter(|_| waits)
-            && !Box::pin(kept::needs_server(fs, caller, key, &queued.file())).await
+            && !Box::pin(hard::needs_server(fs, caller, key, &queued.file())).await
         {
             return false;
         }
@@ -312,7 +312,7 @@ impl<'a> PendingCall<'a> {
             }
         }
         let Call::Release(handle) = self.call else { return Ok(()) };
-        kept::commit_before_release(self.fs, *handle).await
+        hard::commit_before_release(self.fs, *handle).await
     }
 
     /// Returns the answer, and whether to wait and try again instead.

@@ -3,7 +3,6 @@
 
 use fuser::Errno;
 
-use super::fence_of;
 use crate::caller::Caller;
 use crate::failure::Result;
 use crate::files::FileHandle;
@@ -12,6 +11,7 @@ use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::locks::table::LockKey;
 use crate::ops::Filesystem;
+use crate::ops::locking::fence_of;
 
 /// Queues a close, unless nothing depends on its order.
 pub(crate) fn enqueue(fs: &Filesystem, close: Close) -> Option<QueuedClose<'_>> {
@@ -67,7 +67,7 @@ pub(crate) async fn needs_server(
 }
 
 /// Fails after a timeout, with the lock still held.
-pub(super) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) -> Result<()> {
+pub(in crate::ops) async fn commit_before_unlock(fs: &Filesystem, key: LockKey) -> Result<()> {
     let Some(fence) = fs.committer.is_hard().then(|| fence_of(fs, key)).flatten() else {
         return Ok(());
     };

@@ -1,9 +1,9 @@
 //! Follows remote renames. The inodes that programs hold get their new znodes before any later reply
 //! is processed, while the replay still works on earlier changes under the old paths.
 
+mod pending;
 mod proofs;
 pub(super) mod saved;
-mod transit;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
 use crate::naming::{OWN_ZNODE, has_suffix};
 use crate::tree::Shape;
+use pending::Transit;
 use proofs::{Doubt, Proofs};
-use transit::Transit;
 
 /// How long after the expiry of an old name a request may arrive from a thread that has used it.
 pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use znodefs::client::Operations;
 
 use crate::cache::Cache;
-use crate::cache::inode_table::{InodeTable, retired};
+use crate::cache::inode_table::InodeTable;
 use crate::kernel::Kernel;
 use crate::tree::Tree;
 
