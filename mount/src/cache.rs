@@ -31,7 +31,7 @@ use crate::kernel::{Forget, Kernel, Timer};
 use crate::tree::{Content, Znode};
 use answers::Answers;
 use inode_table::InodeTable;
-pub(crate) use inode_table::{Dentry, Inode, Presence, ROOT};
+pub(crate) use inode_table::{Dentry, Inode, ROOT};
 pub(crate) use journal::Moment;
 use page_cache::{Lease, Pages};
 pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};

@@ -11,8 +11,10 @@
 #[cfg(any(test, feature = "harness"))]
 mod agreement;
 mod former_names;
+mod lifecycle;
 mod numbers;
 pub(crate) mod retired;
+mod saved;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -22,10 +24,11 @@ use std::time::Duration;
 use znodefs::{Acl, Stat, Zxid};
 
 use crate::cache::journal::Moment;
-use crate::formats::{Convert, convert, v1, v3};
 use crate::naming::has_suffix;
 use crate::tree::{Content, Shape, Target, Znode};
 pub(crate) use former_names::Knowledge;
+use lifecycle::Lifecycle;
+pub(crate) use lifecycle::Replacement;
 use numbers::derive_number;
 pub(crate) use numbers::number_to_store;
 
@@ -37,26 +40,6 @@ pub const ROOT: u64 = 1;
 
 /// Lower numbers are reserved for the root and the status files.
 pub(crate) const NUMBER_MIN: u64 = 1 << 10;
-
-/// The state of an inode's znode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Presence {
-    /// It is not known to be deleted.
-    Live,
-    /// It was removed or replaced through this mount. Open files remain usable.
-    Unlinked,
-    /// It was removed by another client. Open files cannot commit changes.
-    Gone,
-}
-
-/// What events have shown about the deletion of an inode's znode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Deletion {
-    /// The first transaction that has deleted its path after a known state of it.
-    by: Option<Zxid>,
-    /// Whether it was certainly not renamed.
-    pub is_removal: bool,
-}
 
 /// A name in the directory with the inode number `parent`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +67,7 @@ pub(crate) struct Inode {
     /// The last known state of the znode.
     pub znode: Znode,
     /// Whether the znode exists. The kernel may have the inode open after its deletion.
-    pub presence: Presence,
+    pub lifecycle: Lifecycle,
     /// Distinguishes inodes with the same number: the transaction that created the first znode of
     /// the inode.
     pub generation: u64,
@@ -96,14 +79,7 @@ pub(crate) struct Inode {
     pub is_accessed: bool,
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
-    pub deletion: Deletion,
     openings: retired::Openings,
-    /// The last remote rename onto its path.
-    replacement: Option<retired::Replacement>,
-    /// Whether it keeps a file that a remote rename has certainly replaced.
-    pub is_superseded: bool,
-    /// Whether a reply has shown its deletion before the replay could remove it by its name.
-    is_displaced: bool,
     /// Whether its state is from an earlier session, so that a restore may have undone it.
     may_go_back: bool,
     /// The number of lookups that the kernel has not forgotten.
@@ -120,17 +96,13 @@ impl Inode {
             name: dentry.name.into(),
             shape,
             path,
-            presence: Presence::Live,
+            lifecycle: Lifecycle::default(),
             generation: znode.stat.czxid.0 as u64,
             listed: None,
             shortest: usize::try_from(znode.stat.data_length).unwrap_or(0),
             is_accessed: number == ROOT,
             changed_after: None,
-            deletion: Deletion::default(),
             openings: Default::default(),
-            replacement: None,
-            is_superseded: false,
-            is_displaced: false,
             may_go_back: false,
             lookups: 0,
             shown_at: None,
@@ -157,12 +129,12 @@ impl Inode {
     }
 
     pub(crate) fn is_live(&self) -> bool {
-        self.presence == Presence::Live
+        self.lifecycle.is_live()
     }
 
     /// Returns whether a remote change has made its name mean something else, or nothing.
     pub(crate) fn has_lost_its_name(&self) -> bool {
-        self.presence == Presence::Gone || self.shape.is_leaf() && self.znode.stat.num_children > 0
+        self.lifecycle.is_gone() || self.shape.is_leaf() && self.znode.stat.num_children > 0
     }
 
     pub(crate) fn is_root(&self) -> bool {
@@ -330,8 +302,8 @@ impl InodeTable {
     /// Records that a transaction has deleted the znode at a path, and has written no other.
     pub(super) fn removed(&mut self, path: &str) {
         for number in self.paths.get(path).into_iter().flatten() {
-            if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
-                inode.deletion.is_removal = true;
+            if let Some(inode) = self.inodes.get_mut(number) {
+                inode.lifecycle.record_plain_deletion();
             }
         }
     }
@@ -372,15 +344,12 @@ impl InodeTable {
     /// Removes the name of an inode after a remote change. With `lives_on` the znode still exists
     /// but is shown as something else.
     pub(crate) fn vanish(&mut self, number: u64, lives_on: bool) {
-        self.detach(number, if lives_on { Presence::Live } else { Presence::Gone });
+        if lives_on { self.detach(number) } else { self.end(number, Lifecycle::remove) }
     }
 
     /// Records a deletion that a reply has shown.
     fn displace(&mut self, number: u64) {
-        self.detach(number, Presence::Gone);
-        if let Some(inode) = self.inodes.get_mut(&number) {
-            inode.is_displaced = inode.presence == Presence::Gone;
-        }
+        self.end(number, Lifecycle::displace);
     }
 
     /// Records that the znodes at and below a path were deleted no later than a transaction.
@@ -417,7 +386,7 @@ impl InodeTable {
     pub(crate) fn take_displaced(&mut self, path: &str) -> Vec<(u64, Shape)> {
         let take = |number: &u64| {
             let inode = self.inodes.get_mut(number)?;
-            std::mem::take(&mut inode.is_displaced).then_some((inode.number, inode.shape))
+            inode.lifecycle.take_displaced().then_some((inode.number, inode.shape))
         };
         self.paths.get(path).into_iter().flatten().filter_map(take).collect()
     }
@@ -516,7 +485,8 @@ impl InodeTable {
     }
 
     fn insert_gone(&mut self, new: Inode) -> &Inode {
-        let gone = Inode { presence: Presence::Gone, lookups: 1, ..new };
+        let mut gone = Inode { lookups: 1, ..new };
+        gone.lifecycle.remove();
         self.inodes.entry(gone.number).or_insert(gone)
     }
 
@@ -551,7 +521,7 @@ impl InodeTable {
             }
             self.remembered.keep(inode);
         }
-        self.detach(number, Presence::Live);
+        self.detach(number);
         let forgotten = self.inodes.remove(&number)?;
         self.unindex(number, &forgotten.path);
         self.retired.remove(&number);
@@ -572,7 +542,7 @@ impl InodeTable {
     pub(crate) fn update(&mut self, number: u64, seen: Option<Znode>) {
         let Some(inode) = self.inodes.get_mut(&number) else { return };
         match seen {
-            _ if inode.presence != Presence::Live => {}
+            _ if !inode.is_live() => {}
             Some(znode) if number == ROOT || inode.is(&znode.stat) => inode.see(znode),
             // A late answer about the path that it had before.
             Some(znode)
@@ -618,21 +588,27 @@ impl InodeTable {
     /// it.
     pub(crate) fn unlink(&mut self, parent: u64, name: &str) -> Option<u64> {
         let number = self.find(parent, name)?.number;
-        self.detach(number, Presence::Unlinked);
+        self.end(number, Lifecycle::unlink);
         Some(number)
     }
 
-    /// Removes an inode's name, and its znode if that was deleted.
-    fn detach(&mut self, number: u64, presence: Presence) {
-        self.drop_former_name(number);
-        let Some(inode) = self.inodes.get_mut(&number) else { return };
-        if inode.is_live() && number != ROOT && presence != Presence::Live {
-            inode.presence = presence;
+    /// Detaches an inode whose file has left its path, and makes the transition that says why.
+    fn end(&mut self, number: u64, transition: fn(&mut Lifecycle)) {
+        self.detach(number);
+        let Some(inode) = self.inodes.get_mut(&number).filter(|it| !it.is_root()) else { return };
+        if inode.is_live() {
             self.retired.remove(&number);
         }
-        if presence != Presence::Live && inode.is_accessed && !inode.shape.is_directory() {
+        transition(&mut inode.lifecycle);
+        if inode.is_accessed && !inode.shape.is_directory() {
             self.removed_files.insert(number);
         }
+    }
+
+    /// Removes the dentry of an inode from this table, so that no lookup finds it.
+    fn detach(&mut self, number: u64) {
+        self.drop_former_name(number);
+        let Some(inode) = self.inodes.get(&number) else { return };
         let Some(names) = self.names.get_mut(&inode.parent) else { return };
         if names.get(&inode.name) == Some(&number) {
             names.remove(&inode.name);
@@ -661,7 +637,7 @@ impl InodeTable {
         else {
             return replaced;
         };
-        self.detach(number, Presence::Live);
+        self.detach(number);
         let Some(inode) = self.inodes.get_mut(&number) else { return replaced };
         inode.parent = to.parent;
         inode.name = to.name.into();
@@ -686,7 +662,8 @@ impl InodeTable {
     /// Records the ACL in a state of a znode, unless a newer one is known.
     pub(super) fn acl_reported(&mut self, path: &str, state: &Znode) {
         for number in self.paths.get(path).into_iter().flatten() {
-            if let Some(Inode { znode, presence: Presence::Live, .. }) = self.inodes.get_mut(number)
+            if let Some(Inode { znode, lifecycle, .. }) = self.inodes.get_mut(number)
+                && lifecycle.is_live()
                 && znode.stat.czxid == state.stat.czxid
                 && znode.stat.aversion < state.stat.aversion
             {
@@ -720,48 +697,7 @@ impl InodeTable {
             self.inodes.insert(number, Inode { parent, name, path, znode, ..inode });
         }
     }
-
-    /// Returns the inodes, each with whether its name leads to it.
-    pub(super) fn save(&self) -> Vec<(v1::Inode, bool)> {
-        self.iter().map(|inode| (inode.to_saved(), self.is_named(inode))).collect()
-    }
-
-    pub(super) fn load(mut saved: Vec<(v1::Inode, bool)>) -> InodeTable {
-        let mut table = InodeTable::default();
-        table.inodes.reserve(saved.len());
-        table.paths.reserve(saved.len());
-        // The order of the table differs between runs.
-        saved.sort_by_cached_key(|(inode, _)| (inode.generation, inode.number));
-        for (inode, is_named) in saved {
-            let inode = Inode::from_saved(inode);
-            if is_named {
-                table
-                    .names
-                    .entry(inode.parent)
-                    .or_default()
-                    .insert(inode.name.clone(), inode.number);
-            }
-            // No path leads to a placeholder.
-            if inode.is_live() || inode.znode != Znode::default() {
-                table.paths.entry(inode.path.clone()).or_default().push(inode.number);
-            }
-            table.inodes.insert(inode.number, inode);
-        }
-        table.sorted_paths = table.paths.keys().cloned().collect();
-        table
-    }
 }
-
-convert! {
-    struct Inode = v1::Inode {
-        number, parent, name, path, znode, presence, generation, listed, shortest, is_accessed,
-        changed_after, is_displaced, may_go_back, lookups
-    }
-    renamed { shape: view }
-    unsaved { deletion, openings, replacement, is_superseded, shown_at }
-}
-convert!(enum Presence = v1::Presence { Live, Unlinked, Gone });
-convert!(struct Deletion = v3::Deletion { by, is_removal });
 
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,7 @@ use super::policy::{Blame, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
 use crate::cache::view::aliases::Relayed;
-use crate::cache::{Arrival, Cache, Inode, Moment, Outcome, Presence};
+use crate::cache::{Arrival, Cache, Inode, Moment, Outcome};
 use crate::caller::is_thread_of;
 use crate::failure::{Failure, Result, Unless};
 use crate::locks::Locks;
@@ -232,7 +232,7 @@ impl Committer {
             let inode = match self.cache.inode(file.inode) {
                 Ok(inode) if inode.is_live() => inode,
                 // The file was removed here and remains usable without a name.
-                Ok(inode) if inode.presence == Presence::Unlinked => {
+                Ok(inode) if inode.lifecycle.is_unlinked() => {
                     self.commit_removed(file, &inode, pending);
                     return Ok(());
                 }

@@ -12,7 +12,7 @@ use super::files::{self, commit};
 use super::lookup::refresh::{in_place, refresh};
 use super::{Filesystem, area, lookup, privacy};
 use crate::cache::view::aliases::Relayed;
-use crate::cache::{Inode, Outcome, Presence};
+use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Result, require};
 use crate::files::FileHandle;
@@ -43,7 +43,7 @@ pub(crate) async fn setattr(
     area::check_inode(fs, number).await?;
     if change.mode.is_some() || change.uid.is_some() || change.gid.is_some() {
         // The file may live on under a name that the mount has not learnt.
-        let is_lost = meant.presence == Presence::Gone && !is_by_path(fs, caller, number).await;
+        let is_lost = meant.lifecycle.is_gone() && !is_by_path(fs, caller, number).await;
         require(!is_lost, Errno::ESTALE)?;
         set_ownership(fs, caller, meant, change).await?;
     }

@@ -240,7 +240,7 @@ impl Arrival<'_> {
             None if is_held || !is_fresh => {}
             // What was last read of it may be older than the call.
             None if mode.read => self.refuse_if(Refuse::Always, request, inode, &[inode]).await?,
-            None => require(removed.is_superseded, Errno::ENOENT)?,
+            None => require(removed.lifecycle.is_superseded(), Errno::ENOENT)?,
         }
         let opened = files::open_removed(fs, caller, inode, flags).await;
         if opened.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE) {

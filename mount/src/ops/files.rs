@@ -16,7 +16,7 @@ use super::lookup::refresh::refresh;
 use super::lookup::{request_content, update_inode};
 use super::{Filesystem, area};
 use crate::cache::recent::Act;
-use crate::cache::{Inode, Outcome, Presence};
+use crate::cache::{Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::mounts::has_bind_mount;
 use crate::caller::processes::Opening;
@@ -481,7 +481,7 @@ fn change(
     apply: impl FnOnce(&mut OpenFile, usize) -> Result<(), TooLarge>,
 ) -> Result<()> {
     let inode = fs.cache.inode(file.inode)?;
-    require(inode.presence != Presence::Gone || file.outlives(&inode), Errno::ESTALE)?;
+    require(!inode.lifecycle.is_gone() || file.outlives(&inode), Errno::ESTALE)?;
     let path = inode.path;
     let had_data = file.state().has_data();
     let applied = apply(&mut file.state(), fs.tree.value_length_max(&path));
@@ -501,7 +501,7 @@ pub(crate) async fn fsync(fs: &Filesystem, handle: u64) -> Result<()> {
     commit(fs, trigger, 0, file.inode, Some(&file)).await?;
     let inode = fs.cache.inode(file.inode)?;
     // Writes to a removed log or a replaced file succeed, but nothing may confirm that they are stored.
-    let is_lost = inode.presence == Presence::Gone && file.outlives(&inode);
+    let is_lost = inode.lifecycle.is_gone() && file.outlives(&inode);
     require(!(is_lost && file.last_change() != 0), Errno::ESTALE)?;
     if inode.is_live() {
         fs.tree.sync(&inode.path).await?;

@@ -1,6 +1,6 @@
 //! Checks that the indexes of the inode table agree, for the simulator.
 
-use super::{Inode, InodeTable, Presence};
+use super::{Inode, InodeTable};
 
 impl InodeTable {
     /// Describes the first contradiction.
@@ -33,16 +33,13 @@ impl InodeTable {
         Some(format!("its path does not lead to {lost:?} once"))
     }
 
+    /// Returns whether the indexes agree with an inode's lifecycle.
     fn has_legal_state(&self, inode: &Inode) -> bool {
-        let is_retired = self.retired.contains(&inode.number);
-        let fits_presence = match inode.presence {
-            Presence::Live => !inode.is_superseded && !inode.is_displaced,
-            Presence::Unlinked => !inode.is_superseded && !inode.is_displaced && !is_retired,
-            Presence::Gone => !(inode.is_displaced && is_retired),
-        };
-        fits_presence
-            && (inode.replacement.is_some() || !is_retired && !inode.is_superseded)
-            && (inode.is_live() && !is_retired || !self.is_named(inode))
+        let (state, is_named) = (inode.lifecycle, self.is_named(inode));
+        if !self.is_retired(inode.number) {
+            return state.is_live() || !is_named;
+        }
+        state.replaced_at().is_some() && !(is_named || state.is_unlinked() || state.is_displaced())
     }
 
     pub(crate) fn lookups(&self, number: u64) -> u64 {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use znodefs::{Stat, Zxid};
 
-use super::{Deletion, Dentry, Inode, InodeTable};
+use super::{Dentry, Inode, InodeTable};
 use crate::events::rename_detector::Rename;
 use crate::tree::Shape;
 
@@ -63,7 +63,9 @@ impl Inode {
 
     /// Returns whether events show that its znode was gone before a transaction.
     pub(crate) fn was_deleted_before(&self, zxid: Zxid) -> bool {
-        self.deletion.by.is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
+        self.lifecycle
+            .deleted_at()
+            .is_some_and(|deleted| self.existed_at() < deleted && deleted < zxid)
     }
 
     /// Returns whether the znode that was found at its path is its own. Events do not tell the
@@ -86,13 +88,7 @@ impl InodeTable {
     pub(in crate::cache) fn deleted(&mut self, path: &str, zxid: Zxid) {
         for number in self.paths.get(path).into_iter().flatten() {
             let inode = self.inodes.get_mut(number).filter(|it| !it.was_deleted_before(zxid));
-            inode.into_iter().for_each(|inode| inode.deletion.by = Some(zxid));
-        }
-    }
-
-    pub(in crate::cache) fn load_deletions(&mut self, saved: Vec<(u64, Deletion)>) {
-        for (number, deletion) in saved {
-            self.inodes.entry(number).and_modify(|inode| inode.deletion = deletion);
+            inode.into_iter().for_each(|inode| inode.lifecycle.record_deletion(zxid));
         }
     }
 

@@ -11,17 +11,7 @@
 
 use znodefs::{Stat, Zxid};
 
-use super::{Inode, InodeTable, Presence};
-use crate::formats::v4::SavedReplacement;
-
-/// A transaction that has put another file at a path.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Replacement {
-    pub zxid: Zxid,
-    pub keeps_znode: bool,
-    /// Whether it was certainly a rename, and certainly of the file that the inode shows.
-    pub is_proven: bool,
-}
+use super::{Inode, InodeTable, Lifecycle, Replacement};
 
 /// The open files of an inode, including closed ones until their last commit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,12 +27,12 @@ pub(super) struct Openings {
 impl Inode {
     /// Returns the last transaction that has replaced its file, or zero.
     pub(crate) fn replaced_at(&self) -> Zxid {
-        self.replacement.map_or(Zxid::ZERO, |last| last.zxid)
+        self.lifecycle.replaced_at().unwrap_or(Zxid::ZERO)
     }
 
     /// Returns whether this transaction or a later one has replaced its file.
     pub(crate) fn is_replaced_since(&self, zxid: Zxid) -> bool {
-        self.replacement.is_some_and(|last| last.zxid >= zxid)
+        self.lifecycle.replaced_at() >= Some(zxid)
     }
 
     /// Returns whether it must keep its old file. A mere guess takes no file from a writer.
@@ -78,15 +68,9 @@ impl InodeTable {
     /// reading at the moment of a rename.
     pub(in crate::cache) fn revive(&mut self, number: u64) -> bool {
         let Some(inode) = self.inodes.get_mut(&number) else { return false };
-        let returns = inode.openings.all + inode.openings.pending == 0
-            && inode.presence == Presence::Gone
-            && inode.replacement.is_some_and(|last| last.keeps_znode)
-            && self.retired.contains(&number);
-        if returns {
-            inode.presence = Presence::Live;
-            inode.is_superseded = false;
-        }
-        returns
+        inode.openings.all + inode.openings.pending == 0
+            && self.retired.contains(&number)
+            && inode.lifecycle.revive()
     }
 
     /// Applies a replacement to the files at a path, and returns those that it has retired.
@@ -95,19 +79,15 @@ impl InodeTable {
         for number in self.paths.get(path).cloned().unwrap_or_default() {
             let Some(inode) = self.inodes.get_mut(&number) else { continue };
             if !inode.is_live() {
-                if let Some(last) = &mut inode.replacement {
-                    last.zxid = replacement.zxid;
-                    last.keeps_znode &= replacement.keeps_znode;
-                }
+                inode.lifecycle.record_replacement(replacement);
             } else if !inode.shape.is_directory()
                 && inode.czxid() < replacement.zxid
                 && !inode.was_deleted_before(replacement.zxid)
             {
-                inode.replacement = Some(replacement);
+                inode.lifecycle.record_replacement(replacement);
                 if inode.is_retired_by(replacement) {
-                    inode.is_superseded = replacement.is_proven;
                     retired.push(inode.clone());
-                    self.detach(number, Presence::Gone);
+                    self.end(number, Lifecycle::retire);
                     self.retired.insert(number);
                 }
             }
@@ -117,7 +97,7 @@ impl InodeTable {
 
     /// Takes the name from a replaced file that is not open.
     pub(in crate::cache) fn retire_unopened(&mut self, number: u64) {
-        self.detach(number, Presence::Live);
+        self.detach(number);
         self.retired.insert(number);
     }
 
@@ -150,7 +130,7 @@ impl InodeTable {
 
     /// Takes the link from an inode, even from a retired one.
     pub(in crate::cache) fn dismiss(&mut self, number: u64) {
-        self.detach(number, Presence::Gone);
+        self.end(number, Lifecycle::remove);
         self.retired.remove(&number);
     }
 
@@ -169,24 +149,6 @@ impl InodeTable {
             if let Some(inode) = self.inodes.get_mut(number).filter(|inode| inode.is_live()) {
                 inode.znode.stat = stat;
             }
-        }
-    }
-
-    pub(crate) fn save_replacements(&self) -> Vec<SavedReplacement> {
-        let save = |&Inode { number: inode, replacement, is_superseded, .. }: &Inode| {
-            let Replacement { zxid, keeps_znode, .. } = replacement?;
-            let is_retired = self.is_retired(inode);
-            Some(SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
-        };
-        self.iter().filter_map(save).collect()
-    }
-
-    pub(in crate::cache) fn load_replacements(&mut self, saved: Vec<SavedReplacement>) {
-        for SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded } in saved {
-            let Some(inode) = self.inodes.get_mut(&inode) else { continue };
-            inode.replacement = Some(Replacement { zxid, keeps_znode, is_proven: is_superseded });
-            inode.is_superseded = is_superseded;
-            self.retired.extend(is_retired.then_some(inode.number));
         }
     }
 }

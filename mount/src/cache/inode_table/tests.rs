@@ -49,14 +49,14 @@ fn a_late_answer_leaves_the_name_to_the_successor_unless_a_restore_explains_it()
     let mut table = InodeTable::new();
     let successor = add(&mut table, ROOT, "/a", znode(6));
     let late = add(&mut table, ROOT, "/a", znode(5));
-    assert_eq!(table.get(late).unwrap().presence, Presence::Gone);
+    assert!(table.get(late).unwrap().lifecycle.is_gone());
     table.forget(late, 1);
     assert_eq!(table.at_path("/a").map(|inode| inode.number).collect::<Vec<_>>(), [successor]);
     assert_eq!(table.find(ROOT, "a").unwrap().number, successor);
     table.expect_restore();
     let restored = add(&mut table, ROOT, "/a", znode(5));
     assert_eq!(table.find(ROOT, "a").unwrap().number, restored);
-    assert_eq!(table.get(successor).unwrap().presence, Presence::Gone);
+    assert!(table.get(successor).unwrap().lifecycle.is_gone());
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_recreated_znode_has_another_inode() {
     let old = add(&mut table, ROOT, "/a", znode(5));
     let new = add(&mut table, ROOT, "/a", znode(6));
     assert_ne!(old, new);
-    assert_eq!(table.get(old).unwrap().presence, Presence::Gone);
+    assert!(table.get(old).unwrap().lifecycle.is_gone());
     assert_eq!(table.find(ROOT, "a").unwrap().number, new);
     table.forget(old, 1);
     assert_eq!(table.find(ROOT, "a").unwrap().number, new);
@@ -113,7 +113,7 @@ fn a_file_that_gets_children_is_a_directory_with_an_inode_of_its_own() {
     assert_eq!(table.shape_of(ROOT, "a", &parent), Shape::Directory);
     let directory = add(&mut table, ROOT, "/a", parent);
     assert_ne!(file, directory);
-    assert_eq!(table.get(file).unwrap().presence, Presence::Live, "its data is still there");
+    assert!(table.get(file).unwrap().lifecycle.is_live(), "its data is still there");
 }
 
 #[test]
@@ -124,10 +124,10 @@ fn a_deleted_inode_keeps_what_was_known() {
     assert!(table.find(ROOT, "a").is_none());
     table.update(number, None);
     let inode = table.get(number).unwrap();
-    assert_eq!(inode.presence, Presence::Unlinked);
+    assert!(inode.lifecycle.is_unlinked());
     assert_eq!(inode.czxid(), Zxid(5));
     table.update(ROOT, None);
-    assert_eq!(table.get(ROOT).unwrap().presence, Presence::Live);
+    assert!(table.get(ROOT).unwrap().lifecycle.is_live());
 }
 
 #[test]
@@ -135,9 +135,9 @@ fn a_replaced_znode_counts_as_deleted() {
     let mut table = InodeTable::new();
     let number = add(&mut table, ROOT, "/a", znode(5));
     table.update(number, Some(znode(5)));
-    assert_eq!(table.get(number).unwrap().presence, Presence::Live);
+    assert!(table.get(number).unwrap().lifecycle.is_live());
     table.update(number, Some(znode(9)));
-    assert_eq!(table.get(number).unwrap().presence, Presence::Gone);
+    assert!(table.get(number).unwrap().lifecycle.is_gone());
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn renaming_over_a_file_deletes_the_inode_that_was_there() {
         table.rename(Dentry::new(ROOT, "a"), Dentry::new(ROOT, "b"), "/b", &created, None),
         Some(target)
     );
-    assert_eq!(table.get(target).unwrap().presence, Presence::Unlinked);
+    assert!(table.get(target).unwrap().lifecycle.is_unlinked());
     assert_eq!(table.find(ROOT, "b").unwrap().number, source);
     assert_eq!(add(&mut table, ROOT, "/b", znode(6)), source);
 }

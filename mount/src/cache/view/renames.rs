@@ -13,7 +13,7 @@ use znodefs::{Stat, Zxid, path};
 
 use super::KernelView;
 use super::aliases::Relayed;
-use crate::cache::inode_table::{InodeTable, Knowledge, retired};
+use crate::cache::inode_table::{InodeTable, Knowledge, Replacement};
 use crate::cache::{Dentry, Inode};
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, Rename};
@@ -116,7 +116,7 @@ impl KernelView {
             Detected::OntoData(directory, zxid) => {
                 if self.moves.verdicts.get(&zxid) == Some(&true) {
                     let is_proven = self.announced().missed_of(&directory).is_none();
-                    let replacement = retired::Replacement { zxid, keeps_znode: true, is_proven };
+                    let replacement = Replacement { zxid, keeps_znode: true, is_proven };
                     self.replacements().replace(&directory, replacement);
                     self.limit_retired(&directory);
                 }

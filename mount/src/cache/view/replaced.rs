@@ -6,7 +6,7 @@ use super::{Effects, KernelView};
 use crate::cache::Inode;
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
-use crate::cache::inode_table::retired::Replacement;
+use crate::cache::inode_table::Replacement;
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
 use crate::formats::v4::SavedReplacement;

@@ -68,7 +68,7 @@ impl Committer {
     /// Reports that the data of a removed log or a replaced file goes nowhere.
     pub(super) fn report_removed(&self, file: &FileHandle, inode: &Inode, commit: &Commit) {
         if commit.clone().into_changes().has_data() {
-            let event = match inode.is_superseded {
+            let event = match inode.lifecycle.is_superseded() {
                 true => "replaced an open file; further writes",
                 false => "removed an open log; further lines",
             };
@@ -83,7 +83,8 @@ impl FileHandle {
     /// writer must learn that its data is lost.
     pub(crate) fn outlives(&self, inode: &Inode) -> bool {
         let is_persistent = inode.znode.stat.ephemeral_owner == SessionId(0);
-        inode.is_superseded || inode.deletion.is_removal && is_persistent && self.state().is_log()
+        inode.lifecycle.is_superseded()
+            || inode.lifecycle.is_plain_deletion() && is_persistent && self.state().is_log()
     }
 }
 

@@ -8,7 +8,7 @@ use znodefs::{Stat, Zxid, path};
 use super::{LATE_REQUEST, Moves};
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
-use crate::cache::{Dentry, Inode, Presence};
+use crate::cache::{Dentry, Inode};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
 
@@ -94,7 +94,7 @@ impl<'a> Transit<'a> {
     pub(crate) fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
         let inode = self.inodes.get(*self.moves.sources.get(&rename.zxid)?)?;
         let is_last_move = self.announcer.changes.is_renamed(&inode.path);
-        (inode.presence != Presence::Unlinked && is_last_move).then_some(inode)
+        (!inode.lifecycle.is_unlinked() && is_last_move).then_some(inode)
     }
 
     /// Returns whether a replayed rename has left an inode that programs may watch without a name.

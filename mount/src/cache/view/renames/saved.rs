@@ -1,16 +1,14 @@
 //! The renames that are under way when a successor takes over.
 
 use super::Doubt;
-use crate::cache::inode_table::Deletion;
 use crate::cache::{Dentry, Inode, KernelView};
 use crate::formats::v3::SavedMoves;
 use crate::formats::{Convert, Map};
 
 impl KernelView {
     pub(in crate::cache) fn save_renames(&self) -> SavedMoves {
-        let deleted = self.inodes.iter().filter(|inode| inode.deletion != Deletion::default());
         SavedMoves {
-            deletions: deleted.map(|inode| (inode.number, inode.deletion.to_saved())).collect(),
+            deletions: self.inodes.save_deletions(),
             unexpired: self.moves.unexpired.iter().copied().collect(),
             unfollowed: self.moves.unfollowed.clone(),
             departures: self.moves.departures.to_saved(),
@@ -26,7 +24,7 @@ impl KernelView {
 
     /// Completes a view that has its inodes, its queue and the names to expire.
     pub(in crate::cache) fn load_renames(&mut self, saved: SavedMoves) {
-        self.inodes.load_deletions(Convert::from_saved(saved.deletions));
+        self.inodes.load_deletions(saved.deletions);
         let unexpired =
             saved.unexpired.into_iter().filter(|(_, left)| self.effects.expiring.has(*left));
         self.moves.unexpired = unexpired.collect();

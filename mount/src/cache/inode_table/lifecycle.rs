@@ -1,0 +1,232 @@
+//! Whether an inode is still the file at its path, and if not, why.
+//!
+//! ```text
+//! Unlinked ◀──unlink── Live ──remove, retire──▶ Gone ──displace──▶ Gone, displaced
+//!                       ▲                       │  ▲                 │
+//!                       └────────revive─────────┘  └─take_displaced──┘
+//! ```
+//!
+//! Watch events about the path are recorded in any state. They change none: the inode stays `Live`
+//! until the replay, a reply or a rename makes one of these transitions.
+
+use znodefs::Zxid;
+
+use crate::formats::{v1, v3, v4};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Live,
+    /// Removed or replaced through this mount. Open files remain usable.
+    Unlinked,
+    /// Removed or replaced by another client. Open files cannot commit.
+    Gone {
+        /// Whether that was certainly a rename onto it, so that its file exists nowhere else.
+        is_superseded: bool,
+        /// Whether it lost its dentry before the replay could unlink that. Its inotify watchers
+        /// still need `IN_DELETE_SELF`.
+        is_displaced: bool,
+    },
+}
+
+/// A remote rename onto a path.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replacement {
+    pub zxid: Zxid,
+    /// Whether it set the data of the existing znode, instead of deleting that and creating another.
+    pub keeps_znode: bool,
+    /// Whether it was certainly a rename, and certainly onto the file that the inode shows.
+    pub is_proven: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lifecycle {
+    state: State,
+    /// The first transaction that deleted the path after the inode's last known stat.
+    deleted_at: Option<Zxid>,
+    /// Whether that deletion was certainly no part of a rename.
+    is_plain_deletion: bool,
+    last_replacement: Option<Replacement>,
+}
+
+impl Lifecycle {
+    pub(super) fn is_live(&self) -> bool {
+        self.state == State::Live
+    }
+
+    pub(crate) fn is_unlinked(&self) -> bool {
+        self.state == State::Unlinked
+    }
+
+    pub(crate) fn is_gone(&self) -> bool {
+        matches!(self.state, State::Gone { .. })
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        matches!(self.state, State::Gone { is_superseded: true, .. })
+    }
+
+    pub(super) fn is_displaced(&self) -> bool {
+        matches!(self.state, State::Gone { is_displaced: true, .. })
+    }
+
+    pub(crate) fn is_plain_deletion(&self) -> bool {
+        self.is_plain_deletion
+    }
+
+    pub(super) fn deleted_at(&self) -> Option<Zxid> {
+        self.deleted_at
+    }
+
+    pub(super) fn replaced_at(&self) -> Option<Zxid> {
+        self.last_replacement.map(|last| last.zxid)
+    }
+
+    /// The first reason counts.
+    fn end(&mut self, state: State) {
+        if self.is_live() {
+            self.state = state;
+        }
+    }
+
+    pub(super) fn unlink(&mut self) {
+        self.end(State::Unlinked);
+    }
+
+    pub(super) fn remove(&mut self) {
+        self.end(State::Gone { is_superseded: false, is_displaced: false });
+    }
+
+    /// Leaves the inode with the file that it had before the last replacement.
+    pub(super) fn retire(&mut self) {
+        let is_superseded = self.last_replacement.is_some_and(|last| last.is_proven);
+        self.end(State::Gone { is_superseded, is_displaced: false });
+    }
+
+    /// Undoes [`Self::retire`] if the znode has survived all replacements. Returns whether it has.
+    pub(super) fn revive(&mut self) -> bool {
+        let revives = self.is_gone() && self.last_replacement.is_some_and(|last| last.keeps_znode);
+        if revives {
+            self.state = State::Live;
+        }
+        revives
+    }
+
+    pub(super) fn displace(&mut self) {
+        self.remove();
+        if let State::Gone { is_displaced, .. } = &mut self.state {
+            *is_displaced = true;
+        }
+    }
+
+    /// Returns whether the caller must replay the removal of a displaced inode.
+    pub(super) fn take_displaced(&mut self) -> bool {
+        let State::Gone { is_displaced, .. } = &mut self.state else { return false };
+        std::mem::take(is_displaced)
+    }
+
+    pub(super) fn record_deletion(&mut self, zxid: Zxid) {
+        self.deleted_at = Some(zxid);
+    }
+
+    pub(super) fn record_plain_deletion(&mut self) {
+        self.is_plain_deletion |= self.is_live();
+    }
+
+    /// An inode that is not live only extends a series of replacements that began while it was.
+    pub(super) fn record_replacement(&mut self, new: Replacement) {
+        if self.is_live() {
+            self.last_replacement = Some(new);
+        } else if let Some(last) = &mut self.last_replacement {
+            last.zxid = new.zxid;
+            last.keeps_znode &= new.keeps_znode;
+        }
+    }
+}
+
+/// A take-over spreads this over three formats.
+impl Lifecycle {
+    pub(super) fn save_presence(&self) -> v1::Presence {
+        match self.state {
+            State::Live => v1::Presence::Live,
+            State::Unlinked => v1::Presence::Unlinked,
+            State::Gone { .. } => v1::Presence::Gone,
+        }
+    }
+
+    pub(super) fn load(presence: v1::Presence, is_displaced: bool) -> Lifecycle {
+        let state = match presence {
+            v1::Presence::Live => State::Live,
+            v1::Presence::Unlinked => State::Unlinked,
+            v1::Presence::Gone => State::Gone { is_superseded: false, is_displaced },
+        };
+        Lifecycle { state, ..Lifecycle::default() }
+    }
+
+    pub(super) fn save_deletion(&self) -> Option<v3::Deletion> {
+        let (by, is_removal) = (self.deleted_at, self.is_plain_deletion);
+        (by.is_some() || is_removal).then_some(v3::Deletion { by, is_removal })
+    }
+
+    pub(super) fn load_deletion(&mut self, saved: v3::Deletion) {
+        (self.deleted_at, self.is_plain_deletion) = (saved.by, saved.is_removal);
+    }
+
+    pub(super) fn save_replacement(
+        &self,
+        inode: u64,
+        is_retired: bool,
+    ) -> Option<v4::SavedReplacement> {
+        let Replacement { zxid, keeps_znode, .. } = self.last_replacement?;
+        let is_superseded = self.is_superseded();
+        Some(v4::SavedReplacement { inode, zxid, keeps_znode, is_retired, is_superseded })
+    }
+
+    pub(super) fn load_replacement(&mut self, saved: &v4::SavedReplacement) {
+        let v4::SavedReplacement { zxid, keeps_znode, is_superseded: is_proven, .. } = *saved;
+        self.last_replacement = Some(Replacement { zxid, keeps_znode, is_proven });
+        if let State::Gone { is_superseded, .. } = &mut self.state {
+            *is_superseded = is_proven;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rename(zxid: i64, keeps_znode: bool) -> Replacement {
+        Replacement { zxid: Zxid(zxid), keeps_znode, is_proven: true }
+    }
+
+    #[test]
+    fn an_unlinked_inode_ignores_what_happens_to_its_path_later() {
+        let mut inode = Lifecycle::default();
+        inode.unlink();
+        inode.record_replacement(rename(1, true));
+        inode.displace();
+        assert!(!inode.take_displaced() && !inode.revive());
+        assert_eq!((inode.state, inode.replaced_at()), (State::Unlinked, None));
+    }
+
+    #[test]
+    fn a_retired_inode_revives_only_if_every_rename_has_kept_its_znode() {
+        for keeps_znode in [true, false] {
+            let mut inode = Lifecycle::default();
+            inode.record_replacement(rename(1, true));
+            inode.retire();
+            inode.record_replacement(rename(2, keeps_znode));
+            inode.record_replacement(rename(3, true));
+            assert_eq!(inode.revive(), keeps_znode);
+            assert_eq!(inode.is_superseded(), !keeps_znode);
+        }
+    }
+
+    #[test]
+    fn the_removal_of_a_displaced_inode_is_replayed_once() {
+        let mut inode = Lifecycle::default();
+        inode.displace();
+        assert_eq!([inode.take_displaced(), inode.take_displaced()], [true, false]);
+        assert!(inode.is_gone());
+    }
+}
