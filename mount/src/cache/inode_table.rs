@@ -80,6 +80,9 @@ pub(crate) struct Inode {
     /// The last transaction before the latest reported change.
     changed_after: Option<Zxid>,
     openings: retired::Openings,
+    /// How many remote renames of this file the helper has not replayed. Until it has, inotify
+    /// reports the writes of older descriptors under the old name.
+    pub(super) unreplayed_renames: u32,
     /// Whether its state is from an earlier session, so that a restore may have undone it.
     may_go_back: bool,
     /// The number of lookups that the kernel has not forgotten.
@@ -103,6 +106,7 @@ impl Inode {
             is_accessed: number == ROOT,
             changed_after: None,
             openings: Default::default(),
+            unreplayed_renames: 0,
             may_go_back: false,
             lookups: 0,
             shown_at: None,

@@ -43,7 +43,6 @@ use crate::events::announcer::Announcer;
 use crate::events::described::Described;
 use crate::events::echo::{Decided, EchoFilter, ZnodeChange, ZnodeChangeKind};
 use crate::events::remote_changes::RemoteChanges;
-use crate::events::rename_detector::RenameDetector;
 use crate::metadata::permission::ProvedIdentities;
 use crate::naming::{HOLDER, MARKER_PREFIX, OWN_ZNODE};
 use crate::options::limit::Limit;
@@ -86,8 +85,7 @@ pub(crate) struct KernelView {
     pub(super) answers: Answers,
     pub(super) announcer: Announcer,
     echoes: EchoFilter,
-    renames: RenameDetector,
-    moves: renames::Moves,
+    renames: renames::Renames,
     described: Described,
     attributes: attributes::AttributeEvents,
     directory_times: DirectoryTimes,
@@ -130,8 +128,7 @@ impl KernelView {
             ),
             announcer: Announcer::default(),
             echoes: EchoFilter::default(),
-            renames: RenameDetector::default(),
-            moves: renames::Moves::default(),
+            renames: renames::Renames::default(),
             described: Described::new(),
             attributes: Default::default(),
             directory_times: DirectoryTimes::new(),
@@ -344,7 +341,7 @@ impl KernelView {
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
             self.answers.removed.remove(&inode.number);
-            self.moves.forget_inode(inode.number);
+            self.proofs().needs_no_proof(inode.number);
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {
                 self.announcer.announced.release(&inode.path);

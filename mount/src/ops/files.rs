@@ -194,7 +194,7 @@ pub(super) async fn prove_rename(fs: &Filesystem, number: u64) -> Result<()> {
         .map(Value::of);
     let last = files.iter().find_map(|file| file.state().last_value());
     let mut view = fs.cache.lock();
-    if !view.proofs().confirm(number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
+    if !view.confirm_rename(number, last.as_deref(), found.as_ref().map(|it| &*it.data)) {
         view.record(Outcome::Found(number, None));
     }
     Ok(())

@@ -109,6 +109,12 @@ impl InodeTable {
         self.set_path(number, path.into());
     }
 
+    pub(in crate::cache) fn count_unreplayed_rename(&mut self, number: u64, change: i32) {
+        if let Some(inode) = self.inodes.get_mut(&number) {
+            inode.unreplayed_renames = inode.unreplayed_renames.saturating_add_signed(change);
+        }
+    }
+
     /// Turns the name of an inode into its former name.
     pub(in crate::cache) fn depart(&mut self, number: u64) {
         let Some(inode) = self.get(number).filter(|inode| self.is_named(inode)) else { return };

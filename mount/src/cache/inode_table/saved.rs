@@ -100,6 +100,7 @@ impl Convert for Inode {
             may_go_back: saved.may_go_back,
             lookups: saved.lookups,
             openings: Default::default(),
+            unreplayed_renames: 0,
             shown_at: None,
         }
     }

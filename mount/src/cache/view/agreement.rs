@@ -11,7 +11,7 @@ impl KernelView {
     pub(crate) fn disagreement(&self) -> Option<String> {
         let mut numbers = self.answers.removed.iter().map(|(number, _)| number);
         let unknown = |number: &&u64| self.inodes.get(**number).is_none();
-        let left = numbers.find(unknown).or(self.moves.unproven.keys().find(unknown));
+        let left = numbers.find(unknown).or(self.renames.proofs.unproven.keys().find(unknown));
         left.map(|number| format!("the state of inode {number} has outlived it"))
             .or_else(|| self.inodes.disagreement())
             .or_else(|| self.inodes.iter().find_map(|inode| self.disagreement_about(inode)))

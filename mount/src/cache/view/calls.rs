@@ -42,7 +42,7 @@ pub(crate) enum Outcome<'a> {
 
 impl KernelView {
     pub(crate) fn record(&mut self, outcome: Outcome<'_>) {
-        let KernelView { inodes, answers, announcer, moves, .. } = self;
+        let KernelView { inodes, answers, announcer, renames, .. } = self;
         match outcome {
             Outcome::Found(number, znode) => {
                 inodes.update(number, znode);
@@ -64,7 +64,9 @@ impl KernelView {
             Outcome::Exchanged(one, other) => inodes.exchange(one, other),
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
-            Outcome::ReachedByOldName(number) => moves.expect_late_requests(number, answers.now),
+            Outcome::ReachedByOldName(number) => {
+                renames.old_dentries.expect_late_requests(number, answers.now)
+            }
             Outcome::AnsweredFromMemory => answers.journal.interrupt(),
         }
     }
@@ -146,7 +148,7 @@ impl KernelView {
         }
         self.effects.expire(vec![(to.parent, to.name.into())]);
         // It may be one that has followed a remote rename, and would show another file.
-        self.moves.carry_old_names(from.parent, to.parent);
+        self.renames.old_dentries.carry(from.parent, to.parent);
     }
 
     /// Returns the content of a removed file, which is kept until the kernel forgets the inode.

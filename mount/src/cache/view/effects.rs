@@ -1,5 +1,7 @@
 //! What the view asks of the kernel and of the mount's tasks.
 
+use znodefs::Zxid;
+
 use crate::cache::Inode;
 use crate::cache::expiring::Expiring;
 use crate::kernel::Forget;
@@ -20,6 +22,8 @@ pub(crate) struct Effects {
     immediate: Vec<ViewEffect>,
     /// Left to tasks, since the kernel expires a name only between the requests in its directory.
     pub(super) expiring: Expiring,
+    /// Files that a rename has moved into a directory which the watch filter may lack.
+    pub(super) unfollowed: Vec<(String, Zxid)>,
 }
 
 impl Effects {

@@ -76,7 +76,7 @@ impl KernelView {
         self.answers.values.outdate(&*change.path);
         self.mark_removed(change);
         if change.kind == ZnodeChangeKind::Deleted && self.is_special(&change.path) {
-            self.moves.special_deletion = change.zxid;
+            self.renames.special_deletion = change.zxid;
         }
         self.attributes.mirror_change(change, &mut self.answers);
         if change.kind == ZnodeChangeKind::Deleted {

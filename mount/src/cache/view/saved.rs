@@ -14,7 +14,7 @@ impl KernelView {
     /// Returns false while an event waits for the reply that tells whose change it is, or
     /// whether it has completed a rename.
     pub(crate) fn can_save(&self) -> bool {
-        !self.echoes.holds_events() && self.moves.detected.is_none()
+        !self.echoes.holds_events() && self.renames.candidate.is_none()
     }
 
     pub(crate) fn save(&mut self) -> (v1::SavedView, v3::SavedMoves, v4::Format4) {
@@ -25,7 +25,7 @@ impl KernelView {
             removed: removed.map(|(inode, value)| (*inode, value.to_saved())).collect(),
             announced: self.announced().to_saved(),
             changes: self.changes().to_saved(),
-            renames: self.renames.to_saved(),
+            renames: self.renames.detector.to_saved(),
             expiring: self.effects.expiring.pending(),
             directory_times: self.directory_times.save(),
             moment: self.answers.journal.now().to_saved(),
@@ -52,7 +52,7 @@ impl KernelView {
         }
         self.announcer =
             Announcer::resume(Convert::from_saved(v1.announced), Convert::from_saved(v1.changes));
-        self.renames = Convert::from_saved(v1.renames);
+        self.renames.detector = Convert::from_saved(v1.renames);
         self.directory_times.load(v1.directory_times);
         self.answers.journal = Journal::after(Moment::from_saved(v1.moment));
         if v1.is_status_seen {

@@ -54,7 +54,7 @@ impl KernelView {
         if let Some(directory) = self.effects.expiring.next() {
             return Some(Task::ExpireNames(directory));
         }
-        if let Some((file, moved)) = self.moves.unfollowed.pop() {
+        if let Some((file, moved)) = self.effects.unfollowed.pop() {
             return Some(Task::Locate(file, moved));
         }
         if self.relays.needs_task() {
@@ -100,7 +100,7 @@ impl KernelView {
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.effects.expiring.take(directory);
         if names.is_none() {
-            self.moves.names_expired(directory, self.answers.now);
+            self.renames.old_dentries.invalidated(directory, self.answers.now);
         }
         names
     }

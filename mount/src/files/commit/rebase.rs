@@ -24,7 +24,7 @@ impl Committer {
         self.check_not_replaced(inode.number, &inode.target())?;
         let found = found.map(Value::of);
         let [last, now] = [commit.base(), found.as_ref()].map(|value| Some(&*value?.data));
-        if !self.cache.lock().proofs().confirm(inode.number, last, now) {
+        if !self.cache.lock().confirm_rename(inode.number, last, now) {
             return Err(inode.target().missing());
         }
         match commit {

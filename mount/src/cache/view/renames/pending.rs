@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use znodefs::{Stat, Zxid, path};
 
-use super::{LATE_REQUEST, Moves};
+use super::{LATE_REQUEST, PendingRename, Renames};
 use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
 use crate::cache::{Dentry, Inode};
@@ -15,7 +15,7 @@ use crate::events::rename_detector::Rename;
 /// The parts of the view that tell about renames.
 #[derive(Clone, Copy)]
 pub(crate) struct Transit<'a> {
-    pub(super) moves: &'a Moves,
+    pub(super) renames: &'a Renames,
     pub(super) inodes: &'a InodeTable,
     pub(super) answers: &'a Answers,
     pub(super) announcer: &'a Announcer,
@@ -24,17 +24,17 @@ pub(crate) struct Transit<'a> {
 impl<'a> Transit<'a> {
     /// Returns whether the kernel may reach an inode through a name that a rename has removed.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
-        self.is_within_any(number, self.moves.unexpired.iter().map(|(moved, _)| *moved))
+        self.is_within_any(number, self.renames.old_dentries.valid.iter().map(|(moved, _)| *moved))
     }
 
     /// Returns whether a renamed inode has such a name itself.
     pub(crate) fn has_two_names(self, number: u64) -> bool {
-        self.moves.unexpired.iter().any(|(moved, _)| *moved == number)
+        self.renames.old_dentries.valid.iter().any(|(moved, _)| *moved == number)
     }
 
     /// Returns the directories that have such names.
     pub(crate) fn with_old_names(self) -> impl Iterator<Item = u64> + use<'a> {
-        self.moves.unexpired.iter().map(|(_, directory)| *directory)
+        self.renames.old_dentries.valid.iter().map(|(_, directory)| *directory)
     }
 
     /// Returns whether a thread may have used such a name just before it expired. The thread is
@@ -43,7 +43,7 @@ impl<'a> Transit<'a> {
         let is_recent = |(_, time): &&(u64, Duration)| {
             self.answers.now < *time + LATE_REQUEST && after < Some(*time)
         };
-        let recent = self.moves.departures.iter().rev().take_while(is_recent);
+        let recent = self.renames.old_dentries.recent.iter().rev().take_while(is_recent);
         self.is_within_any(number, recent.map(|(moved, _)| *moved))
     }
 
@@ -65,10 +65,10 @@ impl<'a> Transit<'a> {
 
     /// Returns the directories that had a path before the renames that are still to be replayed.
     pub(crate) fn former_directories(self, path: &str) -> Vec<&'a Inode> {
-        let pending = &self.moves.of_directories;
+        let pending = self.renames.pending.values().filter(|it| it.moves_directories);
         let mut now = path.to_string();
         let mut created = None;
-        for rename in pending.values() {
+        for PendingRename { rename, .. } in pending {
             if let Some(next) = rename.new_path(&now) {
                 now = next;
                 created = Some(rename.zxid);
@@ -77,7 +77,9 @@ impl<'a> Transit<'a> {
         let moved = self.inodes.at_path(&now).filter(|it| Some(it.czxid()) == created);
         let mut found: Vec<_> = moved.collect();
         if found.is_empty() {
-            found.extend(self.inodes.at_path(path).filter(|it| !pending.contains_key(&it.czxid())));
+            found.extend(
+                self.inodes.at_path(path).filter(|it| !self.renames.moves_directories(it.czxid())),
+            );
         }
         found.retain(|inode| inode.shape.is_directory());
         found
@@ -86,13 +88,13 @@ impl<'a> Transit<'a> {
     /// Returns whether the rename that has moved an inode is still to be replayed.
     pub(crate) fn is_moving(self, inode: &Inode) -> bool {
         inode.was_renamed()
-            && (self.moves.of_directories.contains_key(&inode.czxid())
-                || self.moves.sources.values().any(|source| *source == inode.number))
+            && (self.renames.moves_directories(inode.czxid())
+                || self.renames.is_source(inode.number))
     }
 
     /// Returns the inode that has followed a rename, unless a local change has overtaken that.
     pub(crate) fn source_of(self, rename: &Rename) -> Option<&'a Inode> {
-        let inode = self.inodes.get(*self.moves.sources.get(&rename.zxid)?)?;
+        let inode = self.inodes.get(self.renames.pending.get(&rename.zxid)?.source?)?;
         let is_last_move = self.announcer.changes.is_renamed(&inode.path);
         (!inode.lifecycle.is_unlinked() && is_last_move).then_some(inode)
     }
@@ -108,7 +110,7 @@ impl<'a> Transit<'a> {
     /// Returns whether the kernel may report writes to a file under a name that it has lost, and no
     /// replay of its rename is to come.
     pub(crate) fn is_misreported(self, inode: &Inode) -> bool {
-        self.moves.unrepeated.get(&inode.number).is_some_and(|count| *count > 0)
+        self.inodes.get(inode.number).is_some_and(|now| now.unreplayed_renames > 0)
             && !self.is_moving(inode)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use znodefs::Zxid;
 
-use crate::cache::value_cache::ValueCache;
+use super::KernelView;
 use crate::options::limit::Limit;
 
 /// How many verdicts are kept for events that wait for the reply to a local change.
@@ -19,14 +19,15 @@ pub(in crate::cache::view) struct Doubt {
     pub was_empty: bool,
 }
 
-/// The parts of the view that prove renames.
-pub(crate) struct Proofs<'a> {
-    pub(super) verdicts: &'a mut BTreeMap<Zxid, bool>,
-    pub(super) unproven: &'a mut BTreeMap<u64, Doubt>,
-    pub(super) removed: &'a ValueCache<u64>,
+#[derive(Default)]
+pub(crate) struct Proofs {
+    /// Whether each of the last transactions is a rename, if the server or a marker has said so.
+    pub(super) verdicts: BTreeMap<Zxid, bool>,
+    /// By inode, the files that have moved with a transaction that has no verdict.
+    pub(in crate::cache::view) unproven: BTreeMap<u64, Doubt>,
 }
 
-impl Proofs<'_> {
+impl Proofs {
     /// Records whether a transaction moves the values of the znodes that it deletes.
     pub(crate) fn keep_verdict(&mut self, zxid: Zxid, is_rename: bool) {
         self.verdicts.insert(zxid, is_rename);
@@ -47,26 +48,29 @@ impl Proofs<'_> {
     pub(crate) fn needs_no_proof(&mut self, number: u64) {
         self.unproven.remove(&number);
     }
+}
 
+impl KernelView {
     /// Returns whether a file that has followed a rename may be written. Without a verdict, the value
     /// that was `found` must continue the `last` one that is known here.
-    pub(crate) fn confirm(
+    pub(crate) fn confirm_rename(
         &mut self,
         number: u64,
         last: Option<&[u8]>,
         found: Option<&[u8]>,
     ) -> bool {
-        let Some(Doubt { since, was_empty }) = self.unproven.get(&number).copied() else {
+        let Some(Doubt { since, was_empty }) = self.renames.proofs.unproven.get(&number).copied()
+        else {
             return true;
         };
-        let read = self.removed.peek(&number).filter(|value| value.stat.mzxid < since);
+        let read = self.answers.removed.peek(&number).filter(|value| value.stat.mzxid < since);
         let read = read.and_then(|value| value.data.as_deref());
         let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
         let is_copy = found.is_some_and(|found| {
             known.any(|known| found == known || !known.is_empty() && found.starts_with(known))
         });
         if is_copy {
-            self.unproven.remove(&number);
+            self.renames.proofs.unproven.remove(&number);
         }
         is_copy
     }

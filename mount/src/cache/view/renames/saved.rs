@@ -7,18 +7,14 @@ use crate::formats::{Convert, Map};
 
 impl KernelView {
     pub(in crate::cache) fn save_renames(&self) -> SavedMoves {
+        let unproven = self.renames.proofs.unproven.iter().map(|(file, it)| (*file, it.was_empty));
         SavedMoves {
             deletions: self.inodes.save_deletions(),
-            unexpired: self.moves.unexpired.iter().copied().collect(),
-            unfollowed: self.moves.unfollowed.clone(),
-            departures: self.moves.departures.to_saved(),
-            verdicts: self.moves.verdicts.to_saved(),
-            unproven: Map(self
-                .moves
-                .unproven
-                .iter()
-                .map(|(file, it)| (*file, it.was_empty))
-                .collect()),
+            unexpired: self.renames.old_dentries.valid.iter().copied().collect(),
+            unfollowed: self.effects.unfollowed.clone(),
+            departures: self.renames.old_dentries.recent.to_saved(),
+            verdicts: self.renames.proofs.verdicts.to_saved(),
+            unproven: Map(unproven.collect()),
         }
     }
 
@@ -27,15 +23,15 @@ impl KernelView {
         self.inodes.load_deletions(saved.deletions);
         let unexpired =
             saved.unexpired.into_iter().filter(|(_, left)| self.effects.expiring.has(*left));
-        self.moves.unexpired = unexpired.collect();
-        self.moves.unfollowed = saved.unfollowed;
-        self.moves.departures = Convert::from_saved(saved.departures);
-        self.moves.verdicts = Convert::from_saved(saved.verdicts);
+        self.renames.old_dentries.valid = unexpired.collect();
+        self.effects.unfollowed = saved.unfollowed;
+        self.renames.old_dentries.recent = Convert::from_saved(saved.departures);
+        self.renames.proofs.verdicts = Convert::from_saved(saved.verdicts);
         // A rename leaves its zxid in the stat, and a file has no children that would change it.
         let doubt = |(file, was_empty)| {
             Some((file, Doubt { since: self.inodes.get(file)?.znode.stat.pzxid, was_empty }))
         };
-        self.moves.unproven = saved.unproven.0.into_iter().filter_map(doubt).collect();
+        self.renames.proofs.unproven = saved.unproven.0.into_iter().filter_map(doubt).collect();
         self.resume_queued_renames();
     }
 
@@ -48,11 +44,10 @@ impl KernelView {
                 self.move_inodes(&rename);
                 continue;
             };
-            self.moves.sources.insert(rename.zxid, inode.number);
+            let record = self.renames.record_of(&rename);
+            record.source = Some(inode.number);
+            record.moves_directories = inode.shape.is_directory();
             self.inodes.pass(inode.number, Dentry::new(inode.parent, &inode.name));
-            if inode.shape.is_directory() {
-                self.moves.of_directories.insert(rename.zxid, rename);
-            }
         }
     }
 }

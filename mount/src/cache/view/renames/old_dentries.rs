@@ -1,0 +1,38 @@
+//! The dentries that a remote rename has left behind in the kernel. A runs `mv f f.bak`; until B has
+//! invalidated its dentry `f`, that path leads to the inode of `f.bak`.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
+
+use super::LATE_REQUEST;
+
+#[derive(Default)]
+pub(in crate::cache::view) struct OldDentries {
+    /// The inode and the parent of each one that is not invalidated yet.
+    pub(super) valid: HashSet<(u64, u64)>,
+    /// The inodes that had one within [`LATE_REQUEST`], and until when. Oldest first.
+    pub(super) recent: VecDeque<(u64, Duration)>,
+}
+
+impl OldDentries {
+    /// Records that a thread may have reached an inode through an old dentry until now.
+    pub(crate) fn expect_late_requests(&mut self, number: u64, now: Duration) {
+        while self.recent.pop_front_if(|(_, time)| *time + LATE_REQUEST <= now).is_some() {}
+        self.recent.push_back((number, now));
+    }
+
+    /// Records that the kernel has invalidated all old dentries in a directory.
+    pub(crate) fn invalidated(&mut self, directory: u64, now: Duration) {
+        let invalid = self.valid.extract_if(|(_, parent)| *parent == directory);
+        for (number, _) in invalid.collect::<Vec<_>>() {
+            self.expect_late_requests(number, now);
+        }
+    }
+
+    /// Records that a local rename may have moved an old dentry from one directory to another.
+    pub(crate) fn carry(&mut self, from: u64, to: u64) {
+        let left = self.valid.iter().filter(|(_, parent)| *parent == from);
+        let carried: Vec<_> = left.map(|(inode, _)| (*inode, to)).collect();
+        self.valid.extend(carried);
+    }
+}
