@@ -8,6 +8,7 @@ pub(crate) mod barriers;
 mod binding;
 pub(crate) mod catch_up;
 mod change;
+mod context;
 pub(crate) mod filter;
 #[cfg(test)]
 pub(crate) mod in_memory;
@@ -17,7 +18,6 @@ pub(crate) mod outage;
 pub(crate) mod own_znode;
 mod read;
 pub(crate) mod rename;
-pub(crate) mod saved;
 pub(crate) mod stale;
 mod target;
 mod znode;
@@ -33,12 +33,15 @@ use znodefs::recipe::EventHub;
 use znodefs::wire::{FRAME_LENGTH_MAX_DEFAULT, Request};
 use znodefs::{SessionId, Stat, Zxid};
 
+use crate::formats::Convert;
+use crate::formats::v1::SavedTree;
 use crate::kernel::{Timer, Waiting};
 use crate::options::Behavior;
 use acl_table::holder_names;
 pub(crate) use binding::Condition;
 pub(crate) use change::next_version;
 use change::oversize::Oversize;
+pub(crate) use context::Attempt;
 pub(crate) use target::Target;
 pub(crate) use znode::{Content, Shape, Znode, count_child};
 
@@ -292,6 +295,20 @@ impl Tree {
             Ok(last())
         };
         self.or_known(asked, |_| Some(last())).await.unwrap_or(0)
+    }
+
+    /// Returns the markers of the session for a take-over, and the memory of `-o stale`, which cannot
+    /// be read again during an outage.
+    pub(crate) fn save(&self) -> SavedTree {
+        let markers = self.shared.markers.0.lock().to_saved();
+        SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }
+    }
+
+    pub(crate) fn load(&self, saved: SavedTree) {
+        *self.shared.markers.0.lock() = Convert::from_saved(saved.markers);
+        if let Some((stale, saved)) = self.stale().zip(saved.stale) {
+            stale.load(saved);
+        }
     }
 }
 

@@ -6,6 +6,8 @@
 //! send it again to a successor. A close cannot be cancelled: it stays in the
 //! [queue](crate::files::close_queue), for which later calls wait in the same way.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ use crate::files::close_queue::{Close, QueuedClose, Ticket};
 use crate::ops::access::want;
 use crate::ops::files::close::hard;
 use crate::ops::{Filesystem, lookup};
-use crate::tree::outage::{self, POLL_PAUSE};
+use crate::tree::Attempt;
+use crate::tree::outage::POLL_PAUSE;
 
 /// The thread of the service manager. While it waits, no unit starts and no user logs in.
 const INIT: u32 = 1;
@@ -323,7 +326,8 @@ impl<'a> PendingCall<'a> {
             _ => None,
         };
         let before = buffered();
-        let (answer, has_changed) = outage::attempt(async {
+        let attempt = Arc::new(Attempt::default());
+        let work = pin!(async {
             if is_early && matches!(call, Call::ReadDirectory { .. }) {
                 // The root was opened before its mode was known.
                 Box::pin(lookup::access(fs, caller, inode, want::READ)).await?;
@@ -332,8 +336,9 @@ impl<'a> PendingCall<'a> {
                 Box::pin(self.prepare_close(close)).await?;
             }
             router.answer(fs, caller, inode, call).await
-        })
-        .await;
+        });
+        let answer = attempt.run(work).await;
+        let has_changed = attempt.may_have_changed();
         let may_repeat = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
             && (fs.committer.is_hard() || self.close.is_some())
             && match wait {

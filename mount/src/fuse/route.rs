@@ -28,7 +28,6 @@ use crate::ops::files::close;
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
 };
-use crate::tree::catch_up::as_one_call;
 use crate::tree::outage::Memory;
 
 pub(crate) struct Router {
@@ -245,7 +244,7 @@ async fn answer_program(
         let change = Box::pin(arrival.change(request, inodes, answer));
         lifetimes::guard(fs, caller, mutation, change).await
     };
-    match (as_one_call(once).await, call) {
+    match (once.await, call) {
         (Err(it), Call::Lookup(name)) if is_of_outage(&it) => {
             let entry = lookup::keep_name(fs, inode, name).ok_or(it)?;
             Ok(Answer::Entry(LookupOutcome::Found(entry, Validity::default())))

@@ -1,7 +1,6 @@
 //! What the changes of a system call depend on: a session, and the locks of the caller. Both are
 //! checked before each attempt to send a change, since much may have happened while a reply was lost.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use futures_util::future::join;
@@ -11,17 +10,10 @@ use znodefs::wire::condition;
 use znodefs::{ErrorCode, SessionId};
 
 use super::barriers::Barrier;
+use super::context::Context;
 use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
-
-tokio::task_local! {
-    /// The only session in which the current system call may change the tree.
-    static SESSION: Option<SessionId>;
-    static CONDITIONS: Vec<Condition>;
-    /// Wakes the request that follows the next change.
-    static SENT: Cell<Option<oneshot::Sender<()>>>;
-}
 
 /// A check that may read the tree, but not change it. It returns the znodes, with paths from the real
 /// root, whose deletion may change its result.
@@ -42,22 +34,16 @@ impl Condition {
 
     /// Runs `work`, whose changes fail if this check does.
     pub(crate) async fn applied_to<F: Future>(self, work: F) -> F::Output {
-        let mut all = conditions();
-        all.push(self);
-        CONDITIONS.scope(all, work).await
+        let mut context = Context::current();
+        context.conditions.push(self);
+        context.scope(work).await
     }
 }
 
-fn conditions() -> Vec<Condition> {
-    CONDITIONS.try_with(Vec::clone).unwrap_or_default()
-}
-
-fn session() -> Option<SessionId> {
-    SESSION.try_with(|session| *session).ok().flatten()
-}
-
 pub(super) fn wake_next_request() {
-    let _ = SENT.try_with(|sent| sent.take().map(|sent| sent.send(())));
+    if let Some(sent) = Context::current().on_send.and_then(|sent| sent.lock().take()) {
+        let _ = sent.send(());
+    }
 }
 
 impl Tree {
@@ -69,21 +55,26 @@ impl Tree {
     ) -> (F::Output, Option<N::Output>) {
         let (sent, was_sent) = oneshot::channel();
         let next = async { Some(was_sent.await.ok().map(|()| next())?.await) };
-        join(SENT.scope(Cell::new(Some(sent)), work), next).await
+        let mut context = Context::current();
+        context.on_send = Some(Arc::new(Some(sent).into()));
+        join(context.scope(work), next).await
     }
 
     /// Runs `work`, whose changes fail once this session has ended.
     pub(crate) async fn bound_to<F: Future>(&self, only: Option<SessionId>, work: F) -> F::Output {
-        SESSION.scope(session().or(only), work).await
+        let mut context = Context::current();
+        context.session = context.session.or(only);
+        context.scope(work).await
     }
 
     /// Returns the znodes that the result rests on.
     pub(crate) async fn check_binding(&self) -> Result<Vec<Target>> {
+        let Context { session, conditions, .. } = Context::current();
         let mut locks = Vec::new();
-        for condition in conditions() {
+        for condition in conditions {
             locks.extend(condition.check().await?);
         }
-        let has_ended = session().is_some_and(|session| session != self.live_session());
+        let has_ended = session.is_some_and(|session| session != self.live_session());
         if has_ended { Err(Error::SessionExpired.into()) } else { Ok(locks) }
     }
 }

@@ -1,38 +1,30 @@
 //! Waits until the mount has received every change that was acknowledged anywhere before a request
 //! of the kernel arrived. Events precede the reply to a `sync`, so the caches are current then.
 
-use std::cell::Cell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use znodefs::client::Operations;
 
-use super::Tree;
+use super::{Attempt, Tree};
 use crate::failure::Result;
 
 /// How long a `sync` waits for the one before it, so that calls can join it. In an outage their
 /// timeouts must not add up.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-tokio::task_local! {
-    /// Whether the present request of the kernel has caught up.
-    static HAS_CAUGHT_UP: Cell<bool>;
-}
-
-/// Runs a request of the kernel, which catches up at most once.
-pub(crate) async fn as_one_call<F: Future>(call: F) -> F::Output {
-    HAS_CAUGHT_UP.scope(Cell::new(false), call).await
-}
-
 pub(crate) fn has_caught_up() -> bool {
-    HAS_CAUGHT_UP.try_with(Cell::get).unwrap_or(false)
+    Attempt::current().is_some_and(|attempt| attempt.has_caught_up.load(Ordering::Relaxed))
 }
 
 /// Records a reply that has come by way of the leader.
 pub(super) fn set_caught_up() {
-    let _ = HAS_CAUGHT_UP.try_with(|has| has.set(true));
+    if let Some(attempt) = Attempt::current() {
+        attempt.has_caught_up.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The `sync` that the calls of `-o fresh` share.

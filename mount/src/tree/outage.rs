@@ -1,10 +1,9 @@
 //! Accesses during an outage: attributes that the kernel knows and the size of the file system are
 //! returned from memory, so that `stat`, `df` and `mountpoint` do not hang. Contents and changes
-//! wait for a server. [`attempt`] tells whether a call that has failed may be repeated.
+//! wait for a server. [`Attempt`] tells whether a call that has failed may be repeated.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::Errno;
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 use znodefs::client::Error;
 use znodefs::wire::Request;
 
-use super::{PendingReply, Tree};
+use super::{Attempt, PendingReply, Tree};
 use crate::failure::Result;
 use crate::naming::MARKER_PREFIX;
 
@@ -22,31 +21,19 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// The time between checks whether an outage has begun or ended.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-tokio::task_local! {
-    /// The number of changes of the present [`attempt`] that may have reached a server.
-    static CHANGES: Arc<AtomicUsize>;
-}
-
-/// Runs a call. Also returns whether it may have changed the tree.
-pub(crate) async fn attempt<F: Future>(call: F) -> (F::Output, bool) {
-    let changes = Arc::<AtomicUsize>::default();
-    let result = CHANGES.scope(changes.clone(), call).await;
-    (result, changes.load(Ordering::Relaxed) > 0)
-}
-
-/// Counts a change for the present [`attempt`], unless the client gives it up without sending it.
+/// Counts a change for the present [`Attempt`], unless the client gives it up without sending it.
 pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingReply {
     use Request::*;
     let is_change = match request {
         Create(create) => !create.path.starts_with(MARKER_PREFIX),
         _ => matches!(request, Delete { .. } | SetData { .. } | SetAcl { .. } | Multi(_)),
     };
-    let Some(Ok(changes)) = is_change.then(|| CHANGES.try_with(Arc::clone)) else { return reply };
-    changes.fetch_add(1, Ordering::Relaxed);
+    let Some(attempt) = is_change.then(Attempt::current).flatten() else { return reply };
+    attempt.changes.fetch_add(1, Ordering::Relaxed);
     Box::pin(async move {
         let result = reply.await;
         if let Err(Error::TimedOut { .. }) = result {
-            changes.fetch_sub(1, Ordering::Relaxed);
+            attempt.changes.fetch_sub(1, Ordering::Relaxed);
         }
         result
     })

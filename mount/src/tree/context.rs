@@ -1,0 +1,62 @@
+//! The context of one attempt to serve a FUSE request. It is task-local, because the requests to the
+//! servers pass through the client's `Operations`, which has no argument for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use znodefs::SessionId;
+
+use super::Condition;
+
+tokio::task_local! {
+    static CONTEXT: Context;
+}
+
+/// A part of an attempt can run with a stricter copy. Background tasks start with the default.
+#[derive(Clone, Default)]
+pub(super) struct Context {
+    pub attempt: Option<Arc<Attempt>>,
+    /// The only session in which changes may be sent.
+    pub session: Option<SessionId>,
+    /// Checked before each change is sent.
+    pub conditions: Vec<Condition>,
+    /// Notified when the next change is sent, so that another request can be pipelined after it.
+    pub on_send: Option<Arc<Mutex<Option<oneshot::Sender<()>>>>>,
+}
+
+impl Context {
+    pub(super) fn current() -> Context {
+        CONTEXT.try_with(Context::clone).unwrap_or_default()
+    }
+
+    /// Not an `async fn`, whose future would have room for `work` twice.
+    pub(super) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CONTEXT.scope(self, work)
+    }
+}
+
+/// What has happened so far in an attempt.
+#[derive(Default)]
+pub(crate) struct Attempt {
+    /// The number of changes that may have reached a server.
+    pub(super) changes: AtomicUsize,
+    /// Whether a reply has come by way of the leader, so that no `sync` is needed.
+    pub(super) has_caught_up: AtomicBool,
+}
+
+impl Attempt {
+    pub(super) fn current() -> Option<Arc<Attempt>> {
+        CONTEXT.try_with(|context| context.attempt.clone()).ok().flatten()
+    }
+
+    pub(crate) fn run<F: Future>(self: &Arc<Self>, work: F) -> impl Future<Output = F::Output> {
+        Context { attempt: Some(self.clone()), ..Context::default() }.scope(work)
+    }
+
+    /// Returns whether a retry could apply a change twice.
+    pub(crate) fn may_have_changed(&self) -> bool {
+        self.changes.load(Ordering::Relaxed) > 0
+    }
+}
