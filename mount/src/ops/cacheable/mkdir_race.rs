@@ -5,7 +5,9 @@
 //! that has missed it and has not created it. `GETATTR` fails and not `LOOKUP`, which would drop the
 //! dentry that the winner uses. The kernel must not cache the attributes while such a process runs.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 
 use fuser::Errno;
 use lru::LruCache;
@@ -21,26 +23,41 @@ use crate::ops::Filesystem;
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 /// The last path that each thread has failed to find or create.
-pub(crate) struct Misses(Mutex<LruCache<u32, String>>);
+pub(crate) struct Misses(Mutex<Tables>);
+
+struct Tables {
+    by_thread: LruCache<u32, Arc<str>>,
+    /// Each `GETATTR` of a directory searches this.
+    by_path: BTreeSet<(Arc<str>, u32)>,
+}
 
 impl Default for Misses {
     fn default() -> Misses {
-        Misses(Mutex::new(LruCache::sparse(THREADS_MAX)))
+        let by_thread = LruCache::sparse(THREADS_MAX);
+        Misses(Mutex::new(Tables { by_thread, by_path: BTreeSet::new() }))
     }
 }
 
 impl Misses {
     pub(crate) fn record(&self, thread: u32, path: String) {
-        self.0.lock().put(thread, path);
+        let (mut tables, path) = (self.0.lock(), Arc::<str>::from(path));
+        if let Some((thread, evicted)) = tables.by_thread.push(thread, path.clone()) {
+            tables.by_path.remove(&(evicted, thread));
+        }
+        tables.by_path.insert((path, thread));
     }
 
     pub(crate) fn forget(&self, thread: u32) {
-        self.0.lock().pop(&thread);
+        let mut tables = self.0.lock();
+        if let Some(path) = tables.by_thread.pop(&thread) {
+            tables.by_path.remove(&(path, thread));
+        }
     }
 
     /// Returns all, oldest first.
     pub(crate) fn save(&self) -> Vec<(u32, String)> {
-        self.0.lock().iter().rev().map(|(thread, path)| (*thread, path.clone())).collect()
+        let tables = self.0.lock();
+        tables.by_thread.iter().rev().map(|(thread, path)| (*thread, path.to_string())).collect()
     }
 
     /// Returns the threads that have missed an inode, if it is a directory.
@@ -48,8 +65,8 @@ impl Misses {
         if !inode.shape.is_directory() {
             return Vec::new();
         }
-        let misses = self.0.lock();
-        misses.iter().filter(|(_, path)| **path == *inode.path).map(|(thread, _)| *thread).collect()
+        let of_path = (inode.path.clone(), 0)..=(inode.path.clone(), u32::MAX);
+        self.0.lock().by_path.range(of_path).map(|(_, thread)| *thread).collect()
     }
 }
 
