@@ -154,14 +154,13 @@ fn a_lock_that_is_broken_during_an_outage_fences_its_holder(server: &mut dyn Ser
         try write sh -c 'echo late | tee f'; exec 8>&-; try rmdir rmdir $L";
     let holder = stage.start("bash", &format!("{TRY}{script}"));
     let other =
-        stage.start("bash", &format!("{TRY} mkdir kept@pid=$$; step held; try write touch g"));
+        stage.start("bash", &format!("{TRY} mkdir kept@pid=$$; step kept; try write touch g"));
     stage.reach("held");
-    for lock in ["/lock", "/kept"] {
-        wait_until("it is held", SOON, || stage.world.client().stat(lock).is_some());
-    }
+    stage.reach("kept");
     proxy.cut();
     stage.there.sh("sync -d .; rmdir lock; mkdir lock@eph; echo theirs > f").ok();
     stage.pass("held");
+    stage.pass("kept");
     proxy.mend();
     assert_eq!(results(holder), "no write, no rmdir");
     assert_eq!(results(other), "write");
