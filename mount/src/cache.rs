@@ -2,17 +2,17 @@
 //! and listings. [`view`] is the state machine, and most other modules are its tables. [`Cache`]
 //! shares it and executes its effects.
 
-pub(crate) mod answers;
 mod directory_times;
 mod expiring;
 pub(crate) mod inode_table;
 pub(crate) mod journal;
 pub(crate) mod listing;
-mod mirror;
+mod metadata_cache;
 pub(crate) mod page_cache;
 pub(crate) mod prefetch;
 pub(crate) mod reader;
 pub(crate) mod recent;
+pub(crate) mod replies;
 mod value_cache;
 pub(crate) mod view;
 
@@ -29,17 +29,17 @@ use znodefs::Stat;
 use crate::failure::{Result, require};
 use crate::kernel::{Forget, Kernel, Timer};
 use crate::tree::{Content, Znode};
-use answers::Answers;
 use inode_table::InodeTable;
 pub(crate) use inode_table::{Dentry, Inode, ROOT};
 pub(crate) use journal::Moment;
 use page_cache::{Lease, Pages};
+use replies::ReplyCache;
 pub(crate) use view::{KernelView, calls::Outcome, replays::ReplayProgress};
 use view::{ViewOptions, effects::ViewEffect};
 
 /// How long a task waits for another one that lists the same directory. In an outage their timeouts
 /// must not add up.
-const TURN_PATIENCE: Duration = Duration::from_millis(500);
+const TURN_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Turn = tokio::sync::OwnedMutexGuard<()>;
 
@@ -157,7 +157,7 @@ impl Cache {
     /// Locks the view at the current time. Never hold it across an await.
     pub(crate) fn lock(&self) -> LockedView<'_> {
         let mut view = self.view.lock();
-        view.answers.now = self.clock.now();
+        view.replies.now = self.clock.now();
         LockedView { cache: self, guard: Some(view) }
     }
 
@@ -166,10 +166,10 @@ impl Cache {
         MutexGuard::map(self.view.lock(), |view| &mut view.inodes)
     }
 
-    fn answers(&self) -> MappedMutexGuard<'_, Answers> {
-        let mut answers = MutexGuard::map(self.view.lock(), |view| &mut view.answers);
-        answers.now = self.clock.now();
-        answers
+    fn replies(&self) -> MappedMutexGuard<'_, ReplyCache> {
+        let mut replies = MutexGuard::map(self.view.lock(), |view| &mut view.replies);
+        replies.now = self.clock.now();
+        replies
     }
 
     #[cfg(test)]
@@ -179,23 +179,23 @@ impl Cache {
 
     /// Records that a reply has arrived.
     pub(crate) fn reply_arrived(&self) {
-        self.answers().mirror.confirm();
+        self.replies().metadata.confirm();
     }
 
     /// Records that the server does not filter the mount's watch.
     pub(crate) fn filter_ended(&self) {
-        self.answers().restart_mirror();
+        self.replies().reset_metadata();
     }
 
-    /// See [`Answers::known_value`].
+    /// See [`ReplyCache::known_value`].
     pub(crate) fn known_value(&self, inode: &Inode, needs_acl: bool) -> Option<Content> {
-        self.answers().known_value(inode, needs_acl)
+        self.replies().known_value(inode, needs_acl)
     }
 
     /// Returns the present state of a znode if every change of it is reported, even of its ACL.
     pub(crate) fn reported_state(&self, znode: &str) -> Option<Znode> {
-        let Answers { mirror, now, .. } = &mut *self.answers();
-        mirror.has_all_events.then(|| mirror.state(znode, *now).cloned())?
+        let ReplyCache { metadata, now, .. } = &mut *self.replies();
+        metadata.has_all_events.then(|| metadata.state(znode, *now).cloned())?
     }
 
     /// Starts reporting remote changes to a kernel. Only the first one counts.
@@ -211,7 +211,7 @@ impl Cache {
     /// Lets the kernel cache replies. It must be ready for notifications.
     pub(crate) fn start_caching(&self) {
         if self.kernel().is_some() {
-            self.answers().is_caching = true;
+            self.replies().is_caching = true;
         }
     }
 
@@ -239,7 +239,7 @@ impl Cache {
 
     /// Returns the moment before a request, which determines the validity of its answer.
     pub(crate) fn moment(&self) -> Moment {
-        self.view.lock().answers().moment()
+        self.view.lock().replies().moment()
     }
 
     /// Call it before the request, and drop the result while the view is unlocked.
@@ -295,7 +295,7 @@ impl Cache {
         tokio::select! {
             biased;
             turn = turn.lock_owned() => Some(turn),
-            () = async { self.clock.sleep(TURN_PATIENCE).await } => None,
+            () = async { self.clock.sleep(TURN_TIMEOUT).await } => None,
         }
     }
 

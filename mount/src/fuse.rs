@@ -1,7 +1,7 @@
 //! The boundary to the kernel and to the client's [`session`]. The [`adapter`] decodes a request
 //! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
-//! [`gate`] brings requests to rest, and [`succession`] continues in another process. [`sweep`]
+//! [`gate`] brings requests to rest, and [`take_over`] continues in another process. [`sweep`]
 //! makes all of them forget what no program uses. [`patience`] lets calls outlast an outage, and
 //! [`condition`] describes the mount for monitoring.
 
@@ -20,8 +20,8 @@ mod reply;
 pub(crate) mod route;
 pub(crate) mod session;
 mod status;
-pub(crate) mod succession;
 pub(crate) mod sweep;
+pub(crate) mod take_over;
 
 use std::fs::File;
 use std::io;

@@ -46,7 +46,7 @@ pub(crate) struct Locks {
     /// The count of possibly missed deletions when the locks were last verified.
     verified: AtomicU64,
     /// Each task that a successor cannot continue has a clone.
-    chores: Arc<()>,
+    background_tasks: Arc<()>,
     deletions: Mutex<Vec<Weak<OwnZnode>>>,
     warnings: Mutex<Limiter<(warnings::Topic, String)>>,
 }
@@ -68,7 +68,7 @@ impl Locks {
             device: OnceLock::new(),
             is_fencing,
             verified: AtomicU64::new(0),
-            chores: Arc::default(),
+            background_tasks: Arc::default(),
             deletions: Mutex::default(),
             warnings: Mutex::new(Limiter::once_per_minute()),
         }

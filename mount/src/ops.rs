@@ -46,7 +46,7 @@ use crate::tree::{Service, Tree};
 use access::Access;
 use cacheable::mkdir_race::Misses;
 use directories::Listings;
-use estale::retries::Repetitions;
+use estale::retries::EstaleRetries;
 use locking::pitfalls::OpenedDirectories;
 
 /// A tree as a file system.
@@ -68,7 +68,7 @@ pub struct Filesystem {
     pub(crate) locks: Arc<Locks>,
     recent: Recent,
     misses: Misses,
-    repetitions: Repetitions,
+    estale_retries: EstaleRetries,
     flag_users: FlagUsers,
     opened_directories: OpenedDirectories,
 }
@@ -128,7 +128,7 @@ impl Filesystem {
             locks,
             recent: Recent::default(),
             misses: Misses::default(),
-            repetitions: Repetitions::default(),
+            estale_retries: EstaleRetries::default(),
             flag_users: FlagUsers::default(),
             opened_directories: OpenedDirectories::default(),
             reads: tree.accepting_stale(),
@@ -155,7 +155,7 @@ impl Filesystem {
     pub fn forget(&self, inode: u64, lookups: u64) {
         self.cache.lock().forget(inode, lookups, self.tree.is_connected());
         if self.cache.inodes().get(inode).is_none() {
-            self.repetitions.forget(inode);
+            self.estale_retries.forget(inode);
             self.cache.paged.forget(inode);
         }
     }

@@ -49,8 +49,8 @@ impl Prefetcher {
     /// is about to walk, which are requested with it.
     pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let below = {
-            let answers = self.reader.cache.answers();
-            self.trails.lock().visit(&answers, path)
+            let replies = self.reader.cache.replies();
+            self.trails.lock().visit(&replies, path)
         };
         if below.is_empty() {
             return self.reader.fetch(path, known).await;
@@ -82,7 +82,7 @@ impl Prefetcher {
     /// Records that a thread needs the attributes of a znode. Returns a task to spawn.
     #[must_use]
     pub(crate) fn looked_up(self: &Arc<Self>, thread: u32, znode: &str) -> Option<Waiting<()>> {
-        let is_directory = self.reader.cache.answers().mirror.entry(znode)?.is_directory;
+        let is_directory = self.reader.cache.replies().metadata.entry(znode)?.is_directory;
         self.access(thread, if is_directory { Need::Directory } else { Need::Attributes }, znode)
     }
 
@@ -101,9 +101,9 @@ impl Prefetcher {
     }
 
     fn access(self: &Arc<Self>, thread: u32, need: Need, znode: &str) -> Option<Waiting<()>> {
-        let answers = self.reader.cache.answers();
-        let is_missing = is_missing(&answers, need, znode);
-        let walk = self.walks.lock().access(thread, need, znode, is_missing, answers.now)?;
+        let replies = self.reader.cache.replies();
+        let is_missing = is_missing(&replies, need, znode);
+        let walk = self.walks.lock().access(thread, need, znode, is_missing, replies.now)?;
         Some(Box::pin(self.clone().run(walk, need, znode.into())))
     }
 
@@ -125,8 +125,8 @@ impl Prefetcher {
     }
 
     fn next_round(&self, walk: u64) -> Option<Vec<String>> {
-        let answers = self.reader.cache.answers();
-        self.walks.lock().next_round(walk, &answers)
+        let replies = self.reader.cache.replies();
+        self.walks.lock().next_round(walk, &replies)
     }
 
     async fn request(&self, need: Need, znode: String) -> Result<()> {
@@ -135,7 +135,7 @@ impl Prefetcher {
             self.values_requested.fetch_add(1, Ordering::Relaxed);
             let asked = cache.moment();
             let content = tree.get_data(&znode, false).await?.into();
-            cache.answers().keep_value(asked, znode.into(), content);
+            cache.replies().keep_value(asked, znode.into(), content);
             return Ok(());
         }
         let (state, listed) = join(self.reader.fetch(&znode, None), self.list(&znode)).await;
@@ -143,7 +143,7 @@ impl Prefetcher {
     }
 
     async fn list(&self, directory: &str) -> Result<()> {
-        if !is_worth_listing(&self.reader.cache.answers().mirror, directory) {
+        if !is_worth_listing(&self.reader.cache.replies().metadata, directory) {
             return Ok(());
         }
         let (names, _) = self.reader.names(directory).await?;

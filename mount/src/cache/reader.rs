@@ -1,4 +1,4 @@
-//! Reads znodes and directories from the [mirror](super::mirror) if it has them, and otherwise
+//! Reads znodes and directories from the [mirror](super::metadata) if it has them, and otherwise
 //! from the servers, whose answers it keeps.
 
 use std::sync::Arc;
@@ -44,26 +44,26 @@ impl Reader {
         let (granted, asked) = {
             let mut view = self.cache.lock();
             let Some(granted) = self.tree.request_attribute_events() else { return };
-            (granted, view.answers.attribute_events_requested())
+            (granted, view.replies.attribute_events_requested())
         };
         if granted.await.is_ok() {
-            self.cache.answers().attribute_events_granted(asked);
+            self.cache.replies().attribute_events_granted(asked);
         }
     }
 
     /// Returns the present state of a znode if that needs no request.
     pub(super) fn recall(&self, path: &str) -> Option<Znode> {
-        let answers = &mut *self.cache.answers();
+        let replies = &mut *self.cache.replies();
         // Without events about it, an ACL is only known to be recent.
-        let is_current = answers.mirror.has_all_events || !self.tree.behavior().fresh;
-        let state = answers.mirror.state(path, answers.now).filter(|_| is_current)?;
+        let is_current = replies.metadata.has_all_events || !self.tree.behavior().fresh;
+        let state = replies.metadata.state(path, replies.now).filter(|_| is_current)?;
         self.tree.may_skip(Read::Acl, path).then(|| state.clone())
     }
 
     /// Returns whether all names of a znode's directory are known, and its own is not among them.
     /// Waits for a listing that is on its way.
     pub(super) async fn lacks(&self, znode: &str) -> bool {
-        if self.cache.answers().mirror.entry(znode).is_some() {
+        if self.cache.replies().metadata.entry(znode).is_some() {
             return false;
         }
         let _turn = self.turn(path::parent(znode).unwrap_or(znode)).await;
@@ -115,13 +115,13 @@ impl Reader {
     /// Like [`Reader::fetch`], always with a request.
     pub(crate) async fn request(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let asked = self.cache.moment();
-        let last = self.cache.answers().mirror.entry(path).map(|entry| entry.znode.clone());
+        let last = self.cache.replies().metadata.entry(path).map(|entry| entry.znode.clone());
         let newest =
             known.into_iter().chain(&last).max_by_key(|it| (it.stat.mzxid, it.stat.aversion));
         let mut found = self.tree.fetch(path, newest).await;
         match &mut found {
-            Ok(Some(znode)) => self.cache.answers().keep_state(asked, path, znode, true),
-            _ => self.cache.answers().mirror.forget(path),
+            Ok(Some(znode)) => self.cache.replies().keep_state(asked, path, znode, true),
+            _ => self.cache.replies().metadata.forget(path),
         }
         found
     }
@@ -138,17 +138,17 @@ impl Reader {
         reading: Reading,
     ) -> Result<(Vec<String>, Stat)> {
         let recall = || {
-            let answers = &mut *self.cache.answers();
+            let replies = &mut *self.cache.replies();
             // No ACL has expired at the beginning of time.
-            let now = if reading == Reading::Again { Duration::ZERO } else { answers.now };
-            let known = answers.mirror.names(directory, now)?;
+            let now = if reading == Reading::Again { Duration::ZERO } else { replies.now };
+            let known = replies.metadata.names(directory, now)?;
             self.tree.may_skip(Read::Children, directory).then_some(known)
         };
         if let Some(known) = recall() {
             return Ok(known);
         }
         let _turn = self.turn(directory).await;
-        let listed = self.cache.answers().mirror.listed(directory);
+        let listed = self.cache.replies().metadata.listed(directory);
         if listed.is_some_and(|names| reading == Reading::Again || names >= LARGE.get()) {
             self.fetch(directory, None).await?;
         }
@@ -158,13 +158,13 @@ impl Reader {
         let asked = self.cache.moment();
         let (mut names, stat) = self.tree.get_children(directory, false).await?;
         names.sort_unstable();
-        self.cache.answers().keep_names(asked, directory, &names, stat.cversion);
+        self.cache.replies().keep_names(asked, directory, &names, stat.cversion);
         Ok((names, stat))
     }
 
     /// Like [`Reader::names`], for a change that must not miss a child. The order may be any.
     pub(crate) async fn names_exactly(&self, directory: &str) -> Result<(Vec<String>, Stat)> {
-        if self.cache.answers().mirror.has_all_events {
+        if self.cache.replies().metadata.has_all_events {
             return self.names(directory).await;
         }
         Ok(self.tree.get_children(directory, false).await?)
@@ -178,9 +178,9 @@ impl Reader {
     ) -> Result<Vec<Option<Znode>>> {
         let _turn = self.turn(directory).await;
         let asked = self.cache.moment();
-        let is_followed = self.cache.answers().mirror.listed(directory).is_some();
+        let is_followed = self.cache.replies().metadata.listed(directory).is_some();
         let recall = |path: &String| {
-            let known = self.cache.answers().mirror.kind(path).cloned();
+            let known = self.cache.replies().metadata.kind(path).cloned();
             known.filter(|_| self.tree.may_skip(Read::Acl, path))
         };
         let mut kinds: Vec<_> = znodes.iter().map(recall).collect();
@@ -191,14 +191,14 @@ impl Reader {
         for ((path, kind), found) in paths.into_iter().zip(unknown).zip(found) {
             *kind = found;
             if let Some(znode) = kind.as_mut().filter(|_| is_followed) {
-                self.cache.answers().keep_state(asked, path, znode, false);
+                self.cache.replies().keep_state(asked, path, znode, false);
             }
         }
         Ok(kinds)
     }
 
     async fn turn(&self, directory: &str) -> Option<Turn> {
-        if !self.tree.is_connected() || !self.cache.answers().is_caching() {
+        if !self.tree.is_connected() || !self.cache.replies().is_caching() {
             return None;
         }
         self.cache.turn(directory).await

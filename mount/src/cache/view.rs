@@ -35,9 +35,9 @@ use znodefs::wire::filter::Description;
 use znodefs::wire::{Request, WatchedEvent};
 use znodefs::{Stat, Zxid, path};
 
-use super::answers::Answers;
 use super::directory_times::DirectoryTimes;
 use super::inode_table::{Inode, InodeTable};
+use super::replies::ReplyCache;
 use crate::events::announced::{Announced, AnnouncedKind};
 use crate::events::announcer::Announcer;
 use crate::events::described::Described;
@@ -82,7 +82,7 @@ pub(crate) struct ViewOptions {
 /// and [`replays`].
 pub(crate) struct KernelView {
     pub(super) inodes: InodeTable,
-    pub(super) answers: Answers,
+    pub(super) replies: ReplyCache,
     pub(super) announcer: Announcer,
     echoes: EchoFilter,
     renames: renames::Renames,
@@ -121,7 +121,7 @@ impl KernelView {
     pub(crate) fn new(options: ViewOptions) -> KernelView {
         KernelView {
             inodes: InodeTable::new(),
-            answers: Answers::new(
+            replies: ReplyCache::new(
                 options.value_bytes_max,
                 options.identities.clone(),
                 options.is_whole_tree,
@@ -149,8 +149,8 @@ impl KernelView {
         &self.inodes
     }
 
-    pub(crate) fn answers(&self) -> &Answers {
-        &self.answers
+    pub(crate) fn replies(&self) -> &ReplyCache {
+        &self.replies
     }
 
     pub(crate) fn announced(&self) -> &Announced {
@@ -171,7 +171,7 @@ impl KernelView {
                 self.echoes.submitted(request_id, request)
             }
             ViewInput::Answered { request_id, zxid } => {
-                self.attributes.end_own_acl(request_id, &mut self.answers);
+                self.attributes.end_own_acl(request_id, &mut self.replies);
                 self.echoes.answered(request_id, zxid, &mut decided);
             }
             ViewInput::Reported { event, answered } => {
@@ -191,7 +191,7 @@ impl KernelView {
                 self.echoes.event(change, &mut decided);
             }
             ViewInput::Session { state, answered } => self.session_changed(state, answered),
-            ViewInput::Stale(is_stale) => self.answers.journal.set_stale(is_stale),
+            ViewInput::Stale(is_stale) => self.replies.journal.set_stale(is_stale),
         }
         for decided in decided {
             self.change_decided(&decided);
@@ -286,16 +286,16 @@ impl KernelView {
 
     fn session_changed(&mut self, state: SessionState, answered: Zxid) {
         self.end_transaction(None);
-        self.directory_times.missed(self.answers.now);
+        self.directory_times.missed(self.replies.now);
         self.forgotten.clear();
         self.announcer.session_changed(state, answered);
         match state {
             SessionState::Suspended => {
-                self.answers.mirror.begin_outage();
+                self.replies.metadata.begin_outage();
                 self.caches().invalidate_all();
             }
             SessionState::Expired => self.inodes.expect_restore(),
-            _ => self.answers.mirror.end_outage(),
+            _ => self.replies.metadata.end_outage(),
         }
         if self.status == StatusWatch::Current {
             self.status = StatusWatch::Due;
@@ -317,21 +317,21 @@ impl KernelView {
 
     /// Records that the watch has reported everything up to a transaction.
     pub(crate) fn watch_reached(&mut self, zxid: Zxid) {
-        self.directory_times.applied(zxid, self.answers.now);
+        self.directory_times.applied(zxid, self.replies.now);
     }
 
     /// Returns a directory's stat with an `mtime` that includes the last change of its entries.
     pub(crate) fn date(&mut self, directory: &str, stat: Stat, wall: Duration) -> Stat {
-        self.directory_times.date(directory, stat, self.answers.now, wall)
+        self.directory_times.date(directory, stat, self.replies.now, wall)
     }
 
     /// Returns the sizes of the tables, for `@status/stats`.
     pub(crate) fn sizes(&self) -> [(&'static str, usize); 5] {
         [
-            ("cached_value_bytes", self.answers.values.size()),
-            ("removed_value_bytes", self.answers.removed.size()),
+            ("cached_value_bytes", self.replies.values.size()),
+            ("removed_value_bytes", self.replies.removed.size()),
             ("announced_names", self.announced().len()),
-            ("cached_names", self.answers.mirror.len()),
+            ("cached_names", self.replies.metadata.len()),
             ("queued_changes", self.backlog()),
         ]
     }
@@ -340,7 +340,7 @@ impl KernelView {
     /// remembered, since the kernel then looks up every name again.
     pub(crate) fn forget(&mut self, number: u64, lookups: u64, is_connected: bool) {
         for inode in self.inodes.forget(number, lookups) {
-            self.answers.removed.remove(&inode.number);
+            self.replies.removed.remove(&inode.number);
             self.proofs().needs_no_proof(inode.number);
             let is_directory = |inode: &Inode| inode.shape.is_directory();
             if is_directory(&inode) && !self.inodes.at_path(&inode.path).any(is_directory) {

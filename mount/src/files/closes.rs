@@ -8,7 +8,7 @@
 //! | `command > f` in fish | follows the start of the command | no |
 
 use super::FileHandle;
-use super::commit::{Committer, Occasion};
+use super::commit::{CommitContext, Committer};
 use super::policy::Trigger;
 use crate::caller::output::WrittenFile;
 use crate::caller::processes::Opening;
@@ -76,8 +76,12 @@ impl FileHandle {
 
 impl Committer {
     /// Determines what kind of close a caller makes, with `/proc` only if that matters.
-    pub(crate) async fn close_of<'a>(&self, caller: Caller, file: &'a FileHandle) -> Occasion<'a> {
-        let close = |is_last| Occasion {
+    pub(crate) async fn close_of<'a>(
+        &self,
+        caller: Caller,
+        file: &'a FileHandle,
+    ) -> CommitContext<'a> {
+        let close = |is_last| CommitContext {
             trigger: Trigger::Close { is_last },
             thread: caller.thread,
             named: Some(file),

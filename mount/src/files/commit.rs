@@ -22,7 +22,7 @@ use super::close_queue::CloseQueue;
 use super::looks::EarlyLook;
 use super::open_file::stream::Due;
 use super::open_file::{Commit, Value};
-use super::policy::{Blame, Relation, Trigger, decide};
+use super::policy::{ErrorRecipient, Relation, Trigger, decide};
 use super::timer::CommitTimer;
 use super::{FileHandle, OpenFiles};
 use crate::cache::view::aliases::Relayed;
@@ -38,7 +38,7 @@ pub(crate) const EXPIRIES_MAX: u32 = 3;
 
 /// A trigger with the system call that causes it.
 #[derive(Clone, Copy)]
-pub(crate) struct Occasion<'a> {
+pub(crate) struct CommitContext<'a> {
     pub trigger: Trigger,
     /// The calling thread or its process; 0 if unknown or irrelevant.
     pub thread: u32,
@@ -46,9 +46,9 @@ pub(crate) struct Occasion<'a> {
     pub named: Option<&'a FileHandle>,
 }
 
-impl Occasion<'_> {
-    pub(crate) fn decide(self, file: &FileHandle) -> Option<Blame> {
-        let Occasion { trigger, thread, named } = self;
+impl CommitContext<'_> {
+    pub(crate) fn decide(self, file: &FileHandle) -> Option<ErrorRecipient> {
+        let CommitContext { trigger, thread, named } = self;
         let state = file.state();
         let opener = state.opener();
         let matters = state.is_changed() || state.stream.is_interim;
@@ -147,32 +147,36 @@ impl Committer {
     /// the first error that is not only the writer's.
     pub(crate) async fn commit(
         &self,
-        occasion: Occasion<'_>,
+        context: CommitContext<'_>,
         mut files: Vec<Arc<FileHandle>>,
     ) -> Result<()> {
         files.sort_by_cached_key(|file| file.last_change());
         let mut result = Ok(());
         for file in files {
-            result = result.and(self.commit_one(occasion, &file).await);
+            result = result.and(self.commit_one(context, &file).await);
         }
         result
     }
 
     /// Like [`Committer::commit`] for the file through which a call of an unknown thread was made.
     pub(crate) async fn commit_named(&self, trigger: Trigger, file: &FileHandle) -> Result<()> {
-        self.commit_one(Occasion { trigger, thread: 0, named: Some(file) }, file).await
+        self.commit_one(CommitContext { trigger, thread: 0, named: Some(file) }, file).await
     }
 
-    async fn commit_one(&self, occasion: Occasion<'_>, file: &FileHandle) -> Result<()> {
-        if file.times().is_some() && occasion.trigger != Trigger::Open {
+    async fn commit_one(&self, context: CommitContext<'_>, file: &FileHandle) -> Result<()> {
+        if file.times().is_some() && context.trigger != Trigger::Open {
             // A new file without data has times to commit.
             Box::pin(self.finish_empty(file)).await;
         }
-        let Some(blame) = occasion.decide(file) else { return Ok(()) };
+        let Some(recipient) = context.decide(file) else { return Ok(()) };
         // Boxed, since most calls commit nothing and should not carry its state.
-        match Box::pin(self.commit_in_order(file, occasion.trigger, blame)).await {
-            Err(_) if blame == Blame::Writer => Ok(()),
-            Err(failure) if blame == Blame::Both && failure.errno() == Errno::ESTALE => Ok(()),
+        match Box::pin(self.commit_in_order(file, context.trigger, recipient)).await {
+            Err(_) if recipient == ErrorRecipient::Writer => Ok(()),
+            Err(failure)
+                if recipient == ErrorRecipient::Both && failure.errno() == Errno::ESTALE =>
+            {
+                Ok(())
+            }
             result => result,
         }
     }
@@ -181,17 +185,17 @@ impl Committer {
         &self,
         file: &FileHandle,
         trigger: Trigger,
-        blame: Blame,
+        recipient: ErrorRecipient,
     ) -> Result<()> {
-        let occasion = Occasion { trigger: Trigger::LaterChange, thread: 0, named: Some(file) };
+        let context = CommitContext { trigger: Trigger::LaterChange, thread: 0, named: Some(file) };
         for other in self.files.of(file.inode) {
             let is_earlier = other.was_emptied_before(file) && file.state().is_modifying();
-            if let Some(blame) = occasion.decide(&other).filter(|_| is_earlier) {
+            if let Some(recipient) = context.decide(&other).filter(|_| is_earlier) {
                 // Its own close reports the error.
-                let _ = self.commit_alone(&other, occasion.trigger, blame).await;
+                let _ = self.commit_alone(&other, context.trigger, recipient).await;
             }
         }
-        self.commit_alone(file, trigger, blame).await
+        self.commit_alone(file, trigger, recipient).await
     }
 
     /// Takes the changes that a trigger commits. It must be the file's turn.
@@ -219,7 +223,12 @@ impl Committer {
         }
     }
 
-    async fn commit_alone(&self, file: &FileHandle, trigger: Trigger, blame: Blame) -> Result<()> {
+    async fn commit_alone(
+        &self,
+        file: &FileHandle,
+        trigger: Trigger,
+        recipient: ErrorRecipient,
+    ) -> Result<()> {
         let _turn = file.committing.lock().await;
         self.resolve_doubt(file).await?;
         let Some((mut pending, mut stage)) = self.begin(file, trigger) else { return Ok(()) };
@@ -284,7 +293,7 @@ impl Committer {
                 Err(failure) => break failure,
             }
         };
-        self.fail(file, (pending, stage), blame, failure)
+        self.fail(file, (pending, stage), recipient, failure)
     }
 
     /// Ends a failed commit. Its changes stay buffered, or are reported as lost.
@@ -292,11 +301,11 @@ impl Committer {
         &self,
         file: &FileHandle,
         (pending, stage): (Commit, CommitKind),
-        blame: Blame,
+        recipient: ErrorRecipient,
         failure: Failure,
     ) -> Result<()> {
-        let keeps =
-            matches!(blame, Blame::Writer | Blame::Both) || failure.errno() == Errno::ETIMEDOUT;
+        let keeps = matches!(recipient, ErrorRecipient::Writer | ErrorRecipient::Both)
+            || failure.errno() == Errno::ETIMEDOUT;
         let changes = pending.into_changes();
         // The truncation of `exec 9> lock` is void once the lock or the file is gone.
         let is_void = !changes.has_data() && failure.errno() == Errno::ESTALE;
@@ -352,7 +361,10 @@ impl Committer {
         let view = self.cache.lock();
         file.has_other_name.load(Ordering::Relaxed)
             || view.inodes().is_retired(file.inode)
-            || view.inodes().get(file.inode).is_some_and(|it| view.transit().is_misreported(it))
+            || view
+                .inodes()
+                .get(file.inode)
+                .is_some_and(|it| view.pending_renames().is_misreported(it))
     }
 
     fn is_open(&self, file: &FileHandle) -> bool {

@@ -165,7 +165,7 @@ impl Committer {
         };
         loop {
             self.wait_until(is_ready).await;
-            let _chore = self.locks.begin_chore();
+            let _delay = self.locks.delay_take_over();
             if self.commit_under(&fence).await.is_ok() {
                 return;
             }

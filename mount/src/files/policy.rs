@@ -71,7 +71,7 @@ pub(crate) struct Relation {
 
 /// Who gets the error of a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Blame {
+pub(crate) enum ErrorRecipient {
     /// The calling program. The changes are dropped, unless a later attempt may succeed.
     Caller,
     /// The writer, at its own commit, for which the changes remain.
@@ -83,7 +83,11 @@ pub(crate) enum Blame {
 }
 
 /// Returns whether to commit an open file, and who gets the error.
-pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> Option<Blame> {
+pub(crate) fn decide(
+    trigger: Trigger,
+    file: &OpenFile,
+    relation: Relation,
+) -> Option<ErrorRecipient> {
     let Relation { is_named, is_callers } = relation;
     // An interim commit may still be pending, and leaves its changes if it fails.
     let is_interim = file.stream.is_interim && !file.is_changed();
@@ -92,37 +96,37 @@ pub(crate) fn decide(trigger: Trigger, file: &OpenFile, relation: Relation) -> O
     let is_appending = file.is_appending() || is_interim;
     let has_callers_data = is_callers == Some(true) && has_data;
     let may_be_callers = is_callers != Some(false) && is_changed;
-    let (commits, blame) = match trigger {
+    let (commits, recipient) = match trigger {
         // A removed file needs no server.
         Trigger::Change => {
             let is_due = file.is_written_through() || file.is_detached() || file.stream.has_failed;
-            (is_named && is_due, Blame::Caller)
+            (is_named && is_due, ErrorRecipient::Caller)
         }
-        Trigger::Overwrite => (is_named && file.has_appended(), Blame::Caller),
+        Trigger::Overwrite => (is_named && file.has_appended(), ErrorRecipient::Caller),
         Trigger::Close { is_last } => {
             let is_redirection = matches!(file.usage, Usage::Redirection { .. });
             let publishes = is_last || file.has_data() && !is_redirection;
-            (is_named && may_be_callers && publishes, Blame::Caller)
+            (is_named && may_be_callers && publishes, ErrorRecipient::Caller)
         }
-        Trigger::Release => (is_named, Blame::Log),
-        Trigger::Fsync { .. } if is_named => (true, Blame::Caller),
-        Trigger::Fsync { has_written } => (!has_written && has_data, Blame::Both),
+        Trigger::Release => (is_named, ErrorRecipient::Log),
+        Trigger::Fsync { .. } if is_named => (true, ErrorRecipient::Caller),
+        Trigger::Fsync { has_written } => (!has_written && has_data, ErrorRecipient::Both),
         Trigger::Open if !has_callers_data => {
-            (file.is_changed() && file.is_shared_early(), Blame::Writer)
+            (file.is_changed() && file.is_shared_early(), ErrorRecipient::Writer)
         }
-        Trigger::Open | Trigger::ChangeByName => (has_callers_data, Blame::Caller),
-        Trigger::SetTimes => (may_be_callers, Blame::Both),
-        Trigger::Rename => (is_changed, Blame::Caller),
-        Trigger::Unlock => (is_named && is_changed || has_callers_data, Blame::Caller),
-        Trigger::LockClosed => (has_callers_data, Blame::Writer),
-        Trigger::RemoveDirectory => (has_callers_data && is_appending, Blame::Writer),
-        Trigger::OtherLocks => (is_named, Blame::Both),
-        Trigger::LaterChange => (!is_named && file.is_truncating(), Blame::Writer),
-        Trigger::Stop => (is_appending, Blame::Log),
-        Trigger::Timer => (is_named, Blame::Writer),
-        Trigger::OtherUse => (!is_named && is_appending, Blame::Writer),
+        Trigger::Open | Trigger::ChangeByName => (has_callers_data, ErrorRecipient::Caller),
+        Trigger::SetTimes => (may_be_callers, ErrorRecipient::Both),
+        Trigger::Rename => (is_changed, ErrorRecipient::Caller),
+        Trigger::Unlock => (is_named && is_changed || has_callers_data, ErrorRecipient::Caller),
+        Trigger::LockClosed => (has_callers_data, ErrorRecipient::Writer),
+        Trigger::RemoveDirectory => (has_callers_data && is_appending, ErrorRecipient::Writer),
+        Trigger::OtherLocks => (is_named, ErrorRecipient::Both),
+        Trigger::LaterChange => (!is_named && file.is_truncating(), ErrorRecipient::Writer),
+        Trigger::Stop => (is_appending, ErrorRecipient::Log),
+        Trigger::Timer => (is_named, ErrorRecipient::Writer),
+        Trigger::OtherUse => (!is_named && is_appending, ErrorRecipient::Writer),
     };
-    commits.then_some(blame)
+    commits.then_some(recipient)
 }
 
 #[cfg(test)]
@@ -202,9 +206,10 @@ mod tests {
                 let relation = Relation { is_named, is_callers: has_process.then_some(is_callers) };
                 let mut letters = String::new();
                 for (letter, file) in samples().iter().filter(|_| has_descriptor || !is_named) {
-                    let blame = decide(trigger, file, relation);
-                    letters.extend(blame.map(|_| letter));
-                    blames.extend(blame.map(|blame| format!("{blame:?}").to_lowercase()));
+                    let recipient = decide(trigger, file, relation);
+                    letters.extend(recipient.map(|_| letter));
+                    blames
+                        .extend(recipient.map(|recipient| format!("{recipient:?}").to_lowercase()));
                 }
                 expected.push(WORDS.iter().find(|word| word.1 == letters).expect(row).0);
             }

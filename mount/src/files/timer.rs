@@ -9,9 +9,9 @@ use fuser::Errno;
 use znodefs::client::{Error, Operations};
 
 use super::FileHandle;
-use super::commit::{Committer, Occasion};
+use super::commit::{CommitContext, Committer};
 use super::open_file::stream::Due;
-use super::policy::{Blame, Trigger};
+use super::policy::{ErrorRecipient, Trigger};
 use crate::failure::Failure;
 use crate::locks::registry::Lock;
 
@@ -39,13 +39,13 @@ impl Committer {
     /// Commits the lines of a log before a call that must come after them, as on a local disk.
     /// `named` is the open file of that call. During an outage they stay buffered.
     pub(crate) async fn commit_logs(&self, inode: u64, named: Option<&FileHandle>) {
-        let occasion = Occasion { trigger: Trigger::OtherUse, thread: 0, named };
+        let context = CommitContext { trigger: Trigger::OtherUse, thread: 0, named };
         let mut logs = self.files.of(inode);
-        logs.retain(|file| occasion.decide(file).is_some());
+        logs.retain(|file| context.decide(file).is_some());
         logs.sort_by_cached_key(|file| file.last_change());
         for log in logs {
             if self.is_served() && !self.tree.behavior().no_stream {
-                Box::pin(self.commit_due(&log, occasion.trigger)).await;
+                Box::pin(self.commit_due(&log, context.trigger)).await;
             }
         }
     }
@@ -73,7 +73,7 @@ impl Committer {
         ready.retain(|file| !self.files.of(file.inode).iter().any(|it| it.is_streaming()));
         ready.sort_by_cached_key(|file| (file.inode, file.last_change()));
         for files in ready.chunk_by(|one, other| one.inode == other.inode) {
-            let chore = self.locks.begin_chore();
+            let chore = self.locks.delay_take_over();
             let this = self.clone();
             let files = files.to_vec();
             tokio::spawn(async move {
@@ -101,7 +101,7 @@ impl Committer {
     }
 
     async fn commit_due(&self, file: &FileHandle, trigger: Trigger) {
-        let Err(error) = self.commit_in_order(file, trigger, Blame::Writer).await else {
+        let Err(error) = self.commit_in_order(file, trigger, ErrorRecipient::Writer).await else {
             return;
         };
         let may_pass = match error {

@@ -339,14 +339,14 @@ impl<'a> PendingCall<'a> {
         });
         let answer = attempt.run(work).await;
         let has_changed = attempt.may_have_changed();
-        let may_repeat = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
+        let may_retry = answer.as_ref().is_err_and(|it| it.errno() == Errno::ETIMEDOUT)
             && (fs.committer.is_hard() || self.close.is_some())
             && match wait {
                 Wait::Soft | Wait::Never => false,
                 Wait::UntilCommitted => true,
                 _ => caller.thread != INVISIBLE && !has_changed && buffered() == before,
             };
-        (answer, may_repeat)
+        (answer, may_retry)
     }
 
     /// Returns when the caller must not wait for the end of an attempt.

@@ -23,7 +23,7 @@ use crate::inotify::supervisor::ReplayHelper;
 use crate::kernel::Forget;
 use crate::naming::has_suffix;
 use crate::ops::cacheable::{self, LookupOutcome, Validity};
-use crate::ops::estale::Arrival;
+use crate::ops::estale::EstaleCheck;
 use crate::ops::files::close;
 use crate::ops::{
     Filesystem, attributes, create, files, lifetimes, locking, lookup, remove, rename, xattr,
@@ -104,7 +104,7 @@ impl Router {
                 }
             }
             let mut attempt = pin!(request.attempt());
-            let (answer, may_repeat) = tokio::select! {
+            let (answer, may_retry) = tokio::select! {
                 biased;
                 () = &mut recalled, if has_reply => break None,
                 outcome = &mut attempt => outcome,
@@ -113,7 +113,7 @@ impl Router {
                     attempt.await
                 }
             };
-            if !may_repeat || reply.is_none() && request.close.is_none() {
+            if !may_retry || reply.is_none() && request.close.is_none() {
                 break Some(answer);
             }
             (must_wait, is_retry) = (true, true);
@@ -227,21 +227,21 @@ async fn answer_program(
     inode: u64,
     call: &Call,
 ) -> Result<Answer> {
-    let arrival = Arrival::new(fs, caller);
-    let answer = || answer_from_tree(fs, caller, &arrival, inode, call);
+    let estale = EstaleCheck::new(fs, caller);
+    let answer = || answer_from_tree(fs, caller, &estale, inode, call);
     let once = async {
         if fs.tree.behavior().fresh && call.reads_tree() {
             Box::pin(catch_up(fs, inode, call)).await?;
         }
         let Some(request) = call.request(inode) else { return answer().await };
         let Some(mutation) = call.mutation(inode) else {
-            return arrival.read(request, inode, answer).await;
+            return estale.read(request, inode, answer).await;
         };
         let inodes = match call {
             Call::Rename { new_parent, .. } => &[inode, *new_parent][..],
             _ => &[inode],
         };
-        let change = Box::pin(arrival.change(request, inodes, answer));
+        let change = Box::pin(estale.change(request, inodes, answer));
         lifetimes::guard(fs, caller, mutation, change).await
     };
     match (once.await, call) {
@@ -274,14 +274,14 @@ async fn catch_up(fs: &Filesystem, inode: u64, call: &Call) -> Result<()> {
 async fn answer_from_tree(
     fs: &Filesystem,
     caller: Caller,
-    arrival: &Arrival<'_>,
+    estale: &EstaleCheck<'_>,
     inode: u64,
     call: &Call,
 ) -> Result<Answer> {
     let done = |()| Answer::Done;
     let file = |handle: &u64| fs.files.get(*handle).ok_or(Errno::EBADF);
     match call {
-        Call::Lookup(name) => arrival.look_up(inode, name).await.map(Answer::Entry),
+        Call::Lookup(name) => estale.look_up(inode, name).await.map(Answer::Entry),
         Call::GetAttributes(handle) => {
             cacheable::stat(fs, caller, inode, *handle).await.map(Answer::Attributes)
         }
@@ -321,7 +321,7 @@ async fn answer_from_tree(
                 .await
                 .map(done)
         }
-        Call::Open(flags) => arrival.open(inode, *flags).await.map(Answer::Opened),
+        Call::Open(flags) => estale.open(inode, *flags).await.map(Answer::Opened),
         Call::Read { handle, offset, length, is_paged: true } => {
             let reader = (*handle, &*file(handle)?);
             Box::pin(page_leases::read(fs, caller, reader, (*offset, *length)))
@@ -343,7 +343,7 @@ async fn answer_from_tree(
             release(fs, *handle).await;
             Ok(Answer::Done)
         }
-        Call::OpenDirectory => Box::pin(arrival.opendir(inode)).await.map(Answer::OpenedDirectory),
+        Call::OpenDirectory => Box::pin(estale.opendir(inode)).await.map(Answer::OpenedDirectory),
         Call::ReadDirectory { handle, offset, add } => {
             fs.listings.read(*handle, *offset, add).await.map(Answer::Listed)
         }

@@ -14,7 +14,7 @@ use super::{
     Name, Opened, Result, Validity, now,
 };
 use crate::cache::{Moment, view::ViewInput};
-use crate::files::{FileHandle, commit::Occasion, policy::Trigger};
+use crate::files::{FileHandle, commit::CommitContext, policy::Trigger};
 use crate::ops::files::close;
 use crate::ops::{cacheable, files, lookup};
 
@@ -40,8 +40,8 @@ impl Filesystem {
     pub fn now(&self) -> Duration { self.tree.now() }
     pub fn asking(&self) -> Moment { self.cache.moment() }
     pub fn has_lost_its_name(&self, inode: u64) -> bool { cacheable::has_lost_its_name(self, inode) }
-    pub fn take_old_name(&self, _caller: Caller, inode: u64) -> bool { self.cache.lock().transit().has_old_name(inode) }
-    pub fn is_caching(&self) -> bool { self.cache.lock().answers().is_caching() }
+    pub fn take_old_name(&self, _caller: Caller, inode: u64) -> bool { self.cache.lock().pending_renames().has_old_name(inode) }
+    pub fn is_caching(&self) -> bool { self.cache.lock().replies().is_caching() }
     pub fn is_current(&self, asked: Moment, inode: u64) -> bool
         { self.cache.lock().is_current(asked, inode) }
     pub fn entry_validity(&self, asked: Moment, parent: u64, name: &OsStr, inode: u64) -> Validity
@@ -69,8 +69,8 @@ impl Filesystem {
     pub fn write(&self, handle: u64, offset: u64, bytes: &[u8]) -> Result<WrittenNow> {
         let file = self.files.get(handle).ok_or(Errno::EBADF)?;
         errno(files::buffer(self, &file, offset, bytes))?;
-        let blame = Occasion { trigger: Trigger::Change, thread: 0, named: Some(&file) }.decide(&file);
-        Ok(blame.map_or(WrittenNow::Taken, |_| WrittenNow::MustCommit(file)))
+        let recipient = CommitContext { trigger: Trigger::Change, thread: 0, named: Some(&file) }.decide(&file);
+        Ok(recipient.map_or(WrittenNow::Taken, |_| WrittenNow::MustCommit(file)))
     }
     pub async fn commit(&self, file: &FileHandle) -> Result<()>
         { errno(self.committer.commit_named(Trigger::Fsync { has_written: true }, file).await) }

@@ -66,8 +66,9 @@ impl Place {
 /// Returns the places in which the kernel shows a znode to programs.
 fn places(view: &KernelView, znode: &str) -> Vec<Place> {
     let name = path::name(znode);
-    let parents =
-        path::parent(znode).into_iter().flat_map(|it| view.transit().former_directories(it));
+    let parents = path::parent(znode)
+        .into_iter()
+        .flat_map(|it| view.pending_renames().former_directories(it));
     let shows = |it: &&Inode| it.is_accessed && !view.is_hidden(&it.path, name);
     let place = |parent: &Inode| {
         let name = naming::file_name(name, parent.is_root())?;
@@ -189,7 +190,7 @@ fn past_name_change(view: &KernelView, case: &Case<'_>, place: &Place) -> Vec<Re
     let held = view.inodes().find(place.parent, &place.name);
     let moved = view.inodes().find_former(Dentry::new(place.parent, &place.name));
     let moved = moved
-        .or(held.filter(|held| view.transit().is_moving(held)))
+        .or(held.filter(|held| view.pending_renames().is_moving(held)))
         .filter(|it| it.shape.is_leaf());
     let held = held.filter(|held| case.is_old(held.czxid()) && !case.predates(held));
     let old = old_shape(view.announced(), znode, held);
@@ -270,7 +271,7 @@ pub(super) fn rename(
     let is_placed = sources.len().max(targets.len()) == 1;
     let from = sources.pop().unwrap_or_else(|| Place::outside("from".into()));
     let to = targets.pop().unwrap_or_else(|| Place::outside("to".into()));
-    let moved = view.transit().source_of(rename);
+    let moved = view.pending_renames().source_of(rename);
     let left =
         view.inodes().find(from.parent, &from.name).filter(|it| it.existed_at() < rename.zxid);
     let now = target.now.filter(|_| !target.is_past());
@@ -347,7 +348,11 @@ fn modify_unnamed(file: &Inode) -> ReplayStep {
 /// Returns the inode of a directory whose entries have a place.
 pub(super) fn revealed(view: &KernelView, directory: &str) -> Option<u64> {
     let is_shown = |it: &&Inode| it.is_accessed && view.inodes().shown_path(it.number).is_some();
-    view.transit().former_directories(directory).into_iter().find(is_shown).map(|it| it.number)
+    view.pending_renames()
+        .former_directories(directory)
+        .into_iter()
+        .find(is_shown)
+        .map(|it| it.number)
 }
 
 /// Counts a lookup of a directory as for a program. Returns its inode, and the step that gives the

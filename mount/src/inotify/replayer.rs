@@ -185,7 +185,7 @@ impl Replayer {
         loop {
             let _replaying = self.replaying.read().await;
             let Some((alias, change)) = self.cache.lock().take_relay() else { return };
-            self.execute_patiently(kernel, &plan::relay(&alias, change)).await;
+            self.execute_with_retries(kernel, &plan::relay(&alias, change)).await;
         }
     }
 
@@ -410,7 +410,7 @@ impl Replayer {
         let Some(now) = now.filter(|_| is_due) else { return };
         let steps = plan::attributes(&self.cache.lock(), znode, now);
         for step in &steps {
-            self.execute_patiently(kernel, step).await;
+            self.execute_with_retries(kernel, step).await;
         }
     }
 
@@ -426,13 +426,13 @@ impl Replayer {
     async fn remove_displaced(&self, kernel: &dyn Kernel, znode: &str) {
         let displaced = self.cache.lock().take_displaced(znode);
         for (number, shape) in displaced {
-            self.execute_patiently(kernel, &plan::remove_displaced(number, shape)).await;
+            self.execute_with_retries(kernel, &plan::remove_displaced(number, shape)).await;
         }
     }
 
     /// Executes a step that the kernel refuses while a local change of its file or directory is
     /// pending.
-    async fn execute_patiently(&self, kernel: &dyn Kernel, step: &ReplayStep) {
+    async fn execute_with_retries(&self, kernel: &dyn Kernel, step: &ReplayStep) {
         for _ in 0..ATTEMPTS_MAX.get() {
             match self.execute(kernel, step).await {
                 Err(ReplayError::Lost | ReplayError::Refused(Errno::ESTALE)) => {

@@ -220,9 +220,9 @@ impl SharedHelper {
     fn keep(&self, started: &mpsc::Sender<io::Result<()>>) {
         while !self.is_stopped.load(Ordering::Acquire) {
             match self.spawn() {
-                Ok((process, answers)) => {
+                Ok((process, replies)) => {
                     let _ = started.send(Ok(()));
-                    self.serve(process, answers);
+                    self.serve(process, replies);
                 }
                 Err(error) => {
                     if let Err(mpsc::SendError(Err(error))) = started.send(Err(error)) {
@@ -240,20 +240,20 @@ impl SharedHelper {
     fn spawn(&self) -> io::Result<(Child, BufReader<ChildStdout>)> {
         // The helper prints nothing, and must not keep our standard error open.
         let mut process = ROLE.command(&self.mountpoint).stderr(Stdio::null()).spawn()?;
-        let mut answers = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
-        for (slot, thread) in self.threads.iter().zip(receive::<Vec<u32>>(&mut answers)?) {
+        let mut replies = BufReader::new(process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
+        for (slot, thread) in self.threads.iter().zip(receive::<Vec<u32>>(&mut replies)?) {
             slot.store(thread, Ordering::Release);
         }
         *self.pipe.lock() = process.stdin.take();
-        Ok((process, answers))
+        Ok((process, replies))
     }
 
     /// Waits for output of the helper, and kills a silent one. Its threads stay known until its
     /// output ends: their pending calls must not pass for those of a program.
-    fn wait_for_output(&self, process: &mut Child, answers: &BufReader<ChildStdout>) {
-        let mut output = [PollFd::new(answers.get_ref().as_fd(), PollFlags::POLLIN)];
+    fn wait_for_output(&self, process: &mut Child, replies: &BufReader<ChildStdout>) {
+        let mut output = [PollFd::new(replies.get_ref().as_fd(), PollFlags::POLLIN)];
         let timeout = PollTimeout::try_from(PULSE).unwrap_or(PollTimeout::MAX);
-        while answers.buffer().is_empty()
+        while replies.buffer().is_empty()
             && matches!(poll(&mut output, timeout), Ok(0) | Err(Errno::EINTR))
         {
             if self.missed_pulses.fetch_add(1, Ordering::Relaxed) + 1 == SILENCE_MAX {
@@ -265,10 +265,10 @@ impl SharedHelper {
     }
 
     /// Passes answers on until the helper closes its output, which it does by dying.
-    fn serve(&self, mut process: Child, mut answers: BufReader<ChildStdout>) {
+    fn serve(&self, mut process: Child, mut replies: BufReader<ChildStdout>) {
         loop {
-            self.wait_for_output(&mut process, &answers);
-            let Ok((number, errno)) = receive::<(u64, i32)>(&mut answers) else { break };
+            self.wait_for_output(&mut process, &replies);
+            let Ok((number, errno)) = receive::<(u64, i32)>(&mut replies) else { break };
             // The receiver may have been dropped.
             let _ = self.waiting.lock().remove(&number).map(|waiting| waiting.send(errno));
         }

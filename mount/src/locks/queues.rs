@@ -1,6 +1,6 @@
 //! The queues of file locks at the servers. Each request waits in a [`LockQueue`] as a separate task.
 
-pub(crate) mod succession;
+pub(crate) mod take_over;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::failure::{Failure, Result, require};
 use crate::formats::{convert, v1};
 use crate::naming::{OWN_ZNODE, percent_encode};
 use crate::tree::Tree;
-use succession::{Succession, Waiter};
+use take_over::{TakeOverState, Waiter};
 
 /// The time between checks whether a process has closed a locked file.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
@@ -67,7 +67,7 @@ pub(crate) struct Queues {
 
 struct SharedQueues {
     table: Mutex<LockTable>,
-    succession: Succession,
+    take_over: TakeOverState,
     host: String,
     /// When queues were last entered, by their paths.
     entered: Mutex<LruCache<String, Duration>>,
@@ -83,7 +83,7 @@ impl Queues {
             .map_or_else(|_| "localhost".into(), |name| name.nodename().to_string_lossy().into());
         let shared = SharedQueues {
             table: Mutex::default(),
-            succession: Succession::default(),
+            take_over: TakeOverState::default(),
             host,
             entered: Mutex::new(LruCache::new(ENTERED_MAX)),
             registry,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use super::Locks;
 use crate::formats::Convert;
 use crate::formats::v1::{self, SavedLocks};
-use crate::locks::queues::succession::Waiter;
+use crate::locks::queues::take_over::Waiter;
 use crate::locks::registry::Registry;
 use crate::tree::own_znode::OwnZnode;
 
 impl Locks {
     /// Delays take-overs until the result is dropped.
-    pub(crate) fn begin_chore(&self) -> impl Send + use<> {
-        self.chores.clone()
+    pub(crate) fn delay_take_over(&self) -> impl Send + use<> {
+        self.background_tasks.clone()
     }
 
     /// Deletes a znode whose process has ended. During an outage, a successor can continue that.
@@ -33,7 +33,7 @@ impl Locks {
     /// Returns whether a successor can continue all tasks and this number of pending calls.
     pub(crate) fn is_quiet(&self, calls: usize) -> bool {
         let is_outage = !self.tree.is_connected() || self.tree.service().is_read_only();
-        Arc::strong_count(&self.chores) == 1
+        Arc::strong_count(&self.background_tasks) == 1
             && (is_outage || self.deletions().is_empty())
             && calls == self.queues.resting_waiters(is_outage)
     }

@@ -93,7 +93,7 @@ pub(crate) fn entry_validity(
     let view = fs.cache.lock();
     // What a name with a suffix finds depends on who holds the znode.
     let name = name.to_str().filter(|name| !has_suffix(name));
-    let name = name.filter(|_| fs.repetitions.allows_caching(number, fs.tree.now()));
+    let name = name.filter(|_| fs.estale_retries.allows_caching(number, fs.tree.now()));
     let name = name.filter(|_| !fs.tree.behavior().fresh);
     match name.is_some_and(|name| view.may_keep_name(asked, parent, name, number)) {
         true => {
@@ -119,7 +119,7 @@ pub(crate) fn attributes_validity(
     let shared = inode.filter(|inode| !fs.files.has_own_length(number, inode.length()));
     shared
         .filter(|inode| !fs.tree.behavior().fresh && fs.misses.of(inode).is_empty())
-        .map_or(Duration::ZERO, |inode| view.answers().acl_validity(&inode.path))
+        .map_or(Duration::ZERO, |inode| view.replies().acl_validity(&inode.path))
 }
 
 /// `GETATTR`.

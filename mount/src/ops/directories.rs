@@ -73,8 +73,8 @@ impl Listings {
     pub(super) fn open(&self, directory: &Inode) -> (u64, ListingValidity) {
         self.tree.keep_readable(Read::Children, &directory.path);
         let is_reported = Some(self.cache.lock()).is_some_and(|view| {
-            let answers = view.answers();
-            answers.may_keep(answers.moment(), &directory.path) && view.is_reported(directory)
+            let replies = view.replies();
+            replies.may_keep(replies.moment(), &directory.path) && view.is_reported(directory)
         });
         // The kernel may cache a listing that another reader is receiving at any time.
         let others = self.open.of(directory.number);
@@ -93,7 +93,7 @@ impl Listings {
     }
 
     fn is_stale(&self, taken: Moment, directory: &Inode) -> bool {
-        self.cache.lock().answers().is_listing_stale(taken, &directory.path)
+        self.cache.lock().replies().is_listing_stale(taken, &directory.path)
     }
 
     fn gives_old_listing(&self, open: &OpenDirectory) -> bool {
@@ -176,7 +176,7 @@ impl Listings {
 
     async fn list(&self, open: &OpenDirectory, directory: &Inode) -> Result<DirectoryListing> {
         self.prefetcher.directory_read(&directory.path);
-        let is_unchanged = |taken| self.cache.lock().answers().may_keep(taken, &directory.path);
+        let is_unchanged = |taken| self.cache.lock().replies().may_keep(taken, &directory.path);
         let reading = match open.is_kept && directory.listed.is_some_and(is_unchanged) {
             true => Reading::Again,
             false => Reading::First,
@@ -235,7 +235,7 @@ impl Listings {
             let znode = znode.filter(|znode| !znode.is_abandoned());
             item.kind = znode.map_or(EntryKind::Gone, |znode| {
                 let shape = view.inodes().shape_of(directory.number, &item.name, &znode);
-                if is_small && !view.answers().has_changed(asked, path) {
+                if is_small && !view.replies().has_changed(asked, path) {
                     view.listed_as(path, shape, &znode);
                 }
                 let dentry = Dentry::new(directory.number, &item.name);

@@ -31,7 +31,7 @@ use crate::failure::{Failure, Result, require};
 use crate::tree::Content;
 pub(crate) use policy::Request;
 use policy::{Name, Refuse};
-use retries::{Purpose, Reached, Repetition};
+use retries::{EstaleRetry, Purpose, Reached};
 
 /// The maximum number of attempts while others rename or replace the file of a change.
 const ATTEMPTS_MAX: usize = 100;
@@ -41,16 +41,16 @@ const EXPIRY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A request of the kernel, with the repetition that its thread had when it arrived. Neither the time
 /// that it takes nor a later refusal of another caller with thread 0 changes that.
-pub(crate) struct Arrival<'a> {
+pub(crate) struct EstaleCheck<'a> {
     fs: &'a Filesystem,
     caller: Caller,
     time: Duration,
-    repetition: Repetition,
+    retry: EstaleRetry,
 }
 
-impl Arrival<'_> {
-    pub(crate) fn new(fs: &Filesystem, caller: Caller) -> Arrival<'_> {
-        Arrival { fs, caller, time: fs.tree.now(), repetition: fs.repetitions.of(caller.thread) }
+impl EstaleCheck<'_> {
+    pub(crate) fn new(fs: &Filesystem, caller: Caller) -> EstaleCheck<'_> {
+        EstaleCheck { fs, caller, time: fs.tree.now(), retry: fs.estale_retries.of(caller.thread) }
     }
 
     /// Makes a call that changes nothing.
@@ -81,7 +81,7 @@ impl Arrival<'_> {
         }
         if request == Request::Open && !result.as_ref().is_err_and(|it| it.errno() == Errno::ESTALE)
         {
-            self.fs.repetitions.end(self.caller.thread);
+            self.fs.estale_retries.end(self.caller.thread);
         }
         result
     }
@@ -95,8 +95,8 @@ impl Arrival<'_> {
     ) -> Result<T> {
         let fs = self.fs;
         // The repetition of a rename may have reached one directory, and begin at the other.
-        let doubtful = inodes.iter().filter(|it| self.name(request, **it) != Name::Current);
-        if let Some(&inode) = doubtful.max_by_key(|it| self.is_repeated(request, **it)) {
+        let suspect = inodes.iter().filter(|it| self.name(request, **it) != Name::Current);
+        if let Some(&inode) = suspect.max_by_key(|it| self.is_retried(request, **it)) {
             self.check(request, inode, self.name(request, inode), inodes).await?;
         }
         let mut result = Err(Errno::EBUSY.into());
@@ -120,15 +120,15 @@ impl Arrival<'_> {
                 self.check(request, inode, Name::Old, inodes).await?;
             }
         }
-        fs.repetitions.end(self.caller.thread);
+        fs.estale_retries.end(self.caller.thread);
         result
     }
 
     /// `LOOKUP`.
     pub(crate) async fn look_up(&self, parent: u64, name: &OsStr) -> Result<LookupOutcome> {
-        let Arrival { fs, caller, .. } = *self;
+        let EstaleCheck { fs, caller, .. } = *self;
         let was_current = self.name(Request::Change, parent) == Name::Current;
-        let is_repeating = self.purpose().is_some() && Box::pin(self.prepare_repetition()).await;
+        let is_retrying = self.purpose().is_some() && Box::pin(self.prepare_retry()).await;
         let lookup = Box::pin(self.find(parent, name));
         let outcome = cacheable::looked_up(fs, caller, (parent, name), lookup).await?;
         let is_current = was_current && self.name(Request::Change, parent) == Name::Current;
@@ -138,8 +138,8 @@ impl Arrival<'_> {
         }
         let is_sound = is_current || self.reached(parent).is_some();
         let record = |found| {
-            if is_repeating {
-                fs.repetitions.looked_up(caller.thread, found, is_sound, fs.tree.now());
+            if is_retrying {
+                fs.estale_retries.looked_up(caller.thread, found, is_sound, fs.tree.now());
             }
         };
         let LookupOutcome::Found(entry, validity) = outcome else {
@@ -148,21 +148,20 @@ impl Arrival<'_> {
         };
         let found = entry.attributes.ino.0;
         record(Some(found));
-        if !is_repeating && fs.cache.lock().transit().has_two_names(found) {
+        if !is_retrying && fs.cache.lock().pending_renames().has_two_names(found) {
             let checked = self.check(Request::NewName, found, Name::Old, &[]).await;
             checked.inspect_err(|_| fs.forget(found, 1))?;
         }
         // Without cached attributes, a stat(2) through an old name sends a request too.
-        let validity = if is_current && !is_repeating { validity } else { Validity::default() };
+        let validity = if is_current && !is_retrying { validity } else { Validity::default() };
         Ok(LookupOutcome::Found(entry, validity))
     }
 
     /// Looks a name up. For a repeated open it also reads the file, which a second `mv t f` could
     /// take away before the open arrives.
     async fn find(&self, parent: u64, name: &OsStr) -> Result<LookupReply> {
-        let Arrival { fs, caller, .. } = *self;
-        let opens =
-            self.purpose().is_some() && self.repetition.files.iter().any(|it| name == &**it);
+        let EstaleCheck { fs, caller, .. } = *self;
+        let opens = self.purpose().is_some() && self.retry.files.iter().any(|it| name == &**it);
         let mut attempts = 1..ATTEMPTS_MAX;
         loop {
             let entry = lookup::lookup(fs, caller, parent, name).await?;
@@ -172,7 +171,7 @@ impl Arrival<'_> {
             }
             match Box::pin(files::newest_content(fs, &fs.cache.inode(number)?)).await {
                 Ok(Some(Content { data, .. })) => {
-                    fs.repetitions.keep_value(caller.thread, number, data.unwrap_or_default());
+                    fs.estale_retries.keep_value(caller.thread, number, data.unwrap_or_default());
                     return Ok(entry);
                 }
                 Ok(None) if attempts.next().is_some() => fs.forget(number, 1),
@@ -183,7 +182,7 @@ impl Arrival<'_> {
     }
 
     /// Makes a lookup find what needs no further attempt. Returns false if it cannot.
-    async fn prepare_repetition(&self) -> bool {
+    async fn prepare_retry(&self) -> bool {
         let fs = self.fs;
         // In an outage, a read is answered from memory.
         if !fs.tree.is_connected() && self.purpose() != Some(Purpose::Change) {
@@ -192,8 +191,8 @@ impl Arrival<'_> {
         if self.purpose() > Some(Purpose::Read) && fs.tree.catch_up().await.is_err() {
             return false;
         }
-        let doubtful = fs.cache.lock().proofs().unproven();
-        for number in doubtful {
+        let suspect = fs.cache.lock().proofs().unproven();
+        for number in suspect {
             // The call itself gets the error of a file that it needs.
             let _ = files::prove_rename(fs, number).await;
         }
@@ -225,15 +224,15 @@ impl Arrival<'_> {
     }
 
     async fn open_removed(&self, inode: u64, flags: i32) -> Result<Opened> {
-        let Arrival { fs, caller, .. } = *self;
+        let EstaleCheck { fs, caller, .. } = *self;
         let (mode, removed) = (fs.access.open_mode(flags), fs.cache.inode(inode)?);
         let request = if mode.write { Request::Change } else { Request::Open };
-        if !self.is_repeated(request, inode) {
+        if !self.is_retried(request, inode) {
             return Err(Failure::Outdated(inode));
         }
         let is_held = self.reached(inode) == Some(Reached::Removed);
         let is_fresh = fs.tree.behavior().fresh;
-        match self.repetition.values.get(&inode) {
+        match self.retry.values.get(&inode) {
             // A program may have seen a newer one.
             Some(_) if !is_fresh && fs.cache.lock().last_content(&removed).is_some() => {}
             Some(value) => fs.cache.lock().keep_removed(&removed, value.clone()),
@@ -261,14 +260,14 @@ impl Arrival<'_> {
     }
 
     fn purpose(&self) -> Option<Purpose> {
-        self.repetition.purpose(self.time)
+        self.retry.purpose(self.time)
     }
 
     fn reached(&self, inode: u64) -> Option<Reached> {
-        self.repetition.reached(inode, self.time)
+        self.retry.reached(inode, self.time)
     }
 
-    fn is_repeated(&self, request: Request, inode: u64) -> bool {
+    fn is_retried(&self, request: Request, inode: u64) -> bool {
         let is_reached = self.reached(inode).is_some();
         match request {
             Request::Change | Request::SetAttributes => {
@@ -291,9 +290,9 @@ impl Arrival<'_> {
         let view = cache.lock();
         if view.inodes().get(inode).is_some_and(|it| it.has_lost_its_name()) {
             Name::Removed
-        } else if view.transit().has_old_name(inode) {
+        } else if view.pending_renames().has_old_name(inode) {
             Name::Old
-        } else if view.transit().had_old_name(inode, self.repetition.refused_at) && matters() {
+        } else if view.pending_renames().had_old_name(inode, self.retry.refused_at) && matters() {
             Name::Expired
         } else {
             Name::Current
@@ -302,7 +301,7 @@ impl Arrival<'_> {
 
     /// Applies the [`policy`] to an inode. `named` are the inodes of the request.
     async fn check(&self, request: Request, inode: u64, name: Name, named: &[u64]) -> Result<()> {
-        match policy::refusal(request, name, self.is_repeated(request, inode)) {
+        match policy::refusal(request, name, self.is_retried(request, inode)) {
             Refuse::Never => Ok(()),
             condition => Box::pin(self.refuse_if(condition, request, inode, named)).await,
         }
@@ -317,7 +316,7 @@ impl Arrival<'_> {
     ) -> Result<()> {
         let (fs, thread) = (self.fs, self.caller.thread);
         let processes = &fs.locks.processes;
-        let is_repeatable = || inspect(processes, move |it| it.only_creates(thread) == Some(false));
+        let is_retryable = || inspect(processes, move |it| it.only_creates(thread) == Some(false));
         let only_reads = || inspect(processes, move |it| it.only_reads(thread));
         let refuses = match condition {
             Refuse::Never => false,
@@ -326,8 +325,8 @@ impl Arrival<'_> {
             Refuse::IfVisible => true,
             Refuse::UnlessDescriptor => is_by_path(fs, self.caller, inode).await,
             Refuse::IfPath => inspect(processes, move |it| it.has_path_argument(thread)).await,
-            Refuse::IfRepeatable => is_repeatable().await,
-            Refuse::IfRepeatableChange => is_repeatable().await && !only_reads().await,
+            Refuse::IfRetryable => is_retryable().await,
+            Refuse::IfRetryableChange => is_retryable().await && !only_reads().await,
         };
         if !refuses {
             return Ok(());
@@ -344,14 +343,14 @@ impl Arrival<'_> {
             Err(_) => (*number, Reached::Removed),
         };
         let reached: Vec<_> = named.iter().map(reached).collect();
-        fs.repetitions.begin(thread, purpose, reached, fs.tree.now());
+        fs.estale_retries.begin(thread, purpose, reached, fs.tree.now());
         // With `allow_other`, an open begins with a request for the attributes.
         if let Ok(file) = fs.cache.inode(inode)
             && (request == Request::Open || request == Request::Attributes && !file.is_live())
         {
             // A renamed inode gets its new name later.
             for name in [&*file.name, path::name(&file.path)] {
-                fs.repetitions.expect_open(thread, name);
+                fs.estale_retries.expect_open(thread, name);
             }
         }
         Err(Errno::ESTALE.into())
@@ -370,7 +369,7 @@ impl Arrival<'_> {
         let shared = (self.caller.thread == 0).then_some(parent);
         let is_pending = || {
             let view = cache.lock();
-            let mut directories = view.transit().with_old_names().chain(shared);
+            let mut directories = view.pending_renames().with_old_names().chain(shared);
             directories.any(|it| !locked.contains(&it) && view.is_expiring(it))
         };
         let deadline = tree.now() + EXPIRY_WAIT_MAX;

@@ -22,7 +22,7 @@ use crate::caller::mounts::has_bind_mount;
 use crate::caller::processes::Opening;
 use crate::failure::{Failure, Result, Unless, require};
 use crate::files::FileHandle;
-use crate::files::commit::{EXPIRIES_MAX, Occasion};
+use crate::files::commit::{CommitContext, EXPIRIES_MAX};
 use crate::files::open_file::{OpenFile, OpenMode, ReadStep, TooLarge, Value};
 use crate::files::policy::Trigger;
 use crate::locks::warnings::Topic;
@@ -62,7 +62,7 @@ pub(crate) async fn commit(
     inode: u64,
     named: Option<&FileHandle>,
 ) -> Result<()> {
-    fs.committer.commit(Occasion { trigger, thread, named }, fs.files.of(inode)).await
+    fs.committer.commit(CommitContext { trigger, thread, named }, fs.files.of(inode)).await
 }
 
 /// Returns the PID of a caller, or 0.
@@ -114,8 +114,8 @@ async fn try_open(
     let opener = if mode.write { process_of(fs, caller).await } else { caller.thread };
     fs.committer.commit_logs(number, None).await;
     if mode.read {
-        let occasion = Occasion { trigger: Trigger::Open, thread: caller.thread, named: None };
-        let unseen = fs.files.of(number).into_iter().filter(|it| occasion.decide(it).is_none());
+        let context = CommitContext { trigger: Trigger::Open, thread: caller.thread, named: None };
+        let unseen = fs.files.of(number).into_iter().filter(|it| context.decide(it).is_none());
         unseen.for_each(|file| file.value_seen());
     }
     fs.barriers.settle(number).await;

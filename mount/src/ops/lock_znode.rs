@@ -160,7 +160,7 @@ pub(super) fn end_with(fs: &Filesystem, id: LockId, ended: Waiting<()>) {
 }
 
 async fn expire(locks: &Arc<Locks>, committer: &Committer, id: LockId) -> Option<()> {
-    let chore = locks.begin_chore();
+    let chore = locks.delay_take_over();
     let process_of = |lock: &Lock| lock.znode()?.process;
     let (holder, ended) = locks.registry().get(id).map(|it| (it.holder.clone(), process_of(it)))?;
     let goes_on = inspect(&locks.processes, move |processes| holder.runs(processes)).await;

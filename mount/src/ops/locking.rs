@@ -17,7 +17,7 @@ use crate::failure::{Result, require};
 use crate::files::policy::Trigger;
 use crate::files::{FileHandle, LockMark};
 use crate::locks::holder::Holder;
-use crate::locks::queues::succession::Waiter;
+use crate::locks::queues::take_over::Waiter;
 use crate::locks::queues::{LockRequest, Obstacle};
 use crate::locks::registry::{Fence, Lock, LockKind};
 use crate::locks::table::{LockKey, Range};
@@ -141,7 +141,7 @@ pub(super) fn release_after_close(fs: &Filesystem, key: LockKey, process: u32) {
             committer.wait_for_commits_under(id).await;
         }
         if is_held() {
-            let _chore = locks.begin_chore();
+            let _delay = locks.delay_take_over();
             let held = locks.queues.table().unlock_all(key);
             committer.end_file_lock(key).await;
             if let Some(held) = held {

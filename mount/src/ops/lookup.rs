@@ -114,7 +114,7 @@ fn last_known(
             };
             let is_usable = !has_seen_more(fs, view.announced(), directory) && !fs.tree.is_stale();
             let znode =
-                view.answers().last_known(&path).filter(|it| is_usable && !it.is_abandoned())?;
+                view.replies().last_known(&path).filter(|it| is_usable && !it.is_abandoned())?;
             (shape.unwrap_or_else(|| znode.shape(None)), path, znode)
         }
     };
@@ -225,7 +225,7 @@ async fn add_entry(
         fs.tree.follow(&[path]).await;
     }
     let mut view = fs.cache.lock();
-    require(!view.transit().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
+    require(!view.pending_renames().has_moved_away(directory, dentry, &znode.stat), Errno::ENOENT)?;
     let shape = shape.unwrap_or_else(|| shape_of(&view));
     let inode = view.add_lookup(dentry, shape, path, znode);
     Ok(entry(fs, &mut view, &inode))

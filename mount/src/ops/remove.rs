@@ -17,7 +17,7 @@ use crate::cache::{Dentry, Inode, Outcome};
 use crate::caller::Caller;
 use crate::caller::processes::inspect;
 use crate::failure::{Failure, Result, Unless, require};
-use crate::files::commit::Occasion;
+use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
 use crate::locks::registry::Lock;
 use crate::naming::suffix::Suffix;
@@ -276,8 +276,8 @@ impl Removal {
         }
         let thread = self.caller.thread;
         for process in inspect(&fs.locks.processes, move |it| it.lineage(thread)).await {
-            let occasion = Occasion { trigger, thread: process.pid, named: None };
-            fs.committer.commit(occasion, files.clone()).await?;
+            let context = CommitContext { trigger, thread: process.pid, named: None };
+            fs.committer.commit(context, files.clone()).await?;
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ use crate::cache::view::absence::Proof;
 use crate::cache::{Dentry, Inode, Moment, Outcome};
 use crate::caller::Caller;
 use crate::failure::{Failure, Result, Unless, require};
-use crate::files::commit::Occasion;
+use crate::files::commit::CommitContext;
 use crate::files::policy::Trigger;
 use crate::metadata::permission::is_masked;
 use crate::metadata::{nanoseconds, natural_time};
@@ -188,7 +188,7 @@ pub(crate) async fn rename(
     let mut files = fs.files.all();
     files.retain(|file| fs.cache.live_inode(file.inode).is_ok_and(moves));
     fs.committer
-        .commit(Occasion { trigger: Trigger::Rename, thread: 0, named: None }, files)
+        .commit(CommitContext { trigger: Trigger::Rename, thread: 0, named: None }, files)
         .await?;
     let source = fs.cache.find(parent, &from.shown);
     let meant: Vec<_> = [old, new].into_iter().chain(source).collect();

@@ -7,17 +7,17 @@ use crate::files::FileHandle;
 use crate::formats::v1::{SavedFilesystem, SavedLocks};
 use crate::formats::{Convert, Extensions, v1, v2, v5};
 use crate::locks::holder::Holder;
-use crate::locks::queues::succession::Waiter;
+use crate::locks::queues::take_over::Waiter;
 use crate::locks::registry::{LockKind, Registry};
 
 /// The state that has effects outside the process, and so is loaded only after the predecessor has
 /// given up the mount.
-pub(crate) struct Inheritance {
+pub(crate) struct InheritedLocks {
     queues: v1::SavedQueues,
     deletions: Vec<v1::OwnZnode>,
 }
 
-impl Inheritance {
+impl InheritedLocks {
     /// Watches the locks and their holders again. Returns the calls that wait for a lock, which must
     /// be made again.
     pub(crate) fn resume(self, fs: &Filesystem) -> Vec<Waiter> {
@@ -65,7 +65,9 @@ impl Filesystem {
         let saved = SavedFilesystem {
             tree: self.tree.save(),
             view,
-            recent: self.recent.save(self.repetitions.save(self.tree.now()), self.cache.moment()),
+            recent: self
+                .recent
+                .save(self.estale_retries.save(self.tree.now()), self.cache.moment()),
             files: self.files.save(FileHandle::save),
             directories: self.listings.save(),
             locks: self.locks.save(),
@@ -82,7 +84,7 @@ impl Filesystem {
 
     /// Fills a new file system, which has its kernel and a clock that continues the predecessor's.
     /// Only invalidates the kernel's caches, so the predecessor can still go on.
-    pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> Inheritance {
+    pub(crate) fn load(&self, saved: SavedFilesystem, extensions: Extensions) -> InheritedLocks {
         let Extensions { v2, v3, v4, v5 } = extensions;
         let SavedLocks { registry, queues, deletions } = saved.locks;
         let registry = Registry::from_saved(registry);
@@ -92,7 +94,7 @@ impl Filesystem {
             // The predecessor may have let the kernel cache dentries.
             self.cache.lock().caches().expire_directories();
         }
-        self.repetitions.load(self.recent.load(saved.recent));
+        self.estale_retries.load(self.recent.load(saved.recent));
         self.committer.load_files(saved.files, &registry);
         self.committer.load_additions(v2.files);
         self.committer.load_redirections(v5.redirections);
@@ -101,6 +103,6 @@ impl Filesystem {
         self.committer.load_unfenced(v5.unfenced, &registry);
         self.locks.load_registry(registry);
         self.listings.load(saved.directories);
-        Inheritance { queues, deletions }
+        InheritedLocks { queues, deletions }
     }
 }

@@ -13,9 +13,9 @@ mod open_files;
 mod privacy;
 mod races;
 mod read_only;
+mod recreated;
 mod rejections;
 mod renames;
-mod successors;
 mod unmarked;
 
 use std::ffi::OsStr;

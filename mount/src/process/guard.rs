@@ -58,7 +58,7 @@ pub(crate) enum GuardError {
 pub(crate) struct Guard {
     process: Child,
     orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    replies: BufReader<ChildStdout>,
     is_left: bool,
 }
 
@@ -74,8 +74,8 @@ impl Guard {
         let mut process = command.spawn().map_err(GuardError::Start)?;
         let missing = || GuardError::Start(io::Error::other("no pipes"));
         let orders = process.stdin.take().ok_or_else(missing)?;
-        let answers = BufReader::new(process.stdout.take().ok_or_else(missing)?);
-        let mut guard = Guard { process, orders, answers, is_left: false };
+        let replies = BufReader::new(process.stdout.take().ok_or_else(missing)?);
+        let mut guard = Guard { process, orders, replies, is_left: false };
         guard.answer(ANSWER_LIMIT).inspect_err(|_| guard.kill())?;
         Ok(guard)
     }
@@ -145,7 +145,7 @@ impl Guard {
 
     fn answer(&mut self, limit: Duration) -> Result<(), GuardError> {
         let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::MAX);
-        let mut pipes = [PollFd::new(self.answers.get_ref().as_fd(), PollFlags::POLLIN)];
+        let mut pipes = [PollFd::new(self.replies.get_ref().as_fd(), PollFlags::POLLIN)];
         match poll(&mut pipes, timeout) {
             Ok(0) => {
                 let text = format!("no answer within {:.1} s", limit.as_secs_f64());
@@ -155,7 +155,7 @@ impl Guard {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(GuardError::Lost(error.into())),
         }
-        receive::<Result<(), String>>(&mut self.answers)
+        receive::<Result<(), String>>(&mut self.replies)
             .map_err(GuardError::Lost)?
             .map_err(GuardError::NotWorking)
     }

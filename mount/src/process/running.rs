@@ -24,7 +24,7 @@ use super::health::{self, Pulse};
 use super::kernel_mount::{self, KernelMountError, MountIdentity, UnmountError};
 use super::plan::MountPlan;
 use super::stop_signals::{STOP_STEP_LIMIT, StopSignals, within_limit};
-use super::take_over::predecessor::{self, Applicants, Incumbent};
+use super::take_over::predecessor::{self, ServingMount, TakeOverListener};
 use super::take_over::successor::{self, TakenOver};
 use super::{idle, mountpoint, session};
 use crate::caller::mounts::{Automount, MountEntry, mounts_at};
@@ -57,8 +57,8 @@ pub(super) struct RunningMount<'a> {
 /// The mount in the kernel and what serves it.
 struct KernelSide {
     identity: MountIdentity,
-    mount: Incumbent,
-    applicants: Option<Applicants>,
+    mount: ServingMount,
+    take_overs: Option<TakeOverListener>,
     /// `None` unless the start has written the first report.
     reporter: Option<Reporter>,
 }
@@ -98,7 +98,7 @@ impl<'a> RunningMount<'a> {
         };
         let TakenOver { identity, mount, predecessor } =
             successor::take_over(plan, &servers, live, guard).await?;
-        let kernel = KernelSide::new(identity, mount, Applicants::listen(identity.device));
+        let kernel = KernelSide::new(identity, mount, TakeOverListener::listen(identity.device));
         Ok(RunningMount { plan, servers, replica: None, kernel, predecessor: Some(predecessor) })
     }
 
@@ -181,15 +181,15 @@ impl<'a> RunningMount<'a> {
         guard: &mut Guard,
         signals: &mut StopSignals,
     ) -> ExitCode {
-        let mut applicants = self.kernel.applicants.take();
+        let mut take_overs = self.kernel.take_overs.take();
         let (mut pulses, mut shown) = self.announce_health();
         let mut unusable = self.connect_if_early();
         loop {
             tokio::select! {
-                applicant = self.next_applicant(&mut applicants) => {
+                request = self.next_applicant(&mut take_overs) => {
                     let Ok(knock) = guard.knocker() else { continue };
                     guard.expect_pulse(None);
-                    if predecessor::hand_over(applicant, self.kernel.mount.clone(), knock).await {
+                    if predecessor::hand_over(request, self.kernel.mount.clone(), knock).await {
                         return ExitCode::SUCCESS;
                     }
                 }
@@ -218,14 +218,14 @@ impl<'a> RunningMount<'a> {
                 name = signals.next() => break tracing::info!(signal = %name, "unmounting"),
             }
         }
-        drop(applicants);
+        drop(take_overs);
         guard.expect_pulse(None);
         self.stop(signals).await
     }
 
     /// Tells systemd that the mount is ready. Returns its pulses, and the line that systemd has.
     fn announce_health(&mut self) -> (watch::Receiver<Pulse>, String) {
-        let Incumbent { served, client, .. } = self.kernel.mount.clone();
+        let ServingMount { served, client, .. } = self.kernel.mount.clone();
         let Pulse { line, .. } = Pulse::of(&served, &client);
         match self.plan.live_mount.is_none() || service_manager::is_reload() {
             true => service_manager::ready_with(&line),
@@ -238,7 +238,7 @@ impl<'a> RunningMount<'a> {
     /// Completes the start of a mount that has had no server yet. The result gets its failure.
     fn connect_if_early(&self) -> mpsc::Receiver<anyhow::Error> {
         let (failed, failure) = mpsc::channel(1);
-        let Incumbent { served, client, .. } = self.kernel.mount.clone();
+        let ServingMount { served, client, .. } = self.kernel.mount.clone();
         let servers = self.servers.clone();
         if served.is_early() {
             tracing::info!("no server has answered yet; calls wait for the first connection");
@@ -252,10 +252,13 @@ impl<'a> RunningMount<'a> {
         failure
     }
 
-    async fn next_applicant(&self, applicants: &mut Option<Applicants>) -> predecessor::Applicant {
-        let Some(applicants) = applicants else { return std::future::pending().await };
+    async fn next_applicant(
+        &self,
+        take_overs: &mut Option<TakeOverListener>,
+    ) -> predecessor::TakeOverRequest {
+        let Some(take_overs) = take_overs else { return std::future::pending().await };
         let servers = self.replica.is_none().then_some(&self.servers);
-        applicants.next(self.plan, servers, &self.kernel.mount).await
+        take_overs.next(self.plan, servers, &self.kernel.mount).await
     }
 
     /// Never returns without an embedded replica.
@@ -433,13 +436,13 @@ impl<'a> RunningMount<'a> {
 impl KernelSide {
     fn new(
         identity: MountIdentity,
-        mount: Incumbent,
-        applicants: io::Result<Applicants>,
+        mount: ServingMount,
+        take_overs: io::Result<TakeOverListener>,
     ) -> KernelSide {
-        let applicants = applicants.inspect_err(|error| {
+        let take_overs = take_overs.inspect_err(|error| {
             tracing::warn!(%error, "cannot listen for a successor; --take-over will fail");
         });
-        KernelSide { identity, mount, applicants: applicants.ok(), reporter: None }
+        KernelSide { identity, mount, take_overs: take_overs.ok(), reporter: None }
     }
 
     /// Mounts and serves the tree. Any process can use the mount when this returns.
@@ -469,7 +472,7 @@ impl KernelSide {
         let identity = MountIdentity::at(&mountpoint).map_err(|error| {
             KernelMountError::Vanished { mountpoint: mountpoint.clone(), error }
         })?;
-        let applicants = Applicants::listen(identity.device);
+        let take_overs = TakeOverListener::listen(identity.device);
         let serving = || -> Result<Served> {
             guard.arm(identity)?;
             if let Some(watching) = &watching {
@@ -492,7 +495,7 @@ impl KernelSide {
         };
         match serving() {
             Ok(served) => {
-                Ok(KernelSide::new(identity, Incumbent { served, client, events }, applicants))
+                Ok(KernelSide::new(identity, ServingMount { served, client, events }, take_overs))
             }
             Err(error) => {
                 // The error is already reported, and the guard can unmount too.

@@ -15,8 +15,8 @@
 mod gap;
 mod place;
 pub(super) mod predecessor;
+mod probe;
 mod rights;
-mod scout;
 pub(super) mod successor;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use crate::failure::Result;
 
 /// How long a `sync` waits for the one before it, so that calls can join it. In an outage their
 /// timeouts must not add up.
-const PATIENCE: Duration = Duration::from_millis(100);
+const BATCH_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) fn has_caught_up() -> bool {
     Attempt::current().is_some_and(|attempt| attempt.has_caught_up.load(Ordering::Relaxed))
@@ -55,7 +55,7 @@ impl Tree {
             let _turn = tokio::select! {
                 biased;
                 turn = in_flight.lock() => Some(turn),
-                () = async { self.sleep(PATIENCE).await } => None,
+                () = async { self.sleep(BATCH_TIMEOUT).await } => None,
             };
             *next.lock() = Arc::default();
             self.catch_up().await

@@ -16,7 +16,7 @@ use crate::failure::Result;
 use crate::naming::MARKER_PREFIX;
 
 /// How long to wait for a server before using memory. Most reconnections are faster.
-const PATIENCE: Duration = Duration::from_millis(500);
+const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The time between checks whether an outage has begun or ended.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -57,14 +57,14 @@ pub(crate) enum Memory {
 
 impl Outage {
     /// Returns how long an access must wait now.
-    fn patience(&self, is_connected: bool, now: Duration) -> Duration {
+    fn timeout(&self, is_connected: bool, now: Duration) -> Duration {
         let mut since = self.since.lock();
         if is_connected {
             *since = None;
-            return PATIENCE;
+            return RECONNECT_TIMEOUT;
         }
         let since = *since.get_or_insert(now);
-        PATIENCE.saturating_sub(now.saturating_sub(since))
+        RECONNECT_TIMEOUT.saturating_sub(now.saturating_sub(since))
     }
 }
 
@@ -77,11 +77,11 @@ impl Tree {
     ) -> Result<T> {
         let mut asked = pin!(asked);
         let answer = loop {
-            let patience = self.shared.outage.patience(self.is_connected(), self.clock.now());
+            let timeout = self.shared.outage.timeout(self.is_connected(), self.clock.now());
             tokio::select! {
                 biased;
                 answer = &mut asked => break answer,
-                () = self.clock.sleep(patience) => {}
+                () = self.clock.sleep(timeout) => {}
             }
             // A server that is slow may have reported changes, which programs have seen.
             let is_connected = self.is_connected();
@@ -113,11 +113,11 @@ mod tests {
     fn only_the_first_looks_of_an_outage_wait() {
         let (outage, start) = (Outage::default(), Duration::from_secs(100));
         let later = |ms| start + Duration::from_millis(ms);
-        assert_eq!(outage.patience(true, start), PATIENCE);
-        assert_eq!(outage.patience(false, start), PATIENCE);
-        assert_eq!(outage.patience(false, later(300)), Duration::from_millis(200));
-        assert_eq!(outage.patience(false, later(60_000)), Duration::ZERO);
-        assert_eq!(outage.patience(true, later(60_001)), PATIENCE);
-        assert_eq!(outage.patience(false, later(60_002)), PATIENCE);
+        assert_eq!(outage.timeout(true, start), RECONNECT_TIMEOUT);
+        assert_eq!(outage.timeout(false, start), RECONNECT_TIMEOUT);
+        assert_eq!(outage.timeout(false, later(300)), Duration::from_millis(200));
+        assert_eq!(outage.timeout(false, later(60_000)), Duration::ZERO);
+        assert_eq!(outage.timeout(true, later(60_001)), RECONNECT_TIMEOUT);
+        assert_eq!(outage.timeout(false, later(60_002)), RECONNECT_TIMEOUT);
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use znodefs::path;
 use znodefs::subtree::ancestry;
 
-use crate::cache::answers::Answers;
-use crate::cache::mirror::Mirror;
+use crate::cache::metadata_cache::MetadataCache;
+use crate::cache::replies::ReplyCache;
 use crate::cache::value_cache::AGE_MAX;
 use crate::options::limit::Limit;
 use crate::tree::Shape;
@@ -59,20 +59,20 @@ impl Scope {
     }
 }
 
-pub(super) fn is_worth_listing(mirror: &Mirror, directory: &str) -> bool {
-    let children = mirror.entry(directory).map_or(0, |it| it.znode.stat.num_children as usize);
-    (1..=CHILDREN_MAX.get()).contains(&children) && mirror.listed(directory).is_none()
+pub(super) fn is_worth_listing(metadata: &MetadataCache, directory: &str) -> bool {
+    let children = metadata.entry(directory).map_or(0, |it| it.znode.stat.num_children as usize);
+    (1..=CHILDREN_MAX.get()).contains(&children) && metadata.listed(directory).is_none()
 }
 
 /// Returns whether a program would wait for something that can be requested in advance.
-pub(super) fn is_missing(answers: &Answers, need: Need, znode: &str) -> bool {
-    missing_bytes(answers, need, znode).is_some()
+pub(super) fn is_missing(replies: &ReplyCache, need: Need, znode: &str) -> bool {
+    missing_bytes(replies, need, znode).is_some()
 }
 
-fn missing_bytes(answers: &Answers, need: Need, znode: &str) -> Option<usize> {
-    let Answers { mirror, values, now, .. } = answers;
-    let entry = mirror.entry(znode).filter(|it| it.is_directory == (need == Need::Directory))?;
-    let is_current = mirror.is_current(entry, *now);
+fn missing_bytes(replies: &ReplyCache, need: Need, znode: &str) -> Option<usize> {
+    let ReplyCache { metadata, values, now, .. } = replies;
+    let entry = metadata.entry(znode).filter(|it| it.is_directory == (need == Need::Directory))?;
+    let is_current = metadata.is_current(entry, *now);
     match need {
         Need::Target if entry.znode.shape(None) != Shape::Link => None,
         Need::Value | Need::Target => {
@@ -81,7 +81,7 @@ fn missing_bytes(answers: &Answers, need: Need, znode: &str) -> Option<usize> {
                 values.has(znode, *now, if is_current { Duration::MAX } else { AGE_MAX });
             (length <= VALUE_LENGTH_MAX && !is_cached).then(|| ZNODE_BYTES + length)
         }
-        Need::Directory if is_worth_listing(mirror, znode) => {
+        Need::Directory if is_worth_listing(metadata, znode) => {
             Some(ZNODE_BYTES * (1 + entry.znode.stat.num_children as usize))
         }
         _ => (!is_current).then_some(ZNODE_BYTES),
@@ -90,18 +90,18 @@ fn missing_bytes(answers: &Answers, need: Need, znode: &str) -> Option<usize> {
 
 /// Returns the missing znodes of a scope that fit into one round, the nearest to `last` first.
 pub(super) fn missing<'a>(
-    answers: &'a Answers,
+    replies: &'a ReplyCache,
     need: Need,
     scope: &'a Scope,
     last: &'a str,
 ) -> impl Iterator<Item = String> {
     let mut room = match need {
         // Values must stay in the cache until they are read.
-        Need::Value | Need::Target => ROUND_BYTES_MAX.min(answers.values.size_max() / 4),
+        Need::Value | Need::Target => ROUND_BYTES_MAX.min(replies.values.size_max() / 4),
         _ => ROUND_BYTES_MAX,
     };
-    let visited = visit(&answers.mirror, scope, last).take(VISITS_MAX.get());
-    let missing = visited.filter_map(move |it| Some((missing_bytes(answers, need, &it)?, it)));
+    let visited = visit(&replies.metadata, scope, last).take(VISITS_MAX.get());
+    let missing = visited.filter_map(move |it| Some((missing_bytes(replies, need, &it)?, it)));
     missing.map_while(move |(bytes, znode)| {
         room = room.checked_sub(bytes)?;
         Some(znode)
@@ -112,9 +112,9 @@ type Paths<'a> = Box<dyn Iterator<Item = String> + 'a>;
 
 /// Returns the znodes of a scope depth first and by name, from `last` on and around. So a program
 /// with another order finds more of its answers after each round too.
-fn visit<'a>(mirror: &'a Mirror, scope: &'a Scope, last: &'a str) -> Paths<'a> {
+fn visit<'a>(metadata: &'a MetadataCache, scope: &'a Scope, last: &'a str) -> Paths<'a> {
     let entries = move |directory: &str, after: &'a str| -> Paths<'a> {
-        let names = mirror.around(directory, after);
+        let names = metadata.around(directory, after);
         let directory = directory.to_string();
         Box::new(names.map(move |name| path::join(&directory, name)))
     };
@@ -133,7 +133,7 @@ fn visit<'a>(mirror: &'a Mirror, scope: &'a Scope, last: &'a str) -> Paths<'a> {
     Box::new(std::iter::from_fn(move || {
         loop {
             if let Some(znode) = levels.last_mut()?.next() {
-                levels.extend(mirror.listed(&znode).map(|_| entries(&znode, "")));
+                levels.extend(metadata.listed(&znode).map(|_| entries(&znode, "")));
                 return Some(znode);
             }
             levels.pop();

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use znodefs::path;
 use znodefs::subtree::ancestry;
 
-use crate::cache::answers::Answers;
+use crate::cache::replies::ReplyCache;
 use crate::options::limit::Limit;
 
 /// The number of paths to remember.
@@ -30,18 +30,18 @@ pub(super) struct Trails(VecDeque<Trail>);
 impl Trails {
     /// Records an access. If the znode's state has expired, returns the znodes below it that were
     /// accessed recently.
-    pub(super) fn visit(&mut self, answers: &Answers, znode: &str) -> BTreeSet<String> {
+    pub(super) fn visit(&mut self, replies: &ReplyCache, znode: &str) -> BTreeSet<String> {
         let mut below = BTreeSet::new();
-        if answers.mirror.has_all_events {
+        if replies.metadata.has_all_events {
             return below;
         }
-        if answers.acl_validity(znode).is_zero() {
+        if replies.acl_validity(znode).is_zero() {
             for trail in self.0.iter_mut().filter(|trail| path::is_within(&trail.end, znode)) {
                 trail.refreshes += 1;
                 let upward = ancestry(&trail.end);
                 let steps = upward.take_while(|step| *step != znode).take(LENGTH_MAX.get());
                 below.extend(
-                    steps.filter(|it| answers.mirror.entry(it).is_some()).map(String::from),
+                    steps.filter(|it| replies.metadata.entry(it).is_some()).map(String::from),
                 );
             }
         }
@@ -58,21 +58,21 @@ impl Trails {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::mirror::ACL_VALIDITY;
+    use crate::cache::metadata_cache::ACL_VALIDITY;
     use crate::tree::Znode;
 
     #[test]
     fn a_path_is_refreshed_with_its_first_directory_while_it_is_in_use() {
-        let mut answers = Answers::new(0, Default::default(), true);
+        let mut replies = ReplyCache::new(0, Default::default(), true);
         let mut trails = Trails::default();
         for znode in ["/", "/a", "/a/f", "/b"] {
-            answers.mirror.keep(znode, &mut Znode::default(), true, answers.now);
-            assert!(trails.visit(&answers, znode).is_empty());
+            replies.metadata.keep(znode, &mut Znode::default(), true, replies.now);
+            assert!(trails.visit(&replies, znode).is_empty());
         }
-        answers.now += ACL_VALIDITY;
+        replies.now += ACL_VALIDITY;
         for _ in 0..REFRESHES_MAX {
-            assert_eq!(Vec::from_iter(trails.visit(&answers, "/")), ["/a", "/a/f", "/b"]);
+            assert_eq!(Vec::from_iter(trails.visit(&replies, "/")), ["/a", "/a/f", "/b"]);
         }
-        assert!(trails.visit(&answers, "/").is_empty());
+        assert!(trails.visit(&replies, "/").is_empty());
     }
 }

@@ -11,8 +11,8 @@ use znodefs::path;
 use znodefs::subtree::ancestry;
 
 use super::plan::{Need, Scope, missing};
-use crate::cache::answers::Answers;
-use crate::cache::mirror::Entry;
+use crate::cache::metadata_cache::Entry;
+use crate::cache::replies::ReplyCache;
 use crate::options::limit::Limit;
 
 /// The number of znodes in one round.
@@ -237,18 +237,18 @@ impl Walks {
     }
 
     /// Returns the znodes to request now. `None` ends the task of the walk.
-    pub(super) fn next_round(&mut self, id: u64, answers: &Answers) -> Option<Vec<String>> {
+    pub(super) fn next_round(&mut self, id: u64, replies: &ReplyCache) -> Option<Vec<String>> {
         let walk = self.walks.iter_mut().find(|walk| walk.id == id)?;
         let is_due = std::mem::take(&mut walk.has_waited) || walk.ahead.len() < WINDOW;
         let unentered = &mut self.unentered;
-        if unentered.len() >= UNENTERED_MAX.get() && answers.now >= self.review_at {
-            self.review_at = answers.now + PAUSE_MAX;
+        if unentered.len() >= UNENTERED_MAX.get() && replies.now >= self.review_at {
+            self.review_at = replies.now + PAUSE_MAX;
             // A deletion and a new connection end the following.
-            unentered.retain(|directory| answers.mirror.entry(directory).is_some());
+            unentered.retain(|directory| replies.metadata.entry(directory).is_some());
         }
         let mut may_follow = |znode: &String| {
             let is_new = |it: &Entry| it.is_directory && !it.is_followed;
-            if answers.mirror.entry(znode).is_some_and(|it| !is_new(it)) {
+            if replies.metadata.entry(znode).is_some_and(|it| !is_new(it)) {
                 return true;
             }
             let has_room = unentered.len() < UNENTERED_MAX.get();
@@ -257,7 +257,7 @@ impl Walks {
         };
         // At the limit the search ends, or each access of a program with another order would scan
         // the whole directory in vain.
-        let round: Vec<_> = missing(answers, walk.need, &walk.scope, &walk.last)
+        let round: Vec<_> = missing(replies, walk.need, &walk.scope, &walk.last)
             .filter(|znode| !walk.ahead.contains(znode))
             .take_while(|znode| may_follow(znode))
             .take(if is_due { walk.allowed } else { 0 })

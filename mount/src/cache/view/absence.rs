@@ -28,15 +28,15 @@ impl KernelView {
         if self.announced().child(znode).is_some() {
             return false;
         }
-        let answers = &mut self.answers;
+        let replies = &mut self.replies;
         match proof {
             Proof::Reply => {
-                let as_of = answers.absent.get(znode).copied();
-                as_of.is_some_and(|as_of| answers.may_keep(as_of, znode))
+                let as_of = replies.absent.get(znode).copied();
+                as_of.is_some_and(|as_of| replies.may_keep(as_of, znode))
             }
-            Proof::Listing => answers.mirror.lacks(znode, answers.now),
+            Proof::Listing => replies.metadata.lacks(znode, replies.now),
             Proof::Events => {
-                answers.is_caching
+                replies.is_caching
                     && self.announced().missed_of(znode).is_none()
                     && self.announced().lacks(znode)
                     && !self.changes().is_pending(znode)
@@ -53,14 +53,14 @@ impl KernelView {
         };
         let Ok(FileName::Znode(name)) = naming::parse(name, directory.is_root()) else { return };
         let znode = path::join(&directory.path, &name);
-        if self.answers.may_keep(asked, &znode) {
-            self.answers.absent.put(znode.into(), self.answers.journal.now());
+        if self.replies.may_keep(asked, &znode) {
+            self.replies.absent.put(znode.into(), self.replies.journal.now());
         }
     }
 
     /// Records that the servers have refused to create a znode because it exists.
     pub(crate) fn found_existing(&mut self, znode: &str) {
-        self.answers.absent.pop(znode);
+        self.replies.absent.pop(znode);
         if self.is_absent(znode, Proof::Events) {
             self.announcer.announced.told(znode, Child::default());
         }

@@ -9,7 +9,7 @@ use crate::cache::Inode;
 impl KernelView {
     /// Describes the first contradiction.
     pub(crate) fn disagreement(&self) -> Option<String> {
-        let mut numbers = self.answers.removed.iter().map(|(number, _)| number);
+        let mut numbers = self.replies.removed.iter().map(|(number, _)| number);
         let unknown = |number: &&u64| self.inodes.get(**number).is_none();
         let left = numbers.find(unknown).or(self.renames.proofs.unproven.keys().find(unknown));
         left.map(|number| format!("the state of inode {number} has outlived it"))
@@ -18,15 +18,15 @@ impl KernelView {
     }
 
     fn disagreement_about(&self, inode: &Inode) -> Option<String> {
-        let (answers, path) = (&self.answers, &*inode.path);
+        let (replies, path) = (&self.replies, &*inode.path);
         // Programs do not see an abandoned lock directory.
-        if answers.mirror.kind(path).is_some_and(|znode| znode.is_abandoned()) {
+        if replies.metadata.kind(path).is_some_and(|znode| znode.is_abandoned()) {
             return None;
         }
-        let state = answers.mirror.kind(path).map(|znode| znode.stat);
-        let is_current = answers.values.has(path, answers.now, Duration::MAX);
-        let value = answers.values.peek(path).filter(|_| is_current);
-        let is_absent = answers.absent.peek(path).is_some_and(|it| answers.may_keep(*it, path));
+        let state = replies.metadata.kind(path).map(|znode| znode.stat);
+        let is_current = replies.values.has(path, replies.now, Duration::MAX);
+        let value = replies.values.peek(path).filter(|_| is_current);
+        let is_absent = replies.absent.peek(path).is_some_and(|it| replies.may_keep(*it, path));
         let length = value.map(|it| it.data.as_ref().map_or(0, |data| data.len() as i32));
         let [of_state, of_value] =
             [state, value.map(|it| it.stat)].map(|stat| stat.map(|it| (it.czxid, it.mzxid)));

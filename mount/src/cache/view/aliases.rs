@@ -38,7 +38,7 @@ impl KernelView {
         let is_alias = |inode: &&Inode| match self.inodes.is_named(inode) {
             true => has_suffix(&inode.name),
             false if self.inodes.is_retired(inode.number) => true,
-            false => inode.shape.is_leaf() && self.transit().is_nameless(inode),
+            false => inode.shape.is_leaf() && self.pending_renames().is_nameless(inode),
         };
         self.inodes.linked_at(znode).filter(|inode| inode.is_accessed).filter(is_alias)
     }

@@ -8,8 +8,8 @@ use znodefs::wire::filter::EventDetail;
 use znodefs::{Acl, Stat, Zxid, path};
 
 use super::KernelView;
-use crate::cache::answers::Answers;
 use crate::cache::inode_table::Knowledge;
+use crate::cache::replies::ReplyCache;
 use crate::events::announcer::Announcer;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::metadata::Metadata;
@@ -84,20 +84,20 @@ impl AttributeEvents {
     }
 
     /// Passes an event to the mirror.
-    pub(super) fn mirror_change(&mut self, change: &ZnodeChange, answers: &mut Answers) {
+    pub(super) fn update_metadata(&mut self, change: &ZnodeChange, replies: &mut ReplyCache) {
         let state = self.described.take();
         if change.is_of_names() {
             self.take_concealed(&change.path);
         }
-        answers.mirror.reported(change, state, answers.now);
+        replies.metadata.reported(change, state, replies.now);
     }
 
     /// Processes the end of a request, which may have set an ACL without an event.
-    pub(super) fn end_own_acl(&mut self, request_id: u64, answers: &mut Answers) {
+    pub(super) fn end_own_acl(&mut self, request_id: u64, replies: &mut ReplyCache) {
         for (_, znode) in self.own.extract_if(.., |(id, _)| *id == request_id) {
-            if !answers.mirror.has_all_events {
-                answers.journal.acl_set(&znode);
-                answers.mirror.outdate(&znode);
+            if !replies.metadata.has_all_events {
+                replies.journal.acl_set(&znode);
+                replies.metadata.outdate(&znode);
             }
         }
     }
@@ -133,14 +133,14 @@ impl KernelView {
         self.announce_acl(&change);
         if let Some(state) = &self.attributes.described {
             self.inodes.acl_reported(znode, state);
-            self.answers.journal.acl_set(znode);
-            self.attributes.mirror_change(&change, &mut self.answers);
+            self.replies.journal.acl_set(znode);
+            self.attributes.update_metadata(&change, &mut self.replies);
             self.closed_directories().open(znode, zxid);
         } else {
             self.closed_directories().close(znode, change.after);
-            self.answers.journal.deleted(znode);
-            self.answers.values.outdate(znode);
-            self.answers.mirror.forget(znode);
+            self.replies.journal.deleted(znode);
+            self.replies.values.outdate(znode);
+            self.replies.metadata.forget(znode);
         }
         for inode in self.inodes.at_path(znode) {
             self.effects.forget_attributes(inode.number);
@@ -154,7 +154,7 @@ impl KernelView {
         let held = self.inodes.at_path(znode).next();
         // An inode that has followed a rename still has the ACL of its former name.
         let known = held.filter(|it| it.knowledge() == Knowledge::Described).map(|it| &it.znode);
-        let before = self.answers.mirror.entry(znode).map(|entry| &entry.znode).or(known);
+        let before = self.replies.metadata.entry(znode).map(|entry| &entry.znode).or(known);
         let is_visible = match &self.attributes.described {
             // `touch` sets the same ACL again.
             Some(now) => {
@@ -244,7 +244,7 @@ impl KernelView {
         if self.attributes.hidden.len() > HIDDEN_MAX.get() {
             self.attributes.hidden.pop_first();
         }
-        self.answers.mirror.outdate(directory);
+        self.replies.metadata.outdate(directory);
         self.caches().forget_attributes(directory);
     }
 }

@@ -42,20 +42,20 @@ pub(crate) enum Outcome<'a> {
 
 impl KernelView {
     pub(crate) fn record(&mut self, outcome: Outcome<'_>) {
-        let KernelView { inodes, answers, announcer, renames, .. } = self;
+        let KernelView { inodes, replies, announcer, renames, .. } = self;
         match outcome {
             Outcome::Found(number, znode) => {
                 inodes.update(number, znode);
-                inodes.attributes_shown(number, answers.now);
+                inodes.attributes_shown(number, replies.now);
             }
             Outcome::Gone(number) => inodes.vanish(number, false),
             Outcome::Shown(number, value) => inodes.keep_stat_of(number, value),
             Outcome::Read(asked, inode, value) => {
-                answers.keep_value(asked, inode.path.clone(), value)
+                replies.keep_value(asked, inode.path.clone(), value)
             }
-            Outcome::Committed(asked, inode, value) => answers.keep_committed(asked, inode, value),
+            Outcome::Committed(asked, inode, value) => replies.keep_committed(asked, inode, value),
             Outcome::Deleted(asked, path) => {
-                answers.keep_deleted(asked, path);
+                replies.keep_deleted(asked, path);
                 self.relay(path, Relayed::Removal);
             }
             Outcome::Listed(number, taken) => inodes.listed(number, taken),
@@ -65,9 +65,9 @@ impl KernelView {
             Outcome::NameTaken(path, begun) => announcer.name_taken(path, begun),
             Outcome::OpenedAsNew(path) => announcer.changes.stop_merging(path),
             Outcome::ReachedByOldName(number) => {
-                renames.old_dentries.expect_late_requests(number, answers.now)
+                renames.old_dentries.expect_late_requests(number, replies.now)
             }
-            Outcome::AnsweredFromMemory => answers.journal.interrupt(),
+            Outcome::AnsweredFromMemory => replies.journal.interrupt(),
         }
     }
 
@@ -83,15 +83,15 @@ impl KernelView {
     ) -> (Inode, Option<Moment>) {
         let shape = znode.shape(None);
         let value = Content { data, stat: znode.stat };
-        let Some(as_of) = self.answers.after_own(asked, path) else {
+        let Some(as_of) = self.replies.after_own(asked, path) else {
             return (self.add_lookup(dentry, shape, path, znode), None);
         };
-        self.answers.keep_created(as_of, path, &znode);
+        self.replies.keep_created(as_of, path, &znode);
         let inode = self.add_lookup(dentry, shape, path, znode);
         if shape.is_directory() {
             self.announcer.announced.surveyed(path, Vec::new());
         } else if shape == Shape::File {
-            self.answers.keep_value(as_of, inode.path.clone(), value);
+            self.replies.keep_value(as_of, inode.path.clone(), value);
         }
         (inode, Some(as_of))
     }
@@ -102,10 +102,10 @@ impl KernelView {
         // It is unknown how the servers have expanded an `auth` entry.
         if acl.iter().all(|acl| acl.scheme != "auth") {
             let mut znode = Znode { stat, acl: acl.into(), null_data };
-            if let Some(as_of) = self.answers.after_own_acl(asked, &inode.path)
+            if let Some(as_of) = self.replies.after_own_acl(asked, &inode.path)
                 && stat.mzxid == inode.znode.stat.mzxid
             {
-                self.answers.keep_state(as_of, &inode.path, &mut znode, false);
+                self.replies.keep_state(as_of, &inode.path, &mut znode, false);
             }
             self.inodes.update(inode.number, Some(znode));
         }
@@ -153,13 +153,13 @@ impl KernelView {
 
     /// Returns the content of a removed file, which is kept until the kernel forgets the inode.
     pub(crate) fn removed_content(&mut self, number: u64) -> Option<Bytes> {
-        Some(self.answers.removed.last(&number)?.data.unwrap_or_default())
+        Some(self.replies.removed.last(&number)?.data.unwrap_or_default())
     }
 
     /// Returns the last known content of a removed file, however old.
     pub(crate) fn last_content(&mut self, inode: &Inode) -> Option<Bytes> {
         self.removed_content(inode.number).or_else(|| {
-            let value = self.answers.values.last(&inode.path)?;
+            let value = self.replies.values.last(&inode.path)?;
             // The znode of a replaced file has the value of its successor.
             let is_own = value.stat.czxid == inode.czxid()
                 && (value.stat.mzxid <= inode.existed_at()
@@ -172,7 +172,7 @@ impl KernelView {
         let value = Content { data: Some(content), stat: inode.znode.stat };
         // The kernel may have forgotten the inode while its content was requested.
         if self.inodes.get(inode.number).is_some() {
-            self.answers.removed.insert(inode.number.into(), value, self.answers.now);
+            self.replies.removed.insert(inode.number.into(), value, self.replies.now);
         }
     }
 }

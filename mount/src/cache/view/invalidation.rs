@@ -7,9 +7,9 @@ use std::time::Duration;
 use znodefs::{SessionId, Zxid, path};
 
 use super::{Effects, KernelView};
-use crate::cache::answers::Answers;
 use crate::cache::inode_table::{Inode, InodeTable, ROOT};
-use crate::cache::mirror::ACL_VALIDITY;
+use crate::cache::metadata_cache::ACL_VALIDITY;
+use crate::cache::replies::ReplyCache;
 use crate::events::described::Described;
 use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::naming;
@@ -51,7 +51,7 @@ impl Outdated {
 /// The parts of the view that tell what the kernel and this process have cached.
 pub(crate) struct Caches<'a> {
     inodes: &'a mut InodeTable,
-    answers: &'a mut Answers,
+    replies: &'a mut ReplyCache,
     described: &'a mut Described,
     outdated: &'a mut Outdated,
     effects: &'a mut Effects,
@@ -62,31 +62,31 @@ pub(crate) struct Caches<'a> {
 impl KernelView {
     pub(crate) fn caches(&mut self) -> Caches<'_> {
         let slice = self.budget().slice();
-        let KernelView { inodes, answers, described, outdated, effects, .. } = self;
-        Caches { inodes, answers, described, outdated, effects, slice }
+        let KernelView { inodes, replies, described, outdated, effects, .. } = self;
+        Caches { inodes, replies, described, outdated, effects, slice }
     }
 
     /// Invalidates the value and attributes of a changed znode, and replies to earlier requests
     /// about it.
     pub(super) fn invalidate(&mut self, change: &ZnodeChange) {
         match change.kind {
-            ZnodeChangeKind::Deleted => self.answers.journal.deleted(&change.path),
-            _ => self.answers.journal.written(&change.path),
+            ZnodeChangeKind::Deleted => self.replies.journal.deleted(&change.path),
+            _ => self.replies.journal.written(&change.path),
         }
-        self.answers.values.outdate(&*change.path);
+        self.replies.values.outdate(&*change.path);
         self.mark_removed(change);
         if change.kind == ZnodeChangeKind::Deleted && self.is_special(&change.path) {
             self.renames.special_deletion = change.zxid;
         }
-        self.attributes.mirror_change(change, &mut self.answers);
+        self.attributes.update_metadata(change, &mut self.replies);
         if change.kind == ZnodeChangeKind::Deleted {
             self.announcer.announced.outdate(&change.path);
-            self.answers.save_last_read(&change.path, &self.inodes);
+            self.replies.save_last_read(&change.path, &self.inodes);
             change.zxid.into_iter().for_each(|it| self.inodes.deleted(&change.path, it));
         }
         let parent = path::parent(&change.path).filter(|_| change.is_of_names());
         if let Some(parent) = parent {
-            self.directory_times.entries_changed(parent, change.zxid, self.answers.now);
+            self.directory_times.entries_changed(parent, change.zxid, self.replies.now);
         }
         let paths = [Some(change.path.as_str()), parent];
         for path in paths.into_iter().flatten() {
@@ -105,7 +105,7 @@ impl KernelView {
             self.announcer.created_with_suffix(&inode.path, inode.shape, inode.czxid(), answered);
             self.effects.wake();
         }
-        if self.answers.is_caching {
+        if self.replies.is_caching {
             self.effects.forget_listing(inode.parent);
         }
     }
@@ -136,7 +136,7 @@ impl KernelView {
 impl Caches<'_> {
     /// Invalidates the listings and names that a change affects.
     pub(super) fn invalidate_names(&mut self, change: &ZnodeChange) {
-        if !self.answers.is_caching {
+        if !self.replies.is_caching {
             return;
         }
         let mut names = Vec::new();
@@ -161,7 +161,7 @@ impl Caches<'_> {
 
     /// Invalidates other names of a znode after a local change.
     pub(super) fn invalidate_other_names(&mut self, change: &ZnodeChange) {
-        if !self.answers.is_caching {
+        if !self.replies.is_caching {
             return;
         }
         let mut names = Vec::new();
@@ -193,7 +193,7 @@ impl Caches<'_> {
     /// Invalidates the attributes of a znode after a change that no event reports, and replies to
     /// earlier requests.
     pub(crate) fn forget_attributes(&mut self, znode: &str) {
-        self.answers.journal.written(znode);
+        self.replies.journal.written(znode);
         self.described.forget(znode);
         for inode in self.inodes.at_path(znode) {
             self.effects.forget_attributes(inode.number);
@@ -203,13 +203,13 @@ impl Caches<'_> {
     /// Invalidates everything cached, since no server reports changes any more. Takes effect at
     /// once, because the first replies of the next server may be newer.
     pub(super) fn invalidate_all(&mut self) {
-        self.answers.restart_mirror();
+        self.replies.reset_metadata();
         self.described.interrupt();
-        self.answers.values.outdate_all();
+        self.replies.values.outdate_all();
         let is_small = self.inodes.len() <= 4 * self.slice;
         let is_urgent = |inode: &&Inode| {
             is_small
-                || inode.shown_at.is_none_or(|at| self.answers.now < at + SHOWN_TIME_MAX)
+                || inode.shown_at.is_none_or(|at| self.replies.now < at + SHOWN_TIME_MAX)
                 || self.outdated.open_directories.contains_key(&inode.number)
         };
         // The kernel caches no answer to the replay helper.
@@ -242,7 +242,7 @@ impl Caches<'_> {
         let mut names = Vec::new();
         for &number in numbers {
             let Some(inode) = self.inodes.get(number) else { continue };
-            if self.answers.is_caching && !keeps_name_in_outage(inode) {
+            if self.replies.is_caching && !keeps_name_in_outage(inode) {
                 names.push((inode.parent, inode.name.to_string()));
             }
             self.effects.forget_state(inode);

@@ -38,7 +38,7 @@ impl KernelView {
             self.effects.wake();
         }
         let inode = inode.clone();
-        self.inodes.attributes_shown(inode.number, self.answers.now);
+        self.inodes.attributes_shown(inode.number, self.replies.now);
         self.sweeper().check();
         inode
     }

@@ -32,8 +32,8 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Rename, RenameDetector};
 use crate::naming::has_suffix;
 use old_dentries::OldDentries;
-use pending::Transit;
-use proofs::{Doubt, Proofs};
+use pending::PendingRenames;
+use proofs::{Proofs, UnconfirmedRename};
 
 /// How long after the expiry of an old name a request may arrive from a thread that has used it.
 pub(crate) const LATE_REQUEST: Duration = Duration::from_secs(1);
@@ -92,9 +92,9 @@ impl KernelView {
         &mut self.renames.proofs
     }
 
-    pub(crate) fn transit(&self) -> Transit<'_> {
-        let KernelView { renames, inodes, answers, announcer, .. } = self;
-        Transit { renames, inodes, answers, announcer }
+    pub(crate) fn pending_renames(&self) -> PendingRenames<'_> {
+        let KernelView { renames, inodes, replies, announcer, .. } = self;
+        PendingRenames { renames, inodes, replies, announcer }
     }
 
     /// Follows the detected rename, unless the `next` event belongs to its transaction.
@@ -128,7 +128,7 @@ impl KernelView {
         let held = self.inodes.within(&rename.from).into_iter();
         let held = held.filter_map(|number| self.inodes.get(number));
         let mut moved: Vec<_> =
-            held.filter(|it| self.transit().is_moved_by(it, rename)).cloned().collect();
+            held.filter(|it| self.pending_renames().is_moved_by(it, rename)).cloned().collect();
         // An inode that only the helper has seen would keep its number from the target.
         let is_shown = !rename.keeps_target && self.is_in_accessed_directory(&rename.to);
         if !moved.iter().any(|inode| inode.is_accessed || is_shown) {
@@ -143,8 +143,9 @@ impl KernelView {
                 self.depart(inode, rename);
             }
             if inode.shape.is_leaf() && !self.renames.proofs.verdicts.contains_key(&rename.zxid) {
-                let doubt = Doubt { since: rename.zxid, was_empty: inode.length() == 0 };
-                self.renames.proofs.unproven.entry(inode.number).or_insert(doubt);
+                let unconfirmed =
+                    UnconfirmedRename { since: rename.zxid, was_empty: inode.length() == 0 };
+                self.renames.proofs.unproven.entry(inode.number).or_insert(unconfirmed);
             }
             self.inodes.move_along(inode.number, rename);
             self.effects.forget_state(inode);
@@ -171,7 +172,7 @@ impl KernelView {
             self.renames.old_dentries.valid.insert((inode.number, inode.parent));
         }
         if inode.is_accessed {
-            self.renames.old_dentries.expect_late_requests(inode.number, self.answers.now);
+            self.renames.old_dentries.expect_late_requests(inode.number, self.replies.now);
         }
         self.inodes.depart(inode.number);
         if inode.shape.is_leaf() {
@@ -204,7 +205,8 @@ impl KernelView {
 
     /// Records that the helper gives the source of a rename its new name, if that has a place.
     pub(crate) fn arrive(&mut self, rename: &Rename, to: Option<Dentry>) {
-        let Some(inode) = self.transit().source_of(rename).filter(|it| it.is_live()).cloned()
+        let Some(inode) =
+            self.pending_renames().source_of(rename).filter(|it| it.is_live()).cloned()
         else {
             return;
         };

@@ -4,9 +4,9 @@ use znodefs::{SessionId, Stat, Zxid};
 
 use super::{Effects, KernelView};
 use crate::cache::Inode;
-use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
 use crate::cache::inode_table::Replacement;
+use crate::cache::replies::ReplyCache;
 use crate::events::announced::AnnouncedKind;
 use crate::events::rename_detector::Rename;
 use crate::formats::v4::SavedReplacement;
@@ -15,14 +15,14 @@ use crate::tree::{Shape, Znode};
 /// The parts of the view that keep a replaced file for the programs that have it open.
 pub(crate) struct Replacements<'a> {
     inodes: &'a mut InodeTable,
-    answers: &'a mut Answers,
+    replies: &'a mut ReplyCache,
     effects: &'a mut Effects,
 }
 
 impl KernelView {
     pub(crate) fn replacements(&mut self) -> Replacements<'_> {
-        let KernelView { inodes, answers, effects, .. } = self;
-        Replacements { inodes, answers, effects }
+        let KernelView { inodes, replies, effects, .. } = self;
+        Replacements { inodes, replies, effects }
     }
 
     /// Returns whether a znode is known to be a directory, a link or ephemeral. The watchers of these
@@ -30,8 +30,8 @@ impl KernelView {
     pub(super) fn is_special(&self, znode: &str) -> bool {
         let is_special =
             |shape, it: &Znode| shape != Shape::File || it.stat.ephemeral_owner != SessionId(0);
-        let mirrored = self.answers.mirror.entry(znode).map(|entry| &entry.znode);
-        match mirrored {
+        let cached = self.replies.metadata.entry(znode).map(|entry| &entry.znode);
+        match cached {
             _ if self.inodes.at_path(znode).any(|it| is_special(it.shape, &it.znode)) => true,
             Some(known) => is_special(known.shape(None), known),
             None => {
@@ -72,7 +72,7 @@ impl Replacements<'_> {
 
     fn revive(&mut self, number: u64) {
         if self.inodes.revive(number) {
-            self.answers.removed.remove(&number);
+            self.replies.removed.remove(&number);
             self.effects.forget_attributes(number);
         }
     }
@@ -80,11 +80,11 @@ impl Replacements<'_> {
     /// Leaves the old file to the programs that have it open, and frees its name for the new one.
     pub(crate) fn replace(&mut self, znode: &str, replacement: Replacement) {
         for inode in self.inodes.replace(znode, replacement) {
-            let last = self.answers.values.peek(znode);
+            let last = self.replies.values.peek(znode);
             let old =
                 last.filter(|it| inode.is(&it.stat) && it.stat.mzxid < replacement.zxid).cloned();
             if let Some(old) = old {
-                self.answers.removed.insert(inode.number.into(), old, self.answers.now);
+                self.replies.removed.insert(inode.number.into(), old, self.replies.now);
             }
             self.effects.forget_attributes(inode.number);
             self.effects.expire_name_of(&inode);

@@ -18,7 +18,7 @@ impl KernelView {
     }
 
     pub(crate) fn save(&mut self) -> (v1::SavedView, v3::SavedMoves, v4::Format4) {
-        let removed = self.answers.removed.iter();
+        let removed = self.replies.removed.iter();
         let v1 = v1::SavedView {
             inodes: self.inodes.save(),
             forgotten: self.forgotten.values().map(Inode::to_saved).collect(),
@@ -28,9 +28,9 @@ impl KernelView {
             renames: self.renames.detector.to_saved(),
             expiring: self.effects.expiring.pending(),
             directory_times: self.directory_times.save(),
-            moment: self.answers.journal.now().to_saved(),
+            moment: self.replies.journal.now().to_saved(),
             is_status_seen: self.status != StatusWatch::Unseen,
-            is_caching: self.answers.is_caching,
+            is_caching: self.replies.is_caching,
         };
         let v4 = v4::Format4 {
             numbers: self.inodes.save_numbers(),
@@ -48,22 +48,22 @@ impl KernelView {
         let by_name = |inode: Inode| ((inode.parent, inode.name.clone()), inode);
         self.forgotten = v1.forgotten.into_iter().map(Inode::from_saved).map(by_name).collect();
         for (inode, value) in v1.removed {
-            self.answers.removed.insert(inode.into(), Content::from_saved(value), self.answers.now);
+            self.replies.removed.insert(inode.into(), Content::from_saved(value), self.replies.now);
         }
         self.announcer =
             Announcer::resume(Convert::from_saved(v1.announced), Convert::from_saved(v1.changes));
         self.renames.detector = Convert::from_saved(v1.renames);
         self.directory_times.load(v1.directory_times);
-        self.answers.journal = Journal::after(Moment::from_saved(v1.moment));
+        self.replies.journal = Journal::after(Moment::from_saved(v1.moment));
         if v1.is_status_seen {
             self.status_looked_up();
         }
         self.effects.expire(v1.expiring);
         self.load_renames(v3);
         // The kernel has cached what the predecessor has allowed.
-        let is_caching = std::mem::replace(&mut self.answers.is_caching, v1.is_caching);
+        let is_caching = std::mem::replace(&mut self.replies.is_caching, v1.is_caching);
         self.caches().invalidate_all();
-        self.answers.is_caching = is_caching;
+        self.replies.is_caching = is_caching;
         self.load_replacements(v4.replacements);
         for (directory, after) in v4.closed {
             self.closed_directories().close_with_entries(&directory, after);
@@ -72,7 +72,7 @@ impl KernelView {
 
     /// Records in a loaded view that the events after a transaction were lost.
     pub(crate) fn miss_events_after(&mut self, reported_up_to: Zxid) {
-        self.directory_times.missed(self.answers.now);
+        self.directory_times.missed(self.replies.now);
         self.announcer.miss(reported_up_to);
         self.effects.wake();
     }

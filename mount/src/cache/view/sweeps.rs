@@ -12,8 +12,8 @@ use std::time::Duration;
 use znodefs::{escape, path};
 
 use super::{Effects, KernelView};
-use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
+use crate::cache::replies::ReplyCache;
 use crate::cache::{Inode, ROOT};
 use crate::events::announcer::Announcer;
 use crate::events::described::Described;
@@ -41,7 +41,7 @@ pub(super) struct Sweeps {
 pub(crate) struct Sweeper<'a> {
     sweeps: &'a mut Sweeps,
     inodes: &'a mut InodeTable,
-    answers: &'a mut Answers,
+    replies: &'a mut ReplyCache,
     announcer: &'a mut Announcer,
     described: &'a mut Described,
     effects: &'a mut Effects,
@@ -53,8 +53,8 @@ impl KernelView {
     }
 
     pub(crate) fn sweeper(&mut self) -> Sweeper<'_> {
-        let KernelView { sweeps, inodes, answers, announcer, described, effects, .. } = self;
-        Sweeper { sweeps, inodes, answers, announcer, described, effects }
+        let KernelView { sweeps, inodes, replies, announcer, described, effects, .. } = self;
+        Sweeper { sweeps, inodes, replies, announcer, described, effects }
     }
 
     /// Returns the next inodes to prune; see [`InodeTable::slice`].
@@ -72,7 +72,7 @@ impl KernelView {
 impl Sweeper<'_> {
     pub(crate) fn set_budget(&mut self, budget: Budget) {
         self.sweeps.budget = budget;
-        self.answers.mirror.entries_max = budget.names;
+        self.replies.metadata.entries_max = budget.names;
     }
 
     /// Makes the budget, and perhaps the queue, so small that a simulation overflows them.
@@ -110,7 +110,7 @@ impl Sweeper<'_> {
     /// Records that the kernel has learned that a name is absent.
     pub(crate) fn kernel_found_absent(&mut self, directory: u64, name: &str) {
         if directory != ROOT && !self.sweeps.cannot_prune {
-            self.sweeps.absent.insert((directory, name.into()), self.answers.now);
+            self.sweeps.absent.insert((directory, name.into()), self.replies.now);
             self.check();
         }
     }
@@ -122,8 +122,8 @@ impl Sweeper<'_> {
 
     /// Returns the next absent names of one directory to drop, from the directory `first` on.
     pub(crate) fn take_absent(&mut self, first: u64) -> Option<(u64, Vec<String>)> {
-        let Self { sweeps, inodes, answers, .. } = self;
-        let is_old = |_: &(u64, String), since: &mut Duration| *since + ABSENCE_MIN <= answers.now;
+        let Self { sweeps, inodes, replies, .. } = self;
+        let is_old = |_: &(u64, String), since: &mut Duration| *since + ABSENCE_MIN <= replies.now;
         let ((directory, name), _) =
             sweeps.absent.extract_if((first, String::new()).., is_old).next()?;
         let others = (directory, String::new())..(directory.saturating_add(1), String::new());
@@ -182,28 +182,28 @@ impl Sweeper<'_> {
     /// Forgets the answers that were not used since the last sweep. After a renewal of the filter,
     /// `followed` has the only directories whose changes are still reported.
     pub(crate) fn trim(&mut self, followed: Option<&BTreeSet<Arc<str>>>) {
-        let Self { answers, inodes, described, .. } = self;
+        let Self { replies, inodes, described, .. } = self;
         let is_followed = |directory: &str| followed.is_none_or(|all| all.contains(directory));
-        answers.mirror.trim(is_followed);
-        answers.values.retain(|znode| {
+        replies.metadata.trim(is_followed);
+        replies.values.retain(|znode| {
             let is_reported = is_followed(znode) || path::parent(znode).is_some_and(is_followed);
             inodes.has_path(znode) && is_reported
         });
         let is_held = |znode: &str| path::parent(znode).is_some_and(|it| inodes.has_path(it));
-        let absent = answers.absent.iter().map(|(znode, _)| znode);
+        let absent = replies.absent.iter().map(|(znode, _)| znode);
         for znode in absent.filter(|it| !is_held(it)).cloned().collect::<Vec<_>>() {
-            answers.absent.pop(&znode);
+            replies.absent.pop(&znode);
         }
         if followed.is_some() {
             // The pending requests may have followed their directories before the renewal.
-            answers.journal.interrupt();
+            replies.journal.interrupt();
             described.interrupt();
         }
     }
 
     /// Frees a part of what [`Self::trim`] has forgotten. Returns whether more remains.
     pub(crate) fn free(&mut self) -> bool {
-        self.answers.mirror.free(16 * self.sweeps.budget.slice())
+        self.replies.metadata.free(16 * self.sweeps.budget.slice())
     }
 
     /// Records that the kernel is about to be asked to forget every inode. Returns those to begin with,

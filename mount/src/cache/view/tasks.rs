@@ -100,7 +100,7 @@ impl KernelView {
     pub(crate) fn take_expiring(&mut self, directory: u64) -> Option<Vec<String>> {
         let names = self.effects.expiring.take(directory);
         if names.is_none() {
-            self.renames.old_dentries.invalidated(directory, self.answers.now);
+            self.renames.old_dentries.invalidated(directory, self.replies.now);
         }
         names
     }
@@ -131,12 +131,12 @@ impl KernelView {
     pub(crate) fn directory_opened_or_closed(&mut self, directory: u64, is_open: bool) {
         self.outdated.opened_or_closed(directory, is_open);
         if let Some(inode) = self.inodes.get(directory) {
-            self.announcer.announced.opened_or_closed(&inode.path, is_open, self.answers.now);
+            self.announcer.announced.opened_or_closed(&inode.path, is_open, self.replies.now);
         }
     }
 
     /// Returns whether a program may be about to watch a directory that it has listed.
     pub(crate) fn is_being_entered(&self, directory: &str) -> bool {
-        self.announced().is_being_entered(directory, self.answers.now)
+        self.announced().is_being_entered(directory, self.replies.now)
     }
 }

@@ -23,7 +23,7 @@ fn view() -> (KernelView, u64, u64) {
     let options = ViewOptions { value_bytes_max: 1 << 20, ..ViewOptions::default() };
     let mut view = KernelView::new(options);
     view.start_announcing();
-    view.answers.is_caching = true;
+    view.replies.is_caching = true;
     let directory =
         view.add_lookup(Dentry::new(ROOT, "d"), Shape::Directory, "/d", znode(1, true)).number;
     let file =
@@ -41,18 +41,18 @@ fn report(view: &mut KernelView, event_type: EventType, path: &str, zxid: i64) -
 #[test]
 fn an_answer_from_before_a_change_is_not_cached_after_it() {
     let (mut view, directory, file) = view();
-    let asked = view.answers.moment();
+    let asked = view.replies.moment();
     assert!(view.may_keep_name(asked, directory, "f", file));
     let effects = report(&mut view, EventType::NodeDataChanged, "/d/f", 3);
     assert!(effects.contains(&ViewEffect::Forget(Forget::Attributes(file))), "{effects:?}");
     assert!(!view.may_keep_attributes(asked, file));
-    assert!(view.may_keep_attributes(view.answers.moment(), file));
+    assert!(view.may_keep_attributes(view.replies.moment(), file));
 }
 
 #[test]
 fn an_absent_name_is_remembered_until_it_is_created() {
     let (mut view, directory, _) = view();
-    let asked = view.answers.moment();
+    let asked = view.replies.moment();
     view.keep_absence(asked, directory, OsStr::new("g"));
     assert!(view.is_absent("/d/g", absence::Proof::Reply));
     report(&mut view, EventType::NodeCreated, "/d/g", 3);
@@ -63,7 +63,7 @@ fn an_absent_name_is_remembered_until_it_is_created() {
 #[test]
 fn a_lost_connection_makes_everything_invalid() {
     let (mut view, directory, file) = view();
-    let asked = view.answers.moment();
+    let asked = view.replies.moment();
     let state = SessionState::Suspended;
     view.step(ViewInput::Session { state, answered: Zxid(2) });
     let effects = view.effects.take();
@@ -95,11 +95,11 @@ fn a_file_deleted_right_after_a_commit_keeps_the_committed_content() {
         let stat = Stat { czxid: Zxid(2), mzxid: Zxid(zxid), ..Stat::default() };
         Content { data: Some(data.into()), stat }
     };
-    let asked = view.answers.moment();
-    view.answers.keep_value(asked, inode.path.clone(), value(2, "old"));
+    let asked = view.replies.moment();
+    view.replies.keep_value(asked, inode.path.clone(), value(2, "old"));
     report(&mut view, EventType::NodeDataChanged, "/d/f", 3);
     report(&mut view, EventType::NodeDeleted, "/d/f", 4);
-    assert_eq!(view.answers.removed.last(&file), Some(value(2, "old")));
-    view.answers.keep_committed(asked, &inode, value(3, "new"));
-    assert_eq!(view.answers.removed.last(&file), Some(value(3, "new")));
+    assert_eq!(view.replies.removed.last(&file), Some(value(2, "old")));
+    view.replies.keep_committed(asked, &inode, value(3, "new"));
+    assert_eq!(view.replies.removed.last(&file), Some(value(3, "new")));
 }

@@ -34,7 +34,7 @@ impl KernelView {
     pub(crate) fn may_keep_attributes(&self, asked: Moment, number: u64) -> bool {
         self.inodes.get(number).is_some_and(Inode::is_live)
             && self.is_current(asked, number)
-            && !self.transit().has_old_name(number)
+            && !self.pending_renames().has_old_name(number)
     }
 
     /// Returns whether a directory that a program has accessed may be gone. The echo of a local
@@ -47,11 +47,11 @@ impl KernelView {
     /// Returns whether events show that an inode has not changed since a moment.
     pub(crate) fn is_unchanged(&self, asked: Moment, number: u64) -> bool {
         let inode = self.inodes.get(number).filter(|_| self.is_announcing);
-        inode.is_some_and(|it| self.is_reported(it) && !self.answers.has_changed(asked, &it.path))
+        inode.is_some_and(|it| self.is_reported(it) && !self.replies.has_changed(asked, &it.path))
     }
 
     /// Returns whether the state of an inode at a moment may still be used.
     pub(crate) fn is_current(&self, asked: Moment, number: u64) -> bool {
-        self.answers.is_caching && self.is_unchanged(asked, number)
+        self.replies.is_caching && self.is_unchanged(asked, number)
     }
 }

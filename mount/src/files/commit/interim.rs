@@ -11,7 +11,7 @@ use crate::cache::Outcome;
 use crate::failure::{Failure, Result, Unless};
 use crate::files::FileHandle;
 use crate::files::changes::Changes;
-use crate::files::open_file::stream::Doubt;
+use crate::files::open_file::stream::InDoubtAppend;
 use crate::files::open_file::{Commit, Value};
 use crate::metadata::Metadata;
 use crate::metadata::interim::Interim;
@@ -133,7 +133,7 @@ impl Committer {
     /// Finds out whether an append whose outcome is unknown must be sent again.
     pub(super) async fn resolve_doubt(&self, file: &FileHandle) -> Result<()> {
         let doubt = file.state().stream.doubt.clone();
-        let Some(Doubt { sent, version, start }) = doubt else { return Ok(()) };
+        let Some(InDoubtAppend { sent, version, start }) = doubt else { return Ok(()) };
         let path = self.cache.inode(file.inode)?.path;
         // The next server may lag.
         self.tree.sync(&path).await?;
@@ -155,8 +155,8 @@ impl Committer {
 }
 
 /// Other changes than appends have the same result if they are made twice.
-fn doubt(changes: &Changes, base: &Value) -> Option<Doubt> {
-    changes.is_append().then(|| Doubt {
+fn doubt(changes: &Changes, base: &Value) -> Option<InDoubtAppend> {
+    changes.is_append().then(|| InDoubtAppend {
         sent: changes.apply(&base.data).into(),
         version: base.version,
         start: base.data.len(),

@@ -20,9 +20,9 @@ const BURST: Duration = Duration::from_secs(16);
 
 /// The files whose appends have written their old bytes again lately. No I/O; time is an input.
 #[derive(Default)]
-pub(super) struct Rewrites(HashMap<Arc<str>, Debt>);
+pub(super) struct Rewrites(HashMap<Arc<str>, LeakyBucket>);
 
-struct Debt {
+struct LeakyBucket {
     /// When these bytes would have been written at the tolerated rate.
     paid_at: Duration,
     is_excessive: bool,
@@ -31,18 +31,19 @@ struct Debt {
 impl Rewrites {
     /// Records an append to a value of this length. Returns whether the excess begins with it.
     fn count(&mut self, path: &Arc<str>, length: usize, now: Duration) -> bool {
-        self.0.retain(|_, debt| debt.paid_at > now);
-        let debt = self.0.entry(path.clone()).or_insert(Debt { paid_at: now, is_excessive: false });
+        self.0.retain(|_, bucket| bucket.paid_at > now);
+        let bucket =
+            self.0.entry(path.clone()).or_insert(LeakyBucket { paid_at: now, is_excessive: false });
         // A single append does not make a log busy.
         let cost = Duration::from_micros(length as u64 * 1_000_000 / RATE_MAX).min(BURST / 2);
-        let begins = debt.paid_at + cost > now + BURST && !debt.is_excessive;
-        debt.paid_at = (debt.paid_at + cost).min(now + BURST);
-        debt.is_excessive |= begins;
+        let begins = bucket.paid_at + cost > now + BURST && !bucket.is_excessive;
+        bucket.paid_at = (bucket.paid_at + cost).min(now + BURST);
+        bucket.is_excessive |= begins;
         begins
     }
 
     pub(super) fn excessive(&self, now: Duration) -> Vec<&str> {
-        let debts = self.0.iter().filter(|(_, debt)| debt.is_excessive && debt.paid_at > now);
+        let debts = self.0.iter().filter(|(_, bucket)| bucket.is_excessive && bucket.paid_at > now);
         let mut paths: Vec<_> = debts.map(|(path, _)| &**path).collect();
         paths.sort_unstable();
         paths

@@ -11,7 +11,7 @@ use crate::formats::{convert, v2};
 const DELAY: Duration = Duration::from_millis(500);
 
 /// How long a value may wait for its close before that is logged.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CLOSE_WARNING_DELAY: Duration = Duration::from_secs(10);
 
 /// The smallest buffer that libraries write when it is full, in the middle of a line.
 const BLOCK_LENGTH_MIN: usize = 1024;
@@ -34,7 +34,7 @@ pub(crate) struct Stream {
     pub is_interim: bool,
     /// Whether the servers or a fence have refused the last interim commit.
     pub has_failed: bool,
-    pub doubt: Option<Doubt>,
+    pub doubt: Option<InDoubtAppend>,
     /// Whether the servers have refused the mark of an interim value.
     pub is_unmarked: bool,
     /// Whether the wait for its close was logged.
@@ -54,7 +54,7 @@ impl Stream {
 
 /// An append whose outcome is unknown. Its bytes are still the first of the pending ones.
 #[derive(Clone, Debug)]
-pub(crate) struct Doubt {
+pub(crate) struct InDoubtAppend {
     pub sent: Bytes,
     /// The version and length of the value before it.
     pub version: i32,
@@ -123,7 +123,7 @@ impl OpenFile {
         if !self.streams(is_locked) {
             return match self.stream.is_logged {
                 true => Due::Nothing,
-                false if now < since + PATIENCE => Due::Later,
+                false if now < since + CLOSE_WARNING_DELAY => Due::Later,
                 false => Due::Warning,
             };
         }
@@ -173,7 +173,9 @@ impl OpenFile {
 
     /// Records the outcome of the append that was in doubt.
     pub(crate) fn resolve_doubt(&mut self, was_applied: bool) {
-        if let Some(Doubt { sent, start, .. }) = self.stream.doubt.take().filter(|_| was_applied) {
+        if let Some(InDoubtAppend { sent, start, .. }) =
+            self.stream.doubt.take().filter(|_| was_applied)
+        {
             self.changes.skip_appended(sent.len() - start);
         }
     }
@@ -190,7 +192,7 @@ convert! {
         is_log, since, line_since, is_block, is_interim, has_failed, doubt, is_unmarked, is_logged
     }
 }
-convert!(struct Doubt = v2::Doubt { sent, version, start });
+convert!(struct InDoubtAppend = v2::Doubt { sent, version, start });
 
 #[cfg(test)]
 mod tests {
@@ -234,9 +236,9 @@ mod tests {
     fn a_line_that_a_full_buffer_has_cut_waits_for_its_end() {
         for (length, withheld) in [(4096, 6), (8191, 1)] {
             let mut file = log(&"123456789\n".repeat(1000)[..length]);
-            assert_eq!(file.due(PATIENCE, false), Due::Commit { withheld });
+            assert_eq!(file.due(CLOSE_WARNING_DELAY, false), Due::Commit { withheld });
             file.begin_interim_commit(withheld);
-            assert_eq!(file.due(PATIENCE, false), Due::Nothing);
+            assert_eq!(file.due(CLOSE_WARNING_DELAY, false), Due::Nothing);
         }
         assert_eq!(log(&"x".repeat(4096)).due(DELAY, false), Due::Nothing);
         assert_eq!(log(&"x".repeat(5000)).due(DELAY, false), ALL);
@@ -249,7 +251,7 @@ mod tests {
             file.set_append(true);
             let file = written(file, Duration::ZERO, "a\n");
             assert_eq!(file.due(DELAY, false), Due::Later);
-            assert_eq!(file.due(PATIENCE, false), Due::Warning);
+            assert_eq!(file.due(CLOSE_WARNING_DELAY, false), Due::Warning);
         }
         let emptied_log = written(open(O_WRONLY | O_TRUNC | O_APPEND), Duration::ZERO, "a\n");
         assert_eq!(emptied_log.due(DELAY, false), ALL);
@@ -260,6 +262,6 @@ mod tests {
         let due = |text: &str| written(open(O_RDWR), Duration::ZERO, text).due(DELAY, true);
         assert_eq!(due("4711"), ALL);
         assert_eq!(due(&"x".repeat(4096)), Due::Later);
-        assert_eq!(open(O_WRONLY | O_TRUNC).due(PATIENCE, true), Due::Nothing);
+        assert_eq!(open(O_WRONLY | O_TRUNC).due(CLOSE_WARNING_DELAY, true), Due::Nothing);
     }
 }

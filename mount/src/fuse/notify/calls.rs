@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// How long calls wait behind others before a further thread starts.
-const PATIENCE: Duration = Duration::from_millis(2);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Default)]
 pub(super) struct Calls(Arc<Mutex<Queue>>);
@@ -40,7 +40,7 @@ impl Calls {
             let queue = self.0.clone();
             let calls = std::iter::from_fn(move || queue.lock().waiting.pop_front());
             let thread = tokio::task::spawn_blocking(|| calls.for_each(|call| call()));
-            let _ = tokio::time::timeout(PATIENCE, thread).await;
+            let _ = tokio::time::timeout(QUEUE_TIMEOUT, thread).await;
         }
     }
 

@@ -59,7 +59,7 @@ impl Replayer {
         source: Case<'_>,
     ) -> bool {
         self.cache.lock().move_inodes(rename);
-        let is_held = self.cache.lock().transit().source_of(rename).is_some();
+        let is_held = self.cache.lock().pending_renames().source_of(rename).is_some();
         let directory = path::parent(&rename.to).filter(|_| is_held).unwrap_or("/");
         let Ok(_pins) = self.reveal(kernel, directory).await else { return false };
         let Ok(reading) = self.read(&rename.to, !rename.keeps_target).await else { return false };
@@ -71,7 +71,8 @@ impl Replayer {
         let mut plans = 1..PLANS_MAX.get();
         let (steps, moved) = loop {
             let plan = plan::rename(&self.cache.lock(), rename, &target, closes);
-            let moved = self.cache.lock().transit().source_of(rename).map(|inode| inode.number);
+            let moved =
+                self.cache.lock().pending_renames().source_of(rename).map(|inode| inode.number);
             let steps = decide(plan.state);
             if !steps.contains(&Step::Move) {
                 break (steps, moved);
@@ -95,7 +96,7 @@ impl Replayer {
         } else if steps != [Step::Move] && !self.replay_one(kernel, &target).await {
             return false;
         }
-        let nameless = self.cache.lock().transit().nameless_directories(&rename.to);
+        let nameless = self.cache.lock().pending_renames().nameless_directories(&rename.to);
         for directory in nameless {
             // After an outage, the next lookup of a program gives it its name.
             let _ = self.reveal(kernel, &directory).await;
@@ -125,7 +126,7 @@ impl Replayer {
             plan::refresh(view.inodes(), rename, moved)
         };
         for step in &steps {
-            self.execute_patiently(kernel, step).await;
+            self.execute_with_retries(kernel, step).await;
         }
     }
 

@@ -47,17 +47,17 @@ pub(super) enum Refuse {
     /// Those that are seen in a call with a path, such as stat(2).
     IfPath,
     /// Those that are seen in a call that is repeated after any of its lookups.
-    IfRepeatable,
+    IfRetryable,
     /// The same, unless that call only reads.
-    IfRepeatableChange,
+    IfRetryableChange,
 }
 
-/// `is_repeated` says whether the thread has reached the inode in the repetition of its call. The
+/// `is_retried` says whether the thread has reached the inode in the repetition of its call. The
 /// first arm that matches applies.
-pub(super) fn refusal(request: Request, name: Name, is_repeated: bool) -> Refuse {
+pub(super) fn refusal(request: Request, name: Name, is_retried: bool) -> Refuse {
     match (request, name) {
         // Linux repeats a call once (`retry_estale`).
-        _ if is_repeated => Refuse::Never,
+        _ if is_retried => Refuse::Never,
         (_, Name::Current) | (Request::Passing, _) => Refuse::Never,
         // These calls always have a path (`do_filp_open`, `do_mkdirat`, `do_unlinkat`, `do_renameat2`).
         (Request::Change, _) | (Request::Open, Name::Removed) => Refuse::Always,
@@ -69,9 +69,9 @@ pub(super) fn refusal(request: Request, name: Name, is_repeated: bool) -> Refuse
         // Nor is the check of permissions in fchdir(2) or inotify_add_watch(2) (`fuse_permission`).
         (Request::Attributes, _) => Refuse::IfPath,
         // Nor is the lookup of the new name in mkdir(2) (`filename_create`). Its `Change` follows.
-        (Request::Absent, _) => Refuse::IfRepeatable,
+        (Request::Absent, _) => Refuse::IfRetryable,
         // A rename between two names of one inode succeeds without a request (`vfs_rename`).
-        (Request::NewName, Name::Old) => Refuse::IfRepeatableChange,
+        (Request::NewName, Name::Old) => Refuse::IfRetryableChange,
         (Request::NewName, _) => Refuse::Never,
     }
 }

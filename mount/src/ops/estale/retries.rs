@@ -45,7 +45,7 @@ pub(super) enum Reached {
 
 /// The default is that of a thread without a refusal.
 #[derive(Clone, Default)]
-pub(super) struct Repetition {
+pub(super) struct EstaleRetry {
     pub refused_at: Option<Duration>,
     purpose: Purpose,
     inodes: Option<Arc<BTreeMap<u64, Reached>>>,
@@ -57,7 +57,7 @@ pub(super) struct Repetition {
     lookups: usize,
 }
 
-impl Repetition {
+impl EstaleRetry {
     /// Returns the purpose of its call while it is open.
     pub(super) fn purpose(&self, now: Duration) -> Option<Purpose> {
         (self.inodes.is_some() && now < self.until).then_some(self.purpose)
@@ -71,10 +71,10 @@ impl Repetition {
 
 /// By thread. All callers outside the mount's PID namespace have thread 0, and share a repetition.
 #[derive(Default)]
-pub(crate) struct Repetitions(Mutex<HashMap<u32, Repetition>>);
+pub(crate) struct EstaleRetries(Mutex<HashMap<u32, EstaleRetry>>);
 
-impl Repetitions {
-    pub(super) fn of(&self, thread: u32) -> Repetition {
+impl EstaleRetries {
+    pub(super) fn of(&self, thread: u32) -> EstaleRetry {
         self.0.lock().get(&thread).cloned().unwrap_or_default()
     }
 
@@ -91,13 +91,16 @@ impl Repetitions {
         let mut new = shared.unwrap_or_default();
         Arc::make_mut(new.inodes.get_or_insert_default()).extend(inodes);
         let (purpose, until) = (purpose.max(new.purpose), now + PAUSE_MAX);
-        all.insert(thread, Repetition { refused_at: Some(now), purpose, until, lookups: 0, ..new });
+        all.insert(
+            thread,
+            EstaleRetry { refused_at: Some(now), purpose, until, lookups: 0, ..new },
+        );
     }
 
     /// Records a lookup of an open repetition, and whether its directory was reached by present names.
     pub(super) fn looked_up(&self, thread: u32, found: Option<u64>, is_sound: bool, now: Duration) {
         let mut all = self.0.lock();
-        let Some(Repetition { inodes: Some(inodes), until, lookups, .. }) = all.get_mut(&thread)
+        let Some(EstaleRetry { inodes: Some(inodes), until, lookups, .. }) = all.get_mut(&thread)
         else {
             return;
         };
@@ -115,7 +118,7 @@ impl Repetitions {
 
     /// Records the name of a file that the refused call may have been opening.
     pub(super) fn expect_open(&self, thread: u32, name: &str) {
-        if let Some(Repetition { files, .. }) = self.0.lock().get_mut(&thread) {
+        if let Some(EstaleRetry { files, .. }) = self.0.lock().get_mut(&thread) {
             files.retain(|it| &**it != name);
             files.push(name.into());
             files.drain(..files.len().saturating_sub(FILES_MAX));
@@ -123,16 +126,16 @@ impl Repetitions {
     }
 
     pub(super) fn keep_value(&self, thread: u32, inode: u64, value: Bytes) {
-        if let Some(repetition) = self.0.lock().get_mut(&thread) {
-            repetition.values.insert(inode, value);
+        if let Some(retry) = self.0.lock().get_mut(&thread) {
+            retry.values.insert(inode, value);
         }
     }
 
     /// Records a request that ends its system call.
     pub(super) fn end(&self, thread: u32) {
-        if let Some(repetition) = self.0.lock().get_mut(&thread).filter(|_| thread != 0) {
-            let Repetition { refused_at, until, .. } = *repetition;
-            *repetition = Repetition { refused_at, until, ..Repetition::default() };
+        if let Some(retry) = self.0.lock().get_mut(&thread).filter(|_| thread != 0) {
+            let EstaleRetry { refused_at, until, .. } = *retry;
+            *retry = EstaleRetry { refused_at, until, ..EstaleRetry::default() };
         }
     }
 
@@ -145,7 +148,7 @@ impl Repetitions {
 
     /// Drops an inode that the kernel has forgotten. A later one may get its number.
     pub(crate) fn forget(&self, inode: u64) {
-        for Repetition { inodes, values, .. } in self.0.lock().values_mut() {
+        for EstaleRetry { inodes, values, .. } in self.0.lock().values_mut() {
             values.remove(&inode);
             if let Some(inodes) = inodes.as_mut().filter(|it| it.contains_key(&inode)) {
                 Arc::make_mut(inodes).remove(&inode);
@@ -155,7 +158,7 @@ impl Repetitions {
 
     /// Returns the thread, a refused inode and the time of each open repetition, for a take-over.
     pub(crate) fn save(&self, now: Duration) -> Vec<(u32, u64, Duration)> {
-        let refusal = |(thread, it): (&u32, &Repetition)| {
+        let refusal = |(thread, it): (&u32, &EstaleRetry)| {
             let mut inodes = it.inodes.as_ref().filter(|_| now < it.until)?.iter();
             let refused = inodes.find(|(_, reached)| **reached != Reached::Found);
             Some((*thread, refused.map_or(0, |(inode, _)| *inode), it.refused_at?))
@@ -177,13 +180,13 @@ mod tests {
 
     const NOW: Duration = Duration::from_secs(100);
 
-    fn reached(all: &Repetitions, thread: u32, now: Duration) -> [Option<Reached>; 3] {
+    fn reached(all: &EstaleRetries, thread: u32, now: Duration) -> [Option<Reached>; 3] {
         [10, 20, 30].map(|inode| all.of(thread).reached(inode, now))
     }
 
     #[test]
     fn only_refused_and_found_inodes_are_reached_and_none_of_them_is_cached() {
-        let all = Repetitions::default();
+        let all = EstaleRetries::default();
         all.looked_up(1, Some(30), true, NOW);
         all.begin(1, Purpose::Change, [(10, Refused)], NOW);
         all.looked_up(1, Some(20), true, NOW);
@@ -198,7 +201,7 @@ mod tests {
 
     #[test]
     fn invisible_callers_neither_replace_nor_end_each_others_repetition() {
-        let all = Repetitions::default();
+        let all = EstaleRetries::default();
         for thread in [0, 1] {
             all.begin(thread, Purpose::Change, [(10, Refused)], NOW);
             all.begin(thread, Purpose::Read, [(20, Removed)], NOW);
@@ -211,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_thread_that_only_looks_up_names_stops_catching_up() {
-        let (all, mut now) = (Repetitions::default(), NOW);
+        let (all, mut now) = (EstaleRetries::default(), NOW);
         all.begin(1, Purpose::Unknown, [(10, Refused)], now);
         for _ in 0..=LOOKUPS_MAX {
             now += PAUSE_MAX / 2;

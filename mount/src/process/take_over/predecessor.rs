@@ -21,8 +21,8 @@ use crate::process::channel::{self, Channel};
 use crate::process::plan::MountPlan;
 
 /// How long new calls wait for the pending ones at the first attempt to come to rest, and at most.
-const PATIENCE_MIN: Duration = Duration::from_millis(25);
-const PATIENCE_MAX: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT_MIN: Duration = Duration::from_millis(25);
+const DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// The time between attempts, in which calls are served.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(25);
 const POLL_PAUSE: Duration = Duration::from_micros(200);
@@ -32,38 +32,38 @@ const INODE_TIME: Duration = Duration::from_micros(20);
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
 /// A successor that has checked the offer.
-pub(in crate::process) struct Applicant {
+pub(in crate::process) struct TakeOverRequest {
     channel: Channel,
     /// How long the mount may take to come to rest.
     limit: Duration,
 }
 
 /// Listens for successors.
-pub(in crate::process) struct Applicants {
+pub(in crate::process) struct TakeOverListener {
     listener: UnixListener,
-    applied: mpsc::UnboundedSender<Applicant>,
-    queue: mpsc::UnboundedReceiver<Applicant>,
+    applied: mpsc::UnboundedSender<TakeOverRequest>,
+    queue: mpsc::UnboundedReceiver<TakeOverRequest>,
 }
 
 /// The parts of a running mount.
 #[derive(Clone)]
-pub(in crate::process) struct Incumbent {
+pub(in crate::process) struct ServingMount {
     pub served: Served,
     pub client: Client,
     /// `None` if the servers do not support persistent watches.
     pub events: Option<Arc<EventStream>>,
 }
 
-impl Incumbent {
+impl ServingMount {
     fn is_connected(&self) -> bool {
         self.client.state() == SessionState::Connected && !self.client.is_read_only()
     }
 }
 
-impl Applicants {
-    pub(in crate::process) fn listen(device: (u32, u32)) -> io::Result<Applicants> {
+impl TakeOverListener {
+    pub(in crate::process) fn listen(device: (u32, u32)) -> io::Result<TakeOverListener> {
         let (applied, queue) = mpsc::unbounded_channel();
-        Ok(Applicants { listener: channel::listen(device)?, applied, queue })
+        Ok(TakeOverListener { listener: channel::listen(device)?, applied, queue })
     }
 
     /// Makes offers until a successor takes one up. `servers` is `None` with an embedded replica.
@@ -71,11 +71,11 @@ impl Applicants {
         &mut self,
         plan: &MountPlan,
         servers: Option<&ConnectString>,
-        mount: &Incumbent,
-    ) -> Applicant {
+        mount: &ServingMount,
+    ) -> TakeOverRequest {
         loop {
             let accepted = tokio::select! {
-                Some(applicant) = self.queue.recv() => return applicant,
+                Some(request) = self.queue.recv() => return request,
                 accepted = self.listener.accept() => accepted,
             };
             let Ok(channel) = accepted.and_then(|(stream, _)| Channel::new(stream.into_std()?))
@@ -108,7 +108,7 @@ impl Applicants {
                 channel.send(Ok::<_, String>(VERSION)).ok()?;
                 channel.send((offer, identities)).ok()?;
                 let limit = channel.receive().ok()?;
-                applied.send(Applicant { channel, limit }).ok()
+                applied.send(TakeOverRequest { channel, limit }).ok()
             });
         }
     }
@@ -118,15 +118,15 @@ impl Applicants {
 /// without dropping anything that would answer a request or close the session. `knock` must cause a
 /// request to the mount.
 pub(in crate::process) async fn hand_over(
-    applicant: Applicant,
-    mount: Incumbent,
+    request: TakeOverRequest,
+    mount: ServingMount,
     knock: impl Fn() + Send + Sync + 'static,
 ) -> bool {
     let (report, outcome) = oneshot::channel();
     tokio::spawn(async move {
-        let Applicant { channel, limit } = applicant;
+        let TakeOverRequest { channel, limit } = request;
         let successor = channel.peer();
-        let _rest = match come_to_rest(&mount, limit, &knock).await {
+        let _rest = match quiesce(&mount, limit, &knock).await {
             Ok(rest) => rest,
             Err(error) => {
                 let _ = channel.send(Err::<(), _>(error.to_string()));
@@ -149,14 +149,14 @@ pub(in crate::process) async fn hand_over(
 
 /// Returns when no replay is under way, no request is read, and the pending calls only wait for
 /// locks. That lasts until the next `await`, and the first two until the result is dropped.
-async fn come_to_rest(
-    mount: &Incumbent,
+async fn quiesce(
+    mount: &ServingMount,
     limit: Duration,
     knock: &(dyn Fn() + Sync),
 ) -> Result<impl Send + use<>> {
-    let Incumbent { served, client, .. } = mount;
+    let ServingMount { served, client, .. } = mount;
     let started = Instant::now();
-    let inodes = served.lighten().await;
+    let inodes = served.prune_for_take_over().await;
     ensure!(
         INODE_TIME * u32::try_from(inodes).unwrap_or(u32::MAX) <= silence_max(client),
         "the kernel holds {inodes} of its inodes, too many to hand over within the session timeout \
@@ -164,18 +164,18 @@ async fn come_to_rest(
     );
     if mount.is_connected() {
         // The mount must receive the events from before the successor has set its own watch.
-        let _ = timeout(PATIENCE_MAX, async {
+        let _ = timeout(DRAIN_TIMEOUT_MAX, async {
             tokio::join!(client.sync("/"), client.exists("/", false))
         })
         .await;
     }
-    let restless = || {
+    let timed_out = || {
         anyhow!(
             "the mount did not come to rest within {limit:?}: calls still wait for a server (try again)"
         )
     };
-    let replay = timeout(limit, served.pause_replay()).await.map_err(|_| restless())?;
-    let mut patience = PATIENCE_MIN;
+    let replay = timeout(limit, served.pause_replay()).await.map_err(|_| timed_out())?;
+    let mut drain_timeout = DRAIN_TIMEOUT_MIN;
     while started.elapsed() < limit {
         ensure!(!served.is_disconnected(), "it was unmounted");
         // During an outage, new calls would wait in vain.
@@ -183,7 +183,7 @@ async fn come_to_rest(
             let gate = served.close_gate();
             let closed = Instant::now();
             knock();
-            while closed.elapsed() < patience {
+            while closed.elapsed() < drain_timeout {
                 if gate.has_stopped() && served.is_quiet() {
                     return Ok((gate, replay));
                 }
@@ -195,11 +195,11 @@ async fn come_to_rest(
                 }
                 sleep(POLL_PAUSE).await;
             }
-            patience = PATIENCE_MAX.min(2 * patience);
+            drain_timeout = DRAIN_TIMEOUT_MAX.min(2 * drain_timeout);
         }
         sleep(ATTEMPT_PAUSE).await;
     }
-    Err(restless())
+    Err(timed_out())
 }
 
 /// Returns how long the session can do without pings.
@@ -207,7 +207,7 @@ fn silence_max(client: &Client) -> Duration {
     client.negotiated_timeout() / 2
 }
 
-fn transfer(channel: &Channel, mount: &Incumbent) -> io::Result<()> {
+fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
     // No ping is sent meanwhile, so all steps share one deadline.
     let deadline = Instant::now() + silence_max(&mount.client);
     let limit_next = || {

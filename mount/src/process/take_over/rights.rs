@@ -6,7 +6,7 @@ use znodefs::ErrorCode;
 use znodefs::client::{Client, Operations};
 use znodefs::wire::{Request, Response};
 
-use super::scout::Scout;
+use super::probe::ProbeSession;
 use crate::naming::MARKER_PREFIX;
 use crate::process::session::UNREADABLE_ROOT;
 
@@ -14,13 +14,13 @@ use crate::process::session::UNREADABLE_ROOT;
 const WRONG_VERSION: i32 = -2;
 
 /// Fails unless a server confirms that the successor may read the root.
-pub(super) async fn check_root(scout: Option<&Scout>) -> Result<()> {
-    let scout = scout.context(
+pub(super) async fn check_root(probe: Option<&ProbeSession>) -> Result<()> {
+    let probe = probe.context(
         "the credentials have changed, and no server can check them (keep the old ones until the \
          outage has ended)",
     )?;
     // ZooKeeper before 3.9 answers `exists` for everyone.
-    scout.client.get_acl("/").await.context(UNREADABLE_ROOT)?;
+    probe.client.get_acl("/").await.context(UNREADABLE_ROOT)?;
     Ok(())
 }
 

@@ -11,13 +11,13 @@ use znodefs::client::{Client, ConnectString};
 use znodefs::{SessionId, Zxid};
 
 use super::gap::{Backlog, Gap, Recording};
-use super::predecessor::Incumbent;
-use super::scout::{Scout, other_ensemble};
+use super::predecessor::ServingMount;
+use super::probe::{ProbeSession, other_ensemble};
 use super::{Fixed, Handover, Identities, Offer, VERSION, place, rights};
 use crate::caller::mounts::MountEntry;
 use crate::formats::{Convert, Decoder, Extensions};
 use crate::fuse::session::{ClientService, EventStream, RootEvents, follow_again};
-use crate::fuse::succession::Successor;
+use crate::fuse::take_over::Successor;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
 use crate::process::channel::{Channel, is_closed, is_late};
@@ -52,7 +52,7 @@ pub(in crate::process) fn become_owner(mount: &MountEntry) -> Result<()> {
 /// A mount that this process serves.
 pub(in crate::process) struct TakenOver {
     pub identity: MountIdentity,
-    pub mount: Incumbent,
+    pub mount: ServingMount,
     /// The predecessor exits when this is dropped.
     pub predecessor: Channel,
 }
@@ -83,13 +83,13 @@ pub(in crate::process) async fn take_over(
     );
     let identity = MountIdentity::at(&mount.mountpoint)?;
     guard.arm(identity)?;
-    let scout = Scout::send(plan, servers, &offer).await?;
+    let probe = ProbeSession::send(plan, servers, &offer).await?;
     let may_lose_rights = !identities.are_kept_by(plan);
     let attempt =
-        Attempt { plan, servers, offer, identity, may_lose_rights, scout: scout.as_ref() };
+        Attempt { plan, servers, offer, identity, may_lose_rights, probe: probe.as_ref() };
     let taken = attempt.run(channel).await;
-    if let Some(scout) = scout {
-        let closing = tokio::spawn(scout.close());
+    if let Some(probe) = probe {
+        let closing = tokio::spawn(probe.close());
         if taken.is_err() {
             let _ = closing.await;
         }
@@ -172,14 +172,14 @@ struct Attempt<'a> {
     identity: MountIdentity,
     /// Whether this process lacks an identity of the predecessor.
     may_lose_rights: bool,
-    scout: Option<&'a Scout>,
+    probe: Option<&'a ProbeSession>,
 }
 
 impl Attempt<'_> {
     async fn run(self, channel: Channel) -> Result<TakenOver> {
         let Attempt { plan, servers, identity, .. } = self;
         if self.may_lose_rights {
-            rights::check_root(self.scout).await?;
+            rights::check_root(self.probe).await?;
         }
         let helper =
             self.offer.has_watches.then(|| ReplayHelper::start(&plan.invocation.mountpoint));
@@ -191,7 +191,7 @@ impl Attempt<'_> {
         let (channel, (device, handover)) = receive(channel, read_state).await?;
         let (Handover { mut ticket, position, mount }, extensions) = handover;
         let position = Convert::from_saved(position);
-        self.scout.inspect(|scout| scout.client.recommend_server(&mut ticket));
+        self.probe.inspect(|probe| probe.client.recommend_server(&mut ticket));
 
         let events = Arc::new(EventStream::default());
         let chroot = servers.chroot.as_deref();
@@ -240,7 +240,7 @@ impl Attempt<'_> {
                 tokio::spawn(filter_later(client.clone(), filesystem.clone()));
             }
         })?;
-        let mount = Incumbent { served, client, events };
+        let mount = ServingMount { served, client, events };
         Ok(TakenOver { identity, mount, predecessor: channel })
     }
 
@@ -252,13 +252,13 @@ impl Attempt<'_> {
         filesystem: &Filesystem,
         session: SessionId,
     ) -> Result<Option<(Zxid, Recording)>> {
-        let Some(scout) = self.scout else { return Ok(None) };
+        let Some(probe) = self.probe else { return Ok(None) };
         let resuming = async {
             if self.offer.has_watches {
                 client.filter_watch().await?;
                 follow_again(filesystem);
             }
-            scout.end_gap(client, filesystem).await
+            probe.end_gap(client, filesystem).await
         };
         let deadline = Instant::now() + client.negotiated_timeout() / 3;
         let failure = match timeout_at(deadline, resuming).await {
@@ -268,7 +268,7 @@ impl Attempt<'_> {
                     let checked = timeout_at(deadline, rights::check_locks(client)).await;
                     checked.context("cannot check the new credentials")??;
                 }
-                return Ok(Some((end, std::mem::take(&mut *scout.recording.lock()))));
+                return Ok(Some((end, std::mem::take(&mut *probe.recording.lock()))));
             }
             Ok(Ok(_)) => other_ensemble(self.servers),
             Ok(Err(error)) => anyhow!(error).context("cannot resume the session"),

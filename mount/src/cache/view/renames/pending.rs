@@ -6,22 +6,22 @@ use std::time::Duration;
 use znodefs::{Stat, Zxid, path};
 
 use super::{LATE_REQUEST, PendingRename, Renames};
-use crate::cache::answers::Answers;
 use crate::cache::inode_table::InodeTable;
+use crate::cache::replies::ReplyCache;
 use crate::cache::{Dentry, Inode};
 use crate::events::announcer::Announcer;
 use crate::events::rename_detector::Rename;
 
 /// The parts of the view that tell about renames.
 #[derive(Clone, Copy)]
-pub(crate) struct Transit<'a> {
+pub(crate) struct PendingRenames<'a> {
     pub(super) renames: &'a Renames,
     pub(super) inodes: &'a InodeTable,
-    pub(super) answers: &'a Answers,
+    pub(super) replies: &'a ReplyCache,
     pub(super) announcer: &'a Announcer,
 }
 
-impl<'a> Transit<'a> {
+impl<'a> PendingRenames<'a> {
     /// Returns whether the kernel may reach an inode through a name that a rename has removed.
     pub(crate) fn has_old_name(self, number: u64) -> bool {
         self.is_within_any(number, self.renames.old_dentries.valid.iter().map(|(moved, _)| *moved))
@@ -41,7 +41,7 @@ impl<'a> Transit<'a> {
     /// known to have resolved its path `after` a time.
     pub(crate) fn had_old_name(self, number: u64, after: Option<Duration>) -> bool {
         let is_recent = |(_, time): &&(u64, Duration)| {
-            self.answers.now < *time + LATE_REQUEST && after < Some(*time)
+            self.replies.now < *time + LATE_REQUEST && after < Some(*time)
         };
         let recent = self.renames.old_dentries.recent.iter().rev().take_while(is_recent);
         self.is_within_any(number, recent.map(|(moved, _)| *moved))

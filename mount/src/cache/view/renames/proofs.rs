@@ -13,7 +13,7 @@ const VERDICTS_MAX: Limit = Limit::new(1024, 2);
 
 /// The first transaction without a verdict that a file has followed.
 #[derive(Clone, Copy)]
-pub(in crate::cache::view) struct Doubt {
+pub(in crate::cache::view) struct UnconfirmedRename {
     /// A value from this transaction on may be that of another file, and proves nothing.
     pub since: Zxid,
     pub was_empty: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Proofs {
     /// Whether each of the last transactions is a rename, if the server or a marker has said so.
     pub(super) verdicts: BTreeMap<Zxid, bool>,
     /// By inode, the files that have moved with a transaction that has no verdict.
-    pub(in crate::cache::view) unproven: BTreeMap<u64, Doubt>,
+    pub(in crate::cache::view) unproven: BTreeMap<u64, UnconfirmedRename>,
 }
 
 impl Proofs {
@@ -59,11 +59,12 @@ impl KernelView {
         last: Option<&[u8]>,
         found: Option<&[u8]>,
     ) -> bool {
-        let Some(Doubt { since, was_empty }) = self.renames.proofs.unproven.get(&number).copied()
+        let Some(UnconfirmedRename { since, was_empty }) =
+            self.renames.proofs.unproven.get(&number).copied()
         else {
             return true;
         };
-        let read = self.answers.removed.peek(&number).filter(|value| value.stat.mzxid < since);
+        let read = self.replies.removed.peek(&number).filter(|value| value.stat.mzxid < since);
         let read = read.and_then(|value| value.data.as_deref());
         let mut known = [last, read, was_empty.then_some(&[][..])].into_iter().flatten();
         let is_copy = found.is_some_and(|found| {

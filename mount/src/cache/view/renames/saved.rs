@@ -1,6 +1,6 @@
 //! The renames that are under way when a successor takes over.
 
-use super::Doubt;
+use super::UnconfirmedRename;
 use crate::cache::{Dentry, Inode, KernelView};
 use crate::formats::v3::SavedMoves;
 use crate::formats::{Convert, Map};
@@ -28,10 +28,14 @@ impl KernelView {
         self.renames.old_dentries.recent = Convert::from_saved(saved.departures);
         self.renames.proofs.verdicts = Convert::from_saved(saved.verdicts);
         // A rename leaves its zxid in the stat, and a file has no children that would change it.
-        let doubt = |(file, was_empty)| {
-            Some((file, Doubt { since: self.inodes.get(file)?.znode.stat.pzxid, was_empty }))
+        let unconfirmed = |(file, was_empty)| {
+            Some((
+                file,
+                UnconfirmedRename { since: self.inodes.get(file)?.znode.stat.pzxid, was_empty },
+            ))
         };
-        self.renames.proofs.unproven = saved.unproven.0.into_iter().filter_map(doubt).collect();
+        self.renames.proofs.unproven =
+            saved.unproven.0.into_iter().filter_map(unconfirmed).collect();
         self.resume_queued_renames();
     }
 

@@ -20,7 +20,7 @@ use crate::formats::Extensions;
 use crate::formats::v1::SavedMount;
 use crate::inotify::supervisor::ReplayHelper;
 use crate::ops::Filesystem;
-use crate::ops::saved::Inheritance;
+use crate::ops::saved::InheritedLocks;
 use crate::options::MountOptions;
 use crate::system::SystemTimer;
 
@@ -36,7 +36,7 @@ const PRUNED_MIN: usize = 4096;
 
 impl Served {
     /// Forgets what no program uses if that is much. Returns the number of inodes that remain.
-    pub(crate) async fn lighten(&self) -> usize {
+    pub(crate) async fn prune_for_take_over(&self) -> usize {
         let count = || self.filesystem.cache.inodes().len();
         if count() >= PRUNED_MIN {
             super::sweep::prune(&self.filesystem).await;
@@ -92,7 +92,7 @@ pub(crate) struct Successor {
     served: Served,
     session: FuseSession,
     options: MountOptions,
-    inheritance: Inheritance,
+    inherited: InheritedLocks,
 }
 
 impl Successor {
@@ -106,8 +106,8 @@ impl Successor {
         let served = Served::new(filesystem, device, helper);
         let session = continue_session(&served, &options)?;
         served.router.status.open.load(saved.status_files, |_, text| text);
-        let inheritance = served.filesystem.load(saved.filesystem, extensions);
-        Ok(Successor { served, session, options, inheritance })
+        let inherited = served.filesystem.load(saved.filesystem, extensions);
+        Ok(Successor { served, session, options, inherited })
     }
 
     pub(crate) fn served(&self) -> &Served {
@@ -117,11 +117,11 @@ impl Successor {
     /// Serves the mount, which the predecessor must have given up. `catch_up` is called when the
     /// state is whole, before the first request.
     pub(crate) fn start(self, catch_up: impl FnOnce()) -> io::Result<Served> {
-        let Successor { served, session, options, inheritance } = self;
+        let Successor { served, session, options, inherited } = self;
         if options.cache {
             served.filesystem.cache.start_caching();
         }
-        let waiters = inheritance.resume(&served.filesystem);
+        let waiters = inherited.resume(&served.filesystem);
         catch_up();
         served.router.resume_flushes(&served.filesystem);
         for waiter in waiters {

@@ -33,7 +33,7 @@ pub(crate) struct Waiter {
 }
 
 #[derive(Default)]
-pub(super) struct Succession {
+pub(super) struct TakeOverState {
     /// The calls that may wait without limit, with their contenders, by ID.
     waiting: Mutex<BTreeMap<u64, (Waiter, Option<LockTicket>)>>,
     /// The contenders of the predecessor's calls that have not been made again.
@@ -56,30 +56,30 @@ pub(super) struct Waiting<'a> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.queues.shared.succession.waiting.lock().remove(&self.id);
+        self.queues.shared.take_over.waiting.lock().remove(&self.id);
     }
 }
 
 impl Queues {
     /// Records a call that needs a contender. Also returns the one that a predecessor has made.
     pub(super) fn begin_waiting(&self, waiter: Waiter) -> (Waiting<'_>, Option<LockTicket>) {
-        let succession = &self.shared.succession;
-        let inherited = succession.inherited.lock().remove(&waiter.id);
+        let take_over = &self.shared.take_over;
+        let inherited = take_over.inherited.lock().remove(&waiter.id);
         if waiter.request.waiting.is_some() {
-            succession.waiting.lock().insert(waiter.id, (waiter, inherited.clone()));
+            take_over.waiting.lock().insert(waiter.id, (waiter, inherited.clone()));
         }
         (Waiting { queues: self, id: waiter.id }, inherited)
     }
 
     pub(super) fn keep_place(&self, id: u64, own: &LockTicket) {
-        if let Some((_, place)) = self.shared.succession.waiting.lock().get_mut(&id) {
+        if let Some((_, place)) = self.shared.take_over.waiting.lock().get_mut(&id) {
             *place = Some(own.clone());
         }
     }
 
     /// Deletes the inherited contender of a call that has ended without needing it.
     pub(crate) async fn end_call(&self, id: u64) {
-        let unused = self.shared.succession.inherited.lock().remove(&id);
+        let unused = self.shared.take_over.inherited.lock().remove(&id);
         if let Some(unused) = unused {
             self.release(unused).await;
         }
@@ -87,26 +87,26 @@ impl Queues {
 
     /// Returns the number of calls that wait in their places, or for a server to give them one.
     pub(crate) fn resting_waiters(&self, is_outage: bool) -> usize {
-        let waiting = self.shared.succession.waiting.lock();
+        let waiting = self.shared.take_over.waiting.lock();
         waiting.values().filter(|(_, place)| is_outage || place.is_some()).count()
     }
 
     pub(crate) fn save(&self) -> SavedQueues {
         let table = self.table().to_saved();
         let waiting =
-            self.shared.succession.waiting.lock().values().map(Convert::to_saved).collect();
+            self.shared.take_over.waiting.lock().values().map(Convert::to_saved).collect();
         SavedQueues { session: self.tree.session_id(), table, waiting }
     }
 
     /// Continues the locks of a predecessor, and returns the calls to make again. `lists_ephemerals`
     /// tells whether the servers can list those of a session.
     pub(crate) fn resume(&self, saved: SavedQueues, lists_ephemerals: bool) -> Vec<Waiter> {
-        let succession = &self.shared.succession;
+        let take_over = &self.shared.take_over;
         let table = LockTable::from_saved(saved.table);
         let held = table.all_held();
         *self.table() = table;
         let places = saved.waiting.iter().filter_map(|(it, own)| Some((it.id, own.clone()?)));
-        *succession.inherited.lock() = places.clone().collect();
+        *take_over.inherited.lock() = places.clone().collect();
         let mut kept: HashSet<_> = places.map(|(_, own)| own.contender).collect();
         for (key, own) in held {
             kept.insert(own.contender.clone());
@@ -115,7 +115,7 @@ impl Queues {
         }
         if lists_ephemerals {
             let leftovers = Leftovers { session: saved.session, kept, removed: OnceCell::new() };
-            succession.leftovers.get_or_init(|| leftovers);
+            take_over.leftovers.get_or_init(|| leftovers);
             let queues = self.clone();
             tokio::spawn(async move { queues.remove_leftovers(true).await });
         }
@@ -125,7 +125,7 @@ impl Queues {
     /// Deletes the contenders that a predecessor has left, once. It must precede each new contender,
     /// which would look like one of them. Fails during an outage, unless it `waits`.
     pub(super) async fn remove_leftovers(&self, waits: bool) -> Result<(), Error> {
-        let Some(leftovers) = self.shared.succession.leftovers.get() else { return Ok(()) };
+        let Some(leftovers) = self.shared.take_over.leftovers.get() else { return Ok(()) };
         loop {
             match leftovers.removed.get_or_try_init(|| self.try_to_remove(leftovers)).await {
                 Err(_) if waits => self.tree.sleep(PAUSE).await,

@@ -2,14 +2,14 @@
 
 use znodefs::{Permissions, path};
 
-use super::Answers;
+use super::ReplyCache;
 use crate::cache::Moment;
 use crate::tree::Znode;
 
-impl Answers {
+impl ReplyCache {
     /// Records that the watch is another one, which may report other changes.
-    pub(crate) fn restart_mirror(&mut self) {
-        self.mirror.restart();
+    pub(crate) fn reset_metadata(&mut self) {
+        self.metadata.restart();
         self.journal.interrupt();
         self.attributes_asked = None;
     }
@@ -17,13 +17,13 @@ impl Answers {
     /// Records the request for events about attributes. The ACLs in earlier replies may change
     /// unreported.
     pub(crate) fn attribute_events_requested(&mut self) -> Moment {
-        self.restart_mirror();
+        self.reset_metadata();
         *self.attributes_asked.insert(self.moment())
     }
 
     /// Records that the server has granted the request of that moment.
     pub(crate) fn attribute_events_granted(&mut self, asked: Moment) {
-        self.mirror.has_all_events |= self.attributes_asked == Some(asked);
+        self.metadata.has_all_events |= self.attributes_asked == Some(asked);
     }
 
     /// Caches the state of a znode that was requested at a moment, unless it has changed since.
@@ -37,16 +37,16 @@ impl Answers {
     ) {
         let is_readable = self.identities.rights(&znode.acl).owner.intersects(Permissions::READ);
         if !is_readable || znode.is_ambiguous() {
-            self.mirror.forget(path);
+            self.metadata.forget(path);
         } else if self.is_mirrored(path) && self.may_keep(asked, path) {
-            self.mirror.keep(path, znode, follows, self.now);
+            self.metadata.keep(path, znode, follows, self.now);
         }
     }
 
     /// Caches a znode that this mount has created. Its event shows the ACL as the server has stored
     /// it, if it has a description.
     pub(crate) fn keep_created(&mut self, as_of: Moment, path: &str, znode: &Znode) {
-        let mut state = self.mirror.kind(path).unwrap_or(znode).clone();
+        let mut state = self.metadata.kind(path).unwrap_or(znode).clone();
         // A creation follows only a znode with null data.
         let follows = znode.null_data == Some(true);
         self.keep_state(as_of, path, &mut state, follows);
@@ -64,13 +64,13 @@ impl Answers {
         cversion: i32,
     ) {
         if self.is_mirrored(path) && self.journal.has_survived(asked, path) {
-            self.mirror.keep_names(path, names, cversion);
+            self.metadata.keep_names(path, names, cversion);
         }
     }
 
     /// Returns a state for stat(2) while no server answers.
     pub(crate) fn last_known(&self, znode: &str) -> Option<&Znode> {
-        self.mirror.last_known(znode)
+        self.metadata.last_known(znode)
     }
 
     /// Markers and the statistics of quotas change without events.

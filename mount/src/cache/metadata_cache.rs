@@ -48,11 +48,11 @@ struct Directory {
     entries: Entries,
     /// The cversion at which these are all names. A missed change leaves it too low for good.
     listed: Option<i32>,
-    /// Whether no request has needed it since the last [`Mirror::trim`].
+    /// Whether no request has needed it since the last [`MetadataCache::trim`].
     is_unused: bool,
 }
 
-pub(crate) struct Mirror {
+pub(crate) struct MetadataCache {
     directories: LruCache<Box<str>, Directory>,
     entries: usize,
     pub(super) entries_max: usize,
@@ -60,7 +60,7 @@ pub(crate) struct Mirror {
     /// once would delay the reconnection.
     discarded: Vec<Directory>,
     /// What was known when the connection was lost, until there is another.
-    before_outage: Option<Box<Mirror>>,
+    before_outage: Option<Box<MetadataCache>>,
     replies: u64,
     /// Whether the server reports changes of ACLs and of hidden children.
     pub(super) has_all_events: bool,
@@ -73,9 +73,9 @@ fn place(znode: &str) -> (&str, &str) {
     (path::parent(znode).unwrap_or_default(), path::name(znode))
 }
 
-impl Mirror {
-    pub(super) fn new() -> Mirror {
-        Mirror {
+impl MetadataCache {
+    pub(super) fn new() -> MetadataCache {
+        MetadataCache {
             directories: LruCache::unbounded(),
             entries: 0,
             entries_max: Budget::default().names,
@@ -93,19 +93,19 @@ impl Mirror {
         self.discard(old);
     }
 
-    fn take(&mut self) -> Mirror {
-        let mut old = std::mem::replace(self, Mirror::new());
+    fn take(&mut self) -> MetadataCache {
+        let mut old = std::mem::replace(self, MetadataCache::new());
         self.entries_max = old.entries_max;
         self.discarded = std::mem::take(&mut old.discarded);
         self.before_outage = old.before_outage.take();
         old
     }
 
-    fn discard(&mut self, old: Mirror) {
+    fn discard(&mut self, old: MetadataCache) {
         self.discarded.extend(old.directories.into_iter().map(|(_, directory)| directory));
     }
 
-    /// Leaves all states to [`Mirror::last_known`].
+    /// Leaves all states to [`MetadataCache::last_known`].
     pub(super) fn begin_outage(&mut self) {
         if self.before_outage.is_none() {
             self.before_outage = Some(Box::new(self.take()));

@@ -23,18 +23,18 @@ const OUTAGE_LIMIT: Duration = Duration::from_secs(1);
 /// How often to follow directories that are renamed again and again during a take-over.
 const FOLLOW_ROUNDS_MAX: u32 = 32;
 
-pub(super) struct Scout {
+pub(super) struct ProbeSession {
     pub client: Client,
     pub recording: Arc<Mutex<Recording>>,
 }
 
-impl Scout {
+impl ProbeSession {
     /// Returns `None` during an outage that the mount has too.
     pub(super) async fn send(
         plan: &MountPlan,
         servers: &ConnectString,
         offer: &Offer,
-    ) -> Result<Option<Scout>> {
+    ) -> Result<Option<ProbeSession>> {
         let is_outage = offer.is_outage_of(servers);
         let mut options = ClientOptions { read_only: false, ..session::client_options(plan) };
         if is_outage {
@@ -47,12 +47,12 @@ impl Scout {
             Err(Error::NoServer { .. }) if is_outage => return Ok(None),
             connected => connected?,
         };
-        let scout = Scout { client, recording };
-        if let Err(error) = scout.check(servers, offer).await {
-            scout.close().await;
+        let probe = ProbeSession { client, recording };
+        if let Err(error) = probe.check(servers, offer).await {
+            probe.close().await;
             return Err(error);
         }
-        Ok(Some(scout))
+        Ok(Some(probe))
     }
 
     async fn check(&self, servers: &ConnectString, offer: &Offer) -> Result<()> {

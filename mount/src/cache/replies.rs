@@ -12,7 +12,7 @@ use znodefs::path;
 
 use super::inode_table::{Inode, InodeTable};
 use super::journal::{Journal, Moment};
-use super::mirror::{ACL_VALIDITY, Mirror};
+use super::metadata_cache::{ACL_VALIDITY, MetadataCache};
 use super::value_cache::{self, ValueCache};
 use crate::metadata::permission::ProvedIdentities;
 use crate::options::limit::Limit;
@@ -21,9 +21,9 @@ use crate::tree::Content;
 /// The number of absent znodes to remember.
 const ABSENT_MAX: Limit = Limit::new(8192, 1);
 
-pub(crate) struct Answers {
+pub(crate) struct ReplyCache {
     pub(super) journal: Journal,
-    pub(super) mirror: Mirror,
+    pub(super) metadata: MetadataCache,
     /// The moment of the request for events about attributes, while its answer applies.
     attributes_asked: Option<Moment>,
     identities: ProvedIdentities,
@@ -41,15 +41,15 @@ pub(crate) struct Answers {
     pub(super) now: Duration,
 }
 
-impl Answers {
+impl ReplyCache {
     pub(super) fn new(
         value_bytes_max: usize,
         identities: ProvedIdentities,
         is_whole_tree: bool,
-    ) -> Answers {
-        Answers {
+    ) -> ReplyCache {
+        ReplyCache {
             journal: Journal::default(),
-            mirror: Mirror::new(),
+            metadata: MetadataCache::new(),
             attributes_asked: None,
             identities,
             is_whole_tree,
@@ -92,22 +92,24 @@ impl Answers {
         if !self.has_changed(asked, znode) {
             // No event reports a znode that the mount may not read, but listings are outdated.
             self.journal.written(znode);
-            self.mirror.forget(znode);
-            self.mirror.outdate(path::parent(znode).unwrap_or(znode));
+            self.metadata.forget(znode);
+            self.metadata.outdate(path::parent(znode).unwrap_or(znode));
             return None;
         }
         self.journal.after_own(asked, znode)
     }
 
-    /// Like [`Answers::after_own`], for a change of the ACL that no event has described.
+    /// Like [`ReplyCache::after_own`], for a change of the ACL that no event has described.
     pub(crate) fn after_own_acl(&self, asked: Moment, znode: &str) -> Option<Moment> {
-        let is_due = !self.mirror.has_all_events && self.mirror.entry(znode).is_some();
+        let is_due = !self.metadata.has_all_events && self.metadata.entry(znode).is_some();
         self.journal.after_own_acl(asked, znode).filter(|_| is_due)
     }
 
     /// Returns how long the kernel may cache the ACL that was last answered for a znode.
     pub(crate) fn acl_validity(&self, znode: &str) -> Duration {
-        self.mirror.entry(znode).map_or(ACL_VALIDITY, |entry| self.mirror.validity(entry, self.now))
+        self.metadata
+            .entry(znode)
+            .map_or(ACL_VALIDITY, |entry| self.metadata.validity(entry, self.now))
     }
 
     /// Records that a znode was deleted here by a request of that moment.
@@ -120,7 +122,7 @@ impl Answers {
     /// Caches a value requested at a moment, unless it has changed since.
     pub(super) fn keep_value(&mut self, asked: Moment, znode: Arc<str>, value: Content) {
         if self.may_keep(asked, &znode) {
-            self.mirror.keep_content(&znode, &value, self.now);
+            self.metadata.keep_content(&znode, &value, self.now);
             self.values.insert(znode, value, self.now);
         }
     }
@@ -149,7 +151,7 @@ impl Answers {
     }
 
     fn value_at(&mut self, znode: &str, needs_acl: bool) -> Option<Content> {
-        let present = self.mirror.state(znode, self.now).map(|state| state.stat);
+        let present = self.metadata.state(znode, self.now).map(|state| state.stat);
         let last = self.values.peek(znode)?.stat;
         let present = present.filter(|it| (it.czxid, it.mzxid) == (last.czxid, last.mzxid));
         let age_max = match present {
