@@ -1,5 +1,44 @@
-//! The replay policy: which system calls bring programs up to date with a znode. No I/O. The table
-//! in `ARCHITECTURE.md` is tested against it for every state.
+//! The replay policy: which system calls bring inotify watchers up to date with a znode. No I/O.
+//!
+//! The first row that matches a [`State`] gives its [`Step`]s, and a state without a row has none. A
+//! test compares [`decide`] with this table for every state.
+//!
+//! | state | if | steps |
+//! |---|---|---|
+//! | Absent | `known: Yes` | Remove |
+//! | Absent | `known: Maybe`, `deletion: Received` | Remove |
+//! | Absent | `known: Maybe`, `deletion: Lost` | Remove |
+//! | Absent | `known: Successor`, `deletion: Lost` | Remove |
+//! | Present | `held: OtherZnode` | Remove, Create |
+//! | Present | `held: OtherType` | Hide, Create |
+//! | Present | `event: Suffixed` | Create |
+//! | Present | `event: Created` | Create |
+//! | Present | `event: Recreated`, `held: Nothing` | Remove, Create |
+//! | Present | `event: Recreated` | Create |
+//! | Present | `event: Deleted`, `held: Nothing` | Remove |
+//! | Present | `change: FirstChild`, `held: Nothing` | Remove, Create |
+//! | Present | `change: FirstChild` | Create |
+//! | Present | `change: Value` | Modify |
+//! | Compared | `difference: New` | Create |
+//! | Compared | `difference: Value` | Modify |
+//! | Compared | `difference: Nothing` | |
+//! | Compared | `held: Directory` | Retire, Create |
+//! | Compared | `difference: Type` | Hide, Create |
+//! | Compared | `difference: Replaced`, `held: File` | Hide, Create |
+//! | Compared | `difference: Replaced` | Remove, Create |
+//! | Past | `removes: true`, `then: Created` | Remove, Create |
+//! | Past | `removes: true`, `then: Written` | Remove, Modify |
+//! | Past | `removes: true` | Remove |
+//! | Past | `then: Created` | Create |
+//! | Past | `then: Written` | Modify |
+//! | Data | `was_shown: true`, `data: Null` | Remove |
+//! | Data | `was_shown: true`, `data: Set` | Modify |
+//! | Data | `was_shown: false`, `data: Set` | Create |
+//! | Renamed | `course: Clear`, `target: NewDirectory` | Move |
+//! | Renamed | `course: Clear`, `closes: true` | Move, Modify |
+//! | Renamed | `course: Clear` | Move, Refresh |
+//! | Renamed | `target: Kept` | Remove, Modify |
+//! | Renamed | | Remove, Create |
 
 /// What programs have missed about one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,8 +281,8 @@ mod tests {
 
     #[test]
     fn the_documented_table_is_the_policy() {
-        let page = include_str!("../../../ARCHITECTURE.md");
-        let table = page.lines().skip_while(|line| !line.starts_with("| state |")).skip(2);
+        let header = include_str!("policy.rs").lines().filter_map(|line| line.strip_prefix("//! "));
+        let table = header.skip_while(|line| !line.starts_with("| state |")).skip(2);
         let rows = table.take_while(|line| line.starts_with('|'));
         let mut states = every_state();
         for row in rows {

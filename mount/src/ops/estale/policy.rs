@@ -2,7 +2,17 @@
 //!
 //! A change is refused unless it may have come by a descriptor, since it could hit another file. A
 //! read is refused only if Linux is known to repeat it: otherwise its answer may be old. Functions
-//! in parentheses are those of Linux.
+//! in parentheses are those of Linux. A test compares [`refusal`] with this table.
+//!
+//! | request | the kernel has an old name | the old name has just expired | the inode is removed |
+//! |---|---|---|---|
+//! | `Change`: create, remove, rename, open for writing | Always | Always | Always |
+//! | `SetAttributes`: `chmod`, `truncate` | UnlessDescriptor | UnlessDescriptor | UnlessDescriptor |
+//! | `Open`: for reading | IfVisible | IfVisible | Always |
+//! | `Attributes`: `stat`, a check of permissions | IfPath | IfPath | UnlessDescriptor |
+//! | `Absent`: a lookup in the inode finds nothing | IfRetryable | IfRetryable | IfRetryable |
+//! | `NewName`: a lookup finds the inode | IfRetryableChange | Never | Never |
+//! | `Passing`: `readlink`, `getxattr` | Never | Never | Never |
 
 /// What the kernel asks about an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,10 +96,10 @@ mod tests {
     const DOUBTS: [Name; 3] = [Name::Old, Name::Expired, Name::Removed];
 
     #[test]
-    fn the_table_of_the_architecture_has_every_decision() {
-        let page = include_str!("../../../../ARCHITECTURE.md");
+    fn the_documented_table_has_every_decision() {
+        let page = include_str!("policy.rs");
         for request in REQUESTS {
-            let row = page.lines().find(|line| line.starts_with(&format!("| `{request:?}`: ")));
+            let row = page.lines().find(|line| line.starts_with(&format!("//! | `{request:?}`: ")));
             let cells = DOUBTS.map(|name| format!("| {:?} ", refusal(request, name, false)));
             assert!(row.unwrap().ends_with(&format!("{}|", cells.concat())), "{request:?}");
         }
