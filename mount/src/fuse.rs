@@ -1,9 +1,9 @@
 //! The boundary to the kernel and to the client's [`session`]. The [`adapter`] decodes a request
 //! into a [`call`], [`route`] decides once who answers it (the tree, [`status`] or [`replay`]), and
 //! [`reply`] encodes the answer. [`notify`] invalidates the kernel's caches. For a take-over, the
-//! [`gate`] brings requests to rest, and [`take_over`] continues in another process. [`sweep`]
-//! makes all of them forget what no program uses. [`patience`] lets calls outlast an outage, and
-//! [`condition`] describes the mount for monitoring.
+//! [`gate`] quiesces requests, and [`take_over`] continues in another process. [`sweep`] evicts
+//! unused inodes and cached replies. `hard_mount` lets calls outlast an outage, and [`condition`]
+//! describes the mount for monitoring.
 
 mod adapter;
 pub(crate) mod call;
@@ -117,7 +117,7 @@ impl Served {
         }
     }
 
-    /// Answers the `INIT` request that `channel` has.
+    /// Performs the FUSE handshake: reads the INIT request from `channel` and replies.
     fn shake_hands(
         &self,
         channel: OwnedFd,
@@ -135,7 +135,7 @@ impl Served {
             (false, false) => fuser::SessionACL::Owner,
         };
         let mut config = fuser::Config::default();
-        // A single thread preserves the kernel's order (a release before the next open). Handlers
+        // A single thread preserves the kernel's order (a RELEASE before the next OPEN). Handlers
         // never block: they start tasks.
         config.n_threads = Some(1);
         fuser::Session::from_fd(adapter, channel, access, config)
@@ -175,7 +175,7 @@ impl Served {
         files::commit_at_stop(&self.filesystem).await;
     }
 
-    /// Tries a replay, and returns why programs will miss events for remote changes.
+    /// Runs a test replay. Returns the reason if inotify watchers will miss remote changes.
     pub(crate) async fn check_replay(&self, lacks_fowner: bool) -> Option<EventsDefect> {
         let helper = self.helper.as_ref()?;
         helper.check(lacks_fowner).await;
@@ -184,7 +184,8 @@ impl Served {
 
     /// Returns false if the session certainly owns neither ephemeral znodes of programs nor locks.
     pub(crate) async fn may_own_znodes(&self) -> bool {
-        // Servers without persistent watches close the connection after this request.
+        // No helper means servers without persistent watches (before ZooKeeper 3.6). They close the
+        // connection on `getEphemerals`.
         if self.helper.is_none() {
             return true;
         }
@@ -194,7 +195,8 @@ impl Served {
         owned.iter().any(|path| !path.starts_with(MARKER_PREFIX))
     }
 
-    /// Stops replay and the waits for a server, which would keep the mount busy.
+    /// Stops the replay helper, and fails the calls that wait for a server. Both would keep the
+    /// mount busy during the unmount.
     pub async fn stop_replay(&self) {
         self.router.waiters.is_stopping.store(true, Ordering::Relaxed);
         if let Some(helper) = &self.helper {
@@ -214,7 +216,7 @@ impl Served {
 
     /// Waits until the tree is unmounted and no longer in use.
     pub async fn finished(&self) {
-        // It cannot fail while this has the sender.
+        // The wait cannot fail, since `self` owns the channel's sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
 

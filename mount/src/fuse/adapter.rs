@@ -43,7 +43,8 @@ pub(super) struct Adapter {
 }
 
 impl Adapter {
-    /// Runs a call until it must wait, so that calls begin in the kernel's order.
+    /// Polls a call on the FUSE thread until it must wait, and only then spawns a task. So calls
+    /// begin in the kernel's order.
     fn start(&self, request: &Request, inode: INodeNo, call: Call, reply: Reply) {
         let mut work = Box::pin(self.router.admit(
             &self.filesystem,
@@ -70,7 +71,8 @@ impl fuser::Filesystem for Adapter {
             InitFlags::FUSE_ATOMIC_O_TRUNC,
             // Allows parallel operations in a directory.
             InitFlags::FUSE_PARALLEL_DIROPS,
-            // The umask distinguishes tar's O_NONBLOCK from a request for a sequential znode.
+            // The mode and the umask arrive separately. Together they distinguish tar's ordinary
+            // O_NONBLOCK from the O_NONBLOCK that requests a sequential znode.
             InitFlags::FUSE_DONT_MASK,
             // Files never have set-user-ID bits that a write would clear.
             InitFlags::FUSE_HANDLE_KILLPRIV_V2,
@@ -240,7 +242,7 @@ impl fuser::Filesystem for Adapter {
         owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        // Only direct reads name their process's lock owner.
+        // A direct READ carries a lock owner. A READ that fills the page cache does not.
         let is_paged = owner.is_none();
         self.start(
             request,

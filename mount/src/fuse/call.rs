@@ -18,10 +18,10 @@ use crate::ops::lifetimes::Mutation;
 use crate::ops::lookup::LookupReply;
 use crate::ops::rename::RenameKind;
 
-/// Adds an entry to a reply, and returns whether that is full.
+/// Adds an entry to a READDIR reply, and returns whether the reply is full.
 type AddEntry = Box<dyn Fn(&DirectoryEntry) -> bool + Send + Sync>;
 
-/// The fields are the arguments of the function in `ops` that answers it.
+/// A decoded FUSE request. The fields are the arguments of its handler in `ops`.
 pub(crate) enum Call {
     Lookup(OsString),
     GetAttributes(Option<u64>),
@@ -56,8 +56,8 @@ pub(crate) enum Call {
 }
 
 impl Call {
-    /// Returns what the call does in `inode` if it changes the tree, or opens a file to do so. A
-    /// write only changes a buffer.
+    /// Classifies a call that changes the tree or opens a file for writing. Returns `None` for all
+    /// others, including WRITE, which only changes a buffer.
     pub(crate) fn mutation(&self, inode: u64) -> Option<Mutation<'_>> {
         match self {
             Call::Open(flags) if flags & (libc::O_ACCMODE | libc::O_TRUNC) != libc::O_RDONLY => {
@@ -74,8 +74,8 @@ impl Call {
         }
     }
 
-    /// Returns its row in the table of refusals; `None` for a lookup, whose result decides, and for
-    /// calls that certainly come by a descriptor.
+    /// Returns the call's row in the ESTALE table (`ops/estale/policy.rs`). `None` for LOOKUP,
+    /// whose row depends on its result, and for calls that certainly come through a descriptor.
     pub(crate) fn request(&self, inode: u64) -> Option<Request> {
         match self {
             Call::SetAttributes(..) | Call::SetXattr(..) => Some(Request::SetAttributes),
@@ -87,8 +87,9 @@ impl Call {
         }
     }
 
-    /// Returns whether a program learns the state of the tree from it. Reads continue the value of
-    /// their open, and the kernel asks for attributes of its own before each write.
+    /// Returns whether the call shows a program the current state of the tree. READ does not: it
+    /// serves the value from the time of the open. Nor does GETXATTR outside `user.`, which the
+    /// kernel itself sends before each write.
     pub(crate) fn reads_tree(&self) -> bool {
         match self {
             Call::Lookup(_) | Call::GetAttributes(_) | Call::Access(_) | Call::ReadLink => true,
@@ -107,7 +108,7 @@ impl Call {
     }
 }
 
-/// Durations say how long the kernel may cache the answer.
+/// The result of a FUSE request, before encoding. Durations say how long the kernel may cache it.
 pub(crate) enum Answer {
     Done,
     Entry(LookupOutcome),
@@ -116,7 +117,8 @@ pub(crate) enum Answer {
     Opened(Opened),
     Created((LookupReply, Opened, Duration)),
     OpenedDirectory((u64, ListingValidity)),
-    /// With the directory, if the kernel must forget the listing after it has received it.
+    /// The end of a READDIR. Has the directory's inode if the listing is outdated, so that the
+    /// kernel's cached copy must be invalidated after the reply.
     Listed(Option<u64>),
     Space(Space),
     Obstacle(Option<Obstacle>),

@@ -1,5 +1,5 @@
-//! The state of a mount for those who watch it from outside: systemd, Prometheus and the fleet. It
-//! names no file, since they may have no access to the tree.
+//! The state of a mount for monitoring: systemd, Prometheus and `znode ensemble mounts`. It
+//! contains no file names, since its readers may have no access to the tree.
 
 use std::sync::atomic::Ordering;
 
@@ -41,7 +41,8 @@ impl Served {
         self.router.status.counts(&self.filesystem)
     }
 
-    /// Returns the number of locks that are held, and of those that are lost and not given back.
+    /// Returns the number of held locks, and the number of lost locks whose holders are still
+    /// fenced.
     pub(crate) fn count_locks(&self) -> (usize, usize) {
         let registry = self.filesystem.locks.registry();
         let held = registry.all().filter(|lock| !lock.is_lost()).count();
@@ -52,7 +53,8 @@ impl Served {
         *self.router.status.of_process.lock() = problems;
     }
 
-    /// Identifies the request that keeps the mount from reading the next one.
+    /// Returns a sequence number of the request that the FUSE thread is processing, or `None` if
+    /// the thread is idle. A number that never changes indicates a hang.
     pub(crate) fn request_in_hand(&self) -> Option<usize> {
         self.router.gate.occupant()
     }

@@ -29,11 +29,12 @@ impl Served {
 }
 
 impl Router {
-    /// Admits the calls that have waited for the first connection. The tree must be watched.
+    /// Ends the wait of `-o early` after the first connection, and lets the blocked calls run. The
+    /// session's recursive watch must already be set.
     pub(crate) async fn end_early(&self, fs: &Filesystem) {
         fs.cache.lock().begin_late(fs.tree.service().state());
         session::follow_again(fs);
-        // The calls are checked against the mode of the root.
+        // Fetch the root first: the permission checks of the blocked calls need its mode.
         let root = loop {
             match fs.tree.accepting_stale().fetch("/", None).await {
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => {
@@ -45,8 +46,9 @@ impl Router {
         if root.is_some() {
             fs.cache.lock().record(Outcome::Found(ROOT, root));
         }
-        // The comparison would also report the old entries of the directories that the calls enter.
-        // With a full queue it waits for these calls in turn.
+        // Let the comparison finish first, or it would report the existing entries of the
+        // directories that the blocked calls enter as new. The wait has a deadline, because a
+        // comparison with a full queue waits for those calls in turn.
         let limit = fs.tree.now() + COMPARISON_LIMIT;
         while fs.cache.lock().announced().missed().is_some() && fs.tree.now() < limit {
             fs.tree.sleep(RETRY_PAUSE).await;

@@ -1,5 +1,5 @@
-//! Brings the kernel's requests to rest. `fuser` cannot pause, so the thread that reads them waits
-//! here after a request, and further ones wait in the kernel.
+//! Quiesces FUSE requests for a take-over. `fuser` cannot pause, so the FUSE thread blocks here
+//! between two requests, and further requests queue in the kernel.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ pub(crate) struct Gate {
     opened: Condvar,
     /// The number of calls that were read and are not finished.
     calls: AtomicUsize,
-    /// Counts when the reader begins a request and when it is free again.
+    /// Incremented when the FUSE thread starts a request and when it is free again: odd means busy.
     steps: AtomicUsize,
 }
 
@@ -20,15 +20,15 @@ pub(crate) struct Gate {
 enum Admission {
     #[default]
     Open,
-    /// The reader stops after its next request.
+    /// The FUSE thread will block after its next request.
     Closing,
     Closed,
 }
 
-/// Counts a call until it is dropped.
+/// Keeps a call counted as pending until this value is dropped.
 pub(crate) struct Admitted(Arc<Gate>);
 
-/// Dropping it opens the gate.
+/// Keeps the FUSE thread from reading requests until this value is dropped.
 pub(crate) struct ClosedGate(Arc<Gate>);
 
 impl Gate {
@@ -41,19 +41,19 @@ impl Gate {
         self.calls.load(Ordering::Acquire)
     }
 
-    /// Runs the part of a call that occupies the reader of requests.
+    /// Runs the synchronous start of a call, and marks the FUSE thread as busy meanwhile.
     pub(super) fn occupy(&self, work: impl FnOnce()) {
         self.steps.fetch_add(1, Ordering::Relaxed);
         work();
         self.steps.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Identifies the request that occupies the reader.
+    /// Returns a sequence number of the request that the FUSE thread is busy with, if any.
     pub(super) fn occupant(&self) -> Option<usize> {
         Some(self.steps.load(Ordering::Relaxed)).filter(|steps| steps % 2 == 1)
     }
 
-    /// Blocks the reader of requests while the gate is not open.
+    /// Blocks the FUSE thread while a take-over keeps the gate closed.
     pub(super) fn pass(&self) {
         let mut state = self.state.lock();
         while *state != Admission::Open {
@@ -69,7 +69,8 @@ impl Gate {
 }
 
 impl ClosedGate {
-    /// Returns whether the reader has stopped. On an idle mount it needs a request for that.
+    /// Returns whether the FUSE thread has blocked at the gate. On an idle mount, the thread only
+    /// gets there after one more request.
     pub(crate) fn has_stopped(&self) -> bool {
         *self.0.state.lock() == Admission::Closed
     }

@@ -1,7 +1,7 @@
 //! Lets calls wait for a server without a limit: with `-o hard`, and before the first connection of
 //! `-o early`.
 //!
-//! A call waits only before it has begun, or after an attempt that can be repeated. So it holds
+//! A call waits only before it has begun, or after an attempt that is safe to retry. So it holds
 //! nothing in this process: a signal can cancel it, fences apply when it runs, and the kernel can
 //! send it again to a successor. A close cannot be cancelled: it stays in the
 //! [queue](crate::files::close_queue), for which later calls wait in the same way.
@@ -28,11 +28,13 @@ use crate::ops::{Filesystem, lookup};
 use crate::tree::Attempt;
 use crate::tree::outage::POLL_PAUSE;
 
-/// The thread of the service manager. While it waits, no unit starts and no user logs in.
+/// PID 1, the service manager. While it is blocked, no unit starts and no user logs in.
 const INIT: u32 = 1;
-/// How long an attempt of [`INIT`] may take in an outage. Memory answers sooner.
+/// How long a call of PID 1 may take in an outage. Calls that are served from a cache finish
+/// sooner.
 const INIT_LIMIT: Duration = Duration::from_secs(1);
-/// The thread of all callers outside the PID namespace, whose signals are invisible.
+/// The thread ID that FUSE reports for callers outside our PID namespace. The mount cannot see
+/// their signals.
 const INVISIBLE: u32 = 0;
 
 #[derive(Default)]
@@ -40,10 +42,11 @@ pub(crate) struct Waiters {
     /// Whether the mount has not seen its tree yet.
     pub is_early: AtomicBool,
     pub is_stopping: AtomicBool,
-    /// Ends the waiting calls without a reply, after the kernel has taken them back.
+    /// Notified after `FUSE_NOTIFY_RESEND` has requeued the waiting calls in the kernel. Their
+    /// tasks then end without a reply.
     pub recalled: Notify,
     waiting: Inodes,
-    /// The waiting closes that have had their reply.
+    /// The closes that still wait to commit, although the kernel has already received their reply.
     detached: Inodes,
     /// The directories that the kernel has locked for a pending call.
     locked: Inodes,
@@ -67,7 +70,7 @@ impl Waiters {
     }
 }
 
-/// The inode of each call in some state.
+/// A multiset of inode numbers, with one element for each call that is being tracked.
 #[derive(Default)]
 struct Inodes(Mutex<Vec<u64>>);
 
@@ -89,21 +92,23 @@ impl Drop for Listed<'_> {
     }
 }
 
-/// When a call waits in an outage.
+/// Whether and when a call blocks during an outage.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// It fails after the session timeout, as by default.
+    /// The call fails after the session timeout, as without `-o hard`.
     Soft,
-    /// Memory answers it.
+    /// The call never blocks: it is served from cached state.
     Never,
-    /// It waits for its lock in any case.
+    /// A blocking lock request, which waits in the lock's queue with or without an outage.
     InQueue,
-    /// Only if an attempt fails, since memory or a buffer may suffice.
+    /// The call blocks only after a failed attempt, since a cache or a buffer may be enough to
+    /// serve it.
     AfterFailure,
-    /// Before the first attempt too, so that the change of an interrupted call is not made later.
+    /// The call blocks before its first attempt too. So if a signal interrupts it, no change is
+    /// left queued that would be applied later.
     Always,
-    /// Before each attempt of a close or an unlock, until its data is committed. A failure would only
-    /// leave the data to a later commit.
+    /// A close or an unlock, which blocks before each attempt until its data is committed. A
+    /// failure would only leave the data to a later commit.
     UntilCommitted,
 }
 
@@ -111,7 +116,8 @@ impl Wait {
     fn of(fs: &Filesystem, inode: u64, call: &Call) -> Wait {
         let file = |handle: &u64| fs.files.get(*handle);
         match call {
-            // `df`, `umount` and the path to `@status` need these.
+            // `df`, `umount` and the path to `@status` need GETATTR and OPENDIR of the root, also
+            // in an outage.
             Call::GetAttributes(_) | Call::OpenDirectory if inode == ROOT => Wait::Never,
             Call::Lock { request, .. } if request.waiting.is_some() => Wait::InQueue,
             Call::Lock { .. } => Wait::Always,
@@ -155,7 +161,8 @@ impl<'a> PendingCall<'a> {
         PendingCall { router, fs, caller, inode, call, wait, is_early, ticket, close: None }
     }
 
-    /// Queues a close, before the first `await`. Returns whether the call waits before its first attempt.
+    /// Returns whether the call must wait before its first attempt. With `-o hard`, a FLUSH or
+    /// RELEASE enters the close queue here, before any `await`, which keeps the kernel's order.
     pub(super) async fn begin(&mut self) -> bool {
         let PendingCall { fs, caller, .. } = *self;
         if self.wait == Wait::Soft || !fs.committer.is_hard() {
@@ -183,7 +190,7 @@ impl<'a> PendingCall<'a> {
         waits
     }
 
-    /// Returns whether the call must follow a close that is still queued.
+    /// Returns whether the call must wait for an earlier close that is still queued.
     fn is_blocked(&self) -> bool {
         let (fs, closes) = (self.fs, &self.fs.committer.closes);
         if let Some(close) = &self.close {
@@ -192,7 +199,8 @@ impl<'a> PendingCall<'a> {
             return false;
         }
         let blocks_read = |inode| closes.blocks_read(self.ticket, inode);
-        // A writer calls fstat(2) before it fills its buffer, which must not wait.
+        // A writer calls fstat(2) before its buffered writes. That GETATTR must not block in an
+        // outage.
         let has_writer = || {
             let files = fs.files.of(self.inode);
             files.iter().any(|it| !closes.is_released(it) && it.state().mode().write)
@@ -202,7 +210,8 @@ impl<'a> PendingCall<'a> {
             | (_, Call::Fsync(_) | Call::FsyncDirectory | Call::TestLock(_)) => {
                 closes.blocks_change(self.ticket)
             }
-            // A conversion gives a lock up.
+            // Converting a held lock (shared to exclusive, or back) releases it, so earlier closes
+            // must commit first.
             (_, Call::Lock { request, .. }) => {
                 closes.blocks_change(self.ticket) && fs.locks.queues.table().holds(request.key)
             }
@@ -227,8 +236,9 @@ impl<'a> PendingCall<'a> {
         self.router.waiters.is_early() || !self.fs.tree.has_quorum()
     }
 
-    /// Returns whether [`INIT`] is about to enter a directory in which the kernel would queue it
-    /// behind a waiting call. The check of its permissions is the last chance to turn it away.
+    /// Returns whether PID 1 is about to enter a directory whose inode lock is held by a call that
+    /// waits for a server. The GETATTR of the permission check is the last chance to fail PID 1
+    /// before it blocks in the kernel.
     pub(super) fn leads_init_to_a_lock(&self) -> bool {
         self.caller.thread == INIT
             && self.wait != Wait::Soft
@@ -262,7 +272,8 @@ impl<'a> PendingCall<'a> {
 
     async fn wait_for_turn(&self, is_retry: bool) {
         let (tree, waiters) = (&self.fs.tree, &self.router.waiters);
-        // A read-only server may answer it, unless that has just refused it.
+        // A read-only server may be enough for this call. But if the attempt has just failed with
+        // such a server connected, wait for a quorum.
         let takes_any =
             self.wait == Wait::AfterFailure && (waiters.is_early() || !tree.is_connected());
         if is_retry {
@@ -284,7 +295,8 @@ impl<'a> PendingCall<'a> {
         }
     }
 
-    /// Returns when the caller must not wait any longer.
+    /// Resolves to an errno when a blocked call must be aborted: by a signal, by the end of the
+    /// mount, or because its caller may not block indefinitely.
     async fn leaves_wait(&self) -> Errno {
         let (tree, thread) = (&self.fs.tree, self.caller.thread);
         let Router { signals, waiters, .. } = self.router;
@@ -304,13 +316,14 @@ impl<'a> PendingCall<'a> {
         }
     }
 
-    /// Precedes each attempt of a queued close. Fails only with ETIMEDOUT.
+    /// Runs before each attempt of a queued close: verifies the writer's locks after an outage, and
+    /// commits the file of a RELEASE. Fails only with ETIMEDOUT.
     async fn prepare_close(&self, close: &QueuedClose<'_>) -> Result<()> {
         if close.is_kept() {
             let fences = self.fs.committer.fences_of_commit(&close.file());
             match self.fs.locks.verify_unfenced(&fences).await {
                 Err(failure) if failure.errno() == Errno::ETIMEDOUT => return Err(failure),
-                // The commit notices the end of the session itself.
+                // Other errors can be ignored: the commit detects an expired session itself.
                 _ => {}
             }
         }
@@ -318,7 +331,8 @@ impl<'a> PendingCall<'a> {
         hard::commit_before_release(self.fs, *handle).await
     }
 
-    /// Returns the answer, and whether to wait and try again instead.
+    /// Runs the call once. Returns its result, and whether to discard that result and retry when a
+    /// server is back.
     pub(super) async fn attempt(&self) -> (Result<Answer>, bool) {
         let PendingCall { router, fs, caller, inode, call, wait, is_early, .. } = *self;
         let buffered = || match call {
@@ -329,7 +343,8 @@ impl<'a> PendingCall<'a> {
         let attempt = Arc::new(Attempt::default());
         let work = pin!(async {
             if is_early && matches!(call, Call::ReadDirectory { .. }) {
-                // The root was opened before its mode was known.
+                // With `-o early`, OPENDIR of the root succeeded before its mode was known, so the
+                // permission is checked here.
                 Box::pin(lookup::access(fs, caller, inode, want::READ)).await?;
             }
             if let Some(close) = &self.close {
@@ -349,10 +364,12 @@ impl<'a> PendingCall<'a> {
         (answer, may_retry)
     }
 
-    /// Returns when the caller must not wait for the end of an attempt.
+    /// Resolves to an errno when the caller must get its reply although the attempt is still
+    /// running, as when the caller is killed.
     pub(super) async fn leaves_attempt(&self) -> Errno {
         let thread = self.caller.thread;
-        // Locks handle the signals of their callers themselves, and no program waits for a release.
+        // Lock requests handle their callers' signals themselves, and no program waits for a
+        // RELEASE.
         if let Call::Lock { .. } | Call::Release(_) = self.call {
             return std::future::pending().await;
         }
@@ -362,7 +379,8 @@ impl<'a> PendingCall<'a> {
                 self.fs.tree.sleep(INIT_LIMIT).await;
                 return Errno::ETIMEDOUT;
             }
-            // A program repeats a call after EINTR, so that must not have had an effect.
+            // Programs retry after EINTR, so handled signals may interrupt only reads, which have
+            // no effect.
             let is_read = self.call.reads_tree() && self.wait == Wait::AfterFailure;
             self.router.signals.asked_to_stop(if is_read { thread } else { INVISIBLE }).await;
             Errno::EINTR

@@ -1,4 +1,5 @@
-//! What ends a caller's wait for its reply, behind a trait so that the simulator can bring its own.
+//! Signals that interrupt a caller's wait for its FUSE reply. A trait, so that the simulator can
+//! supply its own.
 
 use crate::caller::signals;
 use crate::kernel::Waiting;
@@ -8,7 +9,8 @@ pub trait Signals: Send + Sync {
     /// Waits until a thread is killed, or has been closing its files at exit for a second.
     fn killed(&self, thread: u32) -> Waiting<()>;
 
-    /// Like [`Signals::killed`]. A handled signal counts too if it asks a program to give up.
+    /// Like [`Signals::killed`]. A handled signal counts too if it asks the program to stop, such
+    /// as SIGINT or SIGTERM.
     fn asked_to_stop(&self, thread: u32) -> Waiting<()> {
         self.killed(thread)
     }
@@ -26,7 +28,7 @@ impl Signals for ProcSignals {
     }
 }
 
-/// For threads that are not those of this machine.
+/// Never reports a signal. For simulated callers, whose thread IDs do not exist in `/proc`.
 #[cfg(any(test, feature = "harness"))]
 pub(crate) struct NoSignals;
 

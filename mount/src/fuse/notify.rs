@@ -1,7 +1,7 @@
-//! The kernel of this machine. Its caches are invalidated with notifications on the mount's device,
-//! encoded here because `fuser` cannot expire a name and does not report all failures.
+//! Invalidates the real kernel's caches with notifications on the mount's device, encoded here
+//! because `fuser` cannot expire a dentry and does not report all failures.
 //!
-//! `FUSE_NOTIFY_INC_EPOCH` is of no use: it drops names rather than expiring them, which makes
+//! `FUSE_NOTIFY_INC_EPOCH` is of no use: it drops dentries rather than expiring them, which makes
 //! getcwd(3) fail and detaches the mounts below them.
 
 mod calls;
@@ -60,7 +60,8 @@ impl MountedKernel {
         send(&self.device, code, parts)
     }
 
-    /// The kernel may not know the name, which needs no invalidation then.
+    /// Invalidates or expires a dentry. Errors are ignored, since the kernel may not have the
+    /// dentry cached.
     fn send_entry(&self, parent: u64, name: &str, flags: u32) {
         let (parent, length) = (parent.to_ne_bytes(), (name.len() as u32).to_ne_bytes());
         let _ = self.send(
@@ -69,7 +70,7 @@ impl MountedKernel {
         );
     }
 
-    /// Calls the kernel on a thread that may wait for the lock of a directory.
+    /// Sends a notification from a blocking thread, since it may wait for a directory's inode lock.
     fn wait(&self, call: impl FnOnce(MountedKernel) + Send + 'static) -> Waiting<()> {
         let kernel = self.clone();
         Box::pin(self.calls.clone().run(move || call(kernel)))
@@ -88,7 +89,7 @@ impl Kernel for MountedKernel {
     fn extend(&self, inode: u64, length: u64, last: u8) -> Waiting<()> {
         self.wait(move |kernel| {
             let (inode, offset) = (inode.to_ne_bytes(), (length - 1).to_ne_bytes());
-            // The kernel may have forgotten the inode.
+            // Ignore errors: the kernel may have evicted the inode.
             let _ = kernel.send(STORE, &[&inode, &offset, &1_u32.to_ne_bytes(), &[0; 4], &[last]]);
         })
     }

@@ -1,4 +1,6 @@
-//! Applies the [leases of the page cache](crate::cache::page_cache) to requests and their answers.
+//! Keeps the page cache consistent for sendfile(2) and splice(2). While a reader has a
+//! [lease](crate::cache::page_cache) on a file's value, FUSE replies that would give the kernel
+//! another value or `i_size` are delayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +21,12 @@ use crate::locks::queues::LockRequest;
 use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::{Filesystem, files};
 
-/// An extension sets `i_size` at once, but then waits for the page that a pending `READ` has locked.
+/// How long a READ waits for the `FUSE_NOTIFY_STORE` that grows `i_size`. The notification sets
+/// `i_size` at once, but then blocks on the page that this READ has locked.
 const EXTENSION_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Ends the leases that a program's call shows to be unused, or makes impossible.
+/// Ends page cache leases before a call: that of a file handle which is read directly, synced,
+/// locked or released, and all leases of a file that is written or truncated.
 pub(super) fn before_call(fs: &Filesystem, inode: u64, call: &Call) {
     let Some(file) = fs.cache.paged.get(inode) else { return };
     let resizes = match call {
@@ -43,7 +47,8 @@ pub(super) fn before_call(fs: &Filesystem, inode: u64, call: &Call) {
     }
 }
 
-/// Holds an answer back while it would disturb a lease, and gives a new reader its own.
+/// Delays a reply that would change the page cache or `i_size` while a reader has a lease on them.
+/// The reply to an OPEN also takes a lease for the new reader.
 pub(super) async fn before_reply(
     fs: &Filesystem,
     caller: Caller,
@@ -112,7 +117,8 @@ impl PagedCall<'_> {
         self.file.state.lock().leased(self.fs.tree.now()).map(|(value, end)| (value.clone(), end))
     }
 
-    /// Returns the value of a reader that has not begun, unless a local writer determines `i_size`.
+    /// Returns the value to pin in the page cache for a read-only handle that has not read yet.
+    /// `None` if a local writer has uncommitted data, which then determines `i_size`.
     fn value_to_lease(&self, reader: &FileHandle) -> Option<Bytes> {
         let is_written = self.fs.files.of(self.inode).iter().any(|it| it.has_uncommitted());
         let state = reader.state();
@@ -125,11 +131,12 @@ impl PagedCall<'_> {
         self.file.state.lock().lease(value, lease);
     }
 
-    /// Waits until no lease has a value that conflicts. New readers wait until the result is dropped.
+    /// Waits until no reader has a page cache lease on a conflicting value. New readers wait until
+    /// the result is dropped.
     async fn wait(&self, conflicts: impl Fn(&Bytes) -> bool) -> tokio::sync::MutexGuard<'_, ()> {
         let conflict = || self.leased().filter(|(value, _)| conflicts(value));
         let (tree, thread) = (&self.fs.tree, self.caller.thread);
-        // A thread cannot wait for itself.
+        // End the calling thread's own page cache leases, or it would wait for itself.
         self.file.end_leases(|lease| lease.thread == thread && thread != 0);
         let turn = self.file.queue.lock().await;
         while let Some((_, end)) = conflict() {
@@ -160,7 +167,8 @@ impl PagedCall<'_> {
     async fn open(&self, handle: u64) {
         let PagedCall { fs, caller, inode, .. } = *self;
         let Some(reader) = fs.files.get(handle) else {
-            // The open of the replay helper drops the old pages, which no lease may fill again.
+            // This OPEN is the replay helper's, which invalidates the page cache. Wait for all
+            // leases to end, or a reader could refill the cache with the old value.
             return drop(self.wait(|_| true).await);
         };
         let Some(value) = self.value_to_lease(&reader) else {
@@ -181,26 +189,31 @@ impl PagedCall<'_> {
         }
     }
 
-    /// A new length changes the last page, even if a pipe still has it, so it must leave the cache
-    /// first. That also voids the attributes in replies which the kernel has not applied yet.
+    /// Invalidates the file's page cache before `i_size` changes. The kernel would otherwise modify
+    /// the last page in place, even while a pipe refers to it. The invalidation also makes the
+    /// kernel ignore the attributes of replies that are in flight.
     async fn drop_pages(&self) {
         let (cache, pages) = (self.fs.cache.clone(), Forget::Listing(self.inode));
-        // It waits for pending reads, and fails only when the runtime ends.
+        // The invalidation blocks on pending READs. The task fails only when the runtime shuts
+        // down.
         let _ = tokio::task::spawn_blocking(move || cache.forget(pages)).await;
         let refilled = self.leased().map_or(0, |(value, _)| value.len());
         self.file.state.lock().cached_length = refilled;
     }
 
-    /// Prepares the kernel for attributes. Returns whether it may still cache them.
+    /// Waits until a reply with these attributes can set `i_size` without disturbing a reader of
+    /// the page cache. Returns whether the kernel may cache the attributes.
     async fn show_length(&self, call: &Call, attributes: &FileAttr) -> bool {
         let length = attributes.size as usize;
         let conflicts = |leased: &Bytes| leased.len() != length;
-        // The kernel needs the replies to its own requests, which have a handle.
+        // A smaller `i_size` would truncate cached pages. A GETATTR with a file handle is exempt:
+        // the kernel itself sends it and needs the reply, which invalidating the pages would void.
         let cuts_pages = || {
             matches!(call, Call::Lookup(_) | Call::GetAttributes(None))
                 && self.file.state.lock().cached_length > length
         };
-        // A lease that begins from now on voids the reply.
+        // Record the length before waiting. A reader that takes a page cache lease later then
+        // invalidates the inode, so that the kernel ignores the length in this reply.
         self.file.state.lock().length_sent(length);
         let must_wait = self.leased().is_some_and(|(leased, _)| conflicts(&leased)) || cuts_pages();
         let _turn = if must_wait { Some(self.wait(conflicts).await) } else { None };

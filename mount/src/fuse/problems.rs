@@ -1,4 +1,4 @@
-//! What is degraded, and what keeps the mount from its servers or soon will: for
+//! Describes degraded features, connection failures and an expiring certificate, for
 //! `@status/problems` and the log.
 
 use std::collections::HashSet;
@@ -48,7 +48,8 @@ fn failures(client: &Client) -> impl Iterator<Item = String> {
     client.connection_failures().into_iter().map(describe)
 }
 
-/// An established connection outlasts the certificate, so nothing else shows that.
+/// Returns a warning if the mount's certificate has expired or soon will. An established connection
+/// outlasts its certificate, so no error would reveal the expiry.
 fn expiry(client: &Client) -> Option<String> {
     let seconds = certificate::expiry(&client.tls()?.certificates())?;
     let left = seconds - UNIX_EPOCH.elapsed().ok()?.as_secs().cast_signed();
@@ -74,7 +75,7 @@ pub(crate) async fn log(client: &Client) -> Infallible {
     }
 }
 
-/// Logs each reason once, until the client is connected again.
+/// Logs each distinct connection failure once, until the client is connected again.
 async fn log_outage(client: &Client) {
     let mut logged = HashSet::new();
     while client.state() != SessionState::Connected {

@@ -13,10 +13,12 @@ use crate::ops::cacheable::{LookupOutcome, Validity};
 use crate::ops::files::Opened;
 use crate::ops::lookup::{LookupReply, entry};
 
-/// All files that the helper opens, which need no state.
+/// The reply to every OPEN and CREATE of the helper. Its files need no state, so they share one
+/// dummy file handle.
 const OPENED: Opened = Opened { handle: u64::MAX, is_stream: false, needs_flush: false };
 
-/// Returns `None` for calls that are answered like those of other programs.
+/// Answers a FUSE request of the helper. Returns `None` if it is to be served like that of any
+/// other program.
 pub(super) fn answer(
     fs: &Filesystem,
     inode: u64,
@@ -80,8 +82,8 @@ pub(crate) fn attributes(fs: &Filesystem, number: u64) -> Result<FileAttr, Errno
     let mut view = fs.barriers.is_settled(number).then(|| fs.cache.lock()).ok_or(Errno::ESTALE)?;
     let inode = fs.replayer.intents().attributes(&mut view, number).ok_or(Errno::ESTALE)?;
     let known = entry(fs, &mut view, &inode).attributes;
-    // In a shared mount the kernel checks permissions, and asks again before it denies access. The
-    // helper only repeats completed changes, so it gets full access. The reply is not cached, so
+    // With `allow_other` the kernel checks permissions, and asks again before it denies access. The
+    // helper only replays completed changes, so it gets full access. The reply is not cached, so
     // other users are checked against the actual bits.
     Ok(FileAttr { perm: known.perm | 0o777, ..known })
 }

@@ -26,15 +26,17 @@ pub(super) enum Reply {
     Open(ReplyOpen),
     Create(ReplyCreate),
     Write(ReplyWrite, u32),
-    /// Shared with the call, which adds the entries.
+    /// A READDIR reply, shared with the callback that adds the entries.
     Directory(Arc<Mutex<Option<ReplyDirectory>>>),
     Statfs(ReplyStatfs),
-    /// With the size of the caller's buffer, or 0 if it asks for the length.
+    /// A GETXATTR or LISTXATTR reply, with the size of the caller's buffer: 0 if it only asks for
+    /// the length.
     Xattr(ReplyXattr, u32),
     Lock(ReplyLock, Range),
-    /// A predecessor has replied.
+    /// Nothing to send: the predecessor has already replied to this request.
     Sent,
-    /// Like `Empty`, for the request with this ID, which a predecessor has read.
+    /// A reply without a body to a request that the predecessor has read. It is written straight to
+    /// the FUSE device, with the request's ID.
     Inherited {
         device: Arc<File>,
         id: u64,
@@ -140,7 +142,7 @@ fn send_status(mut device: &File, id: u64, errno: i32) {
 }
 
 /// All files bypass the page cache, since two descriptors may have different values. Read-only
-/// files need no request at each close.
+/// files need no FLUSH at each close.
 fn open_flags(opened: Opened) -> FopenFlags {
     let mut flags = FopenFlags::FOPEN_DIRECT_IO;
     flags.set(FopenFlags::FOPEN_STREAM, opened.is_stream);

@@ -45,7 +45,8 @@ impl Router {
         Router { status, gate, waiters, signals: Arc::new(ProcSignals), helper }
     }
 
-    /// Counts a request of the kernel from now until the future has served it.
+    /// Returns a future that serves a FUSE request. The request counts as pending, and so delays a
+    /// take-over, from now until the future ends.
     pub(super) fn admit(
         self: &Arc<Self>,
         fs: &Arc<Filesystem>,
@@ -62,8 +63,9 @@ impl Router {
         }
     }
 
-    /// The path of every call. The kernel releases a killed process only after a reply, so it gets
-    /// one at once. The work continues, so that commits are not interrupted.
+    /// Serves a call, with the waits and retries of `-o hard`. Every call passes through here. A
+    /// killed process cannot exit before its reply, so it gets EINTR at once, while the work
+    /// continues so that no commit is cut short.
     pub(crate) async fn serve(
         &self,
         fs: &Filesystem,
@@ -98,7 +100,7 @@ impl Router {
                 };
                 match waited.map_err(&mut interrupt) {
                     Ok(()) => {}
-                    // The kernel has closed the descriptor anyway.
+                    // An interrupted close must still commit: the descriptor is closed in any case.
                     Err(()) if request.close.is_some() => continue,
                     Err(()) => return,
                 }
@@ -120,7 +122,7 @@ impl Router {
         };
         let Some(answer) = answer else {
             request.close.into_iter().for_each(QueuedClose::suspend);
-            // Dropping it would answer the request.
+            // The kernel will resend this request. Dropping the reply would make `fuser` send EIO.
             return std::mem::forget(reply);
         };
         drop(request);
@@ -133,7 +135,8 @@ impl Router {
         }));
     }
 
-    /// Returns the number of calls, without the closes that a successor gets with the saved state.
+    /// Returns the number of unfinished calls, without the closes that a successor gets with the
+    /// saved state.
     pub(crate) fn pending(&self) -> usize {
         self.gate.calls().saturating_sub(self.waiters.count_detached())
     }
@@ -165,7 +168,8 @@ impl Router {
             match is_replay.then(|| replay::answer(fs, inode, call, is_status)).flatten() {
                 Some(answer) => Ok(answer?),
                 None if is_status => match self.status.answer(fs, inode, call)? {
-                    // In a shared mount the kernel checks whether the helper may open the file.
+                    // With `allow_other` the kernel checks the mode, and the helper must be able to
+                    // open a status file for writing.
                     Answer::Attributes((mut attributes, kept)) if is_replay => {
                         attributes.perm |= 0o222;
                         Ok(Answer::Attributes((attributes, kept)))
@@ -175,6 +179,7 @@ impl Router {
                 None if lifetimes::is_stand_in(fs, inode) => Err(Errno::ENOENT.into()),
                 None => {
                     self.status.count_request();
+                    // Thread 0 means a caller outside our PID namespace only for LOOKUP and OPEN.
                     // Other requests may come from the kernel itself.
                     if caller.thread == 0 && matches!(call, Call::Lookup(_) | Call::Open(_)) {
                         warn_invisible();
@@ -204,7 +209,7 @@ fn deliver(fs: &Arc<Filesystem>, caller: Caller, answer: Result<Answer, Errno>, 
     }
 }
 
-/// Tells the sweeps whether an answer leaves the kernel with an entry for an absent name.
+/// Records whether a reply leaves the kernel with a negative dentry, so that a sweep can evict it.
 fn record_name(fs: &Filesystem, directory: u64, call: &Call, answer: &Result<Answer>) {
     let name = match call {
         Call::Lookup(name) | Call::Unlink(name) | Call::Rmdir(name) => Some(name.as_os_str()),
@@ -258,8 +263,8 @@ fn is_of_outage(failure: &Failure) -> bool {
     has_expired || matches!(failure.errno(), Errno::ETIMEDOUT | Errno::EROFS)
 }
 
-/// Precedes each read of `-o fresh`. The root keeps its attributes in an outage, since mountpoint(1)
-/// and the path to `@status` need them, and df(1) may open it.
+/// Sends the `sync` that precedes each read with `-o fresh`. The root keeps its attributes in an
+/// outage, since mountpoint(1) and the path to `@status` need them, and df(1) may open it.
 async fn catch_up(fs: &Filesystem, inode: u64, call: &Call) -> Result<()> {
     let caught_up = fs.tree.catch_up_together();
     if inode != ROOT || !matches!(call, Call::GetAttributes(_) | Call::OpenDirectory) {
@@ -269,7 +274,8 @@ async fn catch_up(fs: &Filesystem, inode: u64, call: &Call) -> Result<()> {
     if fs.tree.service().is_read_only() { Ok(()) } else { result }
 }
 
-/// Every call copies this future, so its largest parts are boxed.
+/// Dispatches a call to its handler in `ops`. Every request allocates and copies this future, so
+/// its largest arms are boxed.
 #[allow(clippy::too_many_lines, reason = "one arm for each call")]
 async fn answer_from_tree(
     fs: &Filesystem,
@@ -379,7 +385,8 @@ async fn release(fs: &Filesystem, handle: u64) {
     }
 }
 
-/// Gives back what an answer holds for the kernel, which has not received it.
+/// Releases the lookup count and the file handle of a result that never reaches the kernel, because
+/// the call was interrupted.
 pub(crate) async fn undo(fs: &Filesystem, answer: Result<Answer>) {
     match answer {
         Ok(Answer::Entry(LookupOutcome::Found(entry, _))) => fs.forget(entry.attributes.ino.0, 1),

@@ -25,7 +25,8 @@ pub struct ClientService {
     changes: Arc<EventStream>,
 }
 
-/// Events by paths from the real root, including those outside the mount.
+/// Wakes the tasks that wait for watch events. Paths include the chroot, and may lie outside the
+/// mounted subtree.
 #[derive(Clone)]
 pub struct RootEvents {
     chroot: Arc<str>,
@@ -33,12 +34,13 @@ pub struct RootEvents {
 }
 
 impl RootEvents {
-    /// Creates the source for a client with this chroot, or an empty string.
+    /// Creates the event source of a client. `chroot` is empty if the client has none.
     pub fn new(chroot: &str) -> RootEvents {
         RootEvents { chroot: chroot.into(), events: EventHub::new() }
     }
 
-    /// Processes a delivery of the client. Call it for each one.
+    /// Wakes the tasks that wait for this watch event, or for the end of the session. Call it for
+    /// everything that the client delivers.
     pub fn take(&self, delivery: Delivery<'_>) {
         match delivery {
             Delivery::OutsideEvent(event) => self.events.wake(&event.path),
@@ -147,12 +149,13 @@ impl Service for ClientService {
     }
 }
 
-/// The kind of the servers, as their answers about the filter show it.
+/// The server implementation, inferred from whether it supports filtered watches.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Servers {
     #[default]
     Znoded,
-    /// `znoded` is about to end the filter.
+    /// A `znoded` whose filter has overflowed. The loss of the filter that is reported next does
+    /// not indicate Apache ZooKeeper.
     Overflowing,
     Apache,
 }
@@ -163,7 +166,8 @@ impl Servers {
             (_, FilterNews::Overflowed) => Servers::Overflowing,
             (Servers::Overflowing, _) | (_, FilterNews::Detail(_)) => Servers::Znoded,
             (_, FilterNews::IsFiltered(false)) => Servers::Apache,
-            // The client also reports a filter while it has no connection.
+            // `IsFiltered(true)` does not prove `znoded`: the client also reports it while
+            // disconnected.
             (known, _) => known,
         };
     }
@@ -178,7 +182,8 @@ pub struct EventStream {
     position: parking_lot::Mutex<EventPosition>,
 }
 
-/// The last transaction that events have reported, with their number. Markers do not count.
+/// A position in the stream of watch events: the last zxid, and how many of its events have
+/// arrived. Events of markers are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EventPosition {
     zxid: Zxid,
@@ -211,7 +216,8 @@ impl EventStream {
         let input = match delivery {
             // Every change of every mount sets a marker.
             Delivery::Event(event) if filesystem.tree.is_marker_change(event) => {
-                // A mount makes no other transaction that looks like a rename.
+                // The marker shows that a mount made this transaction. So if it looks like a
+                // rename, it is one.
                 let keep = |zxid| filesystem.cache.lock().proofs().keep_verdict(zxid, true);
                 return event.zxid.into_iter().for_each(keep);
             }
@@ -278,7 +284,7 @@ impl EventStream {
 
     /// Starts passing events to a file system.
     pub fn attach(&self, filesystem: &Arc<Filesystem>) {
-        // A session has only one file system.
+        // A session has only one file system, so a second call changes nothing.
         let _ = self.filesystem.set(Arc::downgrade(filesystem));
         if let Some(stale) = filesystem.tree.stale() {
             track_staleness(filesystem, self.stale.get_or_init(|| stale.clone()));
@@ -310,7 +316,8 @@ impl EventStream {
         let created = created_paths(request);
         Box::pin(async move {
             let result = pending.await;
-            // Only the lost connection would have followed the new directories.
+            // The server makes only the creating connection follow a new directory. That connection
+            // is lost, so subscribe on the next one.
             if result.as_ref().is_err_and(Error::is_outcome_unknown)
                 && let Some(filesystem) = unanswered.events.filesystem()
             {
@@ -330,7 +337,8 @@ fn created_paths(request: &Request<'_>) -> Vec<String> {
     }
 }
 
-/// Tells the filtered watch of a new connection what programs may watch or hold.
+/// Subscribes the filtered watch of a new connection to the announced directories and to the znodes
+/// of held locks.
 pub(crate) fn follow_again(filesystem: &Filesystem) {
     let mut znodes = filesystem.cache.lock().announced().directories();
     znodes.extend(filesystem.locks.registry().held_paths().map(Arc::from));
@@ -342,13 +350,15 @@ fn watch_reached(filesystem: &Filesystem, zxid: Zxid) {
     filesystem.cache.lock().watch_reached(zxid);
 }
 
-/// The view is locked first, so that it caches no old answer.
+/// Passes a change of the session's state to `-o stale`. The view is locked first, so that it
+/// cannot cache a stale reply before it learns of the outage.
 fn track_staleness(filesystem: &Filesystem, stale: &Stale) {
     let mut view = filesystem.cache.lock();
     view.step(ViewInput::Stale(stale.session_changed(filesystem.tree.service())));
 }
 
-/// Releases events that wait for a reply that will not arrive.
+/// Marks a write as finished when dropped. Watch events that may be its echo are held back until
+/// its reply, which may never arrive.
 struct Unanswered {
     events: Arc<EventStream>,
     request_id: u64,
@@ -357,7 +367,7 @@ struct Unanswered {
 impl Drop for Unanswered {
     fn drop(&mut self) {
         if let Some(filesystem) = self.events.filesystem() {
-            // Has no effect after a reply.
+            // This is a no-op if the request's reply was already delivered.
             filesystem
                 .cache
                 .lock()

@@ -25,10 +25,11 @@ use crate::ops::files::Opened;
 use crate::ops::lookup::LookupReply;
 use crate::tree::stale::{Link, Staleness};
 
-/// The inode of the directory. Its files have the following numbers.
+/// The inode number of `@status`. Its files are numbered consecutively after it.
 const DIRECTORY: u64 = ROOT + 1;
 
-/// `stale` exists only with `-o stale`. A take-over keeps the numbers, so new files go last.
+/// The files in `@status`; `stale` exists only with `-o stale`. The position determines the inode
+/// number, which must survive a take-over, so new files go last.
 const FILES: [&str; 8] =
     ["state", "session", "server", "stats", "events", "watch", "stale", "problems"];
 
@@ -46,9 +47,9 @@ pub(super) struct Status {
     helper: Option<Arc<ReplayHelper>>,
     /// The number of the kernel's requests about the tree.
     requests: AtomicU64,
-    /// The number of those that have failed with ETIMEDOUT.
+    /// The number of FUSE requests that have failed with ETIMEDOUT.
     pub timeouts: AtomicU64,
-    /// The problems of the process, which the file system cannot see.
+    /// Problems outside the file system, such as a metrics port that cannot be opened.
     pub of_process: Mutex<Vec<String>>,
     /// The open files, with their texts at the time of opening.
     pub open: Handles<Bytes>,

@@ -1,6 +1,6 @@
-//! Makes the [sweeps] in which what no program uses leaves the server's
-//! filter, the cached answers and the kernel, in this order. So each of them keeps what programs
-//! have used since the last sweep.
+//! Runs the [sweeps]. Each evicts unused entries from the server's watch filter, then from the
+//! cached replies, then from the kernel. In this order, all three keep what programs have used
+//! since the last sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,20 +15,21 @@ use crate::cache::Inode;
 use crate::ops::{Filesystem, lookup};
 use crate::options::limit::Limit;
 
-/// The least time between two sweeps, and the time between two looks at the kernel's progress.
+/// The minimum time between two sweeps, and the interval for polling whether FORGETs still arrive.
 const PAUSE: Duration = Duration::from_millis(100);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
-/// How often a renewal waits for the directories that it follows.
+/// How many rounds of subscriptions a sweep waits for when it rebuilds the watch filter.
 const ROUNDS: Limit = Limit::new(3, 1);
 
 type Directories = BTreeSet<Arc<str>>;
 
-/// What the filter has followed after its last renewal, and the number of requests by then.
+/// The followed directories after the watch filter was last rebuilt, and the number of requests
+/// sent by then. If neither has changed, the next sweep keeps the filter.
 #[derive(Default, PartialEq)]
 struct Renewal(Directories, u64);
 
-/// Requests the regular sweeps until it is dropped.
+/// Requests a sweep every `cache_time`. Never returns.
 pub(crate) async fn schedule(fs: Arc<Filesystem>) {
     loop {
         let time = fs.cache.lock().budget().time;
@@ -37,7 +38,7 @@ pub(crate) async fn schedule(fs: Arc<Filesystem>) {
     }
 }
 
-/// Makes the requested sweeps until it is dropped.
+/// Runs each sweep that is requested. Never returns.
 pub(crate) async fn run(fs: Arc<Filesystem>) {
     let (mut last, mut logged) = (Renewal::default(), Vec::new());
     loop {
@@ -48,7 +49,7 @@ pub(crate) async fn run(fs: Arc<Filesystem>) {
             tracing::warn!("{problem}");
         }
         logged = problems;
-        // During an outage, the inodes answer stat(2).
+        // Evict nothing during an outage: stat(2) is then served from the cached inodes.
         if fs.tree.is_connected() && !fs.tree.service().is_read_only() {
             sweep(&fs, &mut last).await;
         }
@@ -70,15 +71,16 @@ async fn sweep(fs: &Filesystem, last: &mut Renewal) {
     drop_changed_directories(fs).await;
 }
 
-/// Drops the forgotten directories that have changed, unless they would come back as files.
+/// Evicts the inodes of directories that the kernel has forgotten and whose znodes have changed. An
+/// inode stays if the next LOOKUP would otherwise show its znode as a file.
 async fn drop_changed_directories(fs: &Filesystem) {
     let number = |inode: &Inode| inode.is_changed_and_forgotten().then_some(inode.number);
     let mut changed: Vec<_> = fs.cache.inodes().iter().filter_map(number).collect();
-    // The order of the table differs between runs.
+    // Sort for a deterministic simulation: the order of the inode table differs between runs.
     changed.sort_unstable();
     let slice = fs.cache.lock().budget().slice();
     for numbers in changed.chunks(slice) {
-        // After a failure, the directory stays until the next sweep.
+        // If its attributes cannot be fetched, a directory's inode stays until the next sweep.
         join_all(numbers.iter().map(|number| lookup::getattr(fs, *number))).await;
         numbers.iter().for_each(|number| fs.forget(*number, 0));
     }
@@ -92,8 +94,8 @@ fn needed(fs: &Filesystem) -> Directories {
     held
 }
 
-/// Makes the filter follow only what is needed, and trims the cached answers to that. Returns
-/// `None` if the filter stays as it is.
+/// Rebuilds the watch filter with only the directories in use, and evicts the cached replies about
+/// all others. Returns the followed directories, or `None` if the filter is unchanged.
 async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
     let has_overflowed = fs.tree.service().has_filter_overflowed();
     let is_possible = has_overflowed || fs.tree.service().is_filtered();
@@ -108,8 +110,9 @@ async fn renew_filter(fs: &Filesystem, last: &Renewal) -> Option<Directories> {
         followed.extend(new.iter().cloned());
         fs.tree.follow(&new)
     };
-    // A rename can overtake such a request. Its event then precedes the reply, and the next round
-    // follows the new path. Programs go on adding directories, so the last round does not wait.
+    // Another host may run `mv d e` just before our subscription to `d` arrives. The rename's event
+    // then precedes the reply, and the next round follows `e`. Programs keep adding directories, so
+    // the final subscription is not awaited.
     for _ in 0..ROUNDS.get() {
         follow(&mut followed, needed(fs)).await;
     }
@@ -145,7 +148,7 @@ pub(super) async fn prune(fs: &Filesystem) {
         let inodes = fs.cache.lock().prunable(&mut cursor);
         has_more = kernel.prune(inodes).await && cursor.is_some();
     }
-    // The kernel sends its forgets as requests.
+    // FORGETs arrive asynchronously. Wait until the inode table stops shrinking.
     let count = || fs.cache.inodes().len();
     let mut before = usize::MAX;
     while count() < before {

@@ -35,7 +35,8 @@ impl SavedMount {
 const PRUNED_MIN: usize = 4096;
 
 impl Served {
-    /// Forgets what no program uses if that is much. Returns the number of inodes that remain.
+    /// Evicts unused inodes before a take-over, if the inode table is large. Returns the number
+    /// that remain.
     pub(crate) async fn prune_for_take_over(&self) -> usize {
         let count = || self.filesystem.cache.inodes().len();
         if count() >= PRUNED_MIN {
@@ -44,12 +45,12 @@ impl Served {
         count()
     }
 
-    /// Waits until no remote change is partly replayed. None is until the result is dropped.
+    /// Waits for the replay in progress, and starts no other until the result is dropped.
     pub(crate) async fn pause_replay(&self) -> impl Send + use<> {
         self.filesystem.replayer.pause().await
     }
 
-    /// Reads no request after the next one until the result is dropped.
+    /// Makes the FUSE thread block after its next request, until the result is dropped.
     pub(crate) fn close_gate(&self) -> ClosedGate {
         self.router.gate.close()
     }
@@ -59,15 +60,15 @@ impl Served {
         self.filesystem.can_save(self.router.pending())
     }
 
-    /// Returns whether the mount would be quiet without the calls that wait for a server.
+    /// Returns whether the only obstacle to a take-over is calls that are blocked by an outage.
     pub(crate) fn only_waits(&self) -> bool {
         let waiting = self.router.waiters.count();
         let others = self.router.pending().saturating_sub(waiting);
         waiting > 0 && !self.filesystem.tree.has_quorum() && self.filesystem.can_save(others)
     }
 
-    /// Gives all pending calls back to the kernel, for whichever process reads next. The gate must be
-    /// closed, and the mount [only wait](Served::only_waits).
+    /// Requeues all pending requests in the kernel, for whichever process reads the device next.
+    /// The FUSE thread must be stopped, and [`Served::only_waits`] must be true.
     pub(crate) fn recall(&self) -> io::Result<()> {
         super::notify::resend(&self.device)?;
         self.router.waiters.recalled.notify_waiters();
@@ -78,8 +79,8 @@ impl Served {
         self.device.as_fd()
     }
 
-    /// Replay must be paused, the gate closed and the tree quiet. No task may run from now on,
-    /// unless the result is discarded.
+    /// Returns the state for a successor. Replay must be paused, and FUSE requests quiesced. No
+    /// task may run afterwards, unless the result is discarded.
     pub(crate) fn save(&self) -> (SavedMount, Extensions) {
         let (filesystem, extensions) = self.filesystem.save();
         let status_files = self.router.status.open.save(Bytes::clone);
@@ -87,7 +88,8 @@ impl Served {
     }
 }
 
-/// A tree that is ready to be served. Dropping it leaves the mount to the predecessor.
+/// The state that a take-over has loaded, ready to be served. Dropping it leaves the mount to the
+/// predecessor.
 pub(crate) struct Successor {
     served: Served,
     session: FuseSession,
@@ -114,8 +116,8 @@ impl Successor {
         &self.served
     }
 
-    /// Serves the mount, which the predecessor must have given up. `catch_up` is called when the
-    /// state is whole, before the first request.
+    /// Serves the mount, which the predecessor must have given up. `catch_up` is called once the
+    /// locks are restored, before the first request.
     pub(crate) fn start(self, catch_up: impl FnOnce()) -> io::Result<Served> {
         let Successor { served, session, options, inherited } = self;
         if options.cache {
@@ -141,8 +143,9 @@ impl Successor {
     }
 }
 
-/// `fuser` always waits for `INIT`, which the kernel sends only once. So it gets a made-up one from
-/// a socket, whose descriptor then becomes the device.
+/// Creates a `fuser` session on an inherited device. `fuser` always waits for INIT, which the
+/// kernel sends only once. So it reads a synthetic INIT from a socket, whose descriptor dup3(2)
+/// then replaces with the device.
 fn continue_session(served: &Served, options: &MountOptions) -> io::Result<FuseSession> {
     let flags = SockFlag::SOCK_CLOEXEC;
     let (kernel, channel) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags)?;
@@ -154,8 +157,8 @@ fn continue_session(served: &Served, options: &MountOptions) -> io::Result<FuseS
     Ok(session)
 }
 
-/// Returns the request of a kernel with every capability. The real kernel keeps what it has agreed
-/// on with the first process.
+/// Returns a synthetic INIT request that offers every capability. The real kernel keeps the
+/// capabilities that it negotiated with the first mount process.
 fn made_up_init() -> Vec<u8> {
     const FUSE_INIT: u32 = 26;
     const WORDS: usize = 26;

@@ -1,5 +1,6 @@
-//! Runs calls that rarely block on as few threads as possible. An outage expires names in all
-//! directories at once, and a thread for each would keep the machine from reconnecting.
+//! Sends FUSE notifications, which rarely block, from as few threads as possible. An outage expires
+//! dentries in all directories at once, and a thread for each would keep the machine from
+//! reconnecting.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// How long calls wait behind others before a further thread starts.
+/// How long queued notifications wait for a busy thread before another thread starts.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Default)]
@@ -17,7 +18,7 @@ pub(super) struct Calls(Arc<Mutex<Queue>>);
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Box<dyn FnOnce() + Send>>,
-    /// Whether [`Calls::serve`] runs.
+    /// Whether a task is draining the queue.
     is_served: bool,
 }
 
@@ -31,7 +32,7 @@ impl Calls {
         if !std::mem::replace(&mut self.0.lock().is_served, true) {
             tokio::spawn(self.clone().serve());
         }
-        // It fails only when the runtime ends.
+        // The channel fails only when the runtime shuts down.
         let _ = is_done.await;
     }
 
