@@ -81,8 +81,8 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     descriptors::raise_limit();
     memory::limit_unused_ends();
     memory::keep_returning();
-    // A take-over may give up root's rights. A new mount seals once it works, so that a failed one
-    // changes nothing.
+    // Apply `-o seal` before a take-over, which may drop root's privileges. A new mount is sealed
+    // only once it works, so that a failed start changes nothing.
     if plan.live_mount.is_some() {
         seal_if_wanted(plan);
     }
@@ -95,9 +95,9 @@ fn run_plan(plan: &MountPlan, readiness: Readiness) -> ExitCode {
     };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if !matches!(invocation.source, MountSource::Embedded { .. }) {
-        // The connection and the tasks that wait for it hand over to each other, which takes longer
-        // between threads. A take-over stops all tasks by blocking this one. An embedded replica
-        // also serves other clients.
+        // Use one worker thread: wake-ups between the connection and its waiting tasks are slower
+        // across threads, and a take-over stops all tasks by blocking that thread. An embedded
+        // replica needs more threads, since it also serves other clients.
         runtime.worker_threads(1);
     }
     let runtime = match runtime.enable_all().build() {
@@ -124,8 +124,8 @@ fn seal_if_wanted(plan: &MountPlan) {
     }
 }
 
-/// Becomes the owner of a live mount, who must be able to write the pid file: a take-over cannot be
-/// undone when that fails.
+/// Switches to the user who owns the mount to take over, and checks that this user can write the
+/// pid file. The take-over could not be undone if the write failed later.
 fn prepare_take_over(plan: &MountPlan) -> anyhow::Result<()> {
     let Some(live) = &plan.live_mount else { return Ok(()) };
     successor::become_owner(live).context("cannot become the mount's owner")?;
@@ -175,7 +175,7 @@ async fn mount_and_serve(plan: &MountPlan, guard: &mut Guard, readiness: Readine
         running.stop(&mut signals).await;
         ExitCode::from(1)
     } else {
-        // In the foreground the announcement is enough.
+        // In the foreground, the line on standard output makes this log entry redundant.
         if !plan.invocation.foreground {
             tracing::info!(
                 source = %running.servers, mountpoint = %running.mountpoint().display(),

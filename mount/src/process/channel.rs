@@ -42,7 +42,7 @@ pub(super) fn listen(device: (u32, u32)) -> io::Result<UnixListener> {
     UnixListener::from_std(listener)
 }
 
-/// A connection, whose calls block.
+/// A blocking connection between a predecessor and its successor.
 pub(super) struct Channel(UnixStream);
 
 impl Channel {
@@ -54,7 +54,7 @@ impl Channel {
     /// Connects to the processes that serve a file system of `owner`: two at the end of a take-over.
     pub(super) fn find(device: (u32, u32), owner: u32) -> impl Iterator<Item = Channel> {
         let open = |name: String| {
-            // The listener of another user may never accept.
+            // Connect without blocking: another user could listen on such a name and never accept.
             let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
             let stream = socket(AddressFamily::Unix, SockType::Stream, flags, None).ok()?;
             connect(stream.as_raw_fd(), &UnixAddr::new_abstract(name.as_bytes()).ok()?).ok()?;
@@ -87,7 +87,8 @@ impl Channel {
     fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
         let length = (bytes.len() as u64).to_le_bytes();
         let parts = [IoSlice::new(&length), IoSlice::new(bytes)];
-        // A short message arrives whole or not at all.
+        // Send the length and the body in one call, so that a short message arrives whole or not at
+        // all.
         let sent = sendmsg::<()>(self.0.as_raw_fd(), &parts, &[], MsgFlags::MSG_NOSIGNAL, None)?;
         (&self.0).write_all(length.get(sent..).unwrap_or_default())?;
         (&self.0).write_all(&bytes[sent.saturating_sub(length.len())..])

@@ -48,7 +48,7 @@ pub(crate) enum MountSource {
     Embedded {
         /// The data directory as given.
         directory: PathBuf,
-        /// The address for other clients.
+        /// The address on which the embedded replica serves other clients (`--listen`).
         listen: Option<SocketAddr>,
     },
 }

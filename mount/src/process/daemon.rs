@@ -48,7 +48,8 @@ impl Readiness {
             let _ = output::print(text);
             return Ok(());
         };
-        // Not earlier: an automount point admits only its automounter's process group until now.
+        // Leave the process group only now: until the mount is ready, autofs admits only the
+        // automounter's group.
         setsid()?;
         // From here on, the mount outlives its parent.
         nix::sys::prctl::set_pdeathsig(None)?;
@@ -123,7 +124,7 @@ fn open_null() -> io::Result<File> {
 /// Reads the child's report, prints its text and returns the exit status.
 fn wait_for_verdict(mut pipe: File, child: Pid, program: &str) -> ExitCode {
     let mut verdict = String::new();
-    // An error means the same as an empty report.
+    // A read error counts as an empty report: the child has died.
     let _ = pipe.read_to_string(&mut verdict);
     match verdict.split_once('\n') {
         Some(("0", text)) => {
@@ -133,7 +134,7 @@ fn wait_for_verdict(mut pipe: File, child: Pid, program: &str) -> ExitCode {
         }
         Some((_, text)) => {
             log::message(text.trim_end());
-            // Wait until it has cleaned up, so that the user can retry at once.
+            // Wait until the child has cleaned up, so that the user can retry at once.
             let _ = waitpid(child, None);
             ExitCode::from(1)
         }

@@ -13,7 +13,7 @@ use crate::locks::Locks;
 use crate::locks::registry::{FenceStore, Lock, LockId};
 use crate::system::{receive, send};
 
-/// The first number in each file.
+/// The format version, with which each fence file begins.
 const FORMAT: u32 = 1;
 
 /// The fences of a mountpoint, with a copy in each of the user's [`directories`].
@@ -44,7 +44,8 @@ impl FenceFiles {
         }
     }
 
-    /// Stores the fences that were taken over from now on, or forgets them without `is_fencing`.
+    /// Brings the fence files in line with the locks of a take-over, and keeps them up to date from
+    /// now on. Without `is_fencing`, deletes the files instead.
     pub(super) fn take_over(mut self, locks: &Locks, is_fencing: bool) {
         let mut registry = locks.registry();
         let mut outdated = self.stored();
@@ -58,7 +59,8 @@ impl FenceFiles {
         }
     }
 
-    /// Returns each lock from the first directory that has it; `None` for another format.
+    /// Reads the stored locks, each from the first directory that has its file. A file in an
+    /// unknown format yields `None`.
     fn stored(&mut self) -> BTreeMap<LockId, Option<StoredLock>> {
         let mut stored = BTreeMap::new();
         for directory in &mut self.0 {
@@ -85,9 +87,10 @@ impl FenceStore for FenceFiles {
 /// One file for each lock, named by a prefix and its ID.
 struct FenceDirectory {
     path: PathBuf,
-    /// The same for all mounts on a mountpoint since the machine has started.
+    /// The start of the file names: a hash of the boot ID and the mountpoint, so that a restarted
+    /// mount finds the files.
     prefix: String,
-    /// systemd-tmpfiles deletes no old files in a directory that is locked.
+    /// A shared flock on the directory, which keeps systemd-tmpfiles from deleting old files in it.
     in_use: Option<File>,
     is_failure_logged: bool,
 }
@@ -116,7 +119,8 @@ impl FenceDirectory {
         }
     }
 
-    /// Replaces a file as a whole, so that a kill leaves the fence from before a rename of its lock.
+    /// Replaces a lock's fence file atomically. If the process is killed during an update, as after
+    /// a rename of the lock, the previous version remains.
     fn write(&self, id: LockId, lock: &Lock) -> io::Result<()> {
         self.prepare()?;
         let new = self.path.join(format!("{}new", self.prefix));
@@ -142,9 +146,9 @@ fn read(path: &Path) -> Option<StoredLock> {
     (receive::<u32>(&mut file).ok()? == FORMAT).then(|| receive(&mut file).ok())?
 }
 
-/// The paths ignore the environment, which differs between a shell and a service. logind
-/// removes a user's files in `/dev/shm` at logout, but it is the only place that earlier releases
-/// know, and that a read-only container can write.
+/// Returns the directories for fence files. The paths ignore the environment, which differs between
+/// a shell and a service. logind removes a user's files in `/dev/shm` at logout, but it is the only
+/// place that earlier releases know, and that a read-only container can write.
 fn directories() -> Vec<PathBuf> {
     let user = nix::unistd::geteuid();
     if user.is_root() {

@@ -38,7 +38,7 @@ use watchdog::Watchdog;
 
 pub(crate) const ROLE: Role = Role(c"znode-guard");
 
-/// The timeout for answers that do not depend on the mount.
+/// The timeout for those replies of the guard that need no access to the mount.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
 /// An error of the guard, or a mount that does not work.
@@ -97,17 +97,20 @@ impl Guard {
         self.answer(limit)
     }
 
-    /// Returns a function that makes the guard send the mount a request.
+    /// Returns a function that makes the guard access the mount. That request wakes an idle FUSE
+    /// thread, so that it can be stopped for a take-over.
     pub(crate) fn knocker(&self) -> io::Result<impl Fn() + Send + Sync + use<>> {
         let orders = File::from(self.orders.as_fd().try_clone_to_owned()?);
-        // Without a guard, the request of a program will do.
+        // Ignore errors: if the guard is dead, any program's request wakes the FUSE thread too.
         Ok(move || drop(send(&mut &orders, GuardRequest::Knock)))
     }
 
-    /// Makes the guard take the mount for hung unless the next call follows within `limit`.
+    /// Sends the guard a heartbeat. The guard treats the mount as hung unless the next one arrives
+    /// within `limit`. `None` disables the watchdog.
     pub(crate) fn expect_pulse(&mut self, limit: Option<Duration>) {
         let mut pipe = [PollFd::new(self.orders.as_fd(), PollFlags::POLLOUT)];
-        // A guard that is stopped must not block the mount, and a dead one is replaced.
+        // Write only if the pipe has room, since a stopped guard must not block the mount. Ignore
+        // errors, since a dead guard is restarted.
         if service_manager::is_present() && poll(&mut pipe, PollTimeout::ZERO) == Ok(1) {
             let _ = self.order(&GuardRequest::Pulse(limit));
         }
@@ -161,7 +164,8 @@ impl Guard {
     }
 }
 
-/// A command from the mount process. The guard answers its start and the first two with a result.
+/// A command from the mount process. The guard sends a result at its start, and after `Arm` and
+/// `Access`.
 #[derive(serde::Serialize, serde::Deserialize)]
 enum GuardRequest {
     Arm(MountIdentity),
@@ -200,7 +204,8 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
                 session.watchdog.tick(guarded, session.armed.get());
             }
         }
-        // Before Linux 5.3, only the end of the pipe shows the death.
+        // Linux before 5.3 has no pidfd, so only EOF on the pipe shows that the mount process has
+        // died.
         Err(_) => drop(obeying.join()),
     }
     session.clean_up(guarded);
@@ -256,7 +261,8 @@ impl GuardSession {
         let Some(identity) = self.armed.get().copied() else { return };
         let place = self.mountpoint.display();
         let is_there = || MountIdentity::at(&self.mountpoint).ok() == Some(identity);
-        // After a take-over, or an attempt, another process serves it.
+        // A mount that still responds has another process: after a take-over, or a failed attempt
+        // at one.
         if !is_there() || kernel_mount::probe(&self.mountpoint).is_ok() {
             return;
         }
@@ -281,7 +287,8 @@ impl GuardSession {
             }
             return;
         }
-        // Users without root's privileges would expose the directory below for a moment.
+        // Only root can replace the dead mount atomically. Other users would expose the directory
+        // below for a moment.
         if nix::unistd::geteuid().is_root()
             && let Err(error) = self.renew_dead_mount()
         {

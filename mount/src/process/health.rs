@@ -1,5 +1,5 @@
-//! Tells others how the mount is: systemd with a line and a pulse, the fleet with a [`report`], and
-//! Prometheus with [`metrics`].
+//! Publishes the mount's health: a status line and a heartbeat for systemd, a [`report`] for
+//! `znode ensemble mounts`, and [`metrics`] for Prometheus.
 
 mod metrics;
 pub(super) mod report;
@@ -22,7 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const POSTPONED: &str =
     "other users get access only after a restart of the mount: a reload cannot add allow_other";
 
-/// What the last check has found. It is sent again after each check that the mount passes.
+/// A heartbeat, with the mount's status line and problems. Each health check sends one, unless the
+/// FUSE thread is stuck.
 #[derive(Clone, Default)]
 pub(super) struct Pulse {
     pub line: String,
@@ -47,7 +48,8 @@ impl Pulse {
     }
 }
 
-/// Starts the checks, on the thread that also answers calls.
+/// Starts the periodic health checks. They run on the thread that serves calls, so the heartbeats
+/// stop if that thread hangs.
 pub(super) fn start(
     plan: &MountPlan,
     served: Served,
@@ -80,13 +82,14 @@ pub(super) fn start(
     pulses
 }
 
-/// Passes a pulse on to systemd. `shown` is the line that it has.
+/// Forwards a heartbeat to systemd. `shown` is the status line that was last sent.
 pub(super) fn show(pulse: &Pulse, shown: &mut String) {
     if *shown != pulse.line {
         service_manager::status(&pulse.line);
         shown.clone_from(&pulse.line);
     }
-    // A successor does not learn whether the unit has a timer.
+    // A successor that `systemctl reload` has started is not told whether the unit has
+    // `WatchdogSec=`, so it always pings.
     if service_manager::watchdog_timeout().is_some() || service_manager::is_reload() {
         service_manager::alive();
     }

@@ -1,6 +1,6 @@
 //! Keeps an automounter from unmounting an idle mount whose session owns znodes, which would end
-//! with it. autofs counts every path that crosses the mountpoint as use, so the mount looks at its
-//! own. Holding a descriptor would also prevent a deliberate unmount.
+//! with it. autofs counts every path that crosses the mountpoint as use, so the mount regularly
+//! stats its own mountpoint. Holding a descriptor would also prevent a deliberate unmount.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -19,10 +19,11 @@ pub(super) async fn stay_while_owning(mountpoint: &Path, served: &Served) -> Inf
     let period = timeout / CHECKS;
     loop {
         tokio::time::sleep(period).await;
-        // Without an answer, the session may still own znodes.
+        // If the servers do not reply in time, the session may still own znodes.
         if tokio::time::timeout(period, served.may_own_znodes()).await != Ok(false) {
             let mountpoint = mountpoint.to_owned();
-            // This sends no request to the mount, but waits while the automounter is busy with it.
+            // This statx(2) sends no FUSE request, but blocks while the automounter is busy with
+            // the mountpoint.
             let _ = tokio::task::spawn_blocking(move || MountIdentity::at(&mountpoint)).await;
         }
     }

@@ -29,7 +29,7 @@ use crate::system::statx;
 pub(crate) const FUSE_DEVICE: &str = "/dev/fuse";
 
 /// Allows other users and lets the kernel check the permission bits of every directory on a path.
-/// The file system cannot do that, because it does not see lookups of cached names.
+/// The file system cannot do that, because it does not see lookups of cached dentries.
 const SHARED: &str = ",allow_other,default_permissions";
 
 /// The parameters of a mount.
@@ -87,7 +87,7 @@ pub(crate) enum KernelMountError {
 pub(crate) enum UnmountError {
     #[error("busy: a process has open files or its working directory there")]
     Busy,
-    /// Nothing is mounted there, or another mount.
+    /// The path has no mount, or a mount other than ours.
     #[error("not mounted")]
     NotMounted,
     #[error("{0}")]
@@ -99,7 +99,7 @@ impl MountIdentity {
     /// works with dead and hanging mounts.
     pub(crate) fn at(path: &Path) -> io::Result<MountIdentity> {
         let flags = libc::AT_STATX_DONT_SYNC | libc::AT_NO_AUTOMOUNT | libc::AT_SYMLINK_NOFOLLOW;
-        // Kernels before 6.8 ignore this mask and return the reusable ID.
+        // Kernels before 6.8 ignore STATX_MNT_ID_UNIQUE and return the reusable mount ID.
         let found = statx(AT_FDCWD, path, flags, libc::STATX_MNT_ID_UNIQUE)?;
         Ok(MountIdentity {
             id: found.stx_mnt_id,
@@ -156,7 +156,8 @@ pub(crate) fn mount(request: &MountRequest) -> Result<OwnedFd, KernelMountError>
 /// Excludes other processes that mount at `path`, such as the guard of a dead mount, until it is
 /// dropped. Locks the parent directory.
 pub(crate) fn lock(path: &Path) -> Option<File> {
-    /// Enough for a few system calls. Other programs may hold the lock longer.
+    /// Try for a second: a mount process holds the flock for only a few system calls. Unrelated
+    /// programs may hold it indefinitely.
     const TRIES: u32 = 100;
     let directory = File::open(path.parent()?).ok()?;
     for _ in 0..TRIES {
@@ -212,7 +213,7 @@ fn replace(mountpoint: &Path, dead: MountIdentity) -> Result<(), UnmountError> {
     if is_beneath { Ok(()) } else { attach(0) }
 }
 
-/// Returns `None` if this requires the privileges of fusermount3.
+/// Mounts with mount(2). Returns `None` if that is not permitted, so that fusermount3 is needed.
 fn mount_directly(request: &MountRequest) -> Option<Result<OwnedFd, KernelMountError>> {
     let device = match File::options().read(true).write(true).open(FUSE_DEVICE) {
         Ok(device) => OwnedFd::from(device),
@@ -271,7 +272,7 @@ fn mount_through_helper(request: &MountRequest) -> Result<OwnedFd, KernelMountEr
     command.arg("-o").arg(options).arg("--").arg(&request.mountpoint);
     command.env("_FUSE_COMMFD", "0").stdin(OwnedFd::from(theirs)).stdout(Stdio::null());
     let child = command.spawn().map_err(failed)?;
-    // The command also holds the helper's end, which would keep the socket open.
+    // `command` also holds fusermount3's end of the socket, which would prevent EOF.
     drop(command);
     let device = receive_descriptor(&ours);
     let output = child.wait_with_output().map_err(failed)?;

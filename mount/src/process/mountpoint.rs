@@ -25,7 +25,7 @@ use crate::process::{channel, kernel_mount};
 /// mounts.
 const FUSE_CONFIGURATION: &str = "/etc/fuse.conf";
 
-/// After how many milliseconds without an answer a mount counts as silent.
+/// After this many milliseconds without a reply, an existing mount counts as unresponsive.
 const SILENCE_MS: u32 = 1000;
 
 /// Why a mount is impossible. The messages include the fix.
@@ -143,7 +143,7 @@ pub(crate) fn live_mount(path: &Path, options: &Options) -> Option<MountEntry> {
 /// Returns whether a mount does not answer, as when its process is stopped. A dead one fails at once.
 /// Only a fatal signal ends the wait for an answer, so a child process asks.
 fn is_silent(path: &Path) -> bool {
-    // SAFETY: the plan is made before any thread is started.
+    // SAFETY: the mountpoint is checked before any thread is started.
     match unsafe { fork() } {
         Ok(ForkResult::Child) => {
             let _ = kernel_mount::probe(path);
@@ -191,7 +191,7 @@ pub(crate) fn check_system(access: Access) -> Result<(), MountpointError> {
         Access::OwnerAndRoot => "allow_root",
         Access::Everyone => "allow_other",
     };
-    // fusermount3 runs as root and can read the file even if we cannot.
+    // fusermount3 runs as root and can read fuse.conf even if we cannot.
     match fs::read_to_string(FUSE_CONFIGURATION) {
         Ok(text) if !allows_sharing(&text) => Err(MountpointError::SharingNotAllowed { option }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

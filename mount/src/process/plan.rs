@@ -35,7 +35,8 @@ pub(crate) struct MountPlan {
     pub log: LogTarget,
     /// The mount to take over.
     pub live_mount: Option<MountEntry>,
-    /// Whether `allow_other` or `allow_root` waits for the next start.
+    /// Whether a reload has asked for `allow_other` or `allow_root`, which take effect only after a
+    /// restart.
     pub is_sharing_postponed: bool,
 }
 
@@ -50,7 +51,8 @@ pub(crate) enum PlanError {
     EmbeddedTls,
     #[error("{what} {}: {error}", path.display())]
     Unwritable { what: &'static str, path: PathBuf, error: io::Error },
-    /// The mount process would hide its own file, and block when it accesses it.
+    /// The log, pid file or data directory is inside the mountpoint. The mount would hide it, and
+    /// deadlock when accessing it.
     #[error(
         "{what} {} is inside the mountpoint: choose another location",
         path.display()
@@ -61,7 +63,8 @@ pub(crate) enum PlanError {
 }
 
 impl MountPlan {
-    /// Checks everything. The only change is an empty log file.
+    /// Checks the command line against the system. The only side effect is the creation of the log
+    /// file.
     pub(crate) fn new(mut invocation: Invocation) -> Result<MountPlan, PlanError> {
         let Invocation { mountpoint: written, options, take_over, .. } = &invocation;
         let live_mount = take_over.then(|| mountpoint::live_mount(written, options)).flatten();
@@ -72,8 +75,9 @@ impl MountPlan {
                 mountpoint::check_mountpoint(written, options)?
             }
         };
-        // The unit of 0.4 ignored the settings of some mountpoints. The others, such as `ro`, must
-        // not wait for a restart too.
+        // The systemd unit of 0.4 ignored the settings of some mountpoints, so a reload may newly
+        // ask for `allow_other`, which a take-over cannot add. Postpone that option instead of
+        // failing, so that the others, such as `ro`, apply now.
         let is_sharing_postponed = service_manager::is_reload()
             && live_mount.as_ref().is_some_and(|live| !live.is_shared())
             && std::mem::take(&mut invocation.options.access) != Access::Owner;
@@ -96,7 +100,7 @@ impl MountPlan {
                 error: error.into(),
             })?;
         }
-        // It can only be read by setting it, so no other thread may run.
+        // The umask can only be read by setting it, so no other thread may run.
         let own_umask = umask(Mode::empty());
         umask(own_umask);
         invocation.options.mount.default_umask = own_umask.bits() as u16;
@@ -124,7 +128,7 @@ impl MountPlan {
         Ok(MountPlan { invocation, credentials, tls, log, live_mount, is_sharing_postponed })
     }
 
-    /// Logs a warning during the start, and shows it to the user who waits for that.
+    /// Logs a warning during the start, and shows it to the user whose mount command is waiting.
     pub(crate) fn warn(&self, warning: &str) {
         tracing::warn!("{warning}");
         if !self.invocation.foreground {
@@ -145,7 +149,8 @@ impl MountPlan {
         filesystem
     }
 
-    /// A certificate with a role makes its subject the owner of new znodes, as a credential does.
+    /// Returns the mount's ACL identities as (scheme, ID). A certificate with a role makes its
+    /// subject the owner of new znodes, as a credential does.
     fn identities(&self) -> Vec<(String, String)> {
         let mut identities: Vec<_> = self.credentials.iter().map(Credential::identity).collect();
         if let Some(tls) = &self.tls
@@ -191,7 +196,7 @@ impl MountPlan {
     }
 }
 
-/// The process changes its working directory later.
+/// Makes a path absolute, since the process changes its working directory later.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

@@ -37,11 +37,13 @@ use crate::system::SystemTimer;
 /// The number of unmount attempts, and the time between them, before a busy mount is detached.
 const UNMOUNT_TRIES: u32 = 8;
 const UNMOUNT_PAUSE: Duration = Duration::from_millis(100);
-/// How long processes can continue to use a detached mount, or a bind mount, before this one exits.
+/// How long processes can continue to use a detached mount, or a bind mount, before the mount
+/// process exits.
 const DETACHED_LIMIT: Duration = Duration::from_millis(500);
 /// How long `-o early` waits for a server, so that wrong settings usually fail the start.
 const EARLY_LIMIT: Duration = Duration::from_secs(1);
-/// A mount that shows no life for this long, and for its session timeout, is hung.
+/// The mount counts as hung after this long without a heartbeat, or after its session timeout if
+/// that is longer.
 const HANG_LIMIT: Duration = Duration::from_secs(30);
 
 /// The components of a working mount.
@@ -59,7 +61,8 @@ struct KernelSide {
     identity: MountIdentity,
     mount: ServingMount,
     take_overs: Option<TakeOverListener>,
-    /// `None` unless the start has written the first report.
+    /// Writes the report for `znode ensemble mounts`. `None` unless the start has written the first
+    /// one.
     reporter: Option<Reporter>,
 }
 
@@ -145,7 +148,7 @@ impl<'a> RunningMount<'a> {
     pub(super) async fn check_events(&self) {
         let invocation = &self.plan.invocation;
         let root = Caller::of_thread(std::process::id());
-        // Other users cannot have the capability, so a warning would not help them.
+        // Only root can have CAP_FOWNER, so a warning would not help other users.
         let lacks_fowner = invocation.options.access != Access::Owner
             && nix::unistd::geteuid().is_root()
             && !root.is_capable(Capability::Fowner, 0);
@@ -223,7 +226,8 @@ impl<'a> RunningMount<'a> {
         self.stop(signals).await
     }
 
-    /// Tells systemd that the mount is ready. Returns its pulses, and the line that systemd has.
+    /// Tells systemd that the mount is ready. Returns the receiver of heartbeats, and the initial
+    /// status line.
     fn announce_health(&mut self) -> (watch::Receiver<Pulse>, String) {
         let ServingMount { served, client, .. } = self.kernel.mount.clone();
         let Pulse { line, .. } = Pulse::of(&served, &client);
@@ -235,7 +239,8 @@ impl<'a> RunningMount<'a> {
         (health::start(self.plan, served, client, reporter), line)
     }
 
-    /// Completes the start of a mount that has had no server yet. The result gets its failure.
+    /// With `-o early`, waits for the first connection in the background. The returned channel gets
+    /// the error if the tree turns out to be unusable.
     fn connect_if_early(&self) -> mpsc::Receiver<anyhow::Error> {
         let (failed, failure) = mpsc::channel(1);
         let ServingMount { served, client, .. } = self.kernel.mount.clone();
@@ -261,7 +266,8 @@ impl<'a> RunningMount<'a> {
         take_overs.next(self.plan, servers, &self.kernel.mount).await
     }
 
-    /// Never returns without an embedded replica.
+    /// Waits until the embedded replica fails, and returns the reason. Never returns if the mount
+    /// has none.
     async fn replica_failed(&self) -> String {
         match &self.replica {
             Some(replica) => replica.failed().await,
@@ -269,7 +275,7 @@ impl<'a> RunningMount<'a> {
         }
     }
 
-    /// Passes the pulses on to the guard and systemd, and restarts the guard whenever it is killed.
+    /// Forwards heartbeats to the guard and systemd, and restarts the guard whenever it is killed.
     async fn keep_guarded(
         &self,
         guard: &mut Guard,
@@ -282,7 +288,8 @@ impl<'a> RunningMount<'a> {
         let mut has_failed = false;
         loop {
             tokio::select! {
-                // A failed start may end a child too, so the next attempt waits for a pulse.
+                // A failed start of the guard may raise SIGCHLD too. To avoid a busy loop, retry
+                // only at the next heartbeat.
                 _ = child_ended.recv(), if !has_failed => {}
                 Ok(()) = pulses.changed() => {
                     let timeout = self.kernel.mount.client.negotiated_timeout();
@@ -374,7 +381,7 @@ impl<'a> RunningMount<'a> {
         MountIdentity::at(self.mountpoint()).is_ok_and(|found| found == self.kernel.identity)
     }
 
-    /// Returns whether the mount is still there after its connection has ended. A look at an
+    /// Returns whether the mount is still there after its connection has ended. A stat of an
     /// automount point may wait for the next mount, which has the same identity before Linux 6.8.
     fn is_left_behind(&self) -> bool {
         let place = self.mountpoint();
@@ -498,7 +505,8 @@ impl KernelSide {
                 Ok(KernelSide::new(identity, ServingMount { served, client, events }, take_overs))
             }
             Err(error) => {
-                // The error is already reported, and the guard can unmount too.
+                // Ignore a failed unmount: the caller gets the original error, and the guard can
+                // unmount too.
                 let _ = kernel_mount::unmount(&mountpoint, identity, true);
                 Err(error)
             }

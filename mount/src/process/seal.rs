@@ -17,7 +17,7 @@ const IMMUTABLE: libc::c_int = 0x10;
 
 /// Seals the directory below the mount at a canonical mountpoint.
 pub(super) fn seal(mountpoint: &Path) -> io::Result<()> {
-    // Each access mounts again there.
+    // An automount point needs no protection: each access mounts it again.
     if mounts_at(mountpoint).any(|entry| entry.kind == "autofs") {
         return Ok(());
     }

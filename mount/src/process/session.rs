@@ -58,7 +58,7 @@ pub(super) fn client_options(plan: &MountPlan) -> ClientOptions {
         auth: plan.credentials.iter().map(Credential::to_auth).collect(),
         tls: plan.tls.clone(),
         renew_session: true,
-        // These mounts can use a server without a quorum.
+        // With `-o ro` or `-o stale`, a read-only server without a quorum is acceptable.
         read_only: options.mount.read_only || options.mount.stale.is_some(),
         ..defaults
     }
@@ -77,13 +77,13 @@ pub(crate) async fn open(
 ) -> Result<ClientService> {
     let sink = MountSink::new(servers, events);
     let mut options = client_options(plan);
-    // The caller ends that wait.
+    // With `-o early`, the caller applies its own timeout.
     options.connect_timeout.take_if(|_| plan.invocation.options.early);
     let client = Client::connect_with_sink(servers, options, sink.clone()).await?;
-    // Markers tell the outcome of a write whose reply is lost.
+    // Leaving a slow server with writes in flight is safe: markers reveal their outcome.
     client.abandon_writes_on_slow_servers();
     if let Err(error) = check_root(&client, servers).await {
-        // The error to report is the same if this fails.
+        // Ignore a failed close: the error about the root is the one to report.
         let _ = client.close().await;
         return Err(error);
     }
@@ -104,7 +104,8 @@ pub(super) fn open_later(
     Ok(sink.into_service(client))
 }
 
-/// Waits for a server, and watches the tree. Fails for the reasons for which a start would.
+/// Waits for the first server of `-o early`, and sets the recursive watch. Fails like a normal
+/// start, for example if the chroot is missing.
 pub(super) async fn first_connection(client: &Client, servers: &ConnectString) -> Result<()> {
     loop {
         let _ = client.state_changes().wait_for(|state| *state != SessionState::Suspended).await;
@@ -140,7 +141,7 @@ pub(crate) async fn watch_everything(client: &Client) -> bool {
             Err(error) => error,
         };
         if !matches!(error, Error::Service { .. } | Error::Closed) {
-            // A connection error does not tell whether the servers support it.
+            // A connection error does not tell whether the servers support persistent watches.
             tracing::info!(%error, "cannot watch the tree; retrying");
             tokio::time::sleep(PAUSE).await;
             continue;

@@ -19,7 +19,7 @@ pub(super) async fn within_limit<T>(what: &str, step: impl Future<Output = T>) {
 pub(crate) struct StopSignals {
     terminate: SignalStream,
     interrupt: SignalStream,
-    /// Handled only in the foreground, where it means that the terminal was closed.
+    /// SIGHUP. Handled only in the foreground, where it means that the terminal was closed.
     hangup: Option<SignalStream>,
 }
 

@@ -3,8 +3,8 @@
 //! | predecessor | successor |
 //! |---|---|
 //! | checks the user, and sends [`VERSION`] and an [`Offer`] | checks both, and tries its servers in a session of its own |
-//! | | sends how long the mount may take to come to rest |
-//! | comes to rest, and sends the FUSE device and a [`Handover`] | loads it, and resumes the session |
+//! | | sends how long the mount may take to quiesce |
+//! | quiesces, and sends the FUSE device and a [`Handover`] | loads it, and resumes the session |
 //! | | sends that it is ready |
 //! | agrees, and never acts again | serves |
 //! | exits when the connection is closed | |
@@ -42,7 +42,8 @@ impl Identities {
 }
 
 impl Offer {
-    /// Returns whether the mount waits for servers that are certainly of the same ensemble.
+    /// Returns whether the predecessor is disconnected, and shares a server with `servers`, which
+    /// are therefore of the same ensemble.
     fn is_outage_of(&self, servers: &ConnectString) -> bool {
         !self.is_connected && servers.servers.iter().any(|server| self.servers.contains(server))
     }
@@ -60,7 +61,7 @@ impl Fixed {
         }
     }
 
-    /// Describes each setting.
+    /// Describes each setting that a take-over cannot change, for error messages.
     fn words(&self) -> [String; 5] {
         let access = match self.access {
             Access::Owner => "neither allow_other nor allow_root",

@@ -33,7 +33,8 @@ pub(crate) enum Access {
 /// The options that have an effect. [`table`] describes them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Options {
-    /// Those of the file system, except what depends on `access`, credentials and the process.
+    /// The options of the file system, except those that depend on `access`, credentials and the
+    /// process.
     pub mount: MountOptions,
     pub access: Access,
     pub fsname: Option<String>,
@@ -51,7 +52,7 @@ pub(crate) struct Options {
     connect_timeout: Option<Duration>,
     pub identity: IdentityFiles,
     pub log_file: Option<PathBuf>,
-    /// `jute_maxbuffer=`.
+    /// The maximum request length in bytes (`jute_maxbuffer=`).
     pub request_length_max: Option<usize>,
     pub debug: bool,
 }
@@ -80,7 +81,7 @@ impl Accounts for SystemAccounts {
 /// A rejected option. The messages name the option and the fix.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum OptionError {
-    /// With the option as it was written, and similar known ones.
+    /// An unknown option as the user wrote it, with similar known names to suggest.
     #[error("unknown mount option {name:?}{}", suggestion(.nearest))]
     Unknown { name: String, nearest: Vec<&'static str> },
     #[error("mount option {name} requires a value, such as {name}={example}")]

@@ -14,10 +14,11 @@ use znodefs::program::service_manager;
 use crate::process::kernel_mount::MountIdentity;
 
 pub(super) const TICK_MS: u16 = 1000;
-/// The number of ticks for which each remedy may take effect.
+/// The seconds between the steps against a hung mount: notify systemd, send SIGKILL, force the
+/// unmount.
 const GRACE: u64 = 5;
 
-/// The ticks until the last remedy; 0 while no pulse is expected.
+/// A countdown in seconds to the forced unmount, which each heartbeat resets; 0 while disabled.
 #[derive(Default)]
 pub(super) struct Watchdog(Mutex<u64>);
 
@@ -34,12 +35,13 @@ impl Watchdog {
             tracing::error!(%process, "the mount process hangs; asking systemd to restart it");
             service_manager::hung();
         } else if left == GRACE {
-            // systemd itself may be waiting for the mount.
+            // Kill the process ourselves: systemd may itself be blocked on the hung mount.
             let _ = kill(process, Signal::SIGKILL);
         } else if left == 0
             && let Some(place) = mount.and_then(|mount| mount.locate())
         {
-            // One of its threads waits in the kernel behind an unanswered call. This aborts the call.
+            // The process has survived SIGKILL: one of its threads is blocked in the kernel behind
+            // an unanswered FUSE request. MNT_FORCE aborts that request.
             let _ = umount2(&place, MntFlags::MNT_FORCE | MntFlags::UMOUNT_NOFOLLOW);
         }
     }

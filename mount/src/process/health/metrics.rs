@@ -23,13 +23,14 @@ const COUNTS: [(&str, &str, &str); 8] = [
     ("cached_value_bytes", "cached_bytes", "Size of the cached values"),
 ];
 
-/// The number of attempts after which a closed port is a problem. A predecessor has it at first.
+/// After this many failed binds, the metrics port is reported as a problem. The first may fail
+/// because a predecessor still has the port.
 const ATTEMPTS_MAX: u32 = 3;
 
 pub(super) struct Metrics {
     served: Served,
     client: Client,
-    /// The label of the mountpoint.
+    /// The Prometheus label `mountpoint="…"` of every metric.
     label: String,
     session: AtomicI64,
     sessions_lost: AtomicU64,
@@ -91,7 +92,7 @@ fn metric(name: &str, help: &str, labels: &str, value: u64) -> String {
 /// The port of the metrics. A mount also works without it: at boot, its address may not exist yet.
 pub(super) struct Port {
     address: SocketAddr,
-    /// `None` once it is open.
+    /// The number of failed binds; `None` once the port is open.
     failures: Option<u32>,
 }
 
@@ -100,7 +101,8 @@ impl Port {
         Port { address, failures: Some(0) }
     }
 
-    /// Opens the port unless it is open. Returns the problem.
+    /// Starts serving metrics, unless the port is already open. Returns an error message once
+    /// several attempts have failed.
     pub(super) fn open(&mut self, metrics: &Arc<Metrics>) -> Option<String> {
         let failures = self.failures.take()?.saturating_add(1);
         let metrics = metrics.clone();

@@ -17,16 +17,17 @@ use crate::process::cli::MountSource;
 use crate::process::plan::MountPlan;
 use crate::tree::once::marker_acl;
 
-/// The time until the next attempt after an outage, and after a refusal.
+/// The delays before writing the report is retried: after an outage, and after the servers have
+/// rejected it.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5 * 60);
 
 pub(in crate::process) struct Reporter {
     client: Client,
     report: MountReport,
-    /// The session that has the report.
+    /// The session in which the report's ephemeral znode was last written.
     stored_in: Option<SessionId>,
-    /// The time to wait after the last attempt.
+    /// The backoff after a failed write of the report; zero after a success.
     pause: Duration,
 }
 
@@ -87,13 +88,14 @@ impl Reporter {
                 0,
             )))
         };
-        // A predecessor may have written it.
+        // The report may already exist, since a predecessor had the same session.
         let found = if_exists(send(Request::GetData { path, watch: false }).await)?;
         let written = match found.map(|reply| reply.response) {
             Some(Response::Data { data: stored, .. }) if stored == data => return Ok(()),
             Some(_) => send(Request::SetData { path, data: data.clone(), version: -1 }).await,
             None => match create(self.client.has_identity()).await {
-                // The servers have not asked for the certificate.
+                // The servers have not asked for our certificate, so the `auth` scheme is invalid.
+                // Fall back to an open ACL.
                 Err(error) if error.code() == Some(ErrorCode::InvalidAcl) => create(false).await,
                 created => created,
             },

@@ -1,5 +1,6 @@
-//! The events between the last one of the predecessor and the first one of the successor. Servers
-//! do not repeat them for a resumed session, so the successor records them in a session of its own.
+//! The *gap* of a take-over: the watch events after the predecessor's last and before the
+//! successor's first. Servers do not resend them to a resumed session, so the successor records
+//! them in a separate session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use crate::events::echo::{ZnodeChange, ZnodeChangeKind};
 use crate::events::rename_detector::{Detected, RenameDetector};
 use crate::fuse::session::{EventPosition, EventStream, RootEvents};
 
-/// The number of events to record. A comparison finds the changes of a longer gap.
+/// The maximum number of watch events to record during a take-over. Beyond that, a comparison finds
+/// the changes.
 const RECORDED_MAX: usize = 1 << 18;
 
 /// The events of a session that watches the tree during a take-over.
@@ -36,8 +38,9 @@ impl Recording {
         }
     }
 
-    /// Returns the new paths of directories that were renamed before a filter followed them, which it
-    /// does after the transactions in `followed`. `counts` selects the possible events of renames.
+    /// Returns the new paths of directories that were renamed before the subscription to their old
+    /// paths took effect, so that the filtered watch misses them. `followed` has the zxid of each
+    /// subscription. `counts` selects the events that may be part of a rename.
     pub(super) fn escaped(
         &self,
         mut followed: BTreeMap<Arc<str>, Zxid>,
@@ -54,7 +57,8 @@ impl Recording {
             let near = later.take_while(|(path, _)| path.starts_with(&*rename.from));
             let moved = near.filter_map(|(path, since)| Some((rename.new_path(path)?, *since)));
             for (path, since) in moved.collect::<Vec<_>>() {
-                // The server moves what it follows.
+                // On the server, a subscription moves with a rename only if it existed before the
+                // rename.
                 followed.entry(path.into()).or_insert(if since < rename.zxid {
                     since
                 } else {
@@ -65,8 +69,9 @@ impl Recording {
         followed.into_iter().filter(|(_, since)| *since == NEVER).map(|(path, _)| path).collect()
     }
 
-    /// Returns the events after a position, up to a transaction that was recorded, unless some are
-    /// missing or the servers send no zxids. Markers have no position, and prove renames.
+    /// Returns the recorded watch events after `from`, up to the zxid `up_to`; `None` if some are
+    /// missing or the servers send no zxids. Events of markers do not advance the position, but are
+    /// included because they confirm renames.
     pub(super) fn between(
         self,
         from: EventPosition,
@@ -92,20 +97,22 @@ impl Recording {
     }
 }
 
-/// All events of a gap, which ends with a transaction.
+/// The watch events that the session has missed during a take-over, up to the zxid `end`.
 pub(super) struct Gap {
     pub events: Vec<WatchedEvent>,
     pub end: Zxid,
 }
 
 enum Delayed {
-    /// Whether the next event, which is of a filtered watch, ends a rename.
+    /// The server's flag for the next event of the filtered watch: whether that event completes a
+    /// rename.
     Verdict(Option<bool>),
     Event(WatchedEvent),
     State(SessionState),
 }
 
-/// Holds back what the resumed session delivers until the file system may act on it.
+/// Buffers the watch events and state changes of the resumed session until the take-over is
+/// complete.
 #[derive(Clone)]
 pub(super) struct Backlog {
     outside: RootEvents,
@@ -140,13 +147,15 @@ impl Backlog {
         Backlog { outside, events, delayed: Arc::new(Mutex::new(Some(Vec::new()))) }
     }
 
-    /// Delivers the events of the gap and what has followed them, and holds nothing back after that.
+    /// Delivers the watch events that were missed during the take-over, then the buffered ones, and
+    /// stops buffering.
     pub(super) fn release(&self, gap: Option<Gap>) {
         let mut guard = self.delayed.lock();
         let mut delayed = guard.take().unwrap_or_default().into_iter();
         let mut end = None;
         if let Some(gap) = gap {
-            // The session has connected, but for programs it was never interrupted.
+            // Skip the resumed session's `Connected`: no event was lost, so the file system need
+            // not see a reconnection.
             delayed.next();
             gap.events.iter().for_each(|event| self.events.deliver(Delivery::Event(event)));
             end = Some(gap.end);

@@ -13,7 +13,7 @@ pub(super) fn check_mountpoint(mount: &MountEntry) -> Result<()> {
     let shows_root = |entry: &MountEntry| {
         entry.root == Path::new("/") && mounts_at(&entry.mountpoint).next().as_ref() == Some(entry)
     };
-    // The kernel lists a mount before those that are bound to it.
+    // mountinfo lists the original mount before its bind mounts.
     match mounts_of(mount.device).find(shows_root) {
         Some(first) if first.mountpoint == mount.mountpoint => Ok(()),
         Some(first) => bail!(

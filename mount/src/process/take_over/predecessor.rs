@@ -1,7 +1,8 @@
-//! The side of the process that has the mount.
+//! The predecessor's side of a take-over.
 //!
-//! The runtime has one thread for its tasks. [`hand_over`] blocks it from the moment of rest, which
-//! stops every task at an `await`, as SIGSTOP would. They simply continue if the successor fails.
+//! The runtime has one thread for its tasks. [`hand_over`] blocks that thread once the mount is
+//! quiesced, which stops every task at an `await`, as SIGSTOP would. They simply continue if the
+//! successor fails.
 
 use std::io;
 use std::sync::Arc;
@@ -20,10 +21,11 @@ use crate::fuse::session::{EventPosition, EventStream};
 use crate::process::channel::{self, Channel};
 use crate::process::plan::MountPlan;
 
-/// How long new calls wait for the pending ones at the first attempt to come to rest, and at most.
+/// How long an attempt to quiesce holds new requests back while the pending ones drain. The timeout
+/// doubles with each attempt, up to the maximum.
 const DRAIN_TIMEOUT_MIN: Duration = Duration::from_millis(25);
 const DRAIN_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-/// The time between attempts, in which calls are served.
+/// The time between two attempts to quiesce, in which requests are served as usual.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(25);
 const POLL_PAUSE: Duration = Duration::from_micros(200);
 /// The time for which a take-over stops the mount for each inode, on a slow machine.
@@ -31,10 +33,10 @@ const INODE_TIME: Duration = Duration::from_micros(20);
 /// How long the successor may take to announce itself to a service manager.
 const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// A successor that has checked the offer.
+/// A successor that has checked the mount's settings, and asks to take over.
 pub(in crate::process) struct TakeOverRequest {
     channel: Channel,
-    /// How long the mount may take to come to rest.
+    /// How long the mount may take to quiesce.
     limit: Duration,
 }
 
@@ -66,7 +68,8 @@ impl TakeOverListener {
         Ok(TakeOverListener { listener: channel::listen(device)?, applied, queue })
     }
 
-    /// Makes offers until a successor takes one up. `servers` is `None` with an embedded replica.
+    /// Sends the mount's settings to each successor that connects, until one asks to take over.
+    /// `servers` is `None` with an embedded replica.
     pub(in crate::process) async fn next(
         &mut self,
         plan: &MountPlan,
@@ -80,7 +83,7 @@ impl TakeOverListener {
             };
             let Ok(channel) = accepted.and_then(|(stream, _)| Channel::new(stream.into_std()?))
             else {
-                // No descriptor is left.
+                // accept(2) fails when the process is out of descriptors, so back off.
                 sleep(ATTEMPT_PAUSE).await;
                 continue;
             };
@@ -90,7 +93,7 @@ impl TakeOverListener {
                     true => "the mount has an embedded replica (unmount it and mount it again)",
                     false => "only the mount's owner and root may do that",
                 };
-                // A new socket has room for this.
+                // This send cannot block: the buffer of a new socket is empty.
                 let _ = channel.send(Err::<u32, _>(refusal));
                 continue;
             };
@@ -103,7 +106,8 @@ impl TakeOverListener {
             };
             let identities = Identities::of(plan);
             let applied = self.applied.clone();
-            // A successor that refuses the offer reports the reason itself.
+            // Ignore errors: a successor that rejects the mount's settings reports the reason
+            // itself.
             tokio::task::spawn_blocking(move || {
                 channel.send(Ok::<_, String>(VERSION)).ok()?;
                 channel.send((offer, identities)).ok()?;
@@ -114,9 +118,9 @@ impl TakeOverListener {
     }
 }
 
-/// Returns whether the successor has the mount. No task runs after that, and the process must exit
-/// without dropping anything that would answer a request or close the session. `knock` must cause a
-/// request to the mount.
+/// Quiesces the mount and transfers it. Returns whether the successor has it. If so, no task runs
+/// again, and the process must exit without dropping anything that would answer a request or close
+/// the session. `knock` must cause a request to the mount.
 pub(in crate::process) async fn hand_over(
     request: TakeOverRequest,
     mount: ServingMount,
@@ -147,8 +151,9 @@ pub(in crate::process) async fn hand_over(
     outcome.await.is_ok()
 }
 
-/// Returns when no replay is under way, no request is read, and the pending calls only wait for
-/// locks. That lasts until the next `await`, and the first two until the result is dropped.
+/// Pauses replay, stops reading FUSE requests, and waits until only lock requests are pending.
+/// Replay and reading resume when the result is dropped. Other tasks may run again at the caller's
+/// next `await`.
 async fn quiesce(
     mount: &ServingMount,
     limit: Duration,
@@ -163,7 +168,8 @@ async fn quiesce(
          (mount -i -o remount MOUNTPOINT frees the unused ones)"
     );
     if mount.is_connected() {
-        // The mount must receive the events from before the successor has set its own watch.
+        // Catch up on the watch events from before the successor began to record them, so that none
+        // is lost in between.
         let _ = timeout(DRAIN_TIMEOUT_MAX, async {
             tokio::join!(client.sync("/"), client.exists("/", false))
         })
@@ -178,7 +184,8 @@ async fn quiesce(
     let mut drain_timeout = DRAIN_TIMEOUT_MIN;
     while started.elapsed() < limit {
         ensure!(!served.is_disconnected(), "it was unmounted");
-        // During an outage, new calls would wait in vain.
+        // During an outage the pending calls cannot drain, so holding new requests back would be
+        // useless.
         if mount.is_connected() || served.is_quiet() || served.only_waits() {
             let gate = served.close_gate();
             let closed = Instant::now();
@@ -208,7 +215,7 @@ fn silence_max(client: &Client) -> Duration {
 }
 
 fn transfer(channel: &Channel, mount: &ServingMount) -> io::Result<()> {
-    // No ping is sent meanwhile, so all steps share one deadline.
+    // No ping is sent during the transfer, so all steps share one deadline.
     let deadline = Instant::now() + silence_max(&mount.client);
     let limit_next = || {
         let left = deadline.saturating_duration_since(Instant::now());

@@ -18,9 +18,10 @@ use crate::process::plan::MountPlan;
 use crate::process::session;
 use crate::process::stop_signals::within_limit;
 
-/// How long to try servers that the mount does not reach either.
+/// The connect timeout if the predecessor cannot reach the servers either.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(1);
-/// How often to follow directories that are renamed again and again during a take-over.
+/// The maximum rounds of subscribing to the new paths of directories that keep being renamed during
+/// a take-over.
 const FOLLOW_ROUNDS_MAX: u32 = 32;
 
 pub(super) struct ProbeSession {
@@ -29,7 +30,8 @@ pub(super) struct ProbeSession {
 }
 
 impl ProbeSession {
-    /// Returns `None` during an outage that the mount has too.
+    /// Opens a separate session to test the servers and credentials. Returns `None` if no server
+    /// responds and the predecessor is disconnected too.
     pub(super) async fn send(
         plan: &MountPlan,
         servers: &ConnectString,
@@ -59,7 +61,8 @@ impl ProbeSession {
         ensure!(self.catch_up().await? >= offer.last_zxid, other_ensemble(servers));
         session::check_root(&self.client, servers).await?;
         if offer.has_watches {
-            // A lost connection from now on takes this back.
+            // A placeholder: if the connection is lost from now on, `since` becomes `None`, which
+            // marks the recording as incomplete.
             self.recording.lock().since = Some(Zxid::ZERO);
             self.client.add_watch("/", AddWatchMode::PersistentRecursive).await?;
             let since = last_zxid(&self.client).await?;
@@ -72,8 +75,9 @@ impl ProbeSession {
         within_limit("closing a session", self.client.close()).await;
     }
 
-    /// Returns a recorded transaction after which the resumed session reports every change. Its
-    /// filter must first follow the directories that were renamed in the gap.
+    /// Returns a zxid up to which this session has recorded all watch events, and after which the
+    /// resumed session gets them itself. First makes the resumed session follow the directories
+    /// that were renamed during the take-over.
     pub(super) async fn end_gap(
         &self,
         resumed: &Client,
@@ -95,12 +99,12 @@ impl ProbeSession {
             }
             drop(filesystem.tree.follow(&requested));
         }
-        // A comparison takes the place of the recording.
+        // Too many renames: discard the recorded events, and let a comparison find the changes.
         self.recording.lock().since = None;
         last_zxid(resumed).await
     }
 
-    /// Returns a transaction that is at least the last one committed before the call.
+    /// Sends a `sync`, and returns a zxid no older than any transaction committed before the call.
     pub(super) async fn catch_up(&self) -> Result<Zxid, Error> {
         let (synced, zxid) = tokio::join!(self.client.sync("/"), last_zxid(&self.client));
         synced.and(zxid)

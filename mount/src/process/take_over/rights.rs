@@ -1,5 +1,5 @@
-//! What a successor must be allowed to do if it lacks an identity of the mount. Servers accept any
-//! `digest` password, so only ACLs reveal a mistyped one.
+//! Checks the permissions of a successor whose credentials lack an identity of its predecessor.
+//! Servers accept any `digest` password, so only ACLs reveal a mistyped one.
 
 use anyhow::{Context, Result, bail};
 use znodefs::ErrorCode;
@@ -10,7 +10,8 @@ use super::probe::ProbeSession;
 use crate::naming::MARKER_PREFIX;
 use crate::process::session::UNREADABLE_ROOT;
 
-/// Servers check the ACL of a deletion first, and then reject this version.
+/// A version for a `delete` that only tests the permission: servers check the ACL first, and then
+/// reject the version.
 const WRONG_VERSION: i32 = -2;
 
 /// Fails unless a server confirms that the successor may read the root.
@@ -19,12 +20,12 @@ pub(super) async fn check_root(probe: Option<&ProbeSession>) -> Result<()> {
         "the credentials have changed, and no server can check them (keep the old ones until the \
          outage has ended)",
     )?;
-    // ZooKeeper before 3.9 answers `exists` for everyone.
+    // Use `getACL`, since ZooKeeper before 3.9 checks no permission for `exists`.
     probe.client.get_acl("/").await.context(UNREADABLE_ROOT)?;
     Ok(())
 }
 
-/// Fails if a lock of the resumed session could never be released. Changes no znode.
+/// Fails if the new credentials may not delete a lock of the resumed session. Changes no znode.
 pub(super) async fn check_locks(client: &Client) -> Result<()> {
     let listed = client.submit_unfollowed(&Request::GetEphemerals { prefix_path: "/" }, true);
     let Response::Names(mut paths) = listed.await?.response else {

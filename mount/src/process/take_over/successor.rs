@@ -32,11 +32,11 @@ use crate::process::session;
 const SEARCH_LIMIT: Duration = Duration::from_secs(2);
 const SEARCH_PAUSE: Duration = Duration::from_millis(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The time for the predecessor's answers, besides that for coming to rest.
+/// The timeout for the predecessor's replies, in addition to its time to quiesce.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
-/// Makes root's process one of the user who has made the mount, as the kernel requires of the
-/// guard and the replay helper.
+/// If running as root, switches to the user who made the mount. FUSE would otherwise deny access to
+/// the guard and the replay helper.
 pub(in crate::process) fn become_owner(mount: &MountEntry) -> Result<()> {
     let (user, group) = mount.owner().context("the mount has no owner")?;
     let user = Uid::from_raw(user);
@@ -127,7 +127,7 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
         if let Some(channel) = Channel::find(device, owner).next() {
             let process = channel.peer();
             match receive(channel, read_offer).await {
-                // That process has just passed the mount on.
+                // The process has just handed the mount to another successor. Search for that one.
                 Err(error) if is_closed(&error) => started = Instant::now(),
                 Err(error) if is_late(&error) => bail!(
                     "its process {process} does not answer (if it is stopped, continue it with \
@@ -144,13 +144,14 @@ async fn get_offer(device: (u32, u32), owner: u32) -> Result<(Channel, (Offer, I
     )
 }
 
-/// Waits until the predecessor has come to rest. Returns its FUSE device and its state.
+/// Waits until the predecessor has quiesced. Returns its FUSE device and its state.
 fn read_state(channel: &Channel) -> Result<(File, (Handover, Extensions))> {
     channel.receive::<Result<(), String>>()?.map_err(|reason| anyhow!(reason))?;
     Ok((channel.receive_device()?, Decoder(&channel.receive_bytes()?).state()?))
 }
 
-/// Filters the watch once a server answers. It then misses changes until it follows every directory.
+/// Enables the watch filter after a take-over in an outage, once a server responds. Events are lost
+/// until every directory is followed again, so a comparison is scheduled.
 async fn filter_later(client: Client, filesystem: Arc<Filesystem>) {
     loop {
         let reported_up_to = client.last_zxid();
@@ -221,7 +222,8 @@ impl Attempt<'_> {
             Some(Gap { events: recording.between(position, end, is_marker)?, end })
         });
 
-        // Nothing cancels the rest, and only a lack of threads lets it fail.
+        // The point of no return: no `await` below can be cancelled, and once the predecessor has
+        // agreed, only spawning a thread can fail.
         nix::sys::prctl::set_pdeathsig(None)?;
         channel.set_limit(None)?;
         let agreed = channel.send(()).and_then(|()| channel.receive::<()>());
@@ -244,8 +246,8 @@ impl Attempt<'_> {
         Ok(TakenOver { identity, mount, predecessor: channel })
     }
 
-    /// Checks that the servers know the session. Returns a transaction after which its watch reports
-    /// every change, with the events up to that one; `None` during an outage.
+    /// Checks that the servers know the session. Returns a zxid after which its watch reports every
+    /// change, with the recorded events up to that zxid; `None` during an outage.
     async fn wait_for_session(
         &self,
         client: &Client,
@@ -274,7 +276,8 @@ impl Attempt<'_> {
             Ok(Err(error)) => anyhow!(error).context("cannot resume the session"),
             Err(_) => anyhow!("cannot resume the session: no server answered in time"),
         };
-        // A closed ensemble may have been restored under other names. Its servers refuse a client of
+        // An ensemble that requires certificates with roles may have been restored on other hosts,
+        // without our session. Continuing is safe, since its servers reject the certificates of
         // another tree.
         let may_have_moved = !self.offer.is_connected && self.plan.has_role();
         if may_have_moved || self.offer.is_outage_of(self.servers) {

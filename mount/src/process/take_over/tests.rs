@@ -1,4 +1,4 @@
-//! The events of the gap.
+//! Tests of the watch events that a successor records during a take-over.
 
 use znodefs::Zxid;
 use znodefs::client::{Delivery, SessionState};

@@ -24,7 +24,8 @@ type Result<T, E = &'static str> = std::result::Result<T, E>;
 type Set = fn(&mut Options, Given<'_>) -> Result<()>;
 
 struct Row {
-    /// Those that take a value have an example.
+    /// The option's names, separated by spaces. A name that takes a value has an example:
+    /// `uid=1000`.
     names: &'static str,
     help: (&'static str, &'static str),
     set: Set,
@@ -264,8 +265,8 @@ const TABLE: &[Row] = &[
         help: ("log=FILE, debug", "same as --log-file and -vv"),
         set: set_logging,
     },
-    // Always on: the kernel checks permissions if other users have access, and the guard takes
-    // over after a crash.
+    // These two options are always on: the kernel checks permissions if other users have access,
+    // and the guard protects the mountpoint after a crash.
     Row { names: "default_permissions auto_unmount", help: ("", ""), set: |_, _| Ok(()) },
 ];
 
