@@ -53,7 +53,7 @@ pub trait Service: Send + Sync + 'static {
     /// Sends a request. Requests are executed and answered in the order of the calls.
     fn submit(&self, request: &Request<'_>) -> PendingReply;
 
-    /// Like [`Service::submit`], with paths from the real root.
+    /// Like [`Service::submit`], with absolute paths, to which the chroot is not added.
     fn submit_absolute(&self, request: &Request<'_>) -> PendingReply;
 
     /// Like [`Service::submit_absolute`] for a request whose changes below the chroot are those of
@@ -86,7 +86,7 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the chroot, or an empty string.
     fn chroot(&self) -> &str;
 
-    /// Returns the source of watch events, with paths from the real root. Waiting tasks are woken
+    /// Returns the source of watch events, whose paths include the chroot. Waiting tasks are woken
     /// when the session ends.
     fn events(&self) -> &EventHub;
 
@@ -111,7 +111,7 @@ pub trait Service: Send + Sync + 'static {
     /// Returns the connected server.
     fn server(&self) -> Option<SocketAddr>;
 
-    /// Describes what keeps the session from its servers, or soon will.
+    /// Describes connection failures, and a certificate that expires soon.
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
@@ -134,12 +134,13 @@ pub(crate) struct Tree {
     is_followed: bool,
     /// Whether the session has credentials or a certificate.
     has_identity: bool,
-    /// `empty=dir`.
+    /// Whether znodes that other clients have created with zero bytes are directories
+    /// (`empty=dir`).
     reads_empty_as_null: bool,
-    /// `stale=`, and whether it may answer the reads of this value.
+    /// The cache of `-o stale`, and whether it may serve the reads of this clone of the tree.
     stale: Option<Arc<stale::Stale>>,
     accepts_stale: bool,
-    /// Set by `Filesystem::configure`.
+    /// The mount options that all layers can read. Set by `Filesystem::configure`.
     pub options: Arc<RwLock<Behavior>>,
     shared: Arc<Shared>,
 }
@@ -147,14 +148,16 @@ pub(crate) struct Tree {
 #[derive(Default)]
 struct Shared {
     requests_sent: AtomicU64,
-    /// How often events may have been missed.
+    /// Incremented whenever a watch event may have been missed, so that held locks are verified
+    /// again.
     doubts: AtomicU64,
     outage: outage::Outage,
     markers: once::Markers,
     pins: acl_table::Pins,
     named: holder_names::Named,
     refusal: target::Refusal,
-    /// The targets of the changes between their comparison and their reply.
+    /// The znodes of changes in flight whose identity the mount checks itself, because the leader
+    /// cannot. They must not overlap with the deletion of an expired lock.
     compared: barriers::Barriers<Target>,
     shared_sync: catch_up::SharedSync,
     oversize: Oversize,
@@ -193,13 +196,13 @@ impl Tree {
         *self.options.read()
     }
 
-    /// Returns the same operations with paths from the real root.
+    /// Returns a clone whose paths are absolute: the chroot is not added to them.
     pub(crate) fn at_real_root(&self) -> Tree {
         Tree { is_absolute: true, ..self.clone() }
     }
 
-    /// Returns the operations and the path for a change that counts as a remote one, so that local
-    /// programs are notified of it.
+    /// Returns a clone of the tree and a path through which a change counts as remote. Its event is
+    /// then replayed for inotify watchers, instead of being dropped as an echo.
     pub(crate) fn as_remote(&self, path: &str) -> (Tree, String) {
         (self.at_real_root(), self.absolute(path))
     }
@@ -224,7 +227,8 @@ impl Tree {
         outage::counted(request, self.with_pins(request, send))
     }
 
-    /// Sends a request with paths from the real root that makes these changes.
+    /// Sends a request whose paths include the chroot. `changes` are its effects relative to the
+    /// chroot, by which its echo is recognized.
     fn submit_for(&self, absolute: &Request<'_>, changes: &[Request<'_>]) -> PendingReply {
         self.submit_as(absolute, &Request::Multi(changes.to_vec()))
     }
@@ -269,9 +273,11 @@ impl Tree {
 
     /// Returns the maximum length of a value that fits into a request for a path.
     pub(crate) fn value_length_max(&self, path: &str) -> usize {
-        /// Header, lengths, version, stat, and the marker with the name of the host.
+        /// The bytes of a request or reply besides path and value: header, lengths, version, stat,
+        /// and the marker with the host's name.
         const OVERHEAD: usize = 192;
-        /// Space for all but very long paths, so that the limit is usually the same.
+        /// The bytes reserved for the path, so that the maximum value length is the same for all
+        /// but very long paths.
         const PATH_LENGTH: usize = 1024 - OVERHEAD;
         let path_length = self.service.chroot().len() + path.len();
         self.service.request_length_max().saturating_sub(OVERHEAD + path_length.max(PATH_LENGTH))
@@ -285,7 +291,7 @@ impl Tree {
             if !is_count_unsupported.load(Ordering::Relaxed) {
                 match self.all_children_number("/").await {
                     Ok(below) => count.store(below.max(0) as u64 + 1, Ordering::Relaxed),
-                    // Servers before 3.6 close the connection after this request.
+                    // Servers before 3.6 close the connection on `getAllChildrenNumber`.
                     Err(error) if error.code().is_some() || error.is_outcome_unknown() => {
                         is_count_unsupported.store(last() == 0, Ordering::Relaxed);
                     }
@@ -297,8 +303,8 @@ impl Tree {
         self.or_known(asked, |_| Some(last())).await.unwrap_or(0)
     }
 
-    /// Returns the markers of the session for a take-over, and the memory of `-o stale`, which cannot
-    /// be read again during an outage.
+    /// Returns the markers of the session for a take-over, and the cache of `-o stale`, which
+    /// cannot be read again during an outage.
     pub(crate) fn save(&self) -> SavedTree {
         let markers = self.shared.markers.0.lock().to_saved();
         SavedTree { markers, stale: self.stale().map(|stale| stale.save()) }

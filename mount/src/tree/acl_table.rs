@@ -19,18 +19,19 @@ use super::{PendingReply, Tree};
 use crate::metadata::Metadata;
 use crate::naming::MARKER_PREFIX;
 
-/// The most pins of one session.
+/// The maximum number of ACLs that one session pins, each with an empty znode.
 const PINS_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Pins {
-    /// A session, and the ACLs for which it has requested pins.
+    /// A session, and the ACLs that it has asked to pin in Apache ZooKeeper's ACL table.
     requested: Mutex<(SessionId, BTreeSet<Vec<Acl>>)>,
     has_warned: AtomicBool,
 }
 
 impl Pins {
-    /// Returns whether to request a pin.
+    /// Records the use of an ACL. Returns whether to create a znode that pins it in Apache
+    /// ZooKeeper's ACL table.
     fn add(&self, session: SessionId, acl: &[Acl]) -> bool {
         let mut requested = self.requested.lock();
         if requested.0 != session {
@@ -62,7 +63,8 @@ impl Pins {
 }
 
 impl Tree {
-    /// Calls `send` for a request, after requesting the pins that it needs. That takes no round trip.
+    /// Calls `send`. On Apache ZooKeeper, first creates an empty znode for each new ACL of the
+    /// request, which pins it in the server's ACL table. The requests are pipelined.
     pub(super) fn with_pins(
         &self,
         request: &Request<'_>,
@@ -93,8 +95,9 @@ impl Tree {
         })
     }
 
-    /// A pin is persistent, or each start of a mount would make the ACL new again. But the scheme `auth`
-    /// means another ACL in each session.
+    /// Creates an empty znode that keeps an ACL in use. It is persistent, so that the ACL stays in
+    /// use between runs of the mount. With the scheme `auth`, whose meaning depends on the session,
+    /// it is ephemeral.
     fn pin_acl(&self, session: SessionId, acl: &[Acl]) -> PendingReply {
         let text: String = acl.iter().map(|entry| format!("{entry},")).collect();
         let hash = crc32c::crc32c(text.as_bytes());

@@ -17,7 +17,7 @@ impl<K> Default for Barriers<K> {
     }
 }
 
-/// Dropping it ends the wait.
+/// A change in progress. Dropping this value wakes the requests that wait for the change.
 pub(crate) struct Barrier(Arc<Semaphore>);
 
 impl Drop for Barrier {
@@ -27,7 +27,8 @@ impl Drop for Barrier {
 }
 
 impl<K: PartialEq> Barriers<K> {
-    /// Raises one barrier for all keys, and waits for the earlier changes that conflict with one.
+    /// Registers a change of all `keys`, and waits for the earlier changes that have a conflicting
+    /// key.
     pub(crate) async fn take_turn(&self, keys: Vec<K>, conflict: fn(&K, &K) -> bool) -> Barrier {
         let own = Barrier(Arc::new(Semaphore::new(0)));
         let earlier = {
@@ -40,7 +41,8 @@ impl<K: PartialEq> Barriers<K> {
         own
     }
 
-    /// Call this before processing the kernel's next request.
+    /// Registers a change that later requests about `key` must wait for. Call it before the next
+    /// FUSE request is processed.
     pub(crate) fn raise(&self, key: K) -> Barrier {
         let pending = Arc::new(Semaphore::new(0));
         self.0.lock().push((key, pending.clone()));

@@ -15,8 +15,9 @@ use super::{Target, Tree};
 use crate::failure::Result;
 use crate::kernel::Waiting;
 
-/// A check that may read the tree, but not change it. It returns the znodes, with paths from the real
-/// root, whose deletion may change its result.
+/// A precondition of changes, such as that the caller still has its locks. The check may read the
+/// tree, but not change it. It returns the znodes, by paths that include the chroot, whose deletion
+/// could change its result.
 #[derive(Clone)]
 pub(crate) struct Condition(Arc<dyn Fn() -> Waiting<Result<Vec<Target>>> + Send + Sync>);
 
@@ -32,7 +33,7 @@ impl Condition {
         self.0()
     }
 
-    /// Runs `work`, whose changes fail if this check does.
+    /// Runs `work`, and checks this precondition before each change that it sends.
     pub(crate) async fn applied_to<F: Future>(self, work: F) -> F::Output {
         let mut context = Context::current();
         context.conditions.push(self);
@@ -47,7 +48,8 @@ pub(super) fn wake_next_request() {
 }
 
 impl Tree {
-    /// Runs `work`, and `next` as soon as a change has passed its checks and was sent with a marker.
+    /// Pipelines two requests: runs `work`, and starts `next` as soon as `work` has sent a change
+    /// with a marker. If it sends none, `next` does not run.
     pub(crate) async fn send_before<F: Future, N: Future>(
         &self,
         work: F,
@@ -60,14 +62,15 @@ impl Tree {
         join(context.scope(work), next).await
     }
 
-    /// Runs `work`, whose changes fail once this session has ended.
+    /// Runs `work`, whose changes fail once the session `only` has ended.
     pub(crate) async fn bound_to<F: Future>(&self, only: Option<SessionId>, work: F) -> F::Output {
         let mut context = Context::current();
         context.session = context.session.or(only);
         context.scope(work).await
     }
 
-    /// Returns the znodes that the result rests on.
+    /// Fails if the current task may not send changes, because its session or one of its locks is
+    /// lost. Returns the lock znodes that must still exist when a change is applied.
     pub(crate) async fn check_binding(&self) -> Result<Vec<Target>> {
         let Context { session, conditions, .. } = Context::current();
         let mut locks = Vec::new();
@@ -82,13 +85,16 @@ impl Tree {
 /// What a change assumes about the tree, through all attempts to send it.
 pub(super) struct Assumptions<'a> {
     tree: &'a Tree,
-    /// With paths from the real root.
+    /// The znodes that must not have been deleted or recreated. Their paths include the chroot.
     targets: Vec<Target>,
-    /// The locks that were found deleted. The next check of the binding decides about them.
+    /// The caller's lock znodes that were found deleted. The next `check_binding` decides whether
+    /// the caller is fenced.
     deleted: Vec<Target>,
-    /// Whether the request has room for conditions.
+    /// Whether `check` operations can be added to the request. If not, the mount reads and compares
+    /// the znodes before it sends the change.
     pub has_room: bool,
-    /// Taken before the first comparison.
+    /// Keeps the mount's deletion of an expired lock from overlapping with this change. Taken
+    /// before the mount first checks the znodes itself.
     turn: Option<Barrier>,
 }
 
@@ -99,8 +105,8 @@ impl Assumptions<'_> {
         Assumptions { tree, targets, deleted: Vec::new(), has_room: true, turn: None }
     }
 
-    /// Checks what the leader will not, and returns the targets for the conditions of the next
-    /// attempt.
+    /// Checks the caller's session and locks before an attempt. Returns the znodes that the leader
+    /// must verify in the multi: none if it cannot, in which case they are verified here.
     pub(super) async fn prepare(&mut self) -> Result<Vec<Target>> {
         loop {
             let mut all = self.tree.check_binding().await?;
@@ -114,13 +120,14 @@ impl Assumptions<'_> {
             }
             match self.tree.compare_targets(&all).await? {
                 Some((target, code)) => self.condition_failed(target, code)?,
-                // The events of that comparison may have changed the binding.
+                // Watch events that arrived while the znodes were read may have reported a lost
+                // lock, so check again.
                 None => return self.tree.check_binding().await.map(|_| Vec::new()),
             }
         }
     }
 
-    /// Processes the error of a condition. Fails unless another attempt may succeed.
+    /// Handles a failed check of a znode's identity. Returns `Ok` if the change should be retried.
     pub(super) fn condition_failed(&mut self, target: &Target, code: ErrorCode) -> Result<()> {
         match code {
             ErrorCode::NoNode => self.tree.pause_conditions(),

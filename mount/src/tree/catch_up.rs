@@ -20,7 +20,8 @@ pub(crate) fn has_caught_up() -> bool {
     Attempt::current().is_some_and(|attempt| attempt.has_caught_up.load(Ordering::Relaxed))
 }
 
-/// Records a reply that has come by way of the leader.
+/// Records that the current call has had the reply to a write or a `sync`, so that it needs no
+/// further `sync`.
 pub(super) fn set_caught_up() {
     if let Some(attempt) = Attempt::current() {
         attempt.has_caught_up.store(true, Ordering::Relaxed);
@@ -36,7 +37,8 @@ pub(super) struct SharedSync {
 }
 
 impl Tree {
-    /// Sends a `sync` at once, so that later requests can travel with it.
+    /// Sends a `sync`, unless the current call has already caught up. It is sent before the future
+    /// is polled, so that reads can be pipelined after it.
     pub(crate) fn catch_up(&self) -> impl Future<Output = Result<()>> + use<> {
         let synced = (!has_caught_up()).then(|| self.at_real_root().sync("/"));
         async {

@@ -27,14 +27,15 @@ pub(super) fn unknown_outcome(path: &str) -> Failure {
     Failure::explained(Errno::ETIMEDOUT, path, "reply lost: the change may have been made")
 }
 
-/// Returns whether a change may have been made although the session and its servers are there.
+/// Returns whether the reply to a change was lost, and the outcome could not be determined even
+/// after reconnecting.
 pub(super) fn is_unknown_outcome(failure: &Failure) -> bool {
     matches!(failure, Failure::Explained { errno: Errno::ETIMEDOUT, .. })
 }
 
 impl Tree {
     /// Creates a znode in a directory, and returns its path and stat; `None` if it exists. With
-    /// `exclusive`, the caller must know who has created it.
+    /// `exclusive`, fails if a lost reply leaves it unknown which client has created the znode.
     pub(crate) async fn create_new(
         &self,
         directory: &Target,
@@ -48,7 +49,8 @@ impl Tree {
             break match self.once(&[Request::Create(new.clone())], from_ref(directory)).await {
                 Ok(Some(applied)) => self.find_created(new, mode, applied).await.map(Some),
                 Ok(None) => Box::pin(self.create_unmarked(directory, new, mode, exclusive)).await,
-                // An unknown ephemeral znode would outlive its file or process.
+                // Find out whether the ephemeral znode was created. Untracked, it would outlive the
+                // file or process that it belongs to.
                 Err(failure) if mode.is_ephemeral() && is_unknown_outcome(&failure) => {
                     let own = self.find_own(new.path, mode.is_sequential(), session, before);
                     let Some(own) = Box::pin(own).await? else { continue };
@@ -66,7 +68,7 @@ impl Tree {
         })
     }
 
-    /// Returns the path and stat of a new znode, which the record of a multi may lack.
+    /// Returns the path and stat of a new znode, which the reply to a multi may lack.
     async fn find_created(
         &self,
         new: &CreateRequest<'_>,
@@ -101,7 +103,8 @@ impl Tree {
         let find_own = || self.find_own(new.path, mode.is_sequential(), session, before);
         let check = || async move {
             match mode {
-                // An unknown ephemeral znode would outlive its file or process.
+                // Find out whether the ephemeral znode was created. Untracked, it would outlive the
+                // file or process that it belongs to.
                 _ if mode.is_ephemeral() => find_own().await,
                 _ if mode.is_sequential() => Err(unknown_outcome(new.path)),
                 _ => Ok(None),
@@ -111,8 +114,8 @@ impl Tree {
             self.resolve(from_ref(directory), || self.create_znode(new.clone()), check).await;
         match created.as_ref().map_err(Failure::code) {
             Err(Some(NodeExists)) if was_lost && mode.is_ephemeral() => find_own().await,
-            // The tree shows neither the creator of a znode nor whether it has a TTL or is a
-            // container.
+            // The znode may be from our attempt whose reply was lost. A stat shows neither its
+            // creator nor whether it has a TTL or is a container.
             Err(Some(NodeExists)) if was_lost && (exclusive || mode != CreateMode::Persistent) => {
                 let found = self.stat(new.path, false).await;
                 let is_older = found.is_ok_and(|found| found.czxid <= before);
@@ -144,7 +147,7 @@ impl Tree {
     ) -> Result<Option<(String, Stat)>> {
         let (directory, prefix) = requested.rsplit_once('/').unwrap_or_default();
         let directory = if directory.is_empty() { "/" } else { directory };
-        // The next server may lag.
+        // The server to which we have reconnected may lag behind the leader.
         self.sync(directory).await?;
         let mut names = vec![prefix.to_string()];
         if is_sequential {
@@ -157,7 +160,8 @@ impl Tree {
         }
         for path in names.iter().rev().map(|name| path::join(directory, name)) {
             match self.exists(&path, false).await? {
-                // Those with lower counters are even older.
+                // This znode predates our request, and those with lower sequence numbers are even
+                // older.
                 Some(stat) if stat.czxid <= before => break,
                 Some(stat) if is_it(&stat) => return Ok(Some((path, stat))),
                 _ => {}
@@ -172,7 +176,7 @@ impl Tree {
         self.remove_with(targets, vec![delete]).await
     }
 
-    /// Like [`Tree::remove`], with operations that end with that deletion.
+    /// Like [`Tree::remove`], with a multi whose last operation deletes the first target.
     pub(super) async fn remove_with(
         &self,
         targets: &[Target],
@@ -197,7 +201,7 @@ impl Tree {
         self.resolve(targets, send, check).await.0
     }
 
-    /// Sets data whatever the znode contains.
+    /// Sets a znode's data without a version check.
     pub(crate) async fn replace_data(
         &self,
         target: &Target,
@@ -223,7 +227,8 @@ impl Tree {
         }
     }
 
-    /// Returns the znode's content if that shows a [`Tree::update_data`] whose reply was lost.
+    /// Finds out whether a [`Tree::update_data`] whose reply was lost has been applied. If so,
+    /// returns the znode's current content.
     pub(crate) async fn find_update(
         &self,
         path: &str,
@@ -256,8 +261,8 @@ impl Tree {
             .await
     }
 
-    /// Returns the stat that setting data has left, although its reply may be lost and the znode
-    /// changed or deleted since.
+    /// Returns the stat right after our `setData`. If the reply was lost, it is reconstructed from
+    /// the marker, since the znode may have been changed or deleted since.
     async fn find_set(
         &self,
         target: &Target,
@@ -286,7 +291,8 @@ impl Tree {
     ) -> Result<Option<Stat>> {
         let mut was_lost = false;
         let result = loop {
-            // The request has no room for the conditions of locks.
+            // `setACL` cannot be part of a multi that checks the caller's locks. So sync, and check
+            // them here.
             if !self.check_binding().await?.is_empty() && !has_caught_up() {
                 self.catch_up().await?;
                 self.check_binding().await?;
@@ -322,14 +328,15 @@ impl Tree {
             Ok(new_stats(operations, &records, zxid))
         };
         let check = || async move {
-            // Repeating an exchange would undo it.
+            // Retrying a `RENAME_EXCHANGE` that was applied would undo it.
             let (source, to) = moved.ok_or_else(|| unknown_outcome(first.path()))?;
             self.sync(&source.path).await?;
             let (left, target) = (self.exists(&source.path, false), self.exists(to, false));
             if left.await?.is_some_and(|left| left.czxid == source.stat.czxid) {
                 return Ok(None);
             }
-            // Another client may have moved it, and only one of several renames must succeed.
+            // The source is gone, but perhaps another host's `mv a c` has beaten our `mv a b`. Only
+            // one may succeed, so check that `b` was written since our request.
             let since = |stat: Stat| if first.is_set() { stat.mzxid } else { stat.czxid };
             require(target.await?.is_some_and(|stat| since(stat) > before), Errno::ENOENT)?;
             Ok(Some(HashMap::new()))

@@ -14,13 +14,15 @@ tokio::task_local! {
     static CONTEXT: Context;
 }
 
-/// A part of an attempt can run with a stricter copy. Background tasks start with the default.
+/// The task-local state of a FUSE request. Nested work can run with a copy that has more
+/// preconditions. Background tasks start with the default.
 #[derive(Clone, Default)]
 pub(super) struct Context {
     pub attempt: Option<Arc<Attempt>>,
     /// The only session in which changes may be sent.
     pub session: Option<SessionId>,
-    /// Checked before each change is sent.
+    /// Preconditions, such as that the caller still has its locks. Checked before each change is
+    /// sent.
     pub conditions: Vec<Condition>,
     /// Notified when the next change is sent, so that another request can be pipelined after it.
     pub on_send: Option<Arc<Mutex<Option<oneshot::Sender<()>>>>>,
@@ -31,18 +33,19 @@ impl Context {
         CONTEXT.try_with(Context::clone).unwrap_or_default()
     }
 
-    /// Not an `async fn`, whose future would have room for `work` twice.
+    /// Runs `work` with this context. Not an `async fn`, whose future would store `work` twice.
     pub(super) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CONTEXT.scope(self, work)
     }
 }
 
-/// What has happened so far in an attempt.
+/// What has happened so far in one attempt to serve a FUSE request.
 #[derive(Default)]
 pub(crate) struct Attempt {
     /// The number of changes that may have reached a server.
     pub(super) changes: AtomicUsize,
-    /// Whether a reply has come by way of the leader, so that no `sync` is needed.
+    /// Whether the attempt has had the reply to a write or a `sync`, so that it needs no further
+    /// `sync`.
     pub(super) has_caught_up: AtomicBool,
 }
 

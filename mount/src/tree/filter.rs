@@ -21,8 +21,8 @@ use crate::options::limit::Limit;
 const PATHS_LENGTH_MAX: Limit = Limit::new(64 << 10, 8);
 
 impl Tree {
-    /// Returns the same operations for reads whose results are not cached. `-o stale` keeps those
-    /// that it may answer, so they stay followed.
+    /// Returns a clone for reads whose results are not cached, so that their directories need not
+    /// be followed. Reads that `-o stale` caches are still followed.
     pub(crate) fn unfollowed(&self) -> Tree {
         Tree { is_followed: self.is_remembered(), ..self.clone() }
     }
@@ -36,23 +36,25 @@ impl Tree {
         let sent = self.ask_about(znodes, |request| self.submit_for(request, &[]));
         async move {
             for (_, reply) in sent {
-                // The next connection follows all directories that the kernel holds by then.
+                // Ignore errors: after a reconnection, all directories that the kernel holds are
+                // followed again.
                 let _ = reply.await;
             }
         }
     }
 
-    /// Asks a filtered watch to report changes of ACLs and of hidden children too. The reply is an
-    /// error if it will not.
+    /// Asks a filtered watch to report changes of ACLs and of children that the mount may not read,
+    /// too. The reply is an error if it will not.
     pub(crate) fn request_attribute_events(&self) -> Option<PendingReply> {
-        // Markers and the statistics of quotas change without events.
+        // Not for a mount of `/zookeeper`, where markers and quota statistics change without watch
+        // events.
         let is_possible =
             self.service.is_filtered() && !path::is_within(&self.absolute("/"), "/zookeeper");
         is_possible.then(|| self.change_filter(ATTRIBUTES_PATH))
     }
 
-    /// Returns the children that may have changed after a transaction, if the server tells. The
-    /// request is sent at once.
+    /// Returns the children that may have changed after the zxid `since`, or `None` if the server
+    /// cannot list them. The request is sent at once.
     pub(crate) fn changed_children(
         &self,
         directory: &str,
@@ -67,7 +69,8 @@ impl Tree {
         }
     }
 
-    /// Converts a description like [`Tree::fetch`] would return it; `None` if it was withheld.
+    /// Converts the stat and ACL that a filtered watch has sent to a result like that of
+    /// [`Tree::fetch`]. `None` if the server has withheld them.
     pub(crate) fn described(&self, description: &Description) -> Option<Option<Znode>> {
         match description {
             Description::Absent => Some(None),
@@ -80,13 +83,14 @@ impl Tree {
         }
     }
 
-    /// Makes the watch follow nothing, but report everything until [`Tree::end_renewal`]. That also
-    /// restores a filter that has overflowed. The reply is an error if the server cannot do it.
+    /// Starts to rebuild the watch filter: clears its subscriptions, while the server reports every
+    /// change until `end_filter_renewal`. That also restores a filter that has overflowed. The
+    /// reply is an error if the server cannot do it.
     pub(crate) fn begin_filter_renewal(&self) -> PendingReply {
         self.change_filter(&renewal_path(&self.absolute("/")))
     }
 
-    /// Limits the watch to what it has followed since [`Tree::begin_renewal`].
+    /// Filters the watch again, to the directories followed since `begin_filter_renewal`.
     pub(crate) fn end_filter_renewal(&self) -> PendingReply {
         self.change_filter(RENEWED_PATH)
     }
@@ -100,7 +104,8 @@ impl Tree {
         self.accepts_stale && self.stale.is_some()
     }
 
-    /// Sends the requests for descriptions, and returns each with its number of znodes.
+    /// Requests the stats and ACLs of znodes in batches, if the watch is filtered. Returns each
+    /// pending reply with the size of its batch.
     fn ask_about(
         &self,
         znodes: &[impl AsRef<str>],
@@ -125,7 +130,8 @@ impl Tree {
         batches.map(ask).collect()
     }
 
-    /// Returns what the server tells about many znodes in few requests, without following them.
+    /// Reads the stats and ACLs of many znodes in batches, without following them. Servers without
+    /// filtered watches yield `Withheld` for each.
     pub(super) async fn describe(&self, znodes: &[&str]) -> Result<Vec<Description>> {
         let root = self.at_real_root();
         let asked = if self.is_remembered() { &[] } else { znodes };
@@ -143,7 +149,8 @@ impl Tree {
         self.stats_of(znodes, receive(sent, znodes.len()).await?).await
     }
 
-    /// Probes the znodes whose descriptions were withheld.
+    /// Returns the stats from a batched read, with a separate `exists` for each znode that the
+    /// server has withheld.
     async fn stats_of(
         &self,
         znodes: &[&str],
@@ -163,7 +170,8 @@ impl Tree {
     }
 }
 
-/// Returns `total` descriptions. Those that the replies lack count as withheld.
+/// Collects the replies of a batched read of `total` znodes. A znode without a result is
+/// `Withheld`.
 async fn receive(sent: Vec<(usize, PendingReply)>, total: usize) -> Result<Vec<Description>> {
     let mut described = Vec::with_capacity(total);
     for (count, reply) in sent {
@@ -180,7 +188,9 @@ async fn receive(sent: Vec<(usize, PendingReply)>, total: usize) -> Result<Vec<D
     Ok(described)
 }
 
-/// A request that is sent again may reach a server that takes its paths for those of znodes.
+/// Decodes one result of a batched read of stats and ACLs. A retried request may reach a server
+/// without the extension, which takes the virtual paths for real znodes. A virtual znode has czxid
+/// 0.
 fn description_in(result: &MultiResult) -> Description {
     match result {
         MultiResult::Ok(_, Response::Data { data: Some(data), stat })

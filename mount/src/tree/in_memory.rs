@@ -38,7 +38,7 @@ struct Server {
     session: SessionId,
     session_state: SessionState,
     identities: Vec<Identity>,
-    /// The events before the next request of each type.
+    /// The queue of injected faults. Each fires at the next request with its opcode.
     interludes: VecDeque<(OpCode, Interlude)>,
     /// All requests as opcode and path.
     log: Vec<String>,
@@ -323,7 +323,8 @@ impl Service for TestTree {
     }
 
     fn submit(&self, request: &Request<'_>) -> PendingReply {
-        // Tests speak of changes without their markers.
+        // Tests name a change by its own opcode, so unwrap the multi that adds the marker and the
+        // checks.
         let is_marker = |request: &Request<'_>| {
             request.path().is_some_and(|path| path.starts_with(MARKER_PREFIX))
         };

@@ -1,5 +1,5 @@
-//! Creates and deletes lock directories. [`znodefs::recipe::lock_directory`] describes and
-//! recognizes them.
+//! Creates and deletes lock directories: container znodes that are held through an ephemeral child.
+//! [`znodefs::recipe::lock_directory`] describes and recognizes them.
 
 use std::slice::from_ref;
 
@@ -20,7 +20,7 @@ use crate::metadata::Metadata;
 const ABANDONED_MAX: i32 = 1024;
 
 impl Znode {
-    /// Returns whether it is a lock directory whose holder is gone. Programs do not see it.
+    /// Returns whether the znode is a lock directory whose holder is gone. Programs do not see it.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.stat.num_children == 0 && is_marked(&self.stat, &self.acl)
     }
@@ -77,7 +77,7 @@ impl Tree {
             && (witnessed == Some(stat.czxid)
                 || is_lock_directory(self, path, &stat, None).await?);
         if !is_abandoned {
-            // Another mount may have deleted it between the two requests.
+            // Another mount may have deleted the lock directory since its stat was read.
             return Ok(may_be_lock_directory(&stat) && self.probe(path).await?.is_none());
         }
         let (tree, path) = self.as_remote(path);
@@ -89,8 +89,8 @@ impl Tree {
         }
     }
 
-    /// Deletes the children of a directory while they are abandoned lock directories. Returns
-    /// whether all of them were.
+    /// Deletes a directory's children, up to the first that is not a lock directory whose holder is
+    /// gone. Returns whether all were deleted.
     pub(crate) async fn reap_children(&self, path: &str, stat: &Stat) -> Result<bool> {
         if stat.num_children > ABANDONED_MAX {
             return Ok(false);

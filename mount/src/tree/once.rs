@@ -1,5 +1,5 @@
-//! Makes a change happen once. It is sent in a multi that also sets an ephemeral marker of the
-//! session, on condition of the marker's version. So a repetition after a lost reply fails if the
+//! Makes a change happen exactly once. It is sent in a multi that also sets an ephemeral marker of
+//! the session, on condition of the marker's version. So a retry after a lost reply fails if the
 //! first attempt was applied, and nothing is applied in a later session.
 //!
 //! Other clients can delete a marker, and those with the mount's permissions can set it. So only
@@ -27,7 +27,8 @@ use crate::failure::{Failure, Result, Unless};
 use crate::formats::{convert, v1};
 use crate::naming::MARKER_PREFIX;
 
-/// The first line of markers, from which `znoded history` learns who has made a change.
+/// The host's name. It is the first line of each marker's data, from which `znoded history` learns
+/// who has made a change.
 static HOST: LazyLock<Bytes> = LazyLock::new(|| {
     let name = nix::sys::utsname::uname().map(|name| name.nodename().as_encoded_bytes().to_vec());
     name.unwrap_or_default().into()
@@ -45,7 +46,7 @@ struct Marker {
 }
 
 impl Marker {
-    /// Returns the data that the next change sets.
+    /// Returns the marker's data for the next change: the host's name and the new version.
     fn next_data(&self) -> Option<Bytes> {
         let number = format!("\n{}", next_version(self.version));
         Some([&HOST[..], number.as_bytes()].concat().into())
@@ -68,7 +69,7 @@ pub(super) struct Idle {
 pub(super) struct Applied {
     /// The marker's stat, which has the session, zxid and time of the change.
     marker: Stat,
-    /// The record of each operation; none if the reply was lost.
+    /// The result of each operation; none if the reply was lost.
     pub records: Vec<Response>,
 }
 
@@ -89,8 +90,8 @@ impl Applied {
 }
 
 impl Tree {
-    /// Applies operations together and once, unless one of the targets is gone. Returns `None`,
-    /// without applying them, if the servers do not allow markers.
+    /// Applies operations in one multi and exactly once, unless one of the targets is gone. Returns
+    /// `None`, without applying them, if the servers do not allow markers.
     pub(super) async fn once(
         &self,
         operations: &[Request<'_>],
@@ -106,7 +107,8 @@ impl Tree {
                 Ok(result) => result,
                 Err(failure) if was_lost && failure.may_be_applied() => return Err(failure),
                 Err(failure) => {
-                    // The change itself may be why its assumptions no longer hold.
+                    // A precondition may fail because our own attempt, whose reply was lost, was
+                    // applied. The marker tells.
                     if was_lost && let Some(stat) = self.find_applied(&marker, operations).await? {
                         return Ok(Some(self.reuse_marker(marker, stat, Vec::new())));
                     }
@@ -162,7 +164,7 @@ impl Tree {
     }
 
     /// Returns the marker's stat if an attempt without a reply was applied. Fails if another client
-    /// has destroyed the evidence.
+    /// has deleted or overwritten the marker.
     async fn find_applied(
         &self,
         marker: &Marker,
@@ -189,7 +191,8 @@ impl Tree {
         }
     }
 
-    /// Returns the servers' answer to a change. Fails if its assumptions do not hold.
+    /// Sends a change with its marker, and retries until a reply arrives. The outer error is a
+    /// failed precondition, such as a lost lock.
     async fn send_until_answered(
         &self,
         marker: &Marker,
@@ -204,7 +207,7 @@ impl Tree {
                 Err(Error::MultiFailed { index, code, .. })
                     if (1..=targets.len()).contains(&index) =>
                 {
-                    // The marker has passed, so no earlier attempt was applied.
+                    // The marker's version check has passed, so no earlier attempt was applied.
                     *was_lost = false;
                     assumptions.condition_failed(&targets[index - 1], code)?;
                 }
@@ -218,7 +221,8 @@ impl Tree {
         }
     }
 
-    /// Returns the records of the marker and the operations, with paths from the real root.
+    /// Sends one multi that sets the marker, checks the targets and applies the operations. Returns
+    /// the results without those of the checks. Their paths include the chroot.
     async fn send_marked(
         &self,
         marker: &Marker,
@@ -276,7 +280,8 @@ impl Tree {
             };
             match (error.code(), &error) {
                 (Some(NodeExists), _) | (_, Error::ConnectionLoss { .. }) => {}
-                // The servers have not asked for the certificate.
+                // The servers have not asked for our certificate, so the `auth` scheme is invalid.
+                // Fall back to an open ACL.
                 (Some(InvalidAcl), _) if is_private => is_private = false,
                 (None | Some(NotReadOnly | ThrottledOp), _) => return Err(Failure::from(error)),
                 (Some(_), _) => self.refuse_markers(session, &error),

@@ -1,6 +1,6 @@
 //! Accesses during an outage: attributes that the kernel knows and the size of the file system are
 //! returned from memory, so that `stat`, `df` and `mountpoint` do not hang. Contents and changes
-//! wait for a server. [`Attempt`] tells whether a call that has failed may be repeated.
+//! wait for a server. [`Attempt`] tells whether a call that has failed may be retried.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,8 @@ use super::{Attempt, PendingReply, Tree};
 use crate::failure::Result;
 use crate::naming::MARKER_PREFIX;
 
-/// How long to wait for a server before using memory. Most reconnections are faster.
+/// How long to wait for a server before falling back to cached attributes. Most reconnections are
+/// faster.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The time between checks whether an outage has begun or ended.
@@ -42,21 +43,23 @@ pub(super) fn counted(request: &Request<'_>, reply: PendingReply) -> PendingRepl
 /// The current outage.
 #[derive(Debug, Default)]
 pub(crate) struct Outage {
-    /// When it was first noticed.
+    /// When the outage was first noticed.
     since: Mutex<Option<Duration>>,
 }
 
-/// Which last known states may be returned.
+/// Which cached attributes may be returned when no server replies in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Memory {
-    /// Those without later reported changes.
+    /// Only attributes that no watch event has outdated.
     Current,
-    /// Also those of directories whose entries have changed, and the root.
+    /// Also outdated attributes of directories, including the root, since path resolution needs
+    /// them.
     Last,
 }
 
 impl Outage {
-    /// Returns how long an access must wait now.
+    /// Returns how long to wait for a server before using cached attributes. It shrinks to zero as
+    /// the outage goes on.
     fn timeout(&self, is_connected: bool, now: Duration) -> Duration {
         let mut since = self.since.lock();
         if is_connected {
@@ -69,7 +72,8 @@ impl Outage {
 }
 
 impl Tree {
-    /// Returns the servers' answer or, after a timeout, the last known one.
+    /// Returns the result of the request `asked` or, after a timeout, the cached value from
+    /// `known`.
     pub(crate) async fn or_known<T>(
         &self,
         asked: impl Future<Output = Result<T>>,
@@ -83,7 +87,8 @@ impl Tree {
                 answer = &mut asked => break answer,
                 () = self.clock.sleep(timeout) => {}
             }
-            // A server that is slow may have reported changes, which programs have seen.
+            // A slow but connected server may have reported changes that programs have seen. So
+            // outdated attributes are used only while disconnected.
             let is_connected = self.is_connected();
             let memory = if is_connected { Memory::Current } else { Memory::Last };
             match known(memory) {
@@ -110,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_looks_of_an_outage_wait() {
+    fn only_the_first_accesses_of_an_outage_wait() {
         let (outage, start) = (Outage::default(), Duration::from_secs(100));
         let later = |ms| start + Duration::from_millis(ms);
         assert_eq!(outage.timeout(true, start), RECONNECT_TIMEOUT);

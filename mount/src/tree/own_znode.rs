@@ -1,4 +1,4 @@
-//! Removes a znode that this mount has created, and never a successor with its name.
+//! Removes a znode that this mount has created, and never a later znode at the same path.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +21,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct OwnZnode {
     pub path: String,
     pub session: Option<SessionId>,
-    /// `None` after a rename whose reply was lost.
+    /// Distinguishes the znode from later ones at its path. `None` after a rename whose reply was
+    /// lost.
     pub czxid: Option<Zxid>,
 }
 
@@ -32,7 +33,8 @@ impl OwnZnode {
 }
 
 impl Tree {
-    /// Records that a deletion may have gone unreported, as while no server is connected.
+    /// Records that the watch event for a deletion may have been missed, as while disconnected.
+    /// Held locks must then be verified again.
     pub(crate) fn doubt(&self) {
         self.shared.doubts.fetch_add(1, Ordering::Relaxed);
     }
@@ -63,7 +65,7 @@ impl Tree {
                 None => Box::pin(tree.delete_without_access(&path, znode.czxid)).await,
             }
         };
-        // It is deleted together with its session.
+        // Retry only while the session lives: the ephemeral znode ends with it anyway.
         while znode.session == Some(tree.live_session()) {
             match tree.bound_to(znode.session, attempt()).await {
                 Ok(()) | Err(Failure::Server(Error::SessionExpired | Error::Closed)) => return,
@@ -80,8 +82,8 @@ impl Tree {
         }
     }
 
-    /// A host that a rule no longer admits may still list and delete its session's ephemeral znodes.
-    /// A lock directory is free without them.
+    /// Releases a lock after an access rule has shut this host out. The host may still list and
+    /// delete its session's ephemeral znodes, which also frees a lock directory.
     async fn delete_without_access(&self, znode: &str, czxid: Option<Zxid>) -> Result<()> {
         let own = self.ephemerals(znode).await?;
         let own = own.iter().filter(|own| path::is_within(own, znode));

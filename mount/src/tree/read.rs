@@ -11,8 +11,8 @@ use super::{Content, Target, Tree, Znode};
 use crate::failure::{Result, Unless, require};
 
 impl Tree {
-    /// Reads a znode, or returns `None` if it does not exist. ZooKeeper does not report changes of
-    /// ACLs, but counts them, so that of a `known` state may still be valid.
+    /// Reads a znode, or returns `None` if it does not exist. The ACL of `known` is reused if the
+    /// stat shows the same czxid and `aversion`.
     pub(crate) async fn fetch(&self, path: &str, known: Option<&Znode>) -> Result<Option<Znode>> {
         let with_acl = || async { self.get_acl(path).await.map(|(acl, stat)| (stat, Some(acl))) };
         let is_denied = |error: &Error| error.code() == Some(NoAuth);
@@ -28,7 +28,8 @@ impl Tree {
                 // ZooKeeper 3.9 and newer return the stat only to readers. Clients that may change
                 // the ACL get it with the ACL, which they need to undo a chmod to 0.
                 Err(error) if is_denied(&error) => with_acl().await,
-                // The marks in an ACL describe the stat that comes with it.
+                // The ACL has changed. Use the stat from the same `getACL` reply, since the
+                // metadata in an ACL refers to the znode's version.
                 Ok(stat) if !inherit(stat, known).1 => match with_acl().await {
                     Err(error) if is_denied(&error) => Ok((stat, Some(Vec::new()))),
                     found => found,
@@ -40,7 +41,7 @@ impl Tree {
         self.complete(path, stat, None, known, acl).await
     }
 
-    /// Reads the value of a target.
+    /// Reads a znode's data. Fails with `NoNode` if another znode has taken its path.
     pub(crate) async fn content_of(&self, target: &Target) -> Result<Content> {
         let content = Content::from(self.get_data(&target.path, false).await?);
         if target.is(&content.stat) { Ok(content) } else { Err(target.missing()) }
@@ -69,10 +70,11 @@ impl Tree {
         if znode.is_ambiguous() {
             let read = self.get_data(path, false).await.unless(NoAuth).unless(NoNode)?;
             let Some(read) = read else { return Ok(None) };
-            // Without permission to read, it is shown as a file.
+            // An empty znode that the mount may not read is shown as a file.
             let (is_null, now) = read.map_or((false, stat), |(data, now)| (data.is_none(), now));
             (znode.null_data, znode.stat) = (Some(is_null), now);
-            // It may have been replaced between the two answers, which must not be mixed.
+            // The znode or its ACL may have been replaced between the two replies. Do not mix the
+            // old ACL with the new stat.
             let is_replaced = (now.czxid, now.aversion) != (stat.czxid, stat.aversion);
             if is_replaced && !self.read_acl(path, &mut znode).await? {
                 return Ok(None);
@@ -86,7 +88,8 @@ impl Tree {
         self.reads_empty_as_null && znode.may_be_meant_as_parent()
     }
 
-    /// Returns whether the znode exists. Without permission to read the ACL, nothing is permitted.
+    /// Reads the ACL into `znode`, and returns whether the znode exists. Without permission to read
+    /// the ACL, nothing is permitted.
     async fn read_acl(&self, path: &str, znode: &mut Znode) -> Result<bool> {
         let read = self.get_acl(path).await.unless(NoAuth).unless(NoNode)?;
         let exists = read.is_some();
@@ -122,7 +125,8 @@ impl Tree {
 
     /// Like [`Tree::classify`], with standard requests.
     async fn classify_each(&self, paths: &[&str]) -> Result<Vec<Option<Znode>>> {
-        // Only the ACL tells a link from a file, and it comes with a stat.
+        // Use `getACL`: only the ACL distinguishes a symbolic link from a file, and the reply
+        // includes the stat.
         let acls: Vec<_> = paths.iter().map(|path| self.get_acl(path)).collect();
         let mut stats = Vec::new();
         for (path, acl) in paths.iter().zip(acls) {
@@ -195,7 +199,8 @@ impl Tree {
     }
 }
 
-/// Returns a znode with the parts of a known state that are still valid, and whether its ACL is.
+/// Builds a znode from a new stat and the parts of `known` that are still valid. Also returns
+/// whether the known ACL was valid.
 fn inherit(stat: Stat, known: Option<&Znode>) -> (Znode, bool) {
     let known = known.filter(|known| known.stat.czxid == stat.czxid);
     let acl = known.filter(|known| known.stat.aversion == stat.aversion).map(|known| &known.acl);

@@ -34,8 +34,8 @@ impl MovedZnode {
     }
 
     /// Returns the metadata to store with the new znode, which will have this version and cversion,
-    /// since a rename keeps times. `now` is the natural time of the new znode in nanoseconds since
-    /// 1970.
+    /// since a rename keeps times. `now` is the mtime that the new znode would show otherwise, in
+    /// nanoseconds since 1970.
     pub(crate) fn metadata(&self, version: i32, cversion: i32, now: i128) -> Metadata {
         /// Times not older than this are not stored, so that files published with a rename need no
         /// metadata.
@@ -43,18 +43,19 @@ impl MovedZnode {
         let metadata = Metadata::of(&self.acl);
         let (modified, accessed) = metadata.times(&self.stat, self.is_directory());
         let (modified, accessed) = (nanoseconds(modified), nanoseconds(accessed));
-        // Those set by a program are always stored: rsync and make compare them exactly.
+        // Times set by a program are always stored: rsync and make compare them exactly.
         let is_set = metadata.times.is_some_and(|times| times.version == self.stat.version);
         let is_new = |time: i128| !is_set && (time - now).abs() < AGE_MAX;
         let times = Times { modified, accessed, version, cversion };
         let times = (!is_new(modified) || !is_new(accessed)).then_some(times);
-        // The new znode has version 0 again.
+        // A rename resets the version to 0, at which `created=open` would make a finished empty
+        // file look as if it were still being written.
         let created = match metadata.created {
             _ if self.stat.data_length > 0 || self.is_directory() => None,
             created if self.stat.version == 0 => created,
             _ => Some(Created::Empty),
         };
-        // It has no time to live.
+        // The znode that a rename creates has no TTL, so it loses the mark of a TTL lock.
         Metadata { times, created, has_ttl_lock_mark: false, interim: None, ..metadata }
     }
 }
@@ -64,7 +65,7 @@ impl MovedZnode {
 pub(crate) struct Renamer {
     /// The mount's session.
     pub session: SessionId,
-    /// In nanoseconds since 1970; `None` if no times are stored.
+    /// The time of the rename in nanoseconds since 1970; `None` if no times are stored.
     pub now: Option<i128>,
 }
 
@@ -86,12 +87,13 @@ pub(crate) enum RenameOperation {
         acl: Vec<Acl>,
         ephemeral: bool,
     },
-    /// Creates a container, which a later [`RenameOperation::Set`] gives the stat of a lock directory.
+    /// Creates a container, which a later [`RenameOperation::Set`] brings to version 1, as a lock
+    /// directory requires.
     CreateLockDirectory {
         path: String,
         acl: Vec<Acl>,
     },
-    /// Sets data with this version.
+    /// Sets a znode's data, on condition of its version.
     Set {
         path: String,
         data: Option<Bytes>,
@@ -137,9 +139,9 @@ impl RenameOperation {
         }
     }
 
-    /// Returns an upper estimate of its length in a request.
+    /// Returns an upper estimate of the operation's length in a request.
     fn length(&self) -> usize {
-        /// Headers and lengths.
+        /// The bytes for the header and the length fields of one operation.
         const OVERHEAD: usize = 64;
         let (data, acl): (&Option<Bytes>, &[Acl]) = match self {
             RenameOperation::Create { data, acl, .. } => (data, acl),
@@ -177,7 +179,8 @@ pub(crate) fn move_subtree(
         let children = children.get(source.path.as_str()).copied().unwrap_or(0);
         operations.push(RenameOperation::Create {
             path: format!("{to}{}", &source.path[root.path.len()..]),
-            // The new znode has never had children.
+            // Give a directory with empty data null data instead. The new znode has never had
+            // children, so it would otherwise appear as a file.
             data: source.data.clone().filter(|data| !data.is_empty() || !source.is_directory()),
             acl: match renamer.now {
                 Some(now) => source.metadata(0, children, now).stored_in(&source.acl),
@@ -256,8 +259,8 @@ pub(crate) fn new_acls(operations: &[RenameOperation]) -> impl Iterator<Item = (
 }
 
 /// Returns the new stat of each znode created or set by this transaction. ZooKeeper returns only
-/// the paths of znodes created in a multi, and a lost reply has no records, so these stats contain only
-/// what is certain.
+/// the paths of znodes created in a multi, and a lost reply has no results, so these stats contain
+/// only what is certain.
 pub(crate) fn new_stats(
     operations: &[RenameOperation],
     records: &[Response],

@@ -30,7 +30,7 @@ pub(crate) use last_known::Read;
 /// The number of znodes to refresh at once.
 const WINDOW: Limit = Limit::new(128, 1);
 
-/// The server in use.
+/// The kind of server that the session is connected to, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     Quorum,
@@ -42,7 +42,7 @@ pub(crate) enum Link {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Staleness {
     pub since: SystemTime,
-    /// When reads are no longer answered, and whether that has passed.
+    /// When `-o stale` stops serving reads, and whether that time has passed.
     pub until: SystemTime,
     pub is_over: bool,
     pub link: Link,
@@ -51,16 +51,16 @@ pub(crate) struct Staleness {
 struct Knowledge {
     known: LastKnown,
     link: Link,
-    /// When the link was last [`Link::Quorum`], by both clocks.
+    /// When the quorum was lost, by the monotonic clock and by the wall clock.
     lost: (Duration, SystemTime),
 }
 
 pub(crate) struct Stale {
     limit: Duration,
     clock: Arc<dyn Timer>,
-    /// Set by [`Tree::with_stale`].
+    /// The session, to ask whether the servers reject its certificate. Set by [`Tree::with_stale`].
     service: Option<Weak<dyn Service>>,
-    /// Lock this after the cache's view.
+    /// Lock order: the view first, then this mutex.
     state: Mutex<Knowledge>,
     refresh_due: Notify,
     disconnected: Notify,
@@ -85,7 +85,8 @@ impl Stale {
         }
     }
 
-    /// Follows a change of the session's state. Returns whether answers are old from now on.
+    /// Handles a change of the session's state. Returns whether reads may be stale from now on, for
+    /// lack of a quorum.
     pub(crate) fn session_changed(&self, service: &dyn Service) -> bool {
         let link = match service.state() {
             SessionState::Connected if service.is_read_only() => Link::ReadOnly,
@@ -147,24 +148,26 @@ impl Stale {
         })
     }
 
-    /// A host that the servers turn away has no outage to bridge.
+    /// Returns whether `-o stale` must stop serving reads: its time is up, or the servers reject
+    /// the mount's certificate, which is not an outage.
     fn is_over(&self, lost: Duration) -> bool {
         self.clock.now().saturating_sub(lost) >= self.limit
             || self.service.as_ref().and_then(Weak::upgrade).is_some_and(|it| it.is_barred())
     }
 
-    /// Returns the sizes of the memory, for `@status/stats`.
+    /// Returns the size of the `-o stale` cache and its number of pending refreshes, for
+    /// `@status/stats`.
     pub(crate) fn sizes(&self) -> [(&'static str, usize); 2] {
         let known = &self.state.lock().known;
         [("stale_bytes", known.size()), ("stale_refreshes", known.due() + known.in_flight())]
     }
 
-    /// Returns the directories whose changes keep the memory up to date.
+    /// Returns the directories that must be followed to keep the `-o stale` cache up to date.
     pub(crate) fn directories(&self) -> BTreeSet<Arc<str>> {
         self.state.lock().known.directories()
     }
 
-    /// Answers from memory if no server is connected.
+    /// Serves a read from the `-o stale` cache, if no server is connected.
     fn recall(&self, read: Read, path: &str) -> Option<Result<Reply, Error>> {
         let state = self.state.lock();
         if state.link != Link::None || self.is_over(state.lost.0) {
@@ -177,7 +180,8 @@ impl Stale {
         })
     }
 
-    /// Returns the error of a long outage, for a request that a read-only server must not answer.
+    /// Returns a timeout error, as if no server were connected, for a request that a read-only
+    /// server must not answer.
     fn refusal(&self, operation: OpCode, path: &str) -> Error {
         let waited = self.clock.now().saturating_sub(self.state.lock().lost.0);
         let reason = "the server has no quorum".into();
@@ -244,8 +248,8 @@ impl Tree {
         Tree { stale: stale.map(|stale| Arc::new(Stale { service, ..stale })), ..self }
     }
 
-    /// Returns the same operations for reads whose results only go to programs. No change and no
-    /// lock may depend on them.
+    /// Returns a clone whose reads `-o stale` may serve in an outage. Their results may only be
+    /// shown to programs: no change or lock may depend on them.
     pub(crate) fn accepting_stale(&self) -> Tree {
         Tree { accepts_stale: true, ..self.clone() }
     }
@@ -259,14 +263,16 @@ impl Tree {
         self.stale().and_then(|stale| stale.staleness()).is_some_and(|it| !it.is_over)
     }
 
-    /// Records that a program has read something, possibly from a cache.
+    /// Makes `-o stale` keep what a program has just read, even if another cache has served the
+    /// read.
     pub(crate) fn keep_readable(&self, read: Read, path: &str) {
         if let Some(stale) = self.stale() {
             stale.change(|state| state.known.keep(read, path));
         }
     }
 
-    /// Returns whether a cache may answer a read. `-o stale` must be able to answer it again.
+    /// Returns whether another cache may serve a read without a request. With `-o stale`, only if
+    /// the result is also stored for an outage.
     pub(crate) fn may_skip(&self, read: Read, path: &str) -> bool {
         let Some(stale) = self.stale().filter(|_| self.accepts_stale) else { return true };
         let is_known = stale.state.lock().known.answer(read, path).is_some();
@@ -276,7 +282,7 @@ impl Tree {
         is_known
     }
 
-    /// Keeps the memory of `-o stale` up to date until it is dropped.
+    /// Refetches the changed znodes in the `-o stale` cache. Runs until the future is dropped.
     pub(crate) async fn refresh_stale(self) {
         let Some(stale) = self.stale() else { return };
         let mut downloads = Downloads::default();
@@ -294,7 +300,7 @@ impl Tree {
             };
             let sent: Vec<_> =
                 due.iter().map(|(read, path)| self.send(&read.request(path))).collect();
-            // The replies are recorded when they are delivered.
+            // The results are not needed here: `Stale::deliver` caches each reply as it arrives.
             for reply in sent {
                 let _ = reply.await;
             }
@@ -310,7 +316,8 @@ impl Tree {
         }
     }
 
-    /// Returns whether a znode exists only while its holder is alive.
+    /// Returns whether a znode is ephemeral or a lock directory. A stale read must not suggest that
+    /// its holder is alive.
     async fn is_of_holder(&self, path: &str, response: &Response) -> Result<bool, Error> {
         let Some(stat) = last_known::stat_of(response) else { return Ok(false) };
         Ok(stat.ephemeral_owner.0 != 0 || is_lock_directory(self, path, stat, None).await?)

@@ -1,5 +1,5 @@
-//! Makes a change hit the znode that it was meant for. A version cannot, since it starts again when a
-//! name is created anew.
+//! Makes a change hit the znode that it was meant for. A version check is not enough, since
+//! versions restart at 0 when a path is deleted and created again.
 //!
 //! `znoded` checks a [`condition`] in the same transaction. With other leaders the mount catches up
 //! and compares first, which leaves the race with a change that is made in between.
@@ -18,35 +18,38 @@ use super::Tree;
 use super::barriers::Barrier;
 use crate::failure::{Failure, Result, Unless};
 
-/// How long to do without conditions after a leader has not known them. The next may be newer.
+/// How long the mount checks the identity of znodes itself after a leader has lacked that
+/// extension. A later leader may support it.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(60);
 
-/// A znode, as opposed to whatever has its path. A change of one that is gone fails with `NoNode`.
+/// One particular znode, as opposed to a later one at the same path. Changing it after its deletion
+/// fails with `NoNode`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub path: Arc<str>,
-    /// A transaction at which it had this path. `None` for the root, which has no successor.
+    /// A zxid at which the znode had this path. `None` for the root, which cannot be recreated.
     existed_at: Option<Zxid>,
-    /// The version that its ACL must have, or the change fails with `BadVersion`.
+    /// The version that the znode's ACL must have, or the change fails with `BadVersion`.
     aversion: Option<i32>,
-    /// Whether the mount deletes it without the request of a program.
+    /// Whether the mount deletes the znode on its own, because the process or open file that held
+    /// it has ended.
     has_expired: bool,
 }
 
 impl Target {
-    /// Returns the znode that has had this stat.
+    /// Identifies the znode from which this stat was read.
     pub(crate) fn new(path: impl Into<Arc<str>>, stat: &Stat) -> Target {
         Target::at(path, stat.czxid.max(stat.mzxid).max(stat.pzxid))
     }
 
-    /// Returns the znode that had a path at a transaction.
+    /// Identifies the znode that was at `path` at the zxid `existed_at`.
     pub(crate) fn at(path: impl Into<Arc<str>>, existed_at: Zxid) -> Target {
         let path = path.into();
         let existed_at = (&*path != "/").then_some(existed_at);
         Target { existed_at, path, aversion: None, has_expired: false }
     }
 
-    /// Returns the znode of a path that is never used again.
+    /// Identifies a znode by its path alone, which must never be reused.
     pub(crate) fn unique(path: &str) -> Target {
         Target::at(path, Zxid(i64::MAX))
     }
@@ -56,17 +59,18 @@ impl Target {
         Target { aversion: Some(stat.aversion), ..Target::new(path, stat) }
     }
 
-    /// Marks it as a znode whose process or open file has ended, for [`Tree::take_turn`].
+    /// Marks the target as a znode whose process or open file has ended, for [`Tree::take_turn`].
     pub(super) fn expired(self) -> Target {
         Target { has_expired: true, ..self }
     }
 
-    /// Returns whether the znode that was found at its path is this one.
+    /// Returns whether a stat that was read at the target's path is of the target, and not of a
+    /// later znode.
     pub(crate) fn is(&self, found: &Stat) -> bool {
         self.existed_at.is_none_or(|existed_at| found.czxid <= existed_at)
     }
 
-    /// Returns the failure of a change that has not found it.
+    /// Returns the `NoNode` error for a target that was deleted or recreated.
     pub(crate) fn missing(&self) -> Failure {
         self.failure(NoNode)
     }
@@ -75,18 +79,20 @@ impl Target {
         Error::Service { code, operation: OpCode::Check, path: self.path.to_string() }.into()
     }
 
-    /// Returns the path and the version of its check. It must have a path from the real root.
+    /// Returns the virtual path and the version of the `check` with which `znoded` verifies the
+    /// znode's identity. The target's path must include the chroot.
     pub(super) fn condition(&self) -> Option<(String, i32)> {
         Some((condition::path(&self.path, self.existed_at?), self.aversion.unwrap_or(-1)))
     }
 }
 
-/// When a leader has last not known a condition.
+/// When a leader last turned out to lack the extension that checks a znode's identity.
 #[derive(Default)]
 pub(super) struct Refusal(Mutex<Option<Duration>>);
 
 impl Tree {
-    /// Returns whether the leader is expected to check conditions.
+    /// Returns whether the leader is expected to support the `check` of a znode's identity, an
+    /// extension of `znoded`.
     pub(super) fn has_conditions(&self) -> bool {
         self.shared.refusal.0.lock().is_none_or(|at| self.now() >= at + REFUSAL_PAUSE)
     }
@@ -95,9 +101,9 @@ impl Tree {
         *self.shared.refusal.0.lock() = Some(self.now());
     }
 
-    /// Keeps the mount from deleting an expired lock between the comparison and the reply of its own
-    /// change of that lock, and the reverse. The later one would hit the lock of the next holder. The
-    /// targets have paths from the real root.
+    /// Serializes the mount's deletion of an expired lock with a local program's change of that
+    /// lock, such as `rmdir`. Otherwise both could verify the znode, the first delete it, and the
+    /// second hit the next holder's lock. The targets' paths include the chroot.
     pub(super) async fn take_turn(&self, targets: Vec<Target>) -> Barrier {
         fn ends(lock: &Target, other: &Target) -> bool {
             lock.has_expired && is_within(&other.path, &lock.path)
@@ -108,8 +114,8 @@ impl Tree {
             .await
     }
 
-    /// Compares targets, with paths from the real root, with the present tree. Returns the first
-    /// that differs, with the error that its condition would have.
+    /// Syncs, and checks that each target is still the znode at its path, which includes the
+    /// chroot. Returns the first mismatch, with the error that the leader's `check` would give.
     pub(super) async fn compare_targets<'a>(
         &self,
         targets: &'a [Target],
@@ -138,17 +144,19 @@ impl Tree {
 }
 
 impl Target {
-    /// Returns it with its path from the real root.
+    /// Returns the target with the chroot prepended to its path.
     pub(crate) fn absolute(&self, tree: &Tree) -> Target {
         Target { path: tree.absolute(&self.path).into(), ..self.clone() }
     }
 
-    /// Returns whether a change of it would pass its condition now.
+    /// Asks the servers whether the target is still the znode at its path, with the expected ACL
+    /// version.
     pub(crate) async fn is_current(&self, tree: &Tree) -> Result<bool> {
         Ok(tree.compare_targets(&[self.absolute(tree)]).await?.is_none())
     }
 
-    /// Sets its ACL, on condition of its version if one is given.
+    /// Sets the target's ACL, on condition of `aversion` if given. Fails with `NoNode` if the znode
+    /// was deleted or recreated.
     pub(super) async fn set_acl(
         &self,
         tree: &Tree,
@@ -168,7 +176,8 @@ impl Target {
         Ok(tree.set_acl(&self.path, acl.to_vec(), aversion).await?)
     }
 
-    /// Sends a `setACL` at once, right after another change of the same znode.
+    /// Sends a `setACL` at once and without retries, so that it can be pipelined after another
+    /// change of the same znode.
     pub(crate) fn send_acl(
         &self,
         tree: &Tree,

@@ -12,7 +12,7 @@ use crate::metadata::{Created, Metadata};
 /// A znode's data with its stat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
-    /// `None` is null.
+    /// The data; `None` for ZooKeeper's null, which differs from zero bytes.
     pub data: Option<Bytes>,
     pub stat: Stat,
 }
@@ -23,7 +23,8 @@ impl From<(Option<Bytes>, Stat)> for Content {
     }
 }
 
-/// Updates the stat of a directory for the event of a child, which may lack its transaction.
+/// Updates a directory's stat for the creation or deletion of a child. `zxid` is `None` if the
+/// watch event has none.
 pub(crate) fn count_child(stat: &mut Stat, is_created: bool, zxid: Option<Zxid>) {
     stat.num_children = stat.num_children.saturating_add(if is_created { 1 } else { -1 });
     stat.cversion = stat.cversion.wrapping_add(1);
@@ -46,36 +47,38 @@ impl Znode {
         !self.is_parent() && self.stat.data_length == 0 && self.null_data.is_none()
     }
 
-    /// Returns whether it has children, or has had some and has no data that would make it a file.
+    /// Returns whether the znode has children, or has had some and has no data that would make it a
+    /// file.
     fn is_parent(&self) -> bool {
         self.stat.num_children > 0 || self.stat.data_length == 0 && self.stat.cversion != 0
     }
 
-    /// Returns whether it has no bytes and was never set, as after the creation of a file.
+    /// Returns whether the znode has no bytes and was never set, as after the creation of a file.
     pub(super) fn is_blank(&self) -> bool {
         (self.stat.version, self.stat.data_length) == (0, 0)
     }
 
-    /// Returns whether a client other than a mount has created it without data, and it may get
-    /// children.
+    /// Returns whether a client other than a mount has created the znode without data, and it may
+    /// get children.
     pub(super) fn may_be_meant_as_parent(&self) -> bool {
         let is_foreign = || Metadata::of(&self.acl) == Metadata::default();
         self.is_blank() && self.stat.ephemeral_owner == SessionId(0) && is_foreign()
     }
 
-    /// Returns whether it is a new file whose creator has neither committed nor closed it.
+    /// Returns whether the znode is a new file whose creator has neither committed nor closed it.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.is_blank() && Metadata::of(&self.acl).created == Some(Created::Open)
     }
 
-    /// Returns whether it is a new file that its creator has left empty.
+    /// Returns whether the znode is a new file that its creator has left empty.
     pub(crate) fn is_finished_empty(&self) -> bool {
         (self.stat.version, self.stat.data_length) == (1, 0)
             && Metadata::of(&self.acl).created == Some(Created::Open)
     }
 
-    /// Returns how a znode is shown under its own name. `held_directory` is the czxid of the
-    /// directory that the kernel holds under that name: it remains one, so that `rm -rf` works.
+    /// Returns whether a znode appears as a file, link or directory. `held_directory` is the czxid
+    /// of the directory inode that the kernel has for its name. That znode stays a directory after
+    /// losing its last child, so that `rm -rf` works.
     pub(crate) fn shape(&self, held_directory: Option<Zxid>) -> Shape {
         let stays = held_directory == Some(self.stat.czxid);
         if stays || self.is_parent() || self.null_data == Some(true) {
@@ -91,20 +94,19 @@ impl Znode {
 /// The part of a znode that an inode shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Shape {
-    /// The data, as a regular file.
+    /// The znode's data, as a regular file.
     File,
-    /// The children, as a directory.
+    /// The znode's children, as a directory.
     Directory,
-    /// The children, as a directory under `NAME@dir`.
+    /// The znode's children, as a directory under `NAME@dir`.
     AsDirectory,
-    /// The data, as the file `@data` of the directory.
+    /// The znode's data, as the file `@data` of the directory.
     Data,
-    /// The data, as the target of a symbolic link.
+    /// The znode's data, as the target of a symbolic link.
     Link,
 }
 
 impl Shape {
-    /// Returns whether it is a directory.
     pub(crate) fn is_directory(self) -> bool {
         matches!(self, Shape::Directory | Shape::AsDirectory)
     }
@@ -117,13 +119,14 @@ impl Shape {
         }
     }
 
-    /// Returns whether it is a file or link under the znode's own name, which becomes a directory
-    /// when the znode gets a child.
+    /// Returns whether the inode is a file or link under the znode's own name, which becomes a
+    /// directory when the znode gets a child.
     pub(crate) fn is_leaf(self) -> bool {
         matches!(self, Shape::File | Shape::Link)
     }
 
-    /// Returns whether it has the znode's own name.
+    /// Returns whether the inode appears under the znode's own name, as opposed to `@data` or
+    /// `NAME@dir`.
     pub(crate) fn is_name(&self) -> bool {
         matches!(self, Shape::File | Shape::Directory | Shape::Link)
     }

@@ -1,6 +1,7 @@
-//! Names the holders of locks on Apache ZooKeeper, where an ACL [must not be unique](super).
-//! Each name is an ephemeral znode, which remains until the mount takes a lock after that one has
-//! ended. Names are only for people, so no call waits for one or fails with it.
+//! Publishes `HOST:PID:PROGRAM` of lock holders on Apache ZooKeeper, where a lock's ACL [must not
+//! be unique](super) and so cannot store it. Each name is a separate ephemeral znode. When the
+//! mount takes a lock, it deletes the names of those that have ended. Names are only for people, so
+//! no call waits for one or fails with it.
 
 use parking_lot::Mutex;
 use znodefs::client::Operations;
@@ -16,7 +17,8 @@ use crate::tree::{Tree, Znode};
 pub(in crate::tree) struct Named(Mutex<Vec<(String, Zxid)>>);
 
 impl Tree {
-    /// Names the holder of a new lock, and deletes the names for paths that are not held.
+    /// Stores the name of a new lock's holder in an ephemeral znode, and deletes such znodes of
+    /// locks that have ended.
     pub(crate) fn publish_holder_name(
         &self,
         lock: (String, Zxid),

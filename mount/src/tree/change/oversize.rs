@@ -1,6 +1,6 @@
 //! Finds out whether a change is longer than the servers accept. A server closes the connection
 //! without an answer if a request exceeds its `jute.maxbuffer`, and the protocol does not tell that
-//! limit. Such a change looks like one whose reply was lost, and would be repeated for ever.
+//! limit. Such a change looks like one whose reply was lost, and would be retried for ever.
 
 use std::future::ready;
 use std::time::Duration;
@@ -14,24 +14,26 @@ use znodefs::wire::{Encode, Request};
 use crate::naming::MARKER_PREFIX;
 use crate::tree::{PendingReply, Tree};
 
-/// No server with a lower limit can be used.
+/// Requests up to this length are assumed to fit any usable server's `jute.maxbuffer`.
 const LENGTH_MIN: usize = 1024;
 
-/// The length of a request's number and opcode.
+/// The length of a request's xid and opcode.
 const HEADER_LENGTH: usize = 8;
 
-/// How many trials in a row must end a connection that has just answered. A failing server or
-/// network ends one.
+/// How many test requests in a row must each lose a working connection before their length counts
+/// as too large. A single loss may be a failure of the server or the network.
 const TRIALS: usize = 3;
 
-/// How long a rejected length fails without a request. Servers may get a higher limit.
+/// For how long requests of a rejected length fail without being sent. The servers' limit may be
+/// raised later.
 const REJECTION_VALIDITY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(in crate::tree) struct Oversize {
     /// The shortest length that the servers have rejected, and when.
     rejected: Mutex<Option<(usize, Duration)>>,
-    /// Makes other changes wait, whose connection a trial would end.
+    /// Serializes the tests for oversized requests, since each may close the connection that
+    /// another is using.
     trying: tokio::sync::Mutex<()>,
 }
 
@@ -43,13 +45,13 @@ impl Tree {
         })
     }
 
-    /// Tries a request of the same length that changes nothing.
+    /// Returns whether the servers close the connection on a harmless test request of this length.
     async fn is_too_long(&self, path: &str, length: usize) -> bool {
         let _turn = self.shared.oversize.trying.lock().await;
         if self.is_rejected(length) {
             return true;
         }
-        // No marker has this name.
+        // The test request changes nothing: no znode has the bare marker prefix as its path.
         let trial = |length| Request::SetData {
             path: MARKER_PREFIX,
             data: Some(vec![0; length].into()),

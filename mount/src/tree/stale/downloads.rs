@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The bytes a second for one znode. Values below this length are always fetched.
+/// The rate limit for refetching one znode, in bytes a second. Values below this length are always
+/// fetched.
 const RATE: u64 = 16 << 10;
 
-/// For how many seconds the downloads of a znode may be ahead of that rate.
+/// The burst allowance: how far the downloads of a znode may run ahead of the rate limit.
 const BURST: Duration = Duration::from_secs(48);
 
 #[derive(Default)]
 pub(super) struct Downloads {
-    /// When the past downloads of each znode would have ended at that rate.
+    /// When the past downloads of each znode would have ended at the rate limit.
     paid_at: BTreeMap<Arc<str>, Duration>,
-    /// When to ask again for those that were refused.
+    /// When to retry each znode whose download the rate limit has postponed.
     postponed: BTreeMap<Arc<str>, Duration>,
 }
 
@@ -36,7 +37,7 @@ impl Downloads {
         true
     }
 
-    /// Returns the refused znodes that may be fetched by now.
+    /// Removes and returns the znodes whose postponed download is due.
     pub(super) fn take_postponed(&mut self, now: Duration) -> Vec<Arc<str>> {
         self.postponed.extract_if(.., |_, time| *time <= now).map(|(znode, _)| znode).collect()
     }

@@ -30,10 +30,10 @@ use znode::{Entry, Parts};
 /// The number of absent znodes to remember. Temporary names must not displace files.
 const ABSENT_MAX: Limit = Limit::new(4096, 4);
 
-/// The number of events that may wait for a reply.
+/// The maximum number of watch events that are buffered until the next reply applies them.
 const EVENTS_MAX: Limit = Limit::new(1 << 16, 2);
 
-/// A request that may be answered from memory.
+/// A kind of read that `-o stale` can serve from its cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Read {
     Stat,
@@ -63,7 +63,7 @@ impl Read {
     }
 }
 
-/// A request about a remembered znode.
+/// A request in flight about a znode in the `-o stale` cache.
 struct Sent {
     id: u64,
     path: Arc<str>,
@@ -77,11 +77,12 @@ pub(super) struct LastKnown {
     size_max: usize,
     /// The entries that were last found absent.
     absent: LruCache<Arc<str>, ()>,
-    /// The same in the order of their paths.
+    /// The paths of `absent`, sorted, to find those below a directory.
     absent_paths: BTreeSet<Arc<str>>,
-    /// The entries to complete, oldest first, with the parts to request even if they are known.
+    /// The znodes to refetch, oldest first, with the parts (ACL, data, children) to request even if
+    /// they are known.
     due: LruCache<Arc<str>, Parts>,
-    /// In the order of their replies.
+    /// The requests in flight, in the order in which their replies will arrive.
     sent: VecDeque<Sent>,
     /// The events since the last reply.
     events: Vec<(EventType, Box<str>, Option<Zxid>)>,
@@ -109,7 +110,7 @@ impl LastKnown {
         self.size
     }
 
-    /// Returns the number of znodes that wait for [`LastKnown::take_due`].
+    /// Returns the number of cached znodes that wait to be refetched.
     pub(super) fn due(&self) -> usize {
         self.due.len()
     }
@@ -118,7 +119,8 @@ impl LastKnown {
         self.sent.len()
     }
 
-    /// Returns the directories of all entries, and the entries that may be directories.
+    /// Returns the parents of all cached znodes, and the cached znodes that may be directories
+    /// themselves.
     pub(super) fn directories(&self) -> BTreeSet<Arc<str>> {
         let parents: BTreeSet<_> =
             self.entries.iter().flat_map(|(it, _)| path::parent(it)).collect();
@@ -140,7 +142,8 @@ impl LastKnown {
         }
     }
 
-    /// Returns the last known answer. Never one that tells whether a holder is alive.
+    /// Returns the cached reply to a read. Ephemeral znodes and lock directories are never served,
+    /// since that would suggest that their holder is alive.
     pub(super) fn answer(&self, read: Read, znode: &str) -> Option<Result<Response, ErrorCode>> {
         self.entries.peek(znode).and_then(|entry| entry.answer(read)).or_else(|| {
             let parent = self.entries.peek(path::parent(znode)?)?;
@@ -148,13 +151,13 @@ impl LastKnown {
         })
     }
 
-    /// Remembers the reply to a read that is about to be sent.
+    /// Adds an entry for a read that is about to be sent, so that its reply will be cached.
     pub(super) fn expect(&mut self, read: Read, znode: &str) {
         if !self.is_connected {
             return;
         }
         self.add(znode, Parts::of(read));
-        // A path needs its directories, so they are the last to go.
+        // Path resolution needs all ancestors, so touch them to have them evicted last.
         for directory in ancestry(znode).skip(1) {
             if self.entries.get(directory).is_none() {
                 self.add(directory, Parts::default());
@@ -163,7 +166,8 @@ impl LastKnown {
         }
     }
 
-    /// Remembers what a program has read without a request.
+    /// Adds an entry for a read that another cache has served, and schedules the requests to fill
+    /// it.
     pub(super) fn keep(&mut self, read: Read, znode: &str) {
         self.expect(read, znode);
         self.request(znode, Parts::default());
@@ -196,7 +200,7 @@ impl LastKnown {
         }
         let parent = parent.and_then(|parent| Some((parent, self.entries.peek(parent)?.wanted)));
         let is_new = kind == EventType::NodeCreated;
-        // A listing needs the types of its entries.
+        // Cache the new child of a listed directory too: READDIR needs the type of each entry.
         if is_new && parent.is_some_and(|(_, wanted)| wanted.children) {
             self.add(znode, Parts::default());
         }
@@ -217,7 +221,7 @@ impl LastKnown {
     }
 
     /// Forgets the absent names in a deleted directory. A filtered watch would not report their
-    /// creation in its successor.
+    /// creation in a later directory at the same path.
     fn remove_absent_below(&mut self, directory: &str) {
         let start = format!("{directory}/");
         let below = self.absent_paths.range::<str, _>((Bound::Included(&*start), Bound::Unbounded));
@@ -239,10 +243,12 @@ impl LastKnown {
         }
     }
 
-    /// Returns false if the reply tells nothing about the znode.
+    /// Caches the reply to a read. Returns false if it says nothing about the znode, as after a
+    /// transient error.
     fn record(&mut self, znode: &str, result: Result<&Response, ErrorCode>) -> bool {
         match result {
-            // Servers do not report the changes of such a znode.
+            // Servers send no watch events for a znode that the mount may not read, so its data
+            // cannot stay cached.
             Ok(Response::Acl { acl, .. })
                 if self.identities.rights(acl).owner.0 & Permissions::READ.0 == 0 =>
             {
@@ -284,7 +290,7 @@ impl LastKnown {
         }
     }
 
-    /// Returns the requests that complete up to `count` znodes.
+    /// Dequeues about `count` reads that refresh cached znodes.
     pub(super) fn take_due(&mut self, count: usize) -> Vec<(Read, Arc<str>)> {
         let mut requests = Vec::new();
         while requests.len() < count
@@ -296,7 +302,7 @@ impl LastKnown {
         requests
     }
 
-    /// Schedules the requests for the parts that a remembered znode lacks.
+    /// Schedules the requests for whatever a cached znode lacks of its ACL, data and children.
     pub(super) fn complete(&mut self, znode: &str) {
         self.request(znode, Parts::default());
     }
@@ -306,7 +312,8 @@ impl LastKnown {
         self.entries.peek(znode).map_or(0, Entry::length)
     }
 
-    /// Schedules the requests for these parts of a remembered znode, and for those that it lacks.
+    /// Schedules reads of a cached znode's ACL, data or children: those in `forced`, and those that
+    /// are missing.
     fn request(&mut self, znode: &str, forced: Parts) {
         let Some(entry) = self.entries.peek(znode).filter(|_| self.is_connected) else { return };
         match self.due.peek_mut(znode) {
@@ -316,7 +323,8 @@ impl LastKnown {
         }
     }
 
-    /// Marks a znode as used, and these parts as wanted.
+    /// Inserts or touches a znode in the LRU cache, and adds `parts` to what is kept up to date for
+    /// it.
     fn add(&mut self, znode: &str, parts: Parts) {
         if self.entries.get(znode).is_none() {
             let entry = Entry::default();
@@ -326,7 +334,7 @@ impl LastKnown {
         self.update(znode, |entry| entry.wanted = entry.wanted.union(parts));
     }
 
-    /// Changes an entry if it exists, and restores the limits.
+    /// Changes an entry if it exists, and then evicts entries until the cache is within its limits.
     fn update(&mut self, znode: &str, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.entries.peek_mut(znode) else { return };
         self.size -= entry.cost(znode);

@@ -1,4 +1,4 @@
-//! The memory against a model of a server.
+//! Tests the cache of `-o stale` against a model of a server.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::*;
 struct Rig {
     known: LastKnown,
     znodes: BTreeMap<String, (Bytes, Stat)>,
-    /// The last transaction and the last request.
+    /// The last zxid and the last request ID.
     zxid: i64,
     id: u64,
 }
@@ -62,7 +62,7 @@ impl Rig {
         self.known.answered(self.id, response.as_ref().ok_or(ErrorCode::NoNode));
     }
 
-    /// Returns the requests that it took.
+    /// Runs all due refreshes, and returns their requests.
     fn refresh(&mut self) -> Vec<(Read, Arc<str>)> {
         let mut all = Vec::new();
         while self.known.due() > 0 {
@@ -103,7 +103,7 @@ fn with_files_read() -> Rig {
 }
 
 #[test]
-fn a_file_is_known_with_its_directories_and_follows_changes() {
+fn a_file_is_known_with_its_directories_and_is_refreshed() {
     let mut rig = with_files_read();
     assert_eq!(["/", "/d", "/d/a"].map(|znode| rig.recall(Read::Acl, znode)), ["present"; 3]);
     for (data, expected) in [(Some("2"), "2"), (None, "NoNode"), (Some("3"), "3")] {
@@ -126,7 +126,7 @@ fn a_changed_value_is_answered_until_a_reply_may_have_shown_something_newer() {
 }
 
 #[test]
-fn a_listing_follows_events_without_being_read_again() {
+fn events_update_a_listing_without_another_read() {
     let mut rig = with_files_read();
     rig.read(Read::Children, "/d");
     rig.write("/d/c", Some("1"));

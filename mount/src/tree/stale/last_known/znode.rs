@@ -1,4 +1,5 @@
-//! What is remembered of one znode. Each stat shows which of the other parts are still valid.
+//! One znode in the cache of `-o stale`. The versions in each new stat show whether the cached ACL,
+//! data and children are still valid.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ pub(in super::super) fn stat_of(response: &Response) -> Option<&Stat> {
     }
 }
 
-/// A choice among the parts of a znode.
+/// A subset of a znode's ACL, data and list of children.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parts {
     pub acl: bool,
@@ -47,7 +48,8 @@ impl Parts {
         Parts { acl: self.acl || acl, data: self.data || data, children: self.children || children }
     }
 
-    /// The ACL is last, since it may show that the other parts must not be kept.
+    /// Returns the reads for the selected parts. The ACL is last, since it may show that the data
+    /// and children must not stay cached.
     pub(super) fn reads(self) -> impl Iterator<Item = Read> {
         let reads =
             [(self.data, Read::Data), (self.children, Read::Children), (self.acl, Read::Acl)];
@@ -60,7 +62,7 @@ pub(crate) enum Found {
     #[default]
     Unknown,
     Absent,
-    /// The mount may not read it.
+    /// The mount may not read the znode.
     Denied,
     Present(Box<Present>),
 }
@@ -74,7 +76,8 @@ pub(crate) struct Present {
 }
 
 impl Present {
-    /// Returns whether the znode may exist only while its holder is alive.
+    /// Returns whether the znode is ephemeral or may be a lock directory, so that its existence
+    /// implies a live holder.
     fn may_show_holder(&self) -> bool {
         let lacks_mark = self.acl.as_ref().is_some_and(|acl| !is_marked(&self.stat, acl));
         let lacks_holder = self.children.as_ref().is_some_and(|it| !it.names.contains(HOLDER));
@@ -101,10 +104,11 @@ impl Names {
 
 #[derive(Clone, Default)]
 pub(super) struct Entry {
-    /// The parts that programs have read.
+    /// Which of ACL, data and children programs have read, and are therefore kept up to date.
     pub wanted: Parts,
     found: Found,
-    /// Whether `found` is the state at the last reply.
+    /// Whether the cached state was still current at the session's last reply. Only then may it be
+    /// served.
     pub is_confirmed: bool,
 }
 
@@ -157,7 +161,8 @@ impl Entry {
         }
     }
 
-    /// The children tell a lock directory from another znode with the same stat.
+    /// Returns whether to cache the children: if a program has listed them, or if they are needed
+    /// to recognize a lock directory.
     fn needs_children(&self, stat: &Stat) -> bool {
         self.wanted.children || may_be_lock_directory(stat)
     }
@@ -176,7 +181,7 @@ impl Entry {
         match response {
             _ if is_ephemeral(&stat) => {}
             Response::Acl { acl, .. } => known.acl = Some(acl.clone()),
-            // A copy does not keep the network buffer alive.
+            // Copy the data, since a slice would keep the whole network buffer alive.
             Response::Data { data, .. } if self.wanted.data || stat.data_length == 0 => {
                 known.data = Some(data.as_deref().map(Bytes::copy_from_slice));
             }
@@ -200,7 +205,7 @@ impl Entry {
         }
     }
 
-    /// Returns whether it is known to have no child of this name.
+    /// Returns whether the znode is known to have no child of this name.
     pub(super) fn lacks(&self, name: &str) -> bool {
         let Found::Present(known) = &self.found else { return false };
         let children =
