@@ -53,7 +53,7 @@ impl Caller {
         Caller { uid: 0, gid: 0, thread }
     }
 
-    /// Runs a function that reads `/proc` on a thread that may wait.
+    /// Runs a function that reads `/proc` on a blocking thread.
     pub(crate) async fn inspect<T: Default + Send + 'static>(
         self,
         read: impl FnOnce(Caller) -> T + Send + 'static,
@@ -61,7 +61,7 @@ impl Caller {
         if !exists(self.thread) {
             return read(Caller { thread: 0, ..self });
         }
-        // It fails only when the runtime ends.
+        // The blocking task fails only when the runtime shuts down.
         tokio::task::spawn_blocking(move || read(self)).await.unwrap_or_default()
     }
 
@@ -70,7 +70,8 @@ impl Caller {
         is_thread_of(process, self.thread)
     }
 
-    /// Like [`Caller::process`]. Most calls come from a main thread or from the last process.
+    /// Like [`Caller::process`], but first tries two guesses that need no `/proc`: the thread's own
+    /// ID, and the PID that was found last.
     pub(crate) async fn find_process(self) -> u32 {
         static LAST: AtomicU32 = AtomicU32::new(0);
         let guesses = [self.thread, LAST.load(Ordering::Relaxed)];
@@ -119,9 +120,9 @@ impl Caller {
     pub(crate) fn find_open(&self, inode: u64) -> Option<bool> {
         let list = || std::fs::read_dir(format!("/proc/{}/fdinfo", self.thread)).ok();
         for descriptor in (self.thread != 0).then(list)??.flatten() {
-            // Another thread may close it meanwhile.
+            // Another thread may close the descriptor meanwhile.
             let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
-            // Linux before 5.14 does not show the inode.
+            // Linux before 5.14 does not show the inode in fdinfo.
             if !text.is_empty() && inode_of(&text)? == inode {
                 return Some(true);
             }
@@ -135,7 +136,7 @@ impl Caller {
         descriptors.into_iter().flatten().flatten().any(|descriptor| {
             let text = std::fs::read_to_string(descriptor.path()).unwrap_or_default();
             let position = text.lines().find_map(|line| line.strip_prefix("pos:"));
-            // Linux before 5.14 does not show the inode.
+            // Linux before 5.14 does not show the inode in fdinfo.
             position.and_then(|it| it.trim().parse().ok()) == Some(offset)
                 && inode_of(&text).is_none_or(|found| found == inode)
         })
@@ -164,16 +165,18 @@ impl Caller {
 /// Reads a file in `/proc/TID`. The name of the thread in it may be invalid UTF-8, since the kernel
 /// cuts it after 15 bytes.
 fn read_proc(thread: u32, name: &str) -> Option<String> {
-    /// After `unshare --pid`, the PIDs in `/proc` are still those of the outer namespace.
+    /// Whether `/proc` belongs to our PID namespace. After `unshare --pid`, the PIDs in `/proc` are
+    /// still those of the outer namespace.
     static IS_OURS: LazyLock<bool> = LazyLock::new(|| {
         let own = std::fs::read_link("/proc/self").unwrap_or_default();
         own.as_os_str() == &*std::process::id().to_string()
     });
     let read = || {
-        // These files report no size, so a buffer that grows from nothing takes six reads.
+        // Files in `/proc` report no size, so a buffer that grows from nothing takes six reads.
         let mut bytes = Vec::with_capacity(4096);
         std::fs::File::open(format!("/proc/{thread}/{name}"))?
-            // Without `take`, it would ask for the size and the position first.
+            // Without `take`, `read_to_end` would make system calls for the size and the position
+            // first.
             .take(u64::MAX)
             .read_to_end(&mut bytes)
             .map(|_| bytes)
@@ -226,7 +229,7 @@ pub(crate) fn own_descriptor_path(file: &impl std::os::fd::AsRawFd) -> String {
 pub(crate) fn is_thread_of(process: u32, thread: u32) -> bool {
     // SAFETY: signal 0 is not sent, only its target is looked up.
     let result = unsafe { libc::syscall(libc::SYS_tgkill, process, thread, 0) };
-    // EPERM: it was found, but belongs to another user.
+    // EPERM: the thread was found, but belongs to another user.
     result == 0 || Errno::last() == Errno::EPERM
 }
 

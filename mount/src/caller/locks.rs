@@ -1,4 +1,5 @@
-//! What users are told about a process that takes a lock. Only messages depend on it.
+//! Describes the process that takes a lock, for holder names and warnings. No locking decision
+//! depends on it.
 
 use procfs_core::process::{Stat, StatFlags};
 
@@ -37,7 +38,7 @@ impl Caller {
 #[derive(Clone, Copy)]
 pub(crate) struct Job {
     group: i32,
-    /// Its start time and PID, which order processes by age.
+    /// The process's start time and PID, which order processes by age.
     start: (u64, i32),
 }
 

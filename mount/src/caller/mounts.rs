@@ -12,7 +12,7 @@ pub(crate) struct MountEntry {
     pub mountpoint: PathBuf,
     /// The device number (major, minor) of the file system.
     pub device: (u32, u32),
-    /// The directory of the file system that it shows: `/`, unless it is a bind mount.
+    /// The directory of the file system that the mount shows: `/`, unless it is a bind mount.
     pub root: PathBuf,
     pub is_read_only: bool,
     /// The type, such as `fuse.znodefs`.
@@ -49,7 +49,7 @@ pub(crate) struct Automount {
 }
 
 impl Automount {
-    /// `path` must be canonical.
+    /// Returns the autofs mount at or above `path`, which must be canonical.
     pub(crate) fn of(path: &Path) -> Option<Automount> {
         Automount::among(&entries(), path)
     }
@@ -63,13 +63,13 @@ impl Automount {
     }
 }
 
-/// Detaches a helper process from its terminal, unless the automounter of `mountpoint` has started
-/// it. Until the mount command has ended, autofs blocks everyone outside that process group. Later,
-/// accesses from within it do not count as use.
+/// Detaches the guard or the helper from its terminal, unless the automounter of `mountpoint` has
+/// started it. Until the mount command has ended, autofs blocks everyone outside the automounter's
+/// process group. Later, accesses from that group do not reset the idle timeout.
 pub(crate) fn detach_unless_automounted(mountpoint: &Path) {
     let group = nix::unistd::getpgrp().as_raw();
     if Automount::of(mountpoint).is_none_or(|automount| automount.group != group) {
-        // It does not fail in a child.
+        // setsid(2) cannot fail in a child, which does not lead a process group.
         let _ = nix::unistd::setsid();
     }
 }
@@ -85,7 +85,7 @@ pub(crate) fn mounts_of(device: (u32, u32)) -> impl Iterator<Item = MountEntry> 
 }
 
 /// Returns the mounts of a file system in the other namespaces that this process may enter, with
-/// mountpoints that lead there.
+/// mountpoints below `/proc/PID/root`.
 pub(crate) fn foreign_mounts_of(device: (u32, u32)) -> Vec<MountEntry> {
     let namespace = |process: &Path| std::fs::read_link(process.join("ns/mnt")).ok();
     let mut seen: HashSet<_> = namespace(Path::new("/proc/self")).into_iter().collect();
@@ -115,7 +115,7 @@ fn entries_of(process: &Path) -> Vec<MountEntry> {
 /// Returns whether a thread's namespace has a bind mount of a file with this name on a device.
 pub(crate) fn has_bind_mount(thread: u32, device: u64, name: &str) -> bool {
     let table = super::read_proc(thread, "mountinfo").unwrap_or_default();
-    // The kernel appends this to the path of a dentry that it has dropped.
+    // The kernel appends `//deleted` to the path of a dentry that it has dropped.
     parse(&table.replace("//deleted ", " ")).iter().any(|entry| {
         libc::makedev(entry.device.0, entry.device.1) == device && entry.root.ends_with(name)
     })

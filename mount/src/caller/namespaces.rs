@@ -1,4 +1,5 @@
-//! What the process of a mount and its successor must share.
+//! The namespaces and the systemd service of a process, which a successor must share with its
+//! predecessor.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -14,7 +15,7 @@ pub(crate) fn abstract_sockets(prefix: &str) -> Vec<String> {
     let names = table.lines().filter_map(|line| line.split_whitespace().nth(7)?.strip_prefix('@'));
     let mut names: Vec<_> =
         names.filter(|name| name.starts_with(prefix)).map(String::from).collect();
-    // Each connection has the name of its listener.
+    // `/proc/net/unix` lists a listener's name again for each accepted connection.
     names.sort_unstable();
     names.dedup();
     names
@@ -30,7 +31,7 @@ pub(crate) fn notifies_service_manager(process: u32) -> bool {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ServiceUnit {
     pub name: String,
-    /// Whether the manager of a user runs it.
+    /// Whether the service belongs to `systemd --user`.
     pub is_of_user: bool,
 }
 
@@ -43,7 +44,8 @@ impl ServiceUnit {
     fn parse(groups: &str) -> Option<ServiceUnit> {
         let is_of_systemd =
             |line: &&str| line.starts_with("0::") || line.contains(":name=systemd:");
-        // A container also sees the hierarchy that only its host's systemd uses.
+        // A container also sees the cgroup hierarchy of its host's systemd, so take the line that
+        // names a service.
         let mut groups = groups.lines().filter(is_of_systemd);
         let (above, name) = groups.find(|group| group.ends_with(".service"))?.rsplit_once('/')?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":-_.@\\".contains(c);

@@ -16,7 +16,8 @@ const SAVED_MIN: u32 = 10;
 #[derive(Clone, Copy)]
 pub(crate) struct WrittenFile {
     pub opening: Opening,
-    /// Whether it has `O_APPEND`, if the inode has other open files. fcntl(2) can change the flag.
+    /// Whether the file has `O_APPEND`. Only set to tell it from other open files of the inode,
+    /// since fcntl(2) can change the flag.
     pub appends: Option<bool>,
     /// Whether descriptors at offset 0 belong to other open files, as in `command > f 2> f`.
     pub has_advanced: bool,
@@ -49,7 +50,8 @@ impl WrittenFile {
         self.is_output_of(thread) || self.other_descriptors(thread).next().is_some()
     }
 
-    /// Returns whether the caller has it as standard output or error, and as no other descriptor.
+    /// Returns whether the caller has the file as standard output or error, and as no other
+    /// descriptor.
     pub(crate) fn is_only_output_of(self, Caller { thread, .. }: Caller) -> bool {
         self.is_output_of(thread) && self.other_descriptors(thread).next().is_none()
     }
@@ -61,13 +63,15 @@ impl WrittenFile {
         threads_of(self.opening.thread).into_iter().find_map(|thread| {
             let children = read_proc(thread, &format!("task/{thread}/children"))?;
             let newest = children.split_whitespace().rev().filter_map(|pid| pid.parse().ok());
-            // The child runs, and may move the descriptor past one search.
+            // Search twice: the child is running, and a concurrent dup2(2) can hide the descriptor
+            // from one pass.
             newest.take_while(is_new).find(|child| (0..2).any(|_| self.is_left_to(*child)))
         })
     }
 
     fn is_left_to(self, child: u32) -> bool {
-        // A subshell has inherited the descriptors of `exec {fd}> f`, and has not moved them.
+        // Only a shell that was started with exec counts. A forked subshell's descriptors from 10
+        // up are inherited, as from `exec {fd}> f`, and are not its saved output.
         let is_script = || {
             stat_of(child).is_some_and(|it| it.flags & StatFlags::PF_FORKNOEXEC.bits() == 0)
                 && Caller::of_thread(child).is_shell()

@@ -46,7 +46,7 @@ fn identify(stat: &Stat) -> ProcessId {
 }
 
 fn is_zombie(stat: &Stat) -> bool {
-    // The first thread can exit before the others.
+    // The main thread shows as a zombie if it exits while other threads still run.
     matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 
@@ -98,7 +98,8 @@ impl Processes for Proc {
     }
 
     fn count_open(&self, process: ProcessId, device: Option<u64>, file: Opening) -> Option<usize> {
-        // The opener may not have had its descriptor yet.
+        // Trust the cached scan only if the process started after the open. The opener itself may
+        // have been scanned before it had its descriptor.
         let is_older = process.started > file.time;
         if is_older
             && self.searched.lock().get(&process).is_some_and(|it| !it.contains(&file.inode))
@@ -166,7 +167,8 @@ impl Processes for Proc {
         let pidfd = pidfd.map_err(std::io::Error::from)?;
         Ok(Box::pin(async move {
             if let Err(error) = pidfd.readable().await {
-                // Only without a working runtime. Keep the znode: other clients may rely on it.
+                // Polling the pidfd fails only without a working runtime. Keep the znode: other
+                // clients may rely on it.
                 tracing::error!(%error, "cannot wait for a process to exit");
                 std::future::pending().await
             }
@@ -175,13 +177,14 @@ impl Processes for Proc {
 }
 
 impl Proc {
-    /// Returns our PID of the process that a thread, which is `depth` namespaces deep, calls `pid`.
+    /// Translates `pid` from the PID namespace of `thread`, which is nested `depth` levels deep, to
+    /// ours.
     fn translate(&self, thread: u32, depth: usize, pid: u32) -> Result<u32, Errno> {
         let has_pid = |ours: &u32| {
             let pids = status_of(*ours).and_then(|status| status.nspid).unwrap_or_default();
             pids.len() == depth && pids.last() == Some(&(pid as i32))
         };
-        // An ancestor that is as deep is in the same namespace.
+        // An ancestor process at the same nesting depth is in the same PID namespace.
         let ancestor = self.lineage(thread).into_iter().map(|process| process.pid).find(has_pid);
         let namespace = |ours: u32| std::fs::read_link(format!("/proc/{ours}/ns/pid")).ok();
         let other = || {
@@ -207,11 +210,11 @@ fn descriptors(pid: u32) -> Option<Vec<Open>> {
     let descriptors = std::fs::read_dir(format!("/proc/{pid}/fdinfo")).ok()?;
     for descriptor in descriptors.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok()) {
         let text = match std::fs::read_to_string(format!("/proc/{pid}/fdinfo/{descriptor}")) {
-            // Another thread has closed it.
+            // Another thread has closed the descriptor meanwhile.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             text => text.ok()?,
         };
-        // Linux before 5.14 does not show the inode.
+        // Linux before 5.14 does not show the inode in fdinfo.
         let inode = inode_of(&text)?;
         let descriptor = Descriptor { thread: pid, number: descriptor };
         found.push(Open { descriptor, inode, mount: number_of(&text, "mnt_id:", 10) });
@@ -223,7 +226,8 @@ fn descriptors(pid: u32) -> Option<Vec<Open>> {
 fn open_files(all: &[Open], device: Option<u64>, inode: u64) -> Vec<Descriptor> {
     let mut found: Vec<Descriptor> = Vec::new();
     for &Open { descriptor, mount, .. } in all.iter().filter(|open| open.inode == inode) {
-        // All mounts of a tree have the same inode numbers. A detached mount is in no table.
+        // All mounts of a tree have the same inode numbers, so compare the device too. A detached
+        // mount is missing from mountinfo, and counts as a match.
         let actual = mount.and_then(|id| mounts::device_of(descriptor.thread, id));
         let is_elsewhere = device.zip(actual).is_some_and(|(wanted, actual)| wanted != actual);
         if !is_elsewhere && !found.iter().any(|other| other.is_same_file(descriptor) == Some(true))

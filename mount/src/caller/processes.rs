@@ -14,12 +14,13 @@ use crate::kernel::Waiting;
 /// The resolution of [`ProcessId::started`].
 pub const TICK: Duration = Duration::from_millis(10);
 
-/// A process. Its PID alone may be used again.
+/// Identifies a process by PID and start time, since PIDs are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ProcessId {
-    /// In the mount's PID namespace; never 0.
+    /// The PID in the mount's PID namespace; never 0.
     pub pid: u32,
-    /// As of [`Processes::now`], rounded down; zero if `/proc` hides the process.
+    /// The start time by the clock of [`Processes::now`], rounded down; zero if `/proc` hides the
+    /// process.
     pub started: Duration,
 }
 
@@ -42,7 +43,8 @@ pub enum RemovalCall {
 /// The processes of a machine. Unless it says otherwise, a method may wait for the process that it
 /// asks about: call it through `inspect`.
 pub trait Processes: Send + Sync + 'static {
-    /// Returns whether methods may wait at all.
+    /// Returns whether the methods can block, as reads of `/proc` do. If not, they need no blocking
+    /// thread.
     fn may_wait(&self) -> bool;
 
     /// Returns the time since the machine started. Never waits.
@@ -62,20 +64,22 @@ pub trait Processes: Send + Sync + 'static {
     /// Returns how many open files a process has of the inode of `file` on a device, if known.
     fn count_open(&self, process: ProcessId, device: Option<u64>, file: Opening) -> Option<usize>;
 
-    /// Returns whether the opener of `file` is known to have open files of its inode, and to share
-    /// none of them with a process.
+    /// Returns true if the opener of `file` is known to have its inode open, and to share none of
+    /// these open file descriptions with `process`.
     fn is_apart(&self, process: ProcessId, device: Option<u64>, file: Opening) -> bool;
 
-    /// Returns whether a thread waits for a lock of its process, as opposed to one of an open file.
-    /// The kernel's requests do not tell them apart.
+    /// Returns whether a thread requests a POSIX lock, as opposed to a flock or an OFD lock. The
+    /// requests that the mount gets do not tell them apart.
     fn wants_process_lock(&self, thread: u32) -> bool;
 
-    /// Returns the removal in which a thread waits, if that can be seen.
+    /// Returns whether a thread is blocked in unlink(2) or rmdir(2); `None` for other calls, or if
+    /// `/proc` does not show the call.
     fn removal_call(&self, _thread: u32) -> Option<RemovalCall> {
         None
     }
 
-    /// Returns whether a thread is seen to wait in a call that names its file by a path.
+    /// Returns whether a thread is known to be in a system call that takes a path, such as stat(2)
+    /// as opposed to fstat(2).
     fn has_path_argument(&self, _thread: u32) -> bool {
         false
     }
@@ -86,7 +90,8 @@ pub trait Processes: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether a thread is seen to wait in a call with a path that changes nothing.
+    /// Returns whether a thread is known to be in a read-only system call that takes a path, such
+    /// as stat(2).
     fn only_reads(&self, _thread: u32) -> bool {
         false
     }
@@ -105,7 +110,7 @@ pub trait Processes: Send + Sync + 'static {
     fn watch(&self, process: ProcessId) -> Result<Waiting<()>, Errno>;
 }
 
-/// Runs a function that asks about processes, on a thread that may wait.
+/// Runs a function that asks about processes, on a blocking thread if necessary.
 pub(crate) async fn inspect<T: Default + Send + 'static>(
     processes: &Arc<dyn Processes>,
     ask: impl FnOnce(&dyn Processes) -> T + Send + 'static,
@@ -114,7 +119,7 @@ pub(crate) async fn inspect<T: Default + Send + 'static>(
         return ask(&**processes);
     }
     let processes = processes.clone();
-    // It fails only when the runtime ends.
+    // The blocking task fails only when the runtime shuts down.
     tokio::task::spawn_blocking(move || ask(&*processes)).await.unwrap_or_default()
 }
 

@@ -1,4 +1,5 @@
-//! The few programs whose intent no system call shows, by name and command line.
+//! Recognizes a few programs, such as `tar` and `mkdir -p`, by name and command line, where their
+//! system calls do not show their intent.
 
 use super::{Caller, read_proc};
 
@@ -34,7 +35,7 @@ fn has_option(arguments: &[String], short: &[char], long: &str) -> bool {
 impl Program {
     /// `arguments` returns the command line, which is read only if the name is not enough.
     fn of(name: &str, arguments: &dyn Fn() -> Vec<String>) -> Program {
-        // Systems with two sets of tools give one of them a prefix.
+        // Systems with two sets of coreutils give one a prefix, as in `gnumkdir`.
         let plain = ["gnu", "uu-", "uu_", "g"].iter().find_map(|prefix| name.strip_prefix(prefix));
         match plain.unwrap_or(name) {
             "tar" => Program::Tar,
@@ -52,7 +53,8 @@ impl Program {
     }
 
     fn of_mkdir(arguments: &[String]) -> Program {
-        // No mode contains a `p`.
+        // A `p` among the short options is always `-p`: no mode argument, as in `-m700`, contains
+        // one.
         match has_option(arguments, &['p'], "parents") {
             true => Program::Idempotent,
             false if arguments.is_empty() => Program::Other,
@@ -66,18 +68,19 @@ impl Caller {
         Program::of(&self.command(), &|| self.arguments())
     }
 
-    /// Returns whether it is rm(1) without `-r`.
+    /// Returns whether the caller is rm(1) without `-r`.
     pub(crate) fn removes_only_files(self) -> bool {
         self.command() == "rm" && !has_option(&self.arguments(), &['r', 'R'], "recursive")
     }
 
-    /// A script gives its process its own name, but the command line begins with the interpreter.
+    /// Returns whether the caller is a shell. Uses the command line, which begins with the
+    /// interpreter, since `comm` is the script's name.
     pub(crate) fn is_shell(self) -> bool {
         const SHELLS: [&str; 9] =
             ["sh", "ash", "bash", "dash", "fish", "ksh", "ksh93", "mksh", "zsh"];
         let arguments = self.arguments();
         let mut names = arguments.iter().filter_map(|path| path.rsplit('/').next());
-        // A login shell begins with a dash.
+        // The `argv[0]` of a login shell begins with `-`.
         names
             .find(|it| !is_multi_call(it))
             .is_some_and(|it| SHELLS.contains(&it.trim_start_matches('-')))

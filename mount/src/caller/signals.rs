@@ -1,5 +1,5 @@
-//! Detects signals of threads that wait for an answer. The kernel sends a FUSE request for each,
-//! but `fuser` does not pass it on, so this module reads `/proc`.
+//! Detects signals of threads that wait for a FUSE reply. The kernel sends an INTERRUPT request for
+//! each, but `fuser` does not pass it on, so this module reads `/proc`.
 
 use std::time::Duration;
 
@@ -14,11 +14,12 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// [`INTERVAL`] their checks would occupy a processor.
 const LOCK_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
-/// How many checks may find a thread exiting before it is released: one second. Commits take that
-/// long only while no server answers.
+/// For how many polls (one second) an exiting thread waits for its FLUSH before it gets a reply
+/// anyway. Commits take that long only in an outage.
 const EXIT_LOOKS_MAX: u32 = 50;
 
-/// How many checks may find a signal pending that another thread should have handled.
+/// For how many polls a process-directed signal may stay pending for another thread before the
+/// waiting thread is interrupted instead.
 const BYSTANDER_LOOKS_MAX: u32 = 100;
 
 /// Waits until this thread has a pending signal or has ended. Never returns for thread 0, which is
@@ -28,10 +29,10 @@ pub(crate) async fn interrupted(thread: u32) {
     wait_for(thread, |signals| checks.next_pause(signals)).await;
 }
 
-/// The schedule of [`interrupted`].
+/// The polling backoff of [`interrupted`].
 #[derive(Default)]
 struct InterruptChecks {
-    /// The last pause without a signal.
+    /// The current polling interval, which doubles while no signal is pending.
     quiet_pause: Duration,
     /// The consecutive checks that have found a signal for the whole process.
     looks: u32,
@@ -46,7 +47,7 @@ impl InterruptChecks {
                 self.quiet_pause = (2 * self.quiet_pause).clamp(INTERVAL, LOCK_INTERVAL_MAX);
                 Some(self.quiet_pause)
             }
-            // Another thread of the process may be about to handle it.
+            // Another thread of the process may be about to handle the signal.
             PendingSignal::ForAll => {
                 self.looks += 1;
                 let looks_max = if signals.is_receiver { 1 } else { BYSTANDER_LOOKS_MAX };
@@ -57,17 +58,18 @@ impl InterruptChecks {
     }
 }
 
-/// Waits until this thread is being killed or has ended, and only waits for the answer. Signals
-/// that a program handles do not count, since programs do not expect them to interrupt file
-/// operations. Also returns when the thread has been closing its files at exit for `EXIT_LOOKS_MAX`
-/// checks: it no longer gets signals and cannot use an error. Never returns for thread 0.
+/// Waits until this thread is being killed or has ended. Signals that a program handles do not
+/// count, since programs do not expect them to interrupt file operations. Also returns when the
+/// thread has been closing its files at exit for `EXIT_LOOKS_MAX` checks: it no longer gets signals
+/// and cannot use an error. Never returns for thread 0.
 pub(crate) async fn killed(thread: u32) {
     let mut looks_at_exit = 0;
     wait_for(thread, |signals| (!signals.is_ending(&mut looks_at_exit)).then_some(INTERVAL)).await;
 }
 
-/// Like [`killed`], for a wait without a limit. Handled signals count if they ask a program to give
-/// up. Others do not: after SIGCHLD, a shell would take the EINTR of a pattern for "no such file".
+/// Like [`killed`], for a wait without a limit. Handled signals count if they ask the program to
+/// stop, as SIGINT does. Others do not: after SIGCHLD, a shell would take the EINTR during globbing
+/// for "no such file".
 pub(crate) async fn asked_to_stop(thread: u32) {
     let mut looks_at_exit = 0;
     wait_for(thread, |signals| {
@@ -77,25 +79,25 @@ pub(crate) async fn asked_to_stop(thread: u32) {
     .await;
 }
 
-/// Checks a thread until `next_pause` returns `None`.
+/// Polls a thread's signals until `next_pause` returns `None`.
 async fn wait_for(thread: u32, mut next_pause: impl FnMut(&Signals) -> Option<Duration>) {
     if thread == 0 {
         return std::future::pending().await;
     }
-    // Most requests end before the first check.
+    // Sleep first: most requests end before `/proc` has to be read.
     let mut next = Some(INTERVAL);
     while let Some(pause) = next {
         tokio::time::sleep(pause).await;
         next = match Caller::of_thread(thread).inspect(read_state).await {
             Some(signals) => next_pause(&signals),
-            // `/proc` may hide the thread (hidepid), or no descriptor is left.
+            // `/proc` may hide the thread (hidepid), or the mount may be out of descriptors.
             None => exists(thread).then_some(pause),
         };
     }
 }
 
-/// Checks a thread, which keeps its ID until its request is answered. Hundreds of waiters are
-/// checked several times a second, for which parsing a whole [`Status`] is too slow.
+/// Reads the signal state of a thread, which keeps its ID until its request is answered. Hundreds
+/// of waiters are checked several times a second, for which parsing a whole [`Status`] is too slow.
 fn read_state(Caller { thread, .. }: Caller) -> Option<Signals> {
     let status = read_proc(thread, "status")?;
     // Reading `stat` waits for a running execve(2). On older kernels, that may in turn wait for
@@ -145,7 +147,7 @@ fn bit(signal: i32) -> u64 {
     1 << (signal - 1)
 }
 
-/// What one check has read about a thread.
+/// The signal state of a thread, as read from `/proc`.
 #[derive(Default)]
 struct Signals {
     threads: u64,
@@ -154,7 +156,8 @@ struct Signals {
     blocked: u64,
     ignored: u64,
     caught: u64,
-    /// `None` while the thread still has its memory, which it releases before its files.
+    /// `/proc/TID/stat`, read only after an exiting thread has released its memory, which it does
+    /// before it closes its files.
     stat: Option<Stat>,
     /// Whether the signals that are pending for the process are meant for this thread.
     is_receiver: bool,
@@ -175,7 +178,9 @@ impl Signals {
         self.is_fatal() || stat.is_some_and(was_killed) || *looks_at_exit > EXIT_LOOKS_MAX
     }
 
-    /// While a handled signal is pending, the kernel turns no other one into SIGKILL.
+    /// Returns whether SIGINT, SIGTERM, SIGQUIT, SIGALRM or an unhandled fatal signal is pending.
+    /// Fatal signals are tested here too, since the kernel does not turn them into SIGKILL while a
+    /// handled signal is pending.
     fn asks_to_stop(&self) -> bool {
         use libc::*;
         let set = |signals: &[i32]| signals.iter().fold(0, |set, signal| set | bit(*signal));

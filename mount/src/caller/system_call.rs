@@ -21,7 +21,7 @@ struct SystemCall {
 
 impl SystemCall {
     fn of(thread: u32) -> Option<SystemCall> {
-        // The thread may not have fallen asleep yet.
+        // `/proc/TID/syscall` says "running" until the thread has blocked on its FUSE request.
         for _ in 0..1000 {
             match read_proc(thread, "syscall")? {
                 text if text.starts_with("running") => {
@@ -54,7 +54,8 @@ impl SystemCall {
         }
     }
 
-    /// Returns `None` for a call with only a descriptor, and for one that is not known here.
+    /// Classifies a system call that takes a path. Returns `None` for a call with only a
+    /// descriptor, and for one that is not known here.
     fn path_call(&self) -> Option<PathCall> {
         use PathCall::{ChangesName, Creates, Examines, Opens, SetsAttributes};
         let argument = |index: usize| self.arguments.get(index).copied().unwrap_or_default();
@@ -111,7 +112,8 @@ fn path_call(thread: u32) -> Option<PathCall> {
     SystemCall::of(thread)?.path_call()
 }
 
-/// Covers the calls whose requests are the same with a descriptor.
+/// Returns whether a thread reads or sets attributes by path. FUSE requests do not distinguish
+/// stat(2) from fstat(2), or chmod(2) from fchmod(2).
 pub(super) fn has_path_argument(thread: u32) -> bool {
     matches!(path_call(thread), Some(PathCall::Examines | PathCall::SetsAttributes))
 }
@@ -148,9 +150,10 @@ pub(super) fn removal_call(thread: u32) -> Option<RemovalCall> {
     SystemCall::of(thread)?.removal()
 }
 
-/// Recognizes the commands that do nothing but remove, where their system call does not help: it
-/// cannot be seen, it is an unlink of `NAME/`, which the kernel rejects without a request, or it is the
-/// stat(2) after whose failure uutils and BusyBox make no other call.
+/// Returns whether the thread is `rm`, `rmdir` or `unlink` with `name` as an operand. Used where
+/// the system call does not reveal the removal: `/proc` hides the call; it is an unlink of `NAME/`,
+/// which the kernel rejects without a request; or it is the stat(2) after whose failure uutils and
+/// BusyBox give up.
 pub(super) fn is_removing(thread: u32, name: &str) -> bool {
     if !matches!(&*Caller::of_thread(thread).command(), "rm" | "rmdir" | "unlink") {
         return false;
