@@ -20,7 +20,7 @@ pub(crate) enum Failure {
     #[error("{reason}")]
     Explained { errno: Errno, path: String, reason: String },
     /// The inode with this number was renamed or removed since the call began. The mount knows that
-    /// now, so the call can be made again.
+    /// now, so the call can be retried.
     #[error("the file was renamed or removed")]
     Outdated(u64),
 }

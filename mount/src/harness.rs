@@ -49,12 +49,14 @@ pub mod take_over {
         fs.replayer.pause().await
     }
 
-    /// Returns the state if a successor can continue this number of pending calls.
+    /// Returns the encoded state for a take-over, or `None` unless a successor can continue all
+    /// `calls` pending calls.
     pub fn save(fs: &Filesystem, calls: usize) -> Option<Vec<u8>> {
         fs.can_save(calls).then(|| encode(fs.save()).expect("an encodable state"))
     }
 
-    /// Loads a state. `missed_after` is the start of a gap in the events.
+    /// Loads a predecessor's state. `missed_after` is the zxid after which watch events were lost,
+    /// if any.
     pub fn load(fs: &Filesystem, saved: &[u8], missed_after: Option<Zxid>) {
         let (saved, extensions) = Decoder(saved).state().expect("a saved state");
         fs.load(saved, extensions).resume(fs);
@@ -85,7 +87,8 @@ pub enum Limits {
 }
 
 impl Limits {
-    /// Applies the fixed sizes to the mounts that this thread creates and runs.
+    /// Applies the compile-time limits, usual or tiny, to the mounts that this thread creates and
+    /// runs.
     pub fn apply_to_thread(self) {
         crate::options::limit::ARE_TINY.set(self != Limits::Default);
     }
@@ -114,7 +117,7 @@ pub fn lost_writes(fs: &Filesystem) -> usize {
     fs.committer.loss_count()
 }
 
-/// Makes the mount forget what is unused, as it does regularly.
+/// Requests a sweep, as the timer of a real mount does.
 pub fn schedule_sweep(fs: &Filesystem) {
     fs.cache.lock().sweeper().schedule();
 }

@@ -20,10 +20,10 @@ use znodefs::{Acl, Permissions, Stat};
 use crate::naming::percent_encode;
 use interim::Interim;
 
-/// A scheme that accepts any text as ID.
+/// The ACL scheme of the metadata entry, chosen because it accepts any text as ID.
 const SCHEME: &str = "digest";
 
-/// The prefix of the fields.
+/// The start of the ID of the ACL entry that stores metadata.
 const PREFIX: &str = "znodefs;";
 
 /// Terminates the ID in place of a password hash. No password has this hash, so no client can
@@ -35,8 +35,9 @@ const AREA_LOCK_MARK: &str = "lock=area";
 /// The maximum length of all extended attributes of a znode, as on ext4.
 pub(crate) const XATTRS_LENGTH_MAX: usize = 4096;
 
-/// A bit of the stored mode: the ACL gives everyone less than the mode, because its directory does.
-/// The permissions of others then apply to the users of mounts, like those of the group.
+/// A flag in the stored mode: the ACL grants `world:anyone` less than the mode says, because the
+/// parent directory does. The mode's bits for others then apply only to the users of mounts, like
+/// those for the group.
 pub(crate) const CONFINED: u32 = 0o1000000;
 
 /// The stored metadata of a znode.
@@ -46,7 +47,8 @@ pub(crate) struct Metadata {
     pub mode: Option<u32>,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
-    /// The inode number from before a rename, mixed with the new place.
+    /// Preserves the inode number across a rename. It is stored combined with the new parent and
+    /// name.
     pub inode: Option<u64>,
     /// Times set by a program.
     pub times: Option<Times>,
@@ -54,15 +56,16 @@ pub(crate) struct Metadata {
     pub xattrs: BTreeMap<String, Vec<u8>>,
     /// How a mount has created the znode, if as a file of zero bytes.
     pub created: Option<Created>,
-    /// Whether a mount has created the znode, or its original, as a lock directory.
+    /// Whether a mount has created the znode, or the one that it was renamed or copied from, as a
+    /// lock directory.
     pub has_lock_mark: bool,
-    /// The values that were committed while their file stayed open.
+    /// Identifies the versions of the data that are interim commits.
     pub interim: Option<Interim>,
     /// Whether a mount has created the znode exclusively with a time to live.
     pub has_ttl_lock_mark: bool,
-    /// Whether it is a lock because it was created in a lock area, without a suffix.
+    /// Whether the znode is a lock because it was created in a lock area, without a suffix.
     pub has_area_lock_mark: bool,
-    /// `HOST:PID:PROGRAM` of the process for which it was created as a lock.
+    /// `HOST:PID:PROGRAM` of the process for which the znode was created as a lock.
     pub holder: Option<String>,
 }
 
@@ -70,9 +73,10 @@ pub(crate) struct Metadata {
 /// meaning after the data was set, so no request is needed to remove it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Created {
-    /// A program is writing it. The first change of the data completes it.
+    /// The creating program still has the file open. The first change of the data completes the
+    /// file.
     Open,
-    /// It is complete.
+    /// The file is complete, and meant to be empty.
     Empty,
 }
 
@@ -89,8 +93,8 @@ pub(crate) struct Times {
 }
 
 impl Times {
-    /// Returns whether a tool has created the znode with the ACL of another one, to whose version
-    /// these times refer. A mount stores a later version only by changing the ACL.
+    /// Returns whether the times belong to another znode, whose ACL a tool has copied. A mount
+    /// stores times for a version above 0 only with `setACL`, which raises `aversion`.
     pub(crate) fn are_copied(&self, stat: &Stat) -> bool {
         stat.aversion == 0 && self.version != 0
     }
@@ -185,7 +189,8 @@ impl Metadata {
         fields.join(";")
     }
 
-    /// Returns whether other znodes are unlikely to get the same. The attribute of an area recurs.
+    /// Returns whether this metadata is likely to make an ACL that no other znode has. The extended
+    /// attribute of a lock area is common, and does not count.
     pub(crate) fn is_unique(&self) -> bool {
         self.times.is_some()
             || self.inode.is_some()
@@ -335,7 +340,7 @@ mod tests {
             prop_assert_eq!(Metadata::of(&Acl::without_hashes(&acl)), metadata.clone());
             prop_assert_eq!(Metadata::without(&acl), Acl::open());
             prop_assert_eq!(metadata.stored_in(&acl), acl.clone());
-            // Servers check IDs of this scheme.
+            // Servers require exactly one colon in a `digest` ID.
             prop_assert!(acl.iter().skip(1).all(|entry| entry.id.matches(':').count() == 1));
         }
 

@@ -26,11 +26,11 @@ pub const NAME_LENGTH_MAX: usize = 255;
 /// The number of digits that servers append to a sequential name.
 pub(crate) const COUNTER_LENGTH: usize = 10;
 
-/// The mount's own znode below the real root, which is not listed.
+/// The name of `/znodefs`, where mounts keep their lock queues. Listings hide it.
 pub(crate) const OWN_ZNODE: &str = "znodefs";
 
-/// The start of the paths of markers, from the real root, which are not listed. Tools that copy or
-/// compare trees skip `/zookeeper`.
+/// The start of the absolute paths of markers, which listings hide. They are below `/zookeeper`,
+/// which tools that copy or compare trees skip.
 pub(crate) const MARKER_PREFIX: &str = znodefs::wire::filter::MARKER_PREFIX;
 
 /// The file with a directory's data.
@@ -50,7 +50,8 @@ pub(crate) enum FileName {
     Data,
     /// The status directory (`@status` at the root).
     Status,
-    /// A request to create a special znode, and then another name of it.
+    /// A name with a suffix, such as `job@eph`. It creates a special znode, and afterwards is an
+    /// alias of that znode.
     Creation(String, Suffix),
 }
 
@@ -70,7 +71,7 @@ pub(crate) enum NameError {
     Suffix(SuffixError),
 }
 
-/// The errno for a name that must exist.
+/// The errno for looking up an invalid name, as opposed to creating it.
 impl From<NameError> for Errno {
     fn from(error: NameError) -> Errno {
         if error == NameError::TooLong { Errno::ENAMETOOLONG } else { Errno::ENOENT }

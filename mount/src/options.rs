@@ -20,7 +20,7 @@ pub struct MountOptions {
     pub default_umask: u16,
     /// Reject all changes with EROFS. Never passed to the kernel.
     pub read_only: bool,
-    /// Reject chown, and chmod where it does not bind other clients, with EPERM.
+    /// Reject chown with EPERM, and also any chmod that the ACL cannot enforce for other clients.
     pub strict_chmod: bool,
     /// Reject the changes of processes that have lost a lock.
     pub fence: bool,
@@ -86,10 +86,10 @@ pub(crate) struct Behavior {
     pub budget: Budget,
 }
 
-/// How much the mount keeps of what no program holds open or watches.
+/// The cache limits for inodes and replies that no program holds open or watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Budget {
-    /// `cache_names=`: the number of names in each table.
+    /// `cache_names=`: the maximum number of unused entries in each cache.
     pub names: usize,
     /// `cache_time=`: the time between two sweeps.
     pub time: Duration,
@@ -102,7 +102,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Returns the number of names for one step of work that grows with the tree.
+    /// Returns the batch size, in entries, for long jobs such as a sweep.
     pub(crate) fn slice(self) -> usize {
         (self.names / 128).clamp(2, 1024)
     }

@@ -20,7 +20,7 @@ use crate::kernel::{Timer, Waiting};
 
 pub(crate) struct SystemTimer {
     started: Instant,
-    /// The time that it showed then.
+    /// The clock's reading at `started`; not zero after a take-over.
     offset: Duration,
 }
 
@@ -30,7 +30,7 @@ impl SystemTimer {
         SystemTimer::continuing(Duration::ZERO)
     }
 
-    /// Starts a clock that continues one which shows `now`.
+    /// Starts a clock at `now`, to continue that of a predecessor.
     pub(crate) fn continuing(now: Duration) -> SystemTimer {
         SystemTimer { started: Instant::now(), offset: now }
     }
@@ -88,7 +88,7 @@ impl Descriptor {
     }
 }
 
-/// A process that this program starts beside a mount. Its name selects the role in `main`.
+/// A kind of child process: the guard or the helper. Its `argv[0]` selects the role in `main`.
 #[derive(Clone, Copy)]
 pub(crate) struct Role(pub &'static CStr);
 
@@ -105,14 +105,15 @@ impl Role {
         arguments.len() >= 3 && arguments[0].as_encoded_bytes() == self.0.to_bytes()
     }
 
-    /// Sets up this process, which must not have opened anything yet. Returns the mount process.
+    /// Sets up this child process, which must not have opened anything yet. Returns the PID of the
+    /// mount process.
     pub(crate) fn enter(self, arguments: &[OsString]) -> Option<Pid> {
         // Signals from the terminal or the service manager are meant for the mount process.
         for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM] {
             // SAFETY: ignoring a signal installs no handler.
             let _ = unsafe { signal(ignored, SigHandler::SigIgn) };
         }
-        // The name would be "exe".
+        // A process that is started as `/proc/self/exe` would be named "exe" in ps(1).
         let _ = nix::sys::prctl::set_name(self.0);
         // SAFETY: nothing in this process has opened a descriptor above 2 yet.
         unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
@@ -128,7 +129,8 @@ pub(crate) fn send(pipe: &mut impl Write, message: impl Serialize) -> io::Result
 }
 
 pub(crate) fn receive<T: DeserializeOwned>(pipe: &mut impl Read) -> io::Result<T> {
-    // Enough for the longest path of a znode, with one more `@` in each name.
+    // The size limit of a message is enough for the longest path of a znode, with one more `@` in
+    // each name.
     let config = bincode::config::standard().with_limit::<{ 4 << 20 }>();
     bincode::serde::decode_from_std_read(pipe, config).map_err(io::Error::other)
 }

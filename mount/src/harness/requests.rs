@@ -42,7 +42,7 @@ fn router(signals: Arc<dyn Signals>) -> Router {
     router
 }
 
-/// The requests as the kernel gets them answered, with how long it may cache the reply.
+/// FUSE requests as methods, whose results include how long the kernel may cache them.
 pub struct CacheableRequests {
     pub(super) filesystem: Arc<Filesystem>,
     router: Arc<Router>,
@@ -67,7 +67,7 @@ impl CacheableRequests {
         self.router.resume_flushes(&self.filesystem);
     }
 
-    /// Returns how many of them wait for a server, so that the kernel may send them again.
+    /// Returns how many pending requests wait for a server, so that the kernel may send them again.
     pub fn waiting(&self) -> usize {
         self.router.waiters.count()
     }
@@ -78,7 +78,8 @@ impl CacheableRequests {
         self.router.end_early(&self.filesystem)
     }
 
-    /// Returns up to `room` entries, and the directory if the kernel must forget its listing.
+    /// Returns up to `room` entries, and the directory's inode if the kernel's cached listing must
+    /// be invalidated.
     pub async fn readdir(
         &self,
         caller: Caller,
@@ -99,7 +100,8 @@ impl CacheableRequests {
         Ok((std::mem::take(&mut entries.lock()), expect!(Listed, answer)?))
     }
 
-    /// Returns the reply. Work that remains after it becomes a task.
+    /// Serves a request and returns its reply. Work that continues after the reply is spawned as a
+    /// task.
     pub(crate) async fn call(&self, caller: Caller, inode: u64, call: Call) -> Result<Answer> {
         let (router, fs) = (self.router.clone(), self.filesystem.clone());
         let (sender, mut reply) = oneshot::channel();
@@ -165,7 +167,7 @@ async fn serve(fs: &Filesystem, caller: Caller, inode: u64, call: &Call) -> Resu
     reply.expect("a reply")
 }
 
-/// Makes a change, and after `ESTALE` once more, as the kernel does.
+/// Makes a change, with the kernel's ESTALE retry.
 async fn change(fs: &Filesystem, caller: Caller, inode: u64, call: Call) -> Result<()> {
     match serve(fs, caller, inode, &call).await {
         Err(Errno::ESTALE) => serve(fs, caller, inode, &call).await.map(drop),

@@ -1,5 +1,5 @@
-//! Single steps of requests, which earlier releases have published. They skip the rest of a request,
-//! so the simulator and the fuzz targets use [`super::requests`] instead.
+//! Single steps of requests, kept because they are public API of earlier releases. They skip the
+//! rest of a request, so the simulator and the fuzz targets use [`super::requests`] instead.
 
 use std::ffi::OsStr;
 use std::sync::Arc;

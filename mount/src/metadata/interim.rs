@@ -1,25 +1,28 @@
-//! The mark of values whose writer has not closed the file. No I/O.
+//! The mark in a znode's ACL that identifies interim commits, so that other mounts report no close
+//! for them. No I/O.
 //!
-//! No transaction can set both data and ACL, so the mark is stored just before its value. It names
-//! that value, and so has no meaning for later ones or for copies of the znode.
+//! No transaction can set both data and ACL, so the mark is stored just before the commit. It
+//! identifies that version, and so has no meaning for later ones or for copies of the znode.
 
 use std::fmt;
 
 use znodefs::{Stat, Zxid};
 
-/// A run of interim values, stored as `interim=AFTER_VERSION_LENGTH`.
+/// A run of consecutive interim commits, stored in the ACL as `interim=AFTER_VERSION_LENGTH`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Interim {
-    /// The mzxid of the value before the first.
+    /// The znode's mzxid before the first interim commit of the run.
     after: Zxid,
-    /// The version of the last.
+    /// The znode's version after the last interim commit of the run.
     version: i32,
-    /// Its length, unless several writers compete for that version.
+    /// The data length of the last interim commit; `None` if several writers compete for its
+    /// version.
     length: Option<usize>,
 }
 
 impl Interim {
-    /// Returns the mark for the next value of a znode that has the mark `found`.
+    /// Returns the mark to store in the ACL before an interim commit of `length` bytes. `found` is
+    /// the ACL's current mark.
     pub(crate) fn for_next(found: Option<Interim>, stat: &Stat, length: usize) -> Interim {
         let version = stat.version.wrapping_add(1);
         let is_contested = found.is_some_and(|it| it.version == version && it.after >= stat.czxid);
@@ -27,7 +30,7 @@ impl Interim {
         Interim { after, version, length: (!is_contested).then_some(length) }
     }
 
-    /// Returns whether a value is one of the run.
+    /// Returns whether the data with this stat comes from one of the marked interim commits.
     pub(crate) fn covers(self, stat: &Stat) -> bool {
         let has_length = self.length.is_none_or(|length| length == stat.data_length as usize);
         (stat.czxid..stat.mzxid).contains(&self.after)
@@ -35,17 +38,19 @@ impl Interim {
             && (stat.version != self.version || has_length)
     }
 
-    /// Returns whether a value that has taken the place of this mark's own was marked by its writer.
+    /// After another writer has beaten our interim commit to its version, returns whether that
+    /// writer's commit was interim too. `found` is the ACL's current mark.
     pub(crate) fn has_lost_to_interim(self, found: Option<Interim>, stat: &Stat) -> bool {
         found.is_some_and(|found| found.covers(stat) && (found != self || self.length.is_none()))
     }
 
-    /// Returns whether a value follows the run.
+    /// Returns whether the mark is obsolete: the znode was set or recreated after the last interim
+    /// commit.
     pub(crate) fn is_spent(self, stat: &Stat) -> bool {
         stat.czxid > self.after || stat.version.wrapping_sub(self.version) > 0
     }
 
-    /// Returns whether all values that were set after a transaction belong to the run.
+    /// Returns whether every change of the data after `zxid` was one of the marked interim commits.
     pub(crate) fn covers_all_after(self, zxid: Zxid, stat: &Stat) -> bool {
         self.covers(stat) && self.after <= zxid.max(stat.czxid)
     }

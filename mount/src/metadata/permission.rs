@@ -5,7 +5,8 @@
 //! do.
 //!
 //! If the mount's certificate has a role, a znode is either shared or private to the host. A mode
-//! that admits only the owner removes all other identities. Below a rule, modes do not change the ACL.
+//! that admits only the owner removes all other identities. Below an access rule, modes do not
+//! change the ACL.
 
 use znodefs::wire::role::{self, Role, rule};
 use znodefs::{Acl, Permissions};
@@ -14,12 +15,12 @@ use znodefs::{Acl, Permissions};
 const WRITE: Permissions =
     Permissions(Permissions::WRITE.0 | Permissions::CREATE.0 | Permissions::DELETE.0);
 
-/// The permissions of the two classes.
+/// The permissions that an ACL grants to the mount's identities, and to `world:anyone`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Rights {
     /// Permissions of the mount's identities.
     pub owner: Permissions,
-    /// Permissions of everyone.
+    /// Permissions of `world:anyone`.
     pub other: Permissions,
 }
 
@@ -80,7 +81,7 @@ impl ProvedIdentities {
         }
     }
 
-    /// Returns the permissions that an ACL grants to the two classes.
+    /// Returns the permissions that an ACL grants to the mount's identities, and to `world:anyone`.
     pub(crate) fn rights(&self, acl: &[Acl]) -> Rights {
         let all_of = |entries: &mut dyn Iterator<Item = &Acl>| {
             entries.fold(Permissions::default(), |all, acl| all.union(acl.permissions))
@@ -95,8 +96,8 @@ impl ProvedIdentities {
         Rights { owner: Permissions(owner.0 & limit.0), other: Permissions(other.0 & limit.0) }
     }
 
-    /// Returns the permission bits that an ACL allows the users of this mount. A rule admits whole
-    /// hosts.
+    /// Returns the permission bits that an ACL allows the users of this mount. An access rule
+    /// admits whole hosts, so below one all users get the owner's bits.
     pub(crate) fn mode(&self, acl: &[Acl], is_directory: bool) -> u16 {
         let rights = self.rights(acl);
         let other = if rule::is_ruled(acl) { rights.owner } else { rights.other };
@@ -128,12 +129,15 @@ impl ProvedIdentities {
         }
     }
 
-    /// Returns whether writers have their access as `world:anyone`, the default of other clients.
+    /// Returns whether the mount's certificate has a role, and the ACL grants everything to
+    /// `world:anyone`, as other clients do by default. Hosts with the writer role then have access
+    /// through that entry.
     fn is_open_to_writers(&self, acl: &[Acl]) -> bool {
         self.role.is_some() && acl.contains(&Acl::world(Permissions::ALL))
     }
 
-    /// Returns the entries that a directory hands down: not those whose hashes are unknown.
+    /// Returns the ACL entries that a new znode inherits from its directory: all but `world`, and
+    /// `digest` entries of other users whose hashes the server has hidden.
     fn inherited(&self, directory: &[Acl]) -> Vec<Acl> {
         let unmasked = |entry: &Acl| {
             if !is_masked(entry) {
@@ -145,8 +149,9 @@ impl ProvedIdentities {
         directory.iter().filter(|entry| entry.scheme != "world").filter_map(unmasked).collect()
     }
 
-    /// Returns the ACL of a znode that moves into a directory which not everyone may read: without
-    /// the identities that may not. The directory's ACL is empty if it is unknown.
+    /// Returns the new ACL of a znode that is renamed into a directory which is not world-readable:
+    /// identities that may not read the directory are removed. `None` keeps the ACL. `directory` is
+    /// empty if its ACL is unknown.
     pub(crate) fn moved_into(&self, directory: &[Acl], acl: &[Acl]) -> Option<Vec<Acl>> {
         let is_public = |acl| self.rights(acl).other.intersects(Permissions::READ);
         let may_read = |one: &Acl| {
@@ -167,7 +172,7 @@ impl ProvedIdentities {
         (!is_public(&private)).then_some(private)
     }
 
-    /// Returns an ACL without the permissions for everyone that a directory withholds.
+    /// Limits the permissions of `world:anyone` in an ACL to those that the directory grants it.
     pub(crate) fn confined(&self, acl: &[Acl], directory: &[Acl]) -> Vec<Acl> {
         let granted = self.rights(directory).other;
         let confine = |acl: &Acl| match acl.scheme.as_str() {
@@ -182,7 +187,8 @@ impl ProvedIdentities {
         self.proved.iter().any(|(scheme, id)| *scheme == acl.scheme && *id == acl.id)
     }
 
-    /// Adds permissions for the mount's identity to an ACL, or returns `None` if that has no entry.
+    /// Adds permissions for the mount's identity to an ACL, or returns `None` if the ACL has no
+    /// entry for that identity.
     pub(crate) fn with_own(&self, acl: &[Acl], more: Permissions) -> Option<Vec<Acl>> {
         let mut acl = acl.to_vec();
         let own = acl.iter_mut().find(|acl| self.is_ours(acl))?;
@@ -210,7 +216,8 @@ impl ProvedIdentities {
         let writers = Role::Writer.acl(Permissions::ALL);
         if self.is_open_to_writers(acl) && !rest.contains(&writers) {
             if other.intersects(Permissions::READ) {
-                // Servers keep readers from changing it.
+                // The open ACL can stay: the servers reject changes by hosts with the reader role
+                // anyway.
                 return None;
             }
             rest.push(writers.clone());
@@ -225,7 +232,8 @@ impl ProvedIdentities {
             }
         }
         let mut changed = Vec::new();
-        // A shared znode names no host, so that none keeps access beyond its role.
+        // The ACL of a znode that all writers share names no single host, which would keep its
+        // access after losing the writer role.
         if self.role.is_none() || !rest.contains(&writers) {
             changed.push(Acl { permissions: owner, scheme: scheme.clone(), id: id.clone() });
         }
@@ -237,7 +245,8 @@ impl ProvedIdentities {
     }
 }
 
-/// Returns whether an entry is for an identity. A masked one is known only by its user.
+/// Returns whether an ACL entry is for an identity. If the server has hidden the entry's hash, only
+/// the user names are compared.
 fn names(entry: &Acl, scheme: &str, id: &str) -> bool {
     let is_same_user = is_masked(entry) && entry.id.split(':').next() == id.split(':').next();
     entry.scheme == scheme && (entry.id == id || is_same_user)

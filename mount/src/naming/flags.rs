@@ -9,26 +9,28 @@ use super::suffix::Suffix;
 
 const SPECIAL: i32 = libc::O_NOATIME | libc::O_NONBLOCK | libc::O_ASYNC;
 
-/// The maximum number of programs whose use of the flags is logged.
+/// The maximum number of programs that are logged for creating special znodes with open flags.
 const PROGRAMS_MAX: usize = 256;
 
-/// Removes the three flags from those of a creation if they do not request a special znode.
+/// Clears `O_NOATIME`, `O_NONBLOCK` and `O_ASYNC` in the flags of a CREATE if the program seems to
+/// pass them for their ordinary meaning, and not to request a special znode.
 pub(crate) fn without_incidental(flags: i32, mode: u32, umask: u32) -> i32 {
     // `O_EXCL` never follows a link. A caller that adds `O_NOFOLLOW` passes the flags with which it
     // also opens the file if it exists, as Python's filelock and many PID files do.
     let is_general = flags & libc::O_NOFOLLOW != 0;
-    // qmail chooses the mode itself, and so does tar(1) for root. dd(1) and shells ask for 666.
+    // qmail, and tar(1) as root, pass `O_NONBLOCK` only in case the path is a FIFO. They choose the
+    // mode themselves, whereas dd(1) and shells ask for 666 and rely on the umask.
     let guards_against_fifos = may_guard_against_fifos(flags) && mode & umask & 0o022 == 0;
     if is_general || guards_against_fifos { flags & !SPECIAL } else { flags }
 }
 
-/// Returns whether `O_NONBLOCK` may have its ordinary meaning: the caller could not read a sequential
-/// name.
+/// Returns whether `O_NONBLOCK` may have its ordinary meaning: the file is write-only, so the
+/// caller could not read the generated name of a sequential znode from it.
 pub(crate) fn may_guard_against_fifos(flags: i32) -> bool {
     flags & libc::O_NONBLOCK != 0 && flags & libc::O_ACCMODE == libc::O_WRONLY
 }
 
-/// Returns what the flags of a creation request, if anything.
+/// Returns the suffix that the open flags of a CREATE stand for, if any.
 pub(crate) fn requested(flags: i32) -> Option<Suffix> {
     (flags & libc::O_EXCL != 0 && flags & SPECIAL != 0).then(|| Suffix {
         ephemeral: flags & libc::O_NOATIME != 0,
@@ -38,7 +40,7 @@ pub(crate) fn requested(flags: i32) -> Option<Suffix> {
     })
 }
 
-/// The programs that have used the flags.
+/// The programs that have created special znodes with open flags, so that each is logged once.
 #[derive(Default)]
 pub(crate) struct FlagUsers {
     programs: Mutex<HashSet<String>>,
@@ -52,7 +54,7 @@ impl FlagUsers {
     }
 }
 
-/// Returns the flags that have requested this, each with its suffix.
+/// Describes the open flags that stand for a suffix, as in "O_NOATIME as @eph".
 pub(crate) fn describe(requested: Suffix) -> String {
     let names = [
         requested.ephemeral.then_some("O_NOATIME as @eph"),

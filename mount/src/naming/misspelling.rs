@@ -15,14 +15,14 @@ const WORDS: [(&str, &str); 6] = [
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Misspelling {
-    /// A valid suffix beside an unknown one, or `pid=N` in other letters. With `lock@pid=$$,contianer`
-    /// as a literal name, each process would get a lock of its own.
+    /// A valid suffix beside an unknown one, or a typo such as `PID=N` or `pdi=N`. With
+    /// `lock@pid=$$,contianer` as a literal name, each process would get a lock of its own.
     Certain,
     /// The name may be meant literally, or to have the suffix with this key.
     Possible(&'static str),
 }
 
-/// Checks a name that has no suffix.
+/// Returns whether a name without a valid suffix seems to have a misspelled one.
 pub(crate) fn find(name: &str) -> Option<Misspelling> {
     let (_, text) = name.split_once('@').filter(|_| !name.contains("@@"))?;
     let items = || text.split([',', '@']).map(str::trim);

@@ -24,27 +24,27 @@ pub(crate) struct Suffix {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SuffixError {
-    /// `@foo`.
+    /// An unknown suffix, as in `@foo`.
     #[error("unknown suffix: expected eph, seq, fd, pid=N, ttl=TIME or container")]
     Unknown,
-    /// `@eph,eph`.
+    /// A duplicate suffix, as in `@eph,eph`.
     #[error("duplicate suffix")]
     Twice,
-    /// `@eph=1`.
+    /// A value for a suffix that takes none, as in `@eph=1`.
     #[error("suffix takes no value: only pid=N and ttl=TIME do")]
     Value,
-    /// `@ttl`, `@ttl=x`.
+    /// A missing or invalid TTL, as in `@ttl` or `@ttl=x`.
     #[error("invalid TTL: expected a number with ms, s, m, h or d, at most 12725d, as in @ttl=30s")]
     TimeToLive,
-    /// `@pid`, `@pid=0`.
+    /// A missing or invalid PID, as in `@pid` or `@pid=0`.
     #[error("invalid process ID: expected a number, as in @pid=$$")]
     Process,
-    /// `@eph,ttl=30s`.
+    /// Suffixes that exclude each other, as in `@eph,ttl=30s`.
     #[error(
         "conflicting suffixes: ttl excludes eph, fd, pid and container; container excludes seq and fd"
     )]
     Contradiction,
-    /// `@eph@seq`.
+    /// Suffixes that are not joined with a comma, as in `@eph@seq`.
     #[error("multiple suffixes: join them with commas, as in @seq,eph")]
     Nested,
 }
@@ -108,7 +108,7 @@ impl Suffix {
         !(has_two_ends || self.container && (self.sequential || self.file_descriptor))
     }
 
-    /// Returns whether the znode ends by itself while it is in use, so that it can be a lock.
+    /// Returns whether the znode is ephemeral or has a TTL, so that it can serve as a lock.
     pub(crate) fn is_limited(&self) -> bool {
         self.is_ephemeral() || self.time_to_live.is_some()
     }
@@ -137,7 +137,7 @@ impl Suffix {
 
     /// Returns the TTL in milliseconds, or 0.
     pub(crate) fn time_to_live_ms(&self) -> i64 {
-        // `parse` allows no more than 40 bits.
+        // The cast cannot overflow: `parse` limits a TTL to 40 bits.
         self.time_to_live.map_or(0, |time| time.as_millis() as i64)
     }
 }

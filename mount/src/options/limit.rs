@@ -9,7 +9,8 @@ pub(crate) struct Limit {
 
 #[cfg(any(test, feature = "harness"))]
 thread_local! {
-    /// A simulation runs in one thread.
+    /// Whether all limits have their tiny values. Thread-local, since each simulation runs in one
+    /// thread.
     pub(crate) static ARE_TINY: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
